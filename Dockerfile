@@ -1,5 +1,5 @@
-# One image for every Weir program, nats-server, the CSI driver and the operator. It runs as any
-# uid, and with a read-only root file system.
+# One image for every Weir program, the CSI driver and the operator. Workers start its nats-server.
+# It runs as any uid, and with a read-only root file system.
 #   docker build -t weir .                                   docker run weir status --help
 ARG BASE=node:26-bookworm-slim
 

@@ -1,5 +1,5 @@
-# A Weir cluster that survives the loss of any one server: three masters, three NATS servers, two
-# workers and two gateways. See docs/operations/compose.md.
+# A Weir cluster that survives the loss of any one server: three masters, two workers with their
+# NATS servers, and two gateways. See docs/operations/compose.md.
 #
 #   docker compose up -d --build               Start the cluster.
 #   docker compose exec cli weir status        Show its status, or run any other command as admin.
@@ -21,7 +21,8 @@ x-healthcheck: &healthcheck
   # A slow process is still healthy.
   timeout: 30s
   retries: 3
-  start_period: 15s
+  # On a busy machine, `up` would otherwise give up on a service that is still starting.
+  start_period: 3m
 
 services:
   # Creates the CA and the cluster secret once, issues all certificates, and exits.
@@ -46,10 +47,7 @@ services:
           chown -R weir "$$name"
         done
         weir cert issue gateway --dir ca --out gateway --host gateway-1 gateway-2 localhost 127.0.0.1
-        weir cert issue nats --dir ca --out nats --host nats-1 nats-2 nats-3
-        weir cert nats-config --dir ca --routes nats-1:6222,nats-2:6222,nats-3:6222 > nats/new.conf
-        mv nats/new.conf nats/nats.conf
-        chown -R weir gateway nats
+        chown -R weir gateway
     volumes:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - ca:/certs/ca
@@ -58,24 +56,9 @@ services:
       - certs-master-3:/certs/master-3
       - certs-worker-1:/certs/worker-1
       - certs-worker-2:/certs/worker-2
-      - certs-nats:/certs/nats
       - certs-mount:/certs/mount
       - certs-gateway:/certs/gateway
       - certs-admin:/certs/admin
-
-  nats-1: &nats
-    <<: *weir
-    entrypoint: ["nats-server"]
-    command: ["-c", "/etc/weir/certs/nats.conf"]
-    environment:
-      GOGC: "400"
-      GODEBUG: madvdontneed=0
-    depends_on: &after-certs
-      certs: { condition: service_completed_successfully }
-    volumes:
-      - certs-nats:/etc/weir/certs:ro
-  nats-2: *nats
-  nats-3: *nats
 
   cli:
     <<: *weir
@@ -85,7 +68,8 @@ services:
     environment:
       WEIR_GATEWAY_PUBLIC_URL: https://localhost:${WEIR_HTTP_PORT:-19999}
       WEIR_GATEWAY_S3_PUBLIC_URL: https://localhost:${WEIR_S3_API_PORT:-19990}
-    depends_on: *after-certs
+    depends_on: &after-certs
+      certs: { condition: service_completed_successfully }
     volumes:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-admin:/etc/weir/certs:ro
@@ -133,8 +117,8 @@ services:
     shm_size: 640m
     # Covers worker.shutdownTimeoutMs, plus time to move remaining dirty data to disk.
     stop_grace_period: 3m
-    # Services stop in reverse order, so write-back still has the masters and NATS.
-    depends_on: [nats-1, nats-2, nats-3, master-1, master-2, master-3]
+    # Services stop in reverse order, so write-back still has the masters.
+    depends_on: [master-1, master-2, master-3]
     volumes:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-worker-1:/etc/weir/certs:ro
@@ -181,7 +165,7 @@ services:
   fuse:
     <<: *weir
     profiles: [fuse, dask]
-    command: ["fuse"]
+    command: ["fuse", "mount", "--foreground"]
     user: root
     environment:
       WEIR_FUSE_ALLOW_OTHER: "true"
@@ -228,7 +212,6 @@ volumes:
   certs-master-3:
   certs-worker-1:
   certs-worker-2:
-  certs-nats:
   certs-mount:
   certs-gateway:
   certs-admin:

@@ -29,7 +29,7 @@ import type { Metastore } from "../src/master/metastore/types.ts";
 import type { Entry, Index, Term } from "../src/raft/types.ts";
 import { type Command, entryPayload, type Request } from "../src/rpc/protocol/commands.ts";
 import { type Figure, figure } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 
 /** Single-command requests per log entry, as group commit produces under load. */
 const requestsPerEntry = 64;
@@ -103,7 +103,7 @@ class Log {
 
   constructor(metastore: Metastore) {
     this.#metastore = metastore;
-    const feed = new ChangeFeed(0);
+    const feed = new ChangeFeed(metastore, 0);
     this.#host = new MachineHost({
       metastore,
       onApplied: ({ index, applied }) => {
@@ -127,7 +127,7 @@ class Log {
     this.#session = (this.#index * 1024) as SessionId;
     for (const name of ["parent", "batched", "warmUp"] as const) {
       await this.#applyOne({ ...create(rootInodeId, name), fileKind: "directory" });
-      const found = lookup(this.#metastore, rootInodeId, name);
+      const found = lookup(this.#metastore, rootInodeId, name, "superuser");
       if (!found.found) throw new Error(`Set-up failed: "${name}" was not created`);
       this[name] = found.inode.id;
     }
@@ -143,7 +143,7 @@ class Log {
       await this.#applyOne({ kind: "registerWorker", ...worker });
       this.#session = session;
     }
-    const found = lookup(this.#metastore, rootInodeId, "appended");
+    const found = lookup(this.#metastore, rootInodeId, "appended", "superuser");
     if (!found.found) throw new Error("Set-up failed: the file was not created");
     const { id: inode } = found.inode;
     const entries = Array.from({ length: count }, () => {
@@ -153,9 +153,15 @@ class Log {
       return this.#entry([
         { kind: "lease", inode },
         {
-          ...{ kind: "commit", inode, writeId, baseVersion: ++this.#appended },
-          ...{ size: fileOffset + appendedBytes, extents: [extent], holders: [1 as WorkerId] },
-          ...{ mtime: undefined, release: true },
+          kind: "commit",
+          inode,
+          writeId,
+          baseVersion: ++this.#appended,
+          size: fileOffset + appendedBytes,
+          extents: [extent],
+          holders: [1 as WorkerId],
+          mtime: undefined,
+          release: true,
         },
       ]);
     });
@@ -165,7 +171,8 @@ class Log {
   #entry(commands: readonly Command[]): Entry {
     const index = ++this.#index;
     const payload = encode(entryPayload, {
-      ...{ clusterTimeMs: index, wallTime: { sec: 1_700_000_000 + index, nsec: 5 } },
+      clusterTimeMs: index,
+      wallTime: { sec: 1_700_000_000 + index, nsec: 5 },
       requests: [this.#request(commands)],
     });
     return { index: index as Index, term: 1 as Term, kind: "command", payload };
@@ -218,21 +225,34 @@ class Log {
     const session = this.#session;
     const sequence = session === 0 ? 0 : ++this.#sequence;
     const acknowledgedBelow = Math.max(0, sequence - Math.ceil(outstanding / commands.length));
-    return { session, sequence, acknowledgedBelow, atomic: false, commands };
+    return { session, sequence, acknowledgedBelow, atomic: false, commands, caller: "superuser" };
   }
 }
 
 function create(parent: InodeId, name: string): Extract<Command, { kind: "create" }> {
   return {
-    ...{ kind: "create", parent, name, fileKind: "file", mode: 0o644, uid: 0, gid: 0 },
-    ...{ target: undefined, lease: false, exclusive: true, writeType: "MUST_CACHE" },
+    kind: "create",
+    parent,
+    name,
+    fileKind: "file",
+    mode: 0o644,
+    uid: 0,
+    gid: 0,
+    target: undefined,
+    lease: false,
+    exclusive: true,
+    writeType: "MUST_CACHE",
   };
 }
 
 function rename(parent: InodeId, from: string, to: string): Command {
   const [source, target] = [{ sourceParent: parent }, { targetParent: parent }];
   return {
-    ...{ kind: "rename", ...source, sourceName: from, ...target, targetName: to },
+    kind: "rename",
+    ...source,
+    sourceName: from,
+    ...target,
+    targetName: to,
     noReplace: false,
   };
 }

@@ -19,7 +19,7 @@ import { LocalCluster } from "../test/support/local-cluster.ts";
 import { makeManyBlockFiles } from "../test/support/many-block-files.ts";
 import { buildForBench } from "./build.ts";
 import { compare, type Figure, figure } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 import { PauseWatch } from "./scale/pause-watch.ts";
 import { memoryOf } from "./process-figures.ts";
 
@@ -81,7 +81,8 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
     const rows = [
       row("serves-after", serves, "s"),
       compare(row("knows-all-after", scanned, "s"), {
-        ...{ name: "a loop that opens, reads and closes as many files", value: bare },
+        name: "a loop that opens, reads and closes as many files",
+        value: bare,
         lowerIsBetter: true,
       }),
       row("told-all-after", told, "s"),

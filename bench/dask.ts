@@ -9,7 +9,7 @@ import { s3Server } from "../test/support/servers/s3-server.ts";
 import { withTempDir } from "../test/support/temp-dir.ts";
 import { farBytesPerSecond, farLatencyMs } from "./far-store.ts";
 import { compare, type Figure, figure } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 import { optionsOf } from "./s3.ts";
 
 interface Result {

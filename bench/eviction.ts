@@ -10,7 +10,7 @@ import {
   readTrace,
 } from "../test/support/access-trace.ts";
 import { compare, type Figure, figure } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 
 export async function run(_options: BenchOptions): Promise<Figure[]> {
   const trace = readTrace("build");
@@ -20,7 +20,8 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
     const max = percent(byFuture(trace)).toFixed(1);
     const setup = `tier of ${100 * part} % of all bytes, in which Belady's algorithm hits ${max} %`;
     return compare(figure("eviction", "hits", 100 * policyHitRate(trace, part), "%", setup), {
-      ...{ name: "LRU", value: percent(byRecency) },
+      name: "LRU",
+      value: percent(byRecency),
     });
   });
 }

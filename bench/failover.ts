@@ -24,7 +24,7 @@ import {
 import { eventually } from "../test/support/eventually.ts";
 import { failoverPhases } from "./failover-phases.ts";
 import { type Figure, figure, percentile } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 
 const clients = 4;
 /** Creates that each client has in flight. */

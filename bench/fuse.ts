@@ -20,7 +20,7 @@ import { eventually } from "../test/support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../test/support/local-cluster.ts";
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
 import { requestBytes, type Work } from "./file-work.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 import { busyMs } from "./process-figures.ts";
 import { warmMemory } from "./warm-memory.ts";
 
@@ -53,7 +53,10 @@ export async function run({
   try {
     await Promise.all(programs.map(answerOf));
     cluster = await LocalCluster.start({
-      ...{ directory, masters, workers: 1, quotaBytes: { MEM: 2 * fileBytes, SSD: fileBytes } },
+      directory,
+      masters,
+      workers: 1,
+      quotaBytes: { MEM: 2 * fileBytes, SSD: fileBytes },
       overrides: {
         master: { retiredGraceMs: 1000 },
         client: { writeType: "MUST_CACHE", writeReplicas: 1 },
@@ -137,7 +140,8 @@ class Mount {
     const all = `${String(cluster.masters.length)} masters, MEM tier, MUST_CACHE, 1 holder`;
     const compared = [...this.#samples].map(([name, { unit, setup, ours, peers }]) =>
       compare(figure("fuse", `${way}-${name}`, percentile(ours, 0.5), unit, `${all}; ${setup}`), {
-        ...{ name: "the tier's tmpfs", value: percentile(peers, 0.5) },
+        name: "the tier's tmpfs",
+        value: percentile(peers, 0.5),
         lowerIsBetter: unit === "ms",
       }),
     );

@@ -19,7 +19,7 @@ import { startGateway, type TestGateway } from "../test/support/gateway.ts";
 import { type LocalCluster, withCluster } from "../test/support/local-cluster.ts";
 import { s3KeyOf } from "../test/support/s3-api.ts";
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 import { measureOurs } from "./metadata.ts";
 import { memoryOf } from "./process-figures.ts";
 import { s3Memory, s3Rates } from "./s3-api/figures.ts";

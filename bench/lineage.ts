@@ -27,7 +27,7 @@ import {
   seedContent,
   seedName,
 } from "./job-graphs.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 import { measureWrites } from "./output-writes.ts";
 
 /** Each worker has one job slot. */
@@ -105,7 +105,9 @@ async function measure(
   const setup = `${jobs.length} jobs run, the minimum, ${width} at once; gzip | awk | sort | gzip of ${jobKib} KiB, ${shown(msPerJob(peer.seconds))} ms each; 1 master, all on tmpfs`;
   return [
     compare(figure("lineage", name, seconds, "s", setup), {
-      ...{ name: `make -j${workers}`, value: peer.seconds, lowerIsBetter: true },
+      name: `make -j${workers}`,
+      value: peer.seconds,
+      lowerIsBetter: true,
     }),
     figure(
       "lineage",

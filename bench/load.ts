@@ -16,7 +16,7 @@ import { LocalCluster } from "../test/support/local-cluster.ts";
 import { s3Server } from "../test/support/servers/s3-server.ts";
 import { buildForBench } from "./build.ts";
 import { compare, type Figure, figure, timed } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 
 const defaultFiles = 100_000;
 const objectBytes = 10 * 1024;
@@ -29,7 +29,9 @@ export async function run({ files = defaultFiles }: BenchOptions): Promise<Figur
   buildForBench();
   const server = await s3Server();
   const options = {
-    ...{ endpoint: server.endpoint, accessKey: server.accessKey, secretKey: server.secretKey },
+    endpoint: server.endpoint,
+    accessKey: server.accessKey,
+    secretKey: server.secretKey,
   };
   const sdk = await clientOf(library, options, `s3://${Bucket}`);
   const directory = await mkdtemp("/dev/shm/weir-bench-load-");

@@ -5,6 +5,7 @@
 import { availableParallelism } from "node:os";
 import { readCommandLine, refuse } from "../scripts/command-line.ts";
 import { type Figure, table } from "./figure.ts";
+import type { BenchOptions } from "./options.ts";
 
 /** Each bench is a module with `run(options)`; loaded only when asked for. */
 const benches: Readonly<
@@ -17,10 +18,12 @@ const benches: Readonly<
   failover: () => import("./failover.ts"),
   fairness: () => import("./fairness/fairness.ts"),
   scale: () => import("./scale/scale.ts"),
+  "scale-out": () => import("./scale-out/scale-out.ts"),
   stream: () => import("./stream.ts"),
   fuse: () => import("./fuse.ts"),
   everyday: () => import("./everyday/everyday.ts"),
   reads: () => import("./reads/reads.ts"),
+  dlio: () => import("./dlio/dlio.ts"),
   s3: () => import("./s3.ts"),
   gateway: () => import("./gateway.ts"),
   dask: () => import("./dask.ts"),
@@ -30,47 +33,18 @@ const benches: Readonly<
   "block-files": () => import("./block-files.ts"),
 };
 
-export interface BenchOptions {
-  /** Length of one measurement in seconds. */
-  readonly seconds: number;
-  /** Operations to measure, or empty for all. Not every benchmark supports this. */
-  readonly only: readonly string[];
-  /**
-   * Where to write CPU profiles; the peer is not measured then. Benches without profiles ignore it.
-   */
-  readonly profile: string | undefined;
-  /** Leader kills in `failover`. Every four kills add one SIGTERM, transfer and pause. */
-  readonly kills: number;
-  /** File count for `scale`, `load`, `fuse` and `block-files`. Each has its own default. */
-  readonly files: number | undefined;
-  /** Text that each job of `lineage` sorts, in KiB. */
-  readonly jobKib: number;
-  /** Size of the file that `gateway` uploads and downloads, in MiB. */
-  readonly fileMib: number;
-  /** Number of masters in `scale` and `fuse`. */
-  readonly masters: 1 | 3;
-  /** `scale`: prefill one master's metastore, then measure startup and adding a member. */
-  readonly filled: boolean;
-  /** `scale`: give the leader a dedicated CPU while pauses are measured. */
-  readonly apart: boolean;
-  /** `reads`: the systems to measure, or empty for all. */
-  readonly systems: readonly string[];
-  /** `reads`: the number of runs of which the median is reported. */
-  readonly runs: number;
-  /** `reads`: let the metadata age before the cached passes of `sample` and `epoch`. */
-  readonly aged: boolean;
-}
-
 const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
                                 [--filled] [--apart] [--job-kib N] [--file-mib N] [--only LIST]
                                 [--profile DIR] [--systems LIST] [--runs N] [--aged]
+                                [--clients N] [--proxied]
   NAME          one of ${known}
   --json        print one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
   --kills N     failover: number of leader kills (default: 60)
-  --files N     number of files (default: 1000000 for scale and block-files, 100000 for load and fuse)
-  --masters N   scale, fuse: number of masters, 1 or 3 (default: 3)
+  --files N     number of files (default: 1000000 for scale and block-files, 100000 for load and fuse,
+                50000 for scale-out)
+  --masters N   scale, scale-out, fuse: number of masters, 1 or 3 (default: 3)
   --filled      scale: prefill one master, then measure only startup and adding a member
   --apart       scale: give the leader a dedicated CPU
   --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
@@ -82,13 +56,17 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 gateway: get, memory, metrics, s3, s3-memory
                 fairness: stat, create, blocks, s3
                 dask: zstd, raw
-                everyday: mount, cold, scale (with --files, default: 300000)
+                everyday: mount, large, cold, scale (with --files, default: 300000)
+                scale-out: speedup, shared, masters
                 fuse: native, kernel, passthrough
                 reads: sample, epoch, flat, headers, ranges, scan, duckdb (no read starts after
                   --seconds), oversized, scale (with --files, default: 300000)
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
+                dlio: local, remote, rclone, disk (default: all)
   --runs N      reads: report the median of N runs (default: 3)
   --aged        reads: start the cached passes of sample and epoch a minute after the cold ones
+  --clients N   scale-out: number of light clients, five per simulated worker (default: 1000)
+  --proxied     scale-out: limit links with proxies, as on a kernel without tbf
   --profile DIR metadata: write CPU profiles of the client and masters to DIR (skips etcd)
 `;
 
@@ -108,6 +86,8 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     apart: { type: "boolean", default: false },
     systems: { type: "string" },
     runs: { type: "string" },
+    clients: { type: "string" },
+    proxied: { type: "boolean", default: false },
     aged: { type: "boolean", default: false },
   },
 });
@@ -145,6 +125,10 @@ const runs = Number(values.runs ?? 3);
 if (!(Number.isInteger(runs) && runs >= 1)) {
   refuse(`Cannot make "${values.runs ?? ""}" runs: expected a positive integer`, usage);
 }
+const clients = Number(values.clients ?? 1000);
+if (!(Number.isInteger(clients) && clients >= 1)) {
+  refuse(`Cannot run "${values.clients ?? ""}" clients: expected a positive integer`, usage);
+}
 try {
   const figures = await (await load()).run({
     seconds,
@@ -160,6 +144,8 @@ try {
     systems: values.systems?.split(",") ?? [],
     runs,
     aged: values.aged,
+    clients,
+    proxied: values.proxied,
   });
   const lines = values.json ? figures.map((row) => JSON.stringify(row)) : [table(figures)];
   process.stdout.write(`${lines.join("\n")}\n`);

@@ -21,7 +21,7 @@ import { eventually } from "../test/support/eventually.ts";
 import { type LocalCluster, withCluster } from "../test/support/local-cluster.ts";
 import { measureEtcd } from "./etcd.ts";
 import { compare, type Figure, figure, percentile } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 import { cpuUs } from "./process-figures.ts";
 import { loadCredentials } from "../src/security/tls/credentials.ts";
 import { configOfUser } from "../test/support/users.ts";

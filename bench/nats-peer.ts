@@ -8,19 +8,29 @@ import { natsOptions } from "../src/blocks/nats-connection/access.ts";
 import { type Config, loadConfig } from "../src/lib/config/config.ts";
 import { loadCredentials, loadSecret } from "../src/security/tls/credentials.ts";
 import { NatsAccount } from "../src/security/nats-logins/account.ts";
+import { natsServersOf } from "../test/support/block-connection.ts";
 
 /**
  * `send` requests messages, `take` receives them, and `taken` returns the count received. The
- * subjects have the form that a worker's login permits.
+ * subjects have the form that the logins permit.
  */
 export function peerSubject(action: "send" | "take" | "taken", connectionId: string): string {
   return `weir.weir.w.peer.${action}.${connectionId}.0`;
 }
 
-/** Connects the unmodified NATS client over TLS, with a worker's login. */
-export async function connectBare(config: Config): Promise<{ nats: NatsConnection; id: string }> {
-  const login = await new NatsAccount(loadSecret(config)!, config.clusterName).workerLogin("peer");
-  const options = natsOptions(config.nats.urls, loadCredentials(config, "worker"), login);
+/** Connects the unmodified NATS client over TLS to the first worker's server. */
+export async function connectBare(
+  config: Config,
+  as: "worker" | "client",
+): Promise<{ nats: NatsConnection; id: string }> {
+  const credentials = loadCredentials(config, "admin");
+  const server = (await natsServersOf(config, credentials))[0]!;
+  const { clusterName } = config;
+  const account = new NatsAccount(loadSecret(config)!, { clusterName, server: server.name });
+  const login = await (as === "worker"
+    ? account.workerLogin("peer")
+    : account.clientLogin("peer", Date.now() + 86_400_000));
+  const options = natsOptions(server, credentials, login);
   return { nats: await connect(options), id: login.connectionId };
 }
 
@@ -47,7 +57,7 @@ export async function sendAll(
 
 async function serve(path: string): Promise<void> {
   const file = { path, text: readFileSync(path, "utf8") };
-  const { nats } = await connectBare(loadConfig({ file }));
+  const { nats } = await connectBare(loadConfig({ file }), "worker");
   let taken = 0;
   nats.subscribe(peerSubject("take", "*"), { callback: () => void (taken += 1) });
   nats.subscribe(peerSubject("taken", "*"), {

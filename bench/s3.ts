@@ -25,7 +25,7 @@ import { type S3Server, s3Server } from "../test/support/servers/s3-server.ts";
 import { buildForBench } from "./build.ts";
 import { farBytesPerSecond, farLatencyMs } from "./far-store.ts";
 import { compare, type Figure, figure, percentile, timed } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 import { warmMemory } from "./warm-memory.ts";
 
 const bucket = "weir-bench";
@@ -166,10 +166,12 @@ class ObjectReads {
       compare(row("cold-read", rate(cold), "MB/s", mounted), direct),
       compare(row("cold-read-sdk", rate(coldBySdk), "MB/s", own), direct),
       compare(row("cached-read", rate(cached), "MB/s", `${mounted}, not in the kernel's cache`), {
-        ...{ name: "the cold read", value: rate(cold) },
+        name: "the cold read",
+        value: rate(cold),
       }),
       compare(row("cached-read-sdk", rate(cachedBySdk), "MB/s", own), {
-        ...{ name: "the cold read", value: rate(coldBySdk) },
+        name: "the cold read",
+        value: rate(coldBySdk),
       }),
       row(
         "store-bytes",
@@ -193,7 +195,8 @@ class ObjectReads {
     return compare(
       row("cold-read-far", rate(cold), "MB/s", `${size}, through the mount; ${store}`),
       {
-        ...{ name: "GET with the library", value: rate(gotten) },
+        name: "GET with the library",
+        value: rate(gotten),
       },
     );
   }

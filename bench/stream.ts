@@ -20,11 +20,11 @@ import type { WorkerId, WriteId } from "../src/lib/ids.ts";
 import { silentLogger } from "../src/lib/logger.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import type { FileLayout } from "../src/rpc/protocol/namespace.ts";
-import { openBlockConnection } from "../test/support/block-connection.ts";
+import { openPool } from "../test/support/block-connection.ts";
 import { ControlledProcess, LocalCluster } from "../test/support/local-cluster.ts";
 import { buildForBench } from "./build.ts";
 import { compare, type Figure, figure, percentile } from "./figure.ts";
-import type { BenchOptions } from "./main.ts";
+import type { BenchOptions } from "./options.ts";
 import { connectBare, peerSubject, sendAll, source } from "./nats-peer.ts";
 import { cpuUs, memoryOf } from "./process-figures.ts";
 import { BlockTokens } from "../src/security/block-tokens.ts";
@@ -61,22 +61,23 @@ export async function run(_options: BenchOptions): Promise<Figure[]> {
     logPath: join(directory, "peer.log"),
     environment: {},
   });
-  let connection: BlockConnection | undefined;
+  const pool = openPool(cluster.config, cluster.credentials());
   let nats: NatsConnection | undefined;
   try {
     peer.start();
     await peer.ready();
     // Connect sequentially, because the NATS client's transport setting is global.
-    connection = await openBlockConnection(cluster.config, cluster.credentials());
-    const bare = await connectBare(cluster.config);
+    const worker = (await cluster.workers[0]!.ready())["worker"] as WorkerId;
+    const connection = await pool.connect(worker, 20_000);
+    const bare = await connectBare(cluster.config, "client");
     nats = bare.nats;
     const { clusterName } = cluster.config;
-    const blocks = createBlockClient(connection, { clusterName, logger: silentLogger });
+    const blocks = createBlockClient(pool, { clusterName, logger: silentLogger });
     const file = await writeFile(cluster);
     return await new Stream({ cluster, peer, connection, blocks, ...bare, file }).measure();
   } finally {
     await nats?.close();
-    await connection?.close();
+    await pool.close();
     await peer.kill();
     await cluster.close();
     await rm(directory, { recursive: true, force: true });
@@ -161,7 +162,9 @@ class Stream {
       rows.push(
         compare(row(name, rate(our), "MB/s", size), { name: peer, value: rate(their) }),
         compare(row(cpuName, cpu(our), "s", `${size}; client, worker and server`), {
-          ...{ name: peer, value: cpu(their), lowerIsBetter: true },
+          name: peer,
+          value: cpu(their),
+          lowerIsBetter: true,
         }),
       );
     }
@@ -173,7 +176,8 @@ class Stream {
     ] as const) {
       rows.push(
         compare(row(name, percentile(ourTimes, part), "ms", idle), {
-          ...{ name: "bare NATS client, one message", value: percentile(theirTimes, part) },
+          name: "bare NATS client, one message",
+          value: percentile(theirTimes, part),
           lowerIsBetter: true,
         }),
       );
@@ -206,7 +210,12 @@ class Stream {
 
   async #cost(way: () => Promise<void>): Promise<Cost> {
     const { cluster, peer } = this.#parts;
-    const pids = [process.pid, cluster.nats.pid!, cluster.workers[0]!.pid!, peer.pid!];
+    const pids = [
+      process.pid,
+      cluster.workers[0]!.natsServer!.pid,
+      cluster.workers[0]!.pid!,
+      peer.pid!,
+    ];
     const spent = async () =>
       (await Promise.all(pids.map(cpuUs))).reduce((sum, each) => sum + each, 0);
     const before = await spent();

@@ -6,7 +6,7 @@ import "./styles/table.css";
 import "./styles/inspector.css";
 import "./styles/shell.css";
 import { render } from "preact";
-import type { Whoami } from "../src/gateway/http/schemas/whoami.ts";
+import type { Whoami } from "../src/api/schemas/whoami.ts";
 import { Loading } from "./components/status.tsx";
 import { api } from "./lib/api.ts";
 import { usePoll } from "./lib/poll.ts";

@@ -12,17 +12,12 @@ logLevel: info
 masters:
   - { name: master-1, host: 127.0.0.1, rpcPort: 19998, raftPort: 19200 }
 
-# Connection to NATS, which carries block data between clients and workers.
-nats:
-  # Servers of one NATS cluster, configured with `weir cert nats-config`.
-  urls: ["nats://127.0.0.1:4222"]
-
 # Settings for masters, which store and replicate the metadata.
 master:
   # Directory for the journal and metastore. Each master needs its own.
   dataDir: /var/lib/weir/master
   # Duration of one Raft tick.
-  tickMs: 20
+  tickMs: 20ms
   # Interval between the leader's heartbeats, in ticks.
   heartbeatTicks: 3
   # Minimum election timeout in ticks. The actual timeout is random, up to twice this value. Must be
@@ -34,37 +29,38 @@ master:
   # Maximum number of applied log entries retained for slow followers.
   retainedEntries: 50000
   # Maximum size of the retained log entries, which use both memory and disk.
-  retainedBytes: 134217728
+  retainedBytes: 128MiB
   # Size of one journal segment file.
-  segmentBytes: 67108864
+  segmentBytes: 64MiB
   # Metadata writes fail with `DiskFull` when free disk space is below this.
-  reservedDiskBytes: 67108864
+  reservedDiskBytes: 64MiB
   # Time after which an unresponsive client loses its leases and locks.
-  sessionTimeoutMs: 30000
+  sessionTimeoutMs: 30s
   # Time without heartbeats after which a worker is suspect: others take over its uploads and copy
   # its unpersisted data, but its jobs go on. Must be at least 2 × `worker.heartbeatMs`.
-  workerSuspectMs: 30000
+  workerSuspectMs: 30s
   # Time that a worker whose process has exited gets to return before it counts as lost.
-  workerRestartMs: 10000
+  workerRestartMs: 10s
   # Time without heartbeats after which a worker, its jobs and its replicas count as lost, even if
-  # it may still be running. Must be at least 2 × `worker.heartbeatMs`.
-  workerTimeoutMs: 600000
+  # it may still be running. Only then do others take over its share of the cache.
+  # Must be at least 2 × `worker.heartbeatMs`.
+  workerTimeoutMs: 10min
   # How long deleted or overwritten content stays readable through open files. Limited to 2 ×
   # `sessionTimeoutMs` while tiers are nearly full.
-  retiredGraceMs: 600000
+  retiredGraceMs: 10min
   # Maximum time that a read waits for a lost file to be recomputed.
-  recoveryWaitMs: 120000
+  recoveryWaitMs: 2min
   # Maximum age of cached UFS metadata. -1 never refreshes it, and 0 refreshes it on every access.
-  # `weir fs sync-interval` and the mount option `syncIntervalMs` override this.
-  syncIntervalMs: 60000
+  # The path policy `sync-interval` and the mount option `syncIntervalMs` override this.
+  syncIntervalMs: 1min
   # Maximum wait for a UFS metadata refresh before cached metadata is used.
-  syncWaitMs: 5000
+  syncWaitMs: 5s
   # Age at which Weir deletes unused hidden files in a UFS. It must exceed the longest pause in the
   # write-back of any other cluster or overlapping mount that writes there.
-  leftoverAgeMs: 604800000
+  leftoverAgeMs: 7d
   # Delays write-back of a file that keeps changing until it has been idle this long, but by at most
   # six times this value. 0 writes every change back at once.
-  writebackDelayMs: 5000
+  writebackDelayMs: 5s
   # UFS that a new cluster mounts at "/". All workers must be able to reach it.
   rootUri: file:///var/lib/weir/root
   # Root UFS options. For S3: endpoint, region, accessKey, secretKey, pathStyle.
@@ -73,9 +69,9 @@ master:
   jobAttempts: 3
   # Target for the time to recompute a lost job output, estimated from past runs. Files are
   # checkpointed to the UFS to meet it. Keep it at or below `recoveryWaitMs`.
-  recoveryTimeMaxMs: 120000
+  recoveryTimeMaxMs: 2min
   # Rate limit for automatic checkpoints of job outputs to the UFS.
-  checkpointBytesPerSecond: 67108864
+  checkpointBytesPerSecond: 64MiB
 
 # Settings for workers, which cache blocks, access the UFS and run lineage jobs.
 worker:
@@ -83,32 +79,46 @@ worker:
   host: 127.0.0.1
   # In a container, the name of the machine. Replicas go to different machines if possible.
   # machine: node-1
+  # An availability zone or a rack. Replicas of unpersisted data go to different zones if possible.
+  # zone: eu-west-1a
+  # Gives each zone its own copy of cached data, so that reads stay in the reader's zone. Set it on
+  # all workers.
+  cachePerZone: false
   # TCP port for control requests. 0 selects a free port.
   port: 0
+  # The NATS server that carries block data to and from this worker.
+  nats:
+    # TCP port of the server that the worker starts, on `worker.host`. 0 selects a free port.
+    port: 0
+    # Address at which clients and other workers reach the server. Default: where it listens.
+    # url: nats://10.0.0.1:4222
+    # Makes the worker use the server at `url` instead of starting one: a sidecar, or a server that
+    # several workers share. Give the same name to `weir cert nats-config --name`.
+    # externalName: nats-1
   # Cache tiers, fastest first.
   tiers:
-    - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 1073741824 }
-    - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10737418240 }
+    - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 1GiB }
+    - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10GiB }
   # Directories that `file://` mounts may use, in addition to `master.rootUri`.
   localRoots: []
   # Host paths that no `file://` mount or sandboxed job can see. This file, its credentials, tiers
   # and state directories are always hidden, as are /etc/weir, /proc and /sys.
   hiddenPaths: []
   # Block size. It cannot be changed after the cluster's first start.
-  blockSizeBytes: 67108864
+  blockSizeBytes: 64MiB
   # Controls when and in which order cached data is evicted from a tier.
-  eviction: { protectMs: 3600000, highWatermark: 0.95, lowWatermark: 0.85 }
+  eviction: { protectMs: 1h, highWatermark: 0.95, lowWatermark: 0.85 }
   # Interval between the worker's heartbeats.
-  heartbeatMs: 1000
+  heartbeatMs: 1s
   # How long a stopping worker waits for write-back. Remaining dirty data moves to disk.
-  shutdownTimeoutMs: 60000
+  shutdownTimeoutMs: 1min
   # Duration of a client's lease on a block file for short-circuit access.
-  blockLeaseMs: 30000
+  blockLeaseMs: 30s
   # A tier directory is out of service while a disk call takes longer than this. An fsync may take
   # ten times as long.
-  diskTimeoutMs: 30000
+  diskTimeoutMs: 30s
   # Rate limit for the daily checksum scan of all replicas. 0 disables it.
-  scrubBytesPerSecond: 8388608
+  scrubBytesPerSecond: 8MiB
   # Whether this worker runs lineage jobs.
   jobs: true
   # Maximum number of concurrent jobs on this worker.
@@ -136,10 +146,10 @@ worker:
 # Settings for the SDK, the CLI and FUSE mounts.
 client:
   # Timeout of one operation, including retries.
-  operationTimeoutMs: 30000
+  operationTimeoutMs: 30s
   # How long a call waits while the leader, NATS or a worker that it needs does not respond. If only
   # `operationTimeoutMs` is set, that value applies here too.
-  outageTimeoutMs: 300000
+  outageTimeoutMs: 5min
   # Write type for new files, unless the caller or a path policy sets one. `MUST_CACHE` only caches,
   # `ASYNC_THROUGH` persists in the background, `CACHE_THROUGH` persists before close returns, and
   # `THROUGH` does so without keeping the data cached.
@@ -155,16 +165,20 @@ client:
   # `hash` a capacity-weighted hash of the file, and `round-robin` rotates. Additional replicas go
   # to other machines if possible.
   placement: local
+  # The zone to read in, with `worker.cachePerZone`. Default: that of a local worker.
+  # zone: eu-west-1a
+  # In a container, the `worker.machine` of the worker on this machine. Default: the host name.
+  # machine: node-1
   # Reads and writes a co-located worker's block files directly.
   shortCircuit: true
   # Masters that serve metadata reads. `any` spreads load and is equally consistent.
-  reads: leader
+  reads: any
   # Whether reads update access times, as with the mount(8) options of these names.
   atime: relatime
   # Maximum number of names, and of inodes, in the client's metadata cache.
   cacheEntries: 100000
   # Total read-ahead memory for all open files.
-  readAheadBytes: 134217728
+  readAheadBytes: 128MiB
 
 # Authentication and access control.
 security:
@@ -185,9 +199,9 @@ security:
   # File with the secret of masters and workers. Default: `secret` in `certsDir`.
   # secretFile: /etc/weir/secret
   # The audit log of masters and workers, which records administration and denials.
-  audit: { enabled: true, fileOperations: false, fileBytes: 16777216, rotatedFiles: 4 }
+  audit: { enabled: true, fileOperations: false, fileBytes: 16MiB, rotatedFiles: 4 }
   # Lifetime of block access tokens. Server clocks must differ by less than half of it.
-  blockTokenLifetimeMs: 300000
+  blockTokenLifetimeMs: 5min
   # Uids that bypass file permissions on trusted mounts. They are not admins.
   superusers: [0]
   # Gid of a group whose members are superusers on trusted mounts.
@@ -196,7 +210,7 @@ security:
   # or `staticGroups` (`static`).
   groupMapping: client
   # How long a master caches /etc/passwd and /etc/group.
-  groupCacheMs: 60000
+  groupCacheMs: 1min
   # Maps each uid to its gids, with the primary group first.
   staticGroups: {}
   # Callers on trusted mounts who become anonymous: none, uid 0, or all but superusers.
@@ -218,7 +232,7 @@ fuse:
   # Mounts read-only.
   readOnly: false
   # How long the kernel caches names and directory attributes.
-  kernelCacheMs: 1000
+  kernelCacheMs: 1s
   # Lets the kernel read locally cached files directly (requires root and Linux 6.9). `auto` covers
   # only read-only UFS mounts and immutable paths. `always` covers all files, but an open reader
   # then misses later writes.

@@ -20,7 +20,9 @@ const masters = new MasterConnection({
   reader: client,
 });
 const session = new Session({
-  ...{ masters, clock: systemClock, logger: silentLogger },
+  masters,
+  clock: systemClock,
+  logger: silentLogger,
   clientName: `jepsen-${client}`,
   operationTimeoutMs: client % 2 === 0 ? timeoutMs.patient : timeoutMs.hasty,
 });

@@ -21,7 +21,10 @@ const places = resolve(import.meta.dirname, "../dist/fault-clients");
 async function compile(program: string): Promise<string> {
   const { outputFiles } = await build({
     entryPoints: [fileURLToPath(new URL(program, import.meta.url))],
-    ...{ bundle: true, platform: "node", format: "esm", write: false },
+    bundle: true,
+    platform: "node",
+    format: "esm",
+    write: false,
     external: ["msgpackr", "@node-rs/crc32"],
     banner: {
       js: 'const require = process.getBuiltinModule("module").createRequire(import.meta.url);',

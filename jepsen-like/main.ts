@@ -27,7 +27,9 @@ for (let round = 0; ; round++) {
 }
 if (isMatrix) {
   const rows = runsOf(0).map(async ({ workload, nemesis, directory }) => ({
-    ...{ workload, nemesis: nemesis!, summary: await readSummary(directory) },
+    workload,
+    nemesis: nemesis!,
+    summary: await readSummary(directory),
   }));
   process.stdout.write(`\n${tableOf(await Promise.all(rows))}`);
 }

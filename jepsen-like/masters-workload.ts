@@ -154,8 +154,16 @@ export async function directoryOf(
   const place = { parent: rootInodeId, name } as const;
   try {
     const { status } = await execute(session, {
-      ...{ kind: "create", ...place, fileKind: "directory", mode: 0o755, uid: 0, gid: 0 },
-      ...{ target: undefined, lease: false, exclusive: true, writeType: undefined },
+      kind: "create",
+      ...place,
+      fileKind: "directory",
+      mode: 0o755,
+      uid: 0,
+      gid: 0,
+      target: undefined,
+      lease: false,
+      exclusive: true,
+      writeType: undefined,
     }).catch((error: unknown) => {
       if (!hasCode(error, "AlreadyExists")) throw error;
       const request = { ...place, consistency: "linearizable" } as const;

@@ -13,7 +13,17 @@ import { register } from "./workloads/register.ts";
 import { sessions } from "./workloads/sessions.ts";
 
 export const mastersWorkloads = {
-  ...{ creates, names, register, bank, queue, append, sessions, locks, mounts, lineage, pipeline },
+  creates,
+  names,
+  register,
+  bank,
+  queue,
+  append,
+  sessions,
+  locks,
+  mounts,
+  lineage,
+  pipeline,
   descriptors,
 };
 

@@ -61,8 +61,16 @@ export function readPlan(): Plan {
   const text = { type: "string" } as const;
   const { values } = readCommandLine("run a workload", usage, {
     options: {
-      ...{ workload: text, nemesis: text, without: text, soak: text, time: text, seed: text },
-      ...{ clients: text, rate: text, parallel: text, out: text },
+      workload: text,
+      nemesis: text,
+      without: text,
+      soak: text,
+      time: text,
+      seed: text,
+      clients: text,
+      rate: text,
+      parallel: text,
+      out: text,
       all: { type: "boolean", default: false },
     },
   });
@@ -104,8 +112,13 @@ export function readPlan(): Plan {
         );
       }
       return {
-        ...{ workload: name, nemesis, faults, rate, directory: join(out, nemesis ?? "", name) },
-        ...{ seconds: seconds ?? workload.seconds, clients: clients ?? workload.clients },
+        workload: name,
+        nemesis,
+        faults,
+        rate,
+        directory: join(out, nemesis ?? "", name),
+        seconds: seconds ?? workload.seconds,
+        clients: clients ?? workload.clients,
       };
     }),
   );

@@ -26,7 +26,10 @@ const usualFaults: readonly FaultKind[] = [
 export function onMasters<Input, Output>(workload: MastersWorkload<Input, Output>): Workload {
   const { seconds, clients = 5, faults = survivable, setup = {} } = workload;
   return {
-    ...{ seconds, clients, faults, usualFaults },
+    seconds,
+    clients,
+    faults,
+    usualFaults,
     needsMount: setup.mounted !== undefined,
     run: (options) => withWorld(options, setup, (world) => runIn(world, workload)),
   };
@@ -39,13 +42,23 @@ async function runIn<Input, Output>(
   type Op = Operation<Input, Output>;
   const { cluster, masters, options } = world;
   const session = new Session({
-    ...{ masters, clock: systemClock, logger: silentLogger },
-    ...{ clientName: "jepsen-control", operationTimeoutMs: 30_000 },
+    masters,
+    clock: systemClock,
+    logger: silentLogger,
+    clientName: "jepsen-control",
+    operationTimeoutMs: 30_000,
   });
   const ours: Op[] = [];
   const control: ClientOptions<Input, Output> = {
-    ...{ ...options, session, masters, config: cluster.config, configPath: cluster.configPath },
-    ...{ client: -1, mountPoint: undefined, random: randomOf(options.seed, 99), untilNs: 0n },
+    ...options,
+    session,
+    masters,
+    config: cluster.config,
+    configPath: cluster.configPath,
+    client: -1,
+    mountPoint: undefined,
+    random: randomOf(options.seed, 99),
+    untilNs: 0n,
     rateLimit: () => Promise.resolve(),
     record: (operation) => ours.push(operation),
   };

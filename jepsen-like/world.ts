@@ -10,8 +10,9 @@ import { MasterConnection } from "../src/rpc/leader-discovery/master-connection.
 import { freePorts } from "../test/support/free-ports.ts";
 import { LocalCluster, type LocalClusterOptions } from "../test/support/local-cluster.ts";
 import { runClient } from "./clients.ts";
+import type { Names } from "./cluster/network.ts";
 import { Proxies } from "./cluster/proxies.ts";
-import { hostIn, type Names, surround, type Surroundings } from "./cluster/surroundings.ts";
+import { hostIn, surround, type Surroundings } from "./cluster/surroundings.ts";
 import { damageStrikes } from "./faults/damage.ts";
 import { copyFaults, diskStrikes } from "./faults/disks.ts";
 import { type FaultKind, inLanes, longestMs, mastersFor, needing } from "./faults/kinds.ts";

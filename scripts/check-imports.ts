@@ -1,6 +1,6 @@
 /**
- * Checks the imports in src/, type imports included (docs/ARCHITECTURE.md). Prints each forbidden
- * import and each cycle, and exits with status 1 if there are any.
+ * Checks imports, type imports included (docs/ARCHITECTURE.md). Prints each forbidden import in
+ * src/ and each cycle in src/ or bench/, and exits with status 1 if there are any.
  */
 import { readdirSync, readFileSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
@@ -12,20 +12,32 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   metrics: ["lib", "security"],
   raft: ["lib", "security"],
   journal: ["lib", "raft"],
-  rpc: ["lib", "security"],
+  rpc: ["lib", "security", "blocks/pages.ts"],
   diagnostics: ["lib", "security", "metrics", "rpc"],
-  master: ["lib", "security", "metrics", "diagnostics", "raft", "journal", "rpc", "lineage"],
+  master: [
+    "lib",
+    "security",
+    "metrics",
+    "diagnostics",
+    "raft",
+    "journal",
+    "rpc",
+    "lineage",
+    "blocks/pages.ts",
+  ],
   ufs: ["lib", "rpc/inode-rules/acl.ts", "rpc/inode-rules/rights.ts"],
   blocks: ["lib", "security"],
   worker: ["lib", "security", "metrics", "diagnostics", "rpc", "blocks", "ufs", "lineage"],
   lineage: ["lib", "rpc", "kubernetes/client.ts"],
   client: ["lib", "security", "metrics", "rpc", "blocks"],
-  gateway: ["lib", "security", "metrics", "diagnostics", "client", "rpc"],
+  api: ["lib", "client", "rpc"],
+  gateway: ["api", "lib", "security", "metrics", "diagnostics", "client", "rpc"],
   fuse: ["lib", "security", "metrics", "diagnostics", "client", "rpc"],
   kubernetes: ["lib", "security", "metrics", "client", "rpc"],
   // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
   // `weir start` opens the root UFS to check it before any worker runs.
   cli: [
+    "api",
     "lib",
     "security",
     "metrics",
@@ -43,20 +55,29 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
 
 /** Matches imports as the formatter writes them. */
 const imports = /(?:from |import |import\()"(\.[^"]+\.ts|nats)"/g;
+const loadsSchemas = /^import (?!type )[^;]*\/schemas\//m;
 
-/** File → the files that it imports. Paths are relative to src/. */
+/** File → the files that it imports. Paths are relative to the repository. */
 const graph = new Map<string, Set<string>>();
 
-for (const file of readdirSync("src", { recursive: true, encoding: "utf8" })) {
-  if (!file.endsWith(".ts")) continue;
-  const targets = new Set<string>();
-  graph.set(file, targets);
-  for (const [, imported] of readFileSync(join("src", file), "utf8").matchAll(imports)) {
-    if (imported !== "nats") targets.add(join(dirname(file), imported!));
-    const why = whyNot(file, imported!);
-    if (why === undefined) continue;
-    process.stdout.write(`src/${file} imports "${imported!}": ${why}\n`);
-    process.exitCode = 1;
+for (const root of ["src", "bench"]) {
+  for (const name of readdirSync(root, { recursive: true, encoding: "utf8" })) {
+    if (!name.endsWith(".ts")) continue;
+    const file = join(root, name);
+    const targets = new Set<string>();
+    graph.set(file, targets);
+    const text = readFileSync(file, "utf8");
+    if (/^src\/(?!gateway\/|api\/schemas\/)/.test(file) && loadsSchemas.test(text)) {
+      process.stdout.write(`${file} loads an API schema, which slows the CLI: use import type\n`);
+      process.exitCode = 1;
+    }
+    for (const [, imported] of text.matchAll(imports)) {
+      if (imported !== "nats") targets.add(join(dirname(file), imported!));
+      const why = root === "src" ? whyNot(name, imported!) : undefined;
+      if (why === undefined) continue;
+      process.stdout.write(`${file} imports "${imported!}": ${why}\n`);
+      process.exitCode = 1;
+    }
   }
 }
 
@@ -66,7 +87,7 @@ for (const file of graph.keys()) reportCycles(file, []);
 /** Searches depth first, and prints a cycle for each import that leads back into `path`. */
 function reportCycles(file: string, path: readonly string[]): void {
   if (path.includes(file)) {
-    const cycle = [...path.slice(path.indexOf(file)), file].map((each) => `src/${each}`);
+    const cycle = [...path.slice(path.indexOf(file)), file];
     process.stdout.write(`Import cycle: ${cycle.join(" → ")}\n`);
     process.exitCode = 1;
   }

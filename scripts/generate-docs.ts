@@ -1,14 +1,15 @@
 /**
  * Writes docs/reference/ and part of the chart's schema from the code. With `--check` it writes
- * nothing, and fails if one of those files is stale or any Markdown file has a broken link or an
- * unknown `weir` command or option.
+ * nothing, and fails if one of those files is stale, a Markdown file has a broken link, or the
+ * docs, the sources, the dashboard or a deployment file names an unknown `weir` command or option.
  */
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { CliContext } from "../src/cli/context.ts";
 import { buildProgram } from "../src/cli/program.ts";
 import { chartSchema, chartSchemaPath } from "./docs/chart-schema.ts";
-import { brokenLinks, unknownCommands } from "./docs/check-markdown.ts";
+import { unknownCommands } from "./docs/check-commands.ts";
+import { brokenLinks } from "./docs/check-markdown.ts";
 import { cliReference } from "./docs/cli-reference.ts";
 import { configReference } from "./docs/config-reference.ts";
 import { metricsReference } from "./docs/metrics-reference.ts";
@@ -28,11 +29,14 @@ if (process.argv.includes("--check")) {
   const problems = pages
     .filter(([path, text]) => !existsSync(path) || readFileSync(path, "utf8") !== text)
     .map(([path]) => `${path}: out of date; run "npm run docs"`);
-  const docs = readdirSync("docs", { recursive: true, encoding: "utf8" });
-  for (const path of [...readdirSync("."), ...docs.map((name) => join("docs", name))]) {
-    if (!path.endsWith(".md")) continue;
+  const below = ["docs", "src", "dashboard", "deploy"].flatMap((top) =>
+    readdirSync(top, { recursive: true, encoding: "utf8" }).map((name) => join(top, name)),
+  );
+  for (const path of [...readdirSync("."), ...below]) {
+    if (!/\.(md|tsx?|ya?ml|tpl|txt|service)$/.test(path)) continue;
     const text = readFileSync(path, "utf8");
-    const found = [...brokenLinks(path, text), ...unknownCommands(program, text)];
+    const links = path.endsWith(".md") ? brokenLinks(path, text) : [];
+    const found = [...links, ...unknownCommands(program, path, text)];
     problems.push(...found.map((problem) => `${path}: ${problem}`));
   }
   for (const problem of problems) process.stdout.write(`${problem}\n`);

@@ -26,7 +26,7 @@ interface Job {
 /** A test file may run a whole cluster, with memory tiers in /dev/shm. */
 const maxJobs = 4;
 /** A job that runs for longer is considered hung. */
-const budgetMs = 15 * 60_000;
+const defaultBudgetMs = 15 * 60_000;
 /** Files per job of slow unit tests: enough to amortise the start of a process. */
 const batchSize = 16;
 
@@ -125,9 +125,9 @@ async function setUp(): Promise<void> {
     );
   }
   if (unmet.length > 0) process.exit(1);
-  // Built programs start faster than the sources.
+  // Built programs start faster than the sources, but coverage is measured only on the sources.
   runScript("scripts/build.sh", "programs");
-  process.env["WEIR_TEST_DIST"] = "1";
+  if (!process.env["NODE_V8_COVERAGE"]) process.env["WEIR_TEST_DIST"] = "1";
   process.env["WEIR_TEST_WITHOUT"] = off.join(",");
   // Starting the S3 server takes longer than most test files, so they all share one.
   if (required.includes("s3")) process.env["WEIR_TEST_S3"] = (await s3Server()).endpoint;
@@ -171,7 +171,7 @@ async function runJob(job: Job): Promise<void> {
 }
 
 function jobsOf(suite: Suite, environment?: NodeJS.ProcessEnv): Job[] {
-  const { name, command, speed } = suite;
+  const { name, command, speed, launcher, budgetMs = defaultBudgetMs } = suite;
   if (command !== undefined) {
     return [{ name, suite, files: [], run: () => runCommand({ name, command, budgetMs, print }) }];
   }
@@ -180,7 +180,8 @@ function jobsOf(suite: Suite, environment?: NodeJS.ProcessEnv): Job[] {
     name: title,
     suite,
     files: specs,
-    run: () => runMocha({ without: off, budgetMs, speed, specs, jobs, environment, print }),
+    run: () =>
+      runMocha({ without: off, budgetMs, speed, specs, jobs, launcher, environment, print }),
   });
   if (suite.sharesProcesses) return [job(name, files, processors)];
   if (speed !== "slow") return files.map((file) => job(`${name}: ${file}`, [file]));

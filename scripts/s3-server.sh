@@ -1,5 +1,5 @@
 #!/bin/sh
-# A real S3 server for tests, benches and the tour: Ceph's RADOS gateway over a monitor and one object store daemon that
+# A real S3 server for tests and benchmarks: Ceph's RADOS gateway over a monitor and one object store daemon that
 # keeps everything in memory, all on loopback and under one directory.
 #
 #   s3-server.sh start DIR [PORT]   prints S3_ENDPOINT=…, S3_ACCESS_KEY=…, S3_SECRET_KEY=…, one per line, when it serves

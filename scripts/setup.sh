@@ -173,7 +173,7 @@ purpose_of() {
     docker.io | debootstrap) echo "builds and runs images in tests" ;;
     container* | runc | iptables | socat | procps | tini | busybox-static)
       echo "part of the Kubernetes test cluster" ;;
-    *) echo "the S3 server of tests and of --s3" ;;
+    *) echo "the S3 server of the tests" ;;
   esac
 }
 

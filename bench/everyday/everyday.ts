@@ -12,8 +12,9 @@ import { clientOf } from "../../src/ufs/s3/client.ts";
 import { s3Server } from "../../test/support/servers/s3-server.ts";
 import { compare, type Figure, figure, percentile, timed } from "../figure.ts";
 import { onInterruption } from "../interruption.ts";
-import type { BenchOptions } from "../main.ts";
+import type { BenchOptions } from "../options.ts";
 import { memoryOf } from "../process-figures.ts";
+import { warmMemory } from "../warm-memory.ts";
 import { runWorkload, type Sample, seaweedFs, type System, Weir } from "./systems.ts";
 
 const rounds = [1, 2, 3];
@@ -24,10 +25,12 @@ const readers = 4;
 const prefetchGets = 32;
 /** Small enough that 300,000 files fit in the default tiers. */
 const scaleFileBytes = 4096;
+/** Enough page cache for three copies of the large file. */
+const largeMemoryBytes = 1536 * 1024 ** 2;
 
 export async function run({ only, files = 300_000 }: BenchOptions): Promise<Figure[]> {
   const directory = await mkdtemp(join(tmpdir(), "weir-bench-everyday-"));
-  const parts = { mount: besideSeaweedFs, cold: coldEpoch, scale: largeEpoch };
+  const parts = { mount: besideSeaweedFs, large: largeFile, cold: coldEpoch, scale: largeEpoch };
   const figures: Figure[] = [];
   try {
     for (const [name, measure] of Object.entries(parts)) {
@@ -43,17 +46,14 @@ export async function run({ only, files = 300_000 }: BenchOptions): Promise<Figu
 async function besideSeaweedFs(directory: string): Promise<Figure[]> {
   const all = async (system: System) => [...(await epochs(system)), ...(await writes(system))];
   const ours = await using(new Weir(join(directory, "weir")), all);
-  const withWriteback = new Weir(join(directory, "writeback"), { WEIR_FUSE_WRITEBACK: "true" });
-  const deferred = await using(withWriteback, writes);
+  const deferring = new Weir(join(directory, "deferred"), { WEIR_FUSE_DEFER_COMMITS: "true" });
+  const deferred = await using(deferring, writes);
   const peers = await using(seaweedFs(join(directory, "seaweedfs")), all);
   const row = (samples: Sample[], name: string, suffix = "") =>
-    compare(medianFigure(name + suffix, named(samples, name)), {
-      name: "SeaweedFS, one replica",
-      value: medianOf(named(peers, name)).value,
-    });
+    compare(medianFigure(name + suffix, named(samples, name)), peerOf(peers, name));
   return [
     ...[...new Set(ours.map((sample) => sample.figure))].map((name) => row(ours, name)),
-    ...["untar", "create", "remove"].map((name) => row(deferred, name, "-writeback")),
+    ...["untar", "create", "remove"].map((name) => row(deferred, name, "-deferred")),
   ];
 }
 
@@ -78,10 +78,42 @@ async function writes(system: System): Promise<Sample[]> {
     samples.push(...(await runWorkload("write", directory)));
     await system.settle();
     await system.remount();
-    samples.push(...(await runWorkload("read", directory)));
     await rm(directory, { recursive: true });
   }
   return samples;
+}
+
+/** Writes and reads one large file. SeaweedFS has one replica, so Weir also runs with one. */
+async function largeFile(directory: string): Promise<Figure[]> {
+  const measure = async (system: System) => {
+    const samples: Sample[] = [];
+    for (const round of rounds) {
+      const path = join(system.mountPoint, `round-${round}`);
+      warmMemory(largeMemoryBytes);
+      samples.push(...(await runWorkload("large", path)));
+      await system.settle();
+      await system.remount();
+      samples.push(...(await runWorkload("read", path)));
+      await rm(path, { recursive: true });
+    }
+    return samples;
+  };
+  const ours = await using(new Weir(join(directory, "weir")), measure);
+  const oneReplica = new Weir(join(directory, "single"), { WEIR_CLIENT_WRITE_REPLICAS: "1" });
+  const single = await using(oneReplica, measure);
+  const peers = await using(seaweedFs(join(directory, "seaweedfs")), measure);
+  const setup = defaults.replace("2 replicas", "1 replica");
+  const write = "large-write";
+  return [
+    ...[write, "large-read"].map((name) =>
+      compare(medianFigure(name, named(ours, name)), peerOf(peers, name)),
+    ),
+    compare(medianFigure(`${write}-single`, named(single, write), setup), peerOf(peers, write)),
+  ];
+}
+
+function peerOf(samples: readonly Sample[], name: string) {
+  return { name: "SeaweedFS, one replica", value: medianOf(named(samples, name)).value };
 }
 
 /** Reads a bucket of which Weir has cached neither names nor data. */

@@ -32,7 +32,7 @@ export interface Sample {
 
 /** Runs one step of workload.py in `directory`. */
 export async function runWorkload(
-  step: "dataset" | "epoch" | "write" | "read",
+  step: "dataset" | "epoch" | "write" | "large" | "read",
   directory: string,
   environment: Environment = {},
 ): Promise<Sample[]> {
@@ -87,7 +87,7 @@ export class Weir implements System {
     const weir = (...args: string[]) =>
       execFileSync(process.execPath, [...programOf("cli"), ...args], this.#options);
     try {
-      if (this.mount.running) weir("fuse", "umount", this.mountPoint);
+      if (this.mount.running) weir("fuse", "unmount", this.mountPoint);
     } finally {
       weir("stop");
       weir("destroy", "--yes");

@@ -3,8 +3,9 @@
 
   workload.py dataset DIR    make the training set: 3,000 files of 100 kB in 30 directories
   workload.py epoch DIR      list the training set, then read and check it in random order with 4 processes
-  workload.py write DIR      untar, create with 8 processes, walk, remove; write one large file
-  workload.py read DIR       read the large file that `write` left
+  workload.py write DIR      untar, create with 8 processes, walk, remove
+  workload.py large DIR      write and fsync one large file
+  workload.py read DIR       read the file that `large` left
 
 The variables SAMPLES and SAMPLE_BYTES change the size of the training set.
 Each figure is one JSON line. `cpuMs` is the CPU time of the whole machine per unit, so run it on a quiet one.
@@ -90,7 +91,10 @@ def write(root):
     with figure("remove", TAR_FILES + CREATES):
         subprocess.run(["rm", "-r", tree, flat], check=True)
         sync_directory(root)
-    time.sleep(5)
+
+
+def large(root):
+    os.makedirs(root)
     chunk = os.urandom(MIB)
     with figure("large-write", LARGE_MIB, "MiB/s"), open(f"{root}/large", "wb", buffering=0) as file:
         for _ in range(LARGE_MIB):
@@ -105,7 +109,7 @@ def read(root):
 
 
 if __name__ == "__main__":
-    verbs = {verb.__name__: verb for verb in (dataset, epoch, write, read)}
+    verbs = {verb.__name__: verb for verb in (dataset, epoch, write, large, read)}
     if len(sys.argv) != 3 or sys.argv[1] not in verbs:
         sys.exit(__doc__)
     verbs[sys.argv[1]](sys.argv[2])

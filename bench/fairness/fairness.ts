@@ -16,7 +16,7 @@ import { s3KeyOf } from "../../test/support/s3-api.ts";
 import { configOfUser } from "../../test/support/users.ts";
 import { type Job, rateOf, withOperation, type Workload, workloads } from "./load.ts";
 import { compare, type Figure, figure, percentile } from "../figure.ts";
-import type { BenchOptions } from "../main.ts";
+import type { BenchOptions } from "../options.ts";
 
 const flooder = fileURLToPath(new URL("flooder.ts", import.meta.url));
 const modestStreams = 2;

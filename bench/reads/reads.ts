@@ -20,17 +20,17 @@ import {
   type DataSet,
   SyntheticBucket,
 } from "../../test/support/servers/synthetic-bucket.ts";
+import { chosen } from "../chosen.ts";
 import { compare, type Figure, figure, percentile, shown } from "../figure.ts";
 import { onInterruption } from "../interruption.ts";
-import type { BenchOptions } from "../main.ts";
+import type { BenchOptions } from "../options.ts";
 import { busyMs, memoryOf } from "../process-figures.ts";
 import { prepareQuery } from "./parquet.ts";
-import { type BucketReader, plainGets, rclone, WeirReader } from "./systems.ts";
+import { type BucketReader, distance, plainGets, rclone, WeirReader } from "./systems.ts";
 
 const sharedCases = ["sample", "epoch", "flat", "headers", "ranges", "scan", "duckdb"] as const;
 const allCases = [...sharedCases, "oversized", "scale"];
 const allSystems = ["local", "remote", "plain", "rclone"];
-const distance = { latencyMs: 30, bytesPerSecond: 50e6 };
 /** The cached passes of these cases wait for the default sync interval to end. */
 const agedCases = new Set(["sample", "epoch"]);
 const ageMs = 60_000;
@@ -286,10 +286,4 @@ function isWeir(system: string): boolean {
 
 function settingsOf(system: string): object {
   return { client: { shortCircuit: system === "local" } };
-}
-
-function chosen(names: readonly string[], all: readonly string[]): readonly string[] {
-  const unknown = names.find((name) => !all.includes(name));
-  if (unknown !== undefined) throw new Error(`expected one of ${all.join(", ")}, not "${unknown}"`);
-  return names.length > 0 ? names : all;
 }

@@ -9,6 +9,9 @@ import { type RaftProgress, raftProgress } from "../../test/support/raft-progres
 import type { SyntheticBucket } from "../../test/support/servers/synthetic-bucket.ts";
 import { Weir } from "../everyday/systems.ts";
 
+/** How far away the bucket is. */
+export const distance = { latencyMs: 30, bytesPerSecond: 50e6 };
+
 export interface BucketReader {
   start(): Promise<unknown>;
   /** Returns the directory or the URL that holds the keys of the bucket `name`. */

@@ -70,8 +70,10 @@ export async function fillState(filling: Filling): Promise<InodeId[]> {
   const { index } = await metastore.flush();
   await metastore.close();
   const journal = await openJournal({
-    ...{ ...shared, directory: join(dataDir, "journal") },
-    ...{ segmentBytes: 64 * 1024 ** 2, reservedDiskBytes: 0 },
+    ...shared,
+    directory: join(dataDir, "journal"),
+    segmentBytes: 64 * 1024 ** 2,
+    reservedDiskBytes: 0,
   });
   await journal.reset(index as Index, term as Term);
   await journal.close();

@@ -2,7 +2,7 @@
 import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { MasterCluster } from "../../test/integration/support/master-cluster.ts";
 import { compare, type Figure, figure, type Peer, shown } from "../figure.ts";
-import type { BenchOptions } from "../main.ts";
+import type { BenchOptions } from "../options.ts";
 import { type Longest, PauseWatch } from "./pause-watch.ts";
 import { confine, cpuUs, ownProcessors } from "../process-figures.ts";
 

@@ -17,8 +17,6 @@ import { mkdtemp, readdir, stat } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { loadConfig } from "../../src/lib/config/config.ts";
-import { natsServerConfig } from "../../src/security/nats-logins/config.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
@@ -32,12 +30,11 @@ import {
 import { eventually } from "../../test/support/eventually.ts";
 import { damageIn } from "../../test/support/fsck.ts";
 import { ControlledProcess, programOf } from "../../test/support/local-cluster.ts";
-import { startNatsServer, type TestNatsServer } from "../../test/support/servers/nats-server.ts";
 import { buildForBench } from "../build.ts";
 import { type Figure, shown } from "../figure.ts";
 import { fillState } from "./filled-state.ts";
 import { onInterruption } from "../interruption.ts";
-import type { BenchOptions } from "../main.ts";
+import type { BenchOptions } from "../options.ts";
 import { longestOf } from "./pause-watch.ts";
 import { memoryOf } from "../process-figures.ts";
 import { Joins } from "./join.ts";
@@ -79,10 +76,9 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
     master: { retainedEntries },
   });
   let connection: MasterConnection | undefined;
-  let nats: TestNatsServer | undefined;
   let worker: ControlledProcess | undefined;
   const goOn = onInterruption(() => {
-    for (const each of [...cluster.masters, worker, nats]) each?.signal("SIGKILL");
+    for (const each of [...cluster.masters, worker]) each?.signal("SIGKILL");
     // Retry, because dying processes may still create files.
     rmSync(directory, { recursive: true, force: true, maxRetries: 10 });
   });
@@ -96,16 +92,13 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
     }
     connection = cluster.connect();
     // A worker must write back the directories, or recursive operations would wait on the backlog.
-    const config = loadConfig({ flags: { security: cluster.security } });
-    nats = await startNatsServer({ config: await natsServerConfig(config) });
-    worker = workerOf(cluster, nats.url);
+    worker = workerOf(cluster);
     worker.start();
     await worker.ready(firstStartMs);
     return await new Scale(cluster, connection, options).measure();
   } finally {
     connection?.close();
     await worker?.kill();
-    await nats?.stop();
     await cluster.close();
     goOn();
   }
@@ -121,7 +114,10 @@ async function fill(cluster: MasterCluster, { files = defaultFiles }: BenchOptio
   await master!.stop();
   const begin = performance.now();
   const directories = await fillState({
-    ...{ dataDir: cluster.dataDir(0), files, filesPerDirectory, nameOf },
+    dataDir: cluster.dataDir(0),
+    files,
+    filesPerDirectory,
+    nameOf,
   });
   const seconds = (performance.now() - begin) / 1000;
   process.stderr.write(`${String(files)} files were put into the state in ${shown(seconds)} s\n`);
@@ -130,7 +126,7 @@ async function fill(cluster: MasterCluster, { files = defaultFiles }: BenchOptio
   return directories;
 }
 
-function workerOf(cluster: MasterCluster, natsUrl: string): ControlledProcess {
+function workerOf(cluster: MasterCluster): ControlledProcess {
   const directory = join(cluster.directory, "worker");
   const tiers = [{ medium: "SSD", directories: [join(directory, "ssd")], quotaBytes: 2 ** 28 }];
   return new ControlledProcess({
@@ -139,7 +135,6 @@ function workerOf(cluster: MasterCluster, natsUrl: string): ControlledProcess {
     args: [...programOf("worker"), "--config", cluster.configPath],
     logPath: join(cluster.directory, "worker.log"),
     environment: {
-      WEIR_NATS_URLS: JSON.stringify([natsUrl]),
       WEIR_WORKER_TIERS: JSON.stringify(tiers),
       WEIR_WORKER_DATA_DIR: join(directory, "data"),
       WEIR_WORKER_SCRATCH_DIR: join(directory, "scratch"),

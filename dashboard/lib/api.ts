@@ -1,5 +1,5 @@
 /** Calls the REST API with the session's token. */
-import type { ProblemDetails } from "../../src/gateway/http/schemas/common.ts";
+import type { ProblemDetails } from "../../src/api/schemas/common.ts";
 import { type Query, withQuery } from "./router.ts";
 import { session, signOut } from "./session.ts";
 

@@ -1,7 +1,7 @@
 /** The cluster's state and problems. The shell polls them once, for all screens. */
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
-import type { Cluster, ProblemList } from "../../src/gateway/http/schemas/cluster.ts";
+import type { Cluster, ProblemList } from "../../src/api/schemas/cluster.ts";
 import type { Resource } from "./poll.ts";
 
 interface Health {

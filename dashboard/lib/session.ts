@@ -4,7 +4,7 @@
  */
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
-import type { Whoami } from "../../src/gateway/http/schemas/whoami.ts";
+import type { Whoami } from "../../src/api/schemas/whoami.ts";
 import { Store } from "./store.ts";
 
 const storageKey = "weir.token";

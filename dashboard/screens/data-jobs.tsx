@@ -1,7 +1,7 @@
 /** Running and recent data jobs, with their progress and failures. */
 import { ListChecks, Play } from "lucide-preact";
 import { useState } from "preact/hooks";
-import type { DataJob, DataJobList } from "../../src/gateway/http/schemas/data-jobs.ts";
+import type { DataJob, DataJobList } from "../../src/api/schemas/data-jobs.ts";
 import { Action } from "../components/actions.tsx";
 import { Card, Page } from "../components/layout.tsx";
 import { Badge, Empty, Loaded, Meter, type Tone } from "../components/status.tsx";

@@ -1,7 +1,7 @@
 /** The frame around every screen: navigation, cluster-wide warnings and focus handling. */
 import { Compass, Lock } from "lucide-preact";
 import { useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
-import type { Cluster, ProblemList } from "../../src/gateway/http/schemas/cluster.ts";
+import type { Cluster, ProblemList } from "../../src/api/schemas/cluster.ts";
 import { Toast } from "../components/actions.tsx";
 import { Page } from "../components/layout.tsx";
 import { Empty, Notice } from "../components/status.tsx";

@@ -3,10 +3,9 @@ masters:
   - { name: master-1, host: master-1, rpcPort: 19998, raftPort: 19200 }
   - { name: master-2, host: master-2, rpcPort: 19998, raftPort: 19200 }
   - { name: master-3, host: master-3, rpcPort: 19998, raftPort: 19200 }
-nats:
-  urls: ["nats://nats-1:4222", "nats://nats-2:4222", "nats://nats-3:4222"]
 worker:
   port: 29999
+  nats: { port: 4222 }
   tiers:
-    - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 268435456 }
-    - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10737418240 }
+    - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 256MiB }
+    - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10GiB }

@@ -83,6 +83,14 @@ groups:
           summary: "Lost workers: {{ $value }}"
           runbook: docs/operations/monitoring.md#weirworkerlost
 
+      - alert: WeirNatsDown
+        expr: max by (cluster) (weir_cluster_problems{kind="natsDown"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A worker cannot reach its NATS server, so it serves only local clients"
+          runbook: docs/operations/monitoring.md#weirnatsdown
+
       - alert: WeirCpuStarved
         expr: avg_over_time(weir_cpu_starved[5m]) > 0.5
         for: 5m
@@ -164,7 +172,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Jobs, tree operations or replica copies are retried without progress"
+          summary: "Lineage jobs, data jobs or replica copies are retried without progress"
           runbook: docs/operations/monitoring.md#weirworkstuck
 
       - alert: WeirSpillFailing

@@ -79,7 +79,9 @@ async function readStored(stores: readonly Store[], path: string): Promise<Bytes
       ? { kind: "absent" }
       : { kind: "bytes", length: bytes.length, checksums: checksumsOf(bytes) };
   return {
-    ...{ client: storeReader, calledNs, returnedNs: process.hrtime.bigint() },
+    client: storeReader,
+    calledNs,
+    returnedNs: process.hrtime.bigint(),
     input: { kind: "read", path, from: 0, length: wholeFile },
     result: { kind: "ok", output },
   };

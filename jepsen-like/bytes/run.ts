@@ -97,9 +97,11 @@ function judge(
       ];
     }),
     shown: {
-      ...{ history, faults },
+      history,
+      faults,
       violations: violations.map(({ explanation, operation }) => ({
-        ...{ explanation: `${operation.input.path}: ${explanation}`, operations: [operation] },
+        explanation: `${operation.input.path}: ${explanation}`,
+        operations: [operation],
       })),
       isWrite: ({ input }) => !["read", "settle"].includes((input as BytesOperation["input"]).kind),
     },

@@ -25,7 +25,8 @@ export function checkRebuilt(history: readonly Op[]): Violation<Op>[] {
     const { input, result, client } = operation;
     if (input.kind !== "read") return [];
     const validationError = (explanation: string) => ({
-      ...{ explanation: `${input.path} ${explanation}`, operations: [operation] },
+      explanation: `${input.path} ${explanation}`,
+      operations: [operation],
     });
     if (result.kind !== "ok") {
       if (client === lastReader) return validationError(`was not recomputed: ${result.code}`);

@@ -72,7 +72,8 @@ function validationErrorOf<Of extends Transaction>(
 ): Anomaly<Of> | undefined {
   const writerOf = (element: string) => writers.get(wordOf(key, element));
   const anomaly = (name: string, explanation: string, ...others: Of[]) => ({
-    ...{ name, explanation: `a read of ${key} ${explanation}` },
+    name,
+    explanation: `a read of ${key} ${explanation}`,
     transactions: [reader, ...others],
   });
   const strange = elements.find((element) => writerOf(element) === undefined);

@@ -7,7 +7,7 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync } from "node:fs";
-import { writeFile } from "node:fs/promises";
+import { readFile, writeFile } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
 import type { Host } from "../../test/support/local-cluster.ts";
 import { compile, run } from "./command.ts";
@@ -18,6 +18,13 @@ const subnet = "198.18.0";
 export const bridgeAddress = `${subnet}.1`;
 /** The frame delay program (late.c), in the run's private /run. */
 const late = "/run/weir-late";
+
+/** The names of a run's processes. */
+export interface Names {
+  readonly masters: readonly string[];
+  readonly workers: readonly string[];
+  readonly clients: readonly string[];
+}
 
 export type Link = readonly [from: string, to: string];
 
@@ -166,6 +173,30 @@ export class Network implements Links {
 
   async restoreSpeed(host: string): Promise<void> {
     await run(["tc", "qdisc", "del", "dev", host, "root"]);
+  }
+
+  /**
+   * Limits a host's link in both directions. Unlike `slow`, it keeps queues short.
+   * @throws Error if the kernel has no token bucket filter
+   */
+  async limit(host: string, bytesPerSecond: number): Promise<void> {
+    const limits = ["tbf", "rate", `${bytesPerSecond}bps`, "burst", "128kb", "latency", "100ms"];
+    await run(["tc", "qdisc", "add", "dev", host, "root", ...limits]);
+    await run(["tc", "-n", host, "qdisc", "add", "dev", "eth0", "root", ...limits]);
+  }
+
+  /**
+   * Returns the bytes that the hosts and the harness have sent to each other. Segmentation offload
+   * makes packets large, so their headers weigh less than on a wire.
+   */
+  async carriedBytes(): Promise<number> {
+    const rows = (await readFile("/proc/self/net/dev", "latin1")).split("\n");
+    return rows.reduce((sum, row) => {
+      const [name = "", ...fields] = row.trim().split(/[: ]+/);
+      // The bridge's end of a host's link receives what the host sends.
+      const sent = this.#hosts.has(name) ? fields[0] : name === "bridge0" ? fields[8] : 0;
+      return sum + Number(sent);
+    }, 0);
   }
 
   /** Writes the rules atomically. Writes are serialized, so the latest rules win. */

@@ -6,18 +6,11 @@ import { lacks } from "../lacks.ts";
 import { type Bucket, makeBucket } from "./bucket.ts";
 import { Disk } from "./disk.ts";
 import { Machine } from "./machine.ts";
-import { bridgeAddress, Network } from "./network.ts";
+import { bridgeAddress, type Names, Network } from "./network.ts";
 import { Proxies } from "./proxies.ts";
 
 /** Disk size for a master's journal and metastore, or for a worker's tiers. */
 const diskBytes = 384 * 2 ** 20;
-
-/** The names of a run's processes. */
-export interface Names {
-  readonly masters: readonly string[];
-  readonly workers: readonly string[];
-  readonly clients: readonly string[];
-}
 
 export interface Surroundings {
   readonly links: Network | Proxies;
@@ -53,8 +46,8 @@ export async function surround(options: SurroundOptions): Promise<Surroundings> 
   };
 
   const links = lacks("netns")
-    ? await Proxies.create(masters, [...workers, ...clients])
-    : await Network.create([...masters, ...workers, ...clients, "nats"]);
+    ? await Proxies.create(names)
+    : await Network.create([...masters, ...workers, ...clients]);
   atTheEnd(() => links.close());
   if (links instanceof Network) await madeFor("shaping", () => links.probe());
 

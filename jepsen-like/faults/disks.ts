@@ -13,7 +13,7 @@ import { one, some, together, type Victims } from "./victims.ts";
 export const copyFaults = ["fail-worker-disk", "cut-worker-power", "damage-blocks"] as const;
 
 export function diskStrikes({ cluster, gateways, disks }: Victims) {
-  const { masters, workers, nats } = cluster;
+  const { masters, workers } = cluster;
   /** Fails all I/O on the process's disk until the simulated reboot. */
   const fail = async (owner: ControlledProcess): Promise<Struck> => {
     needRunning(owner);
@@ -43,11 +43,10 @@ export function diskStrikes({ cluster, gateways, disks }: Victims) {
       // Cutting the disks takes a while, in which write-back must not catch up.
       for (const each of all) each.pause();
       await Promise.all(owners.map(({ name }) => disks.get(name)!.cutPower()));
-      await Promise.all([...all, nats].map((each) => each.kill()));
+      await Promise.all(all.map((each) => each.kill()));
       const heal = async () => {
         await Promise.all(owners.map(({ name }) => disks.get(name)!.restorePower()));
         await Promise.all(workers.map(({ name }) => wipe(join(cluster.directory, name, "mem"))));
-        nats.start();
         await Promise.all(all.map(startAgain));
       };
       return { victim: "all machines", heal };

@@ -28,8 +28,12 @@ export function cutStrikes(victims: Victims) {
     ...(Object.fromEntries(ofMasters) as Strikes<keyof typeof shapes>),
     // The worker keeps serving, but cannot know whether it may still write to a UFS.
     "isolate-worker": (random) => part([one(workers, random)], masters),
-    "cut-worker": (random) => part([one(workers, random)], ["nats"]),
-    "cut-clients": () => part(clients, ["nats"]),
+    // The masters still hear from the worker, and so keep offering it.
+    "cut-worker": (random) => {
+      const victim = one(workers, random);
+      return part([victim], [...workers.filter((name) => name !== victim), ...clients]);
+    },
+    "cut-clients": () => part(clients, workers),
   } satisfies Strikes;
 }
 
@@ -63,6 +67,8 @@ export function packetStrikes({ links, names: { masters, workers, clients } }: V
     },
     "delay-packets": (random) => together(some(masters, random).map((host) => delay(host, random))),
     "slow-links": (random) => together(some(masters, random).map((host) => slow(host, random))),
-    "slow-nats": (random) => one([delay, slow], random)("nats", random),
+    // A NATS server shares its worker's host.
+    "slow-nats": (random) =>
+      together(some(workers, random).map((host) => one([delay, slow], random)(host, random))),
   } satisfies Strikes;
 }

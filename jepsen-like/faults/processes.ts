@@ -1,6 +1,7 @@
 /** Faults that kill, pause and restart processes. */
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
+import { type ProcessIdentity, signalProcess } from "../../src/lib/os/process-identity.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import type { ControlledProcess } from "../../test/support/local-cluster.ts";
 import { leaderOf } from "../masters.ts";
@@ -15,7 +16,7 @@ export const longestStartMs = 120_000;
 const unawareMs = 700;
 
 export function processStrikes(victims: Victims) {
-  const { masters, workers, nats, directory } = victims.cluster;
+  const { masters, workers, directory } = victims.cluster;
   const leader = async () => {
     const name = await leaderOf(victims.masters);
     return masters.find((master) => master.name === name);
@@ -41,8 +42,7 @@ export function processStrikes(victims: Victims) {
     "kill-worker": (random) => kill(one(workers, random)),
     // Replaces workers with new ones that have empty disks.
     "lose-workers": (random) => together(some(workers, random).map(lose)),
-    // NATS prints no READY line. Its clients reconnect by themselves.
-    "kill-nats": async () => ({ ...(await kill(nats)), heal: async () => nats.start() }),
+    "kill-nats": (random) => strikeNatsServers(some(workers, random), "SIGKILL", awaitSuccessor),
 
     "pause-leader": async () => {
       const victim = await leader();
@@ -65,7 +65,10 @@ export function processStrikes(victims: Victims) {
     },
     "pause-some": (random) => together(some(masters, random).map(pause)),
     "pause-worker": (random) => pause(one(workers, random)),
-    "pause-nats": () => pause(nats),
+    "pause-nats": (random) =>
+      strikeNatsServers(some(workers, random), "SIGSTOP", async (_, server) => {
+        signalProcess(server, "SIGCONT");
+      }),
 
     // A graceful rolling restart, as in an upgrade.
     "restart-masters": async () => {
@@ -77,6 +80,27 @@ export function processStrikes(victims: Victims) {
       return { victim: "all masters, in turn", heal: () => Promise.resolve() };
     },
   } satisfies Strikes;
+}
+
+/** Signals the NATS servers of these workers. Other faults may have left a worker without one. */
+async function strikeNatsServers(
+  workers: readonly ControlledProcess[],
+  signal: NodeJS.Signals,
+  heal: (worker: ControlledProcess, server: ProcessIdentity) => Promise<void>,
+): Promise<Struck | undefined> {
+  const struck = workers.flatMap((worker) => {
+    const server = worker.natsServer;
+    if (server === undefined) return [];
+    signalProcess(server, signal);
+    return Promise.resolve({ victim: `NATS of ${worker.name}`, heal: () => heal(worker, server) });
+  });
+  return struck.length > 0 ? await together(struck) : undefined;
+}
+
+/** A worker must restart its NATS server by itself. */
+async function awaitSuccessor(worker: ControlledProcess, killed: ProcessIdentity): Promise<void> {
+  const isReplaced = () => !worker.running || (worker.natsServer ?? killed).pid !== killed.pid;
+  await eventually(`${worker.name} to restart its NATS server`, isReplaced, longestStartMs);
 }
 
 /** Restarts a process and waits until it is ready. @throws Error with its log if it exits */

@@ -16,7 +16,7 @@ const busyProcesses = 40;
 const [quotaUs, periodUs] = [10_000, 100_000];
 
 export function starvationStrikes({ cluster, gateways }: Victims, mounts: readonly ClientMount[]) {
-  const all = [cluster.nats, ...cluster.masters, ...cluster.workers, ...gateways];
+  const all = [...cluster.masters, ...cluster.workers, ...gateways];
   all.push(...mounts.map(({ supervisor }) => supervisor));
   return {
     "busy-cpus": compete,
@@ -46,7 +46,8 @@ async function compete(): Promise<Struck> {
 async function limit(victim: ControlledProcess): Promise<Struck> {
   const isV1 = existsSync("/sys/fs/cgroup/cpu/cpu.cfs_quota_us");
   const root = isV1 ? "/sys/fs/cgroup/cpu" : "/sys/fs/cgroup";
-  const pids = [victim.pid!, ...victim.servers.map(({ pid }) => pid)];
+  const children = [...victim.servers, victim.natsServer].flatMap((each) => each?.pid ?? []);
+  const pids = [victim.pid!, ...children];
   const line = isV1 ? /^\d+:(?:[^:]*,)?cpu(?:,[^:]*)?:(.*)$/m : /^0::(.*)$/m;
   const home = join(root, line.exec(await readFile("/proc/self/cgroup", "utf8"))![1]!);
   const group = join(root, `weir-limit-${randomUUID()}`);

@@ -2,7 +2,8 @@
 import type { Random } from "../../src/lib/clock.ts";
 import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import type { ControlledProcess, LocalCluster } from "../../test/support/local-cluster.ts";
-import type { Names, Surroundings } from "../cluster/surroundings.ts";
+import type { Names } from "../cluster/network.ts";
+import type { Surroundings } from "../cluster/surroundings.ts";
 import type { Struck } from "../nemesis.ts";
 
 export interface Victims extends Surroundings {

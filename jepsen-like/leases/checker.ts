@@ -7,7 +7,7 @@ export type Action =
   | {
       readonly kind: "change";
       readonly content: string | null;
-      /** True if a `writeback` mount was not asked to sync the change. */
+      /** True if a `defer_commits` mount was not asked to sync the change. */
       readonly isQueued: boolean;
       /** True if the name keeps its inode. */
       readonly isInPlace: boolean;

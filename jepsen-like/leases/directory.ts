@@ -5,8 +5,8 @@ import { sleep } from "../../src/lib/clock.ts";
 import type { ClientStart } from "../client-start.ts";
 import type { Action, LeaseOperation } from "./checker.ts";
 
-/** Every second mount has the `writeback` option. */
-export function hasWriteback(mount: number): boolean {
+/** Every second mount has the `defer_commits` option. */
+export function defersCommits(mount: number): boolean {
   return mount % 2 === 1;
 }
 
@@ -56,12 +56,12 @@ export class Directory {
     );
   }
 
-  /** Creates a file without syncing it, even on a `writeback` mount. */
+  /** Creates a file without syncing it, even on a `defer_commits` mount. */
   writeUnsynced(name: string, content: string): Promise<boolean> {
     const action = {
       kind: "change",
       content,
-      isQueued: hasWriteback(this.#mount),
+      isQueued: defersCommits(this.#mount),
       isInPlace: false,
     } as const;
     return this.#record(name, action, (path) => fs.writeFile(path, content));
@@ -120,7 +120,7 @@ export class Directory {
   }
 
   async #sync(): Promise<void> {
-    if (!hasWriteback(this.#mount)) return;
+    if (!defersCommits(this.#mount)) return;
     const directory = await fs.open(this.#path);
     await directory.sync().finally(() => directory.close());
   }

@@ -1,6 +1,7 @@
 /**
- * Runs the "leases" workload: two FUSE mounts, one with `writeback`, use the same directories while
- * they are paused, cut off from the masters or given a wrong clock rate, and while leaders change.
+ * Runs the "leases" workload: two FUSE mounts, one with `defer_commits`, use the same directories
+ * while they are paused, cut off from the masters or given a wrong clock rate, and while leaders
+ * change.
  */
 import { ChangeFeed } from "../../src/client/metadata/change-feed.ts";
 import { systemClock } from "../../src/lib/clock.ts";
@@ -11,7 +12,9 @@ import { verdictOf, wrongWith } from "../verdict.ts";
 import type { Verdict, Workload } from "../workload.ts";
 import { type Setup, withWorld, workUnderFaults, type World } from "../world.ts";
 import { checkLeases, type Input, type LeaseOperation } from "./checker.ts";
-import { hasWriteback } from "./directory.ts";
+import { defersCommits } from "./directory.ts";
+import { Watches } from "../../src/client/metadata/watches.ts";
+import { leaseRecallsTopic } from "../../src/rpc/protocol/master/feed.ts";
 
 /** A run proves little unless this share of its directories was leased and then recalled. */
 const minRecalledShare = 0.5;
@@ -25,7 +28,7 @@ const usualFaults: readonly FaultKind[] = [
 
 const setup: Setup = {
   mounted: () => true,
-  mountEnvironment: (client) => ({ WEIR_FUSE_WRITEBACK: String(hasWriteback(client)) }),
+  mountEnvironment: (client) => ({ WEIR_FUSE_DEFER_COMMITS: String(defersCommits(client)) }),
   skewsMounts: true,
 };
 
@@ -41,10 +44,18 @@ export const leases: Workload = {
 async function runIn(world: World): Promise<Verdict> {
   const recalled = new Set<number>();
   const ignore = () => undefined;
+  const watches = new Watches(systemClock);
+  watches.isNeeded = () => true;
+  watches.add(leaseRecallsTopic, 0);
   const feed = new ChangeFeed({
-    ...{ masters: world.masters.each, clock: systemClock, logger: silentLogger },
+    masters: world.masters.each,
+    watches,
+    clock: systemClock,
+    logger: silentLogger,
     listener: {
-      ...{ onGap: ignore, onLive: ignore, onConfirmed: ignore },
+      onGap: ignore,
+      onLive: ignore,
+      onConfirmed: ignore,
       onChange: ({ leaseRecalls = [] }) => {
         for (const { directory } of leaseRecalls) recalled.add(directory);
       },

@@ -142,7 +142,7 @@ export const plantedBugs: readonly PlantedBug[] = [
     bug: {
       name: "evicts the only replica",
       file: "src/worker/eviction/eviction.ts",
-      find: "return !candidate.kept && isMovable(candidate);",
+      find: "return !candidate.dirty && isMovable(candidate);",
       replace: "return isMovable(candidate);",
     },
     workload: "bytes",
@@ -183,9 +183,9 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "skips the recall of a directory lease",
-      file: "src/master/state/machine.ts",
-      find: "recallsFor(scope.state, claims, request.session);",
-      replace: "recallsFor(scope.state, claims, request.session).filter((r) => r.keepsShared);",
+      file: "src/master/state/directory-leases/user-recalls.ts",
+      find: "recallsFor(reader, claims, own);",
+      replace: "recallsFor(reader, claims, own).filter((r) => r.keepsShared);",
     },
     workload: "leases",
     nemesis: "none",

@@ -132,7 +132,9 @@ let directories = 0;
 async function costOf(task: Task, world: World, admin: WeirClient): Promise<Cost> {
   const bucket = world.bucket!;
   const context = {
-    ...{ admin, bucket, mountPoint: world.mountPoints.get(0)! },
+    admin,
+    bucket,
+    mountPoint: world.mountPoints.get(0)!,
     directory: `${task.name}-${directories++}`,
     size: world.options.seconds >= fullSeconds ? fullSize : reducedSize,
   };

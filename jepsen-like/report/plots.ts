@@ -44,7 +44,8 @@ export function latencyPlot(run: Plotted): string {
     all.map(({ milliseconds }) => milliseconds).toSorted((a, b) => a - b),
   );
   const line = (name: string, colour: string, share: number): Line => ({
-    ...{ name, colour },
+    name,
+    colour,
     values: sorted.map((all) => (all.length === 0 ? undefined : quantile(all, share))),
   });
   const lines = [
@@ -59,7 +60,8 @@ export function latencyPlot(run: Plotted): string {
 export function ratePlot(run: Plotted): string {
   const { seconds } = spanOf(run);
   const line = (name: string, colour: string, kind: "ok" | "failed" | "unknown"): Line => ({
-    ...{ name, colour },
+    name,
+    colour,
     values: stepsOf(run, kind).map((all) => (all.length * steps) / seconds),
   });
   const lines = [

@@ -31,8 +31,12 @@ export async function writeReport<Of extends ShownOperation>(
   }
   const { workload, seed, isGood, faults, violations } = run;
   const summary: Summary = {
-    ...{ workload, seed, isGood, operations },
-    ...{ faults: faults.length, violations: violations.length },
+    workload,
+    seed,
+    isGood,
+    operations,
+    faults: faults.length,
+    violations: violations.length,
     unavailability: unavailabilityOf(run),
     pooled: unavailabilityOf({
       ...run,

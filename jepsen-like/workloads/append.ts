@@ -80,7 +80,11 @@ function transactionOf(operation: Op): Transaction & { readonly operation: Op } 
   const key = input.file;
   const lines = result.kind === "ok" && result.output.kind === "lines" ? result.output.lines : [];
   return {
-    ...{ operation, client, calledNs, returnedNs, outcome: result.kind },
+    operation,
+    client,
+    calledNs,
+    returnedNs,
+    outcome: result.kind,
     appends: input.kind === "append" ? [{ key, elements: input.lines }] : [],
     reads: input.kind === "read" && result.kind === "ok" ? [{ key, elements: lines }] : [],
   };
@@ -92,8 +96,16 @@ async function makeFiles(options: Options, stay: bigint): Promise<boolean> {
   if (parent === undefined) return false;
   const making = Array.from({ length: fileCount }, (_, i) =>
     execute(options.session, {
-      ...{ kind: "create", parent, name: `${String(stay)}-${String(i)}`, fileKind: "file" },
-      ...{ mode: 0o666, uid: 0, gid: 0, target: undefined, lease: false, exclusive: false },
+      kind: "create",
+      parent,
+      name: `${String(stay)}-${String(i)}`,
+      fileKind: "file",
+      mode: 0o666,
+      uid: 0,
+      gid: 0,
+      target: undefined,
+      lease: false,
+      exclusive: false,
       writeType: undefined,
     }),
   );

@@ -127,8 +127,12 @@ async function answered(
   }
   const [sourceName, targetName] = [String(input.coin), String(input.coin)];
   const { position } = await execute(options.session, {
-    ...{ kind: "rename", sourceParent: accounts.get(input.from)!, sourceName },
-    ...{ targetParent: accounts.get(input.to)!, targetName, noReplace: true },
+    kind: "rename",
+    sourceParent: accounts.get(input.from)!,
+    sourceName,
+    targetParent: accounts.get(input.to)!,
+    targetName,
+    noReplace: true,
   });
   return { kind: "ok", position, output: { kind: "done" } };
 }
@@ -137,7 +141,10 @@ async function answered(
 async function enter(options: Options, directory: InodeId): Promise<Accounts | undefined> {
   const { session, masters, client } = options;
   const mark = (name: string): ClientCommand => ({
-    ...{ kind: "setXattr", inode: directory, name, how: "create" },
+    kind: "setXattr",
+    inode: directory,
+    name,
+    how: "create",
     value: Buffer.from(String(client)),
   });
   try {
@@ -172,8 +179,17 @@ async function enter(options: Options, directory: InodeId): Promise<Accounts | u
 
 function making(fileKind: "directory" | "file", parent: InodeId, name: string): ClientCommand {
   return {
-    ...{ kind: "create", parent, name, fileKind, mode: 0o755, uid: 0, gid: 0 },
-    ...{ target: undefined, lease: false, exclusive: true, writeType: undefined },
+    kind: "create",
+    parent,
+    name,
+    fileKind,
+    mode: 0o755,
+    uid: 0,
+    gid: 0,
+    target: undefined,
+    lease: false,
+    exclusive: true,
+    writeType: undefined,
   };
 }
 

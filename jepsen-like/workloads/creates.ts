@@ -79,8 +79,16 @@ async function create(
 ): Promise<Answer<CreatesOutput>> {
   // The name is unique, so `AlreadyExists` means that the request executed twice.
   const { position, status } = await execute(session, {
-    ...{ kind: "create", parent: directory, name, fileKind: "file", mode: 0o644 },
-    ...{ uid: 0, gid: 0, target: undefined, lease: false, exclusive: true },
+    kind: "create",
+    parent: directory,
+    name,
+    fileKind: "file",
+    mode: 0o644,
+    uid: 0,
+    gid: 0,
+    target: undefined,
+    lease: false,
+    exclusive: true,
     writeType: "MUST_CACHE",
   });
   return { kind: "ok", position, output: { kind: "created", inode: status!.inode } };

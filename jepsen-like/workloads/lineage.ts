@@ -99,7 +99,8 @@ function record(
 ) {
   return perform(options, { kind: "record", ...next }, async (): Promise<Answer<LineageOutput>> => {
     await weir.recordLineage({
-      ...{ inputs: [of.path], outputs: [next.path] },
+      inputs: [of.path],
+      outputs: [next.path],
       job: { argv: ["sh", "-c", script, "sh", "{in}", "{out}", line] },
     });
     return { kind: "ok", position: 0, output: { kind: "done" } };

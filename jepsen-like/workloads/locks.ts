@@ -9,7 +9,7 @@ import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, Position, SessionId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { ClientCommand } from "../../src/rpc/protocol/client-commands.ts";
-import { unwrap } from "../../src/rpc/protocol/command-result.ts";
+import { type Done, unwrap } from "../../src/rpc/protocol/command-result.ts";
 import { endless } from "../../src/rpc/inode-rules/locks.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../test/support/eventually.ts";
@@ -35,7 +35,7 @@ type Options = ClientOptions<LocksInput, LocksOutput>;
 /** Executes commands exactly once in a private session. */
 interface Holder {
   readonly session: SessionId;
-  execute(command: ClientCommand): Promise<{ position: number; id: number | undefined }>;
+  execute(command: ClientCommand): Promise<Done & { position: number }>;
   /** Ends the session, which releases its locks. */
   end(): Promise<void>;
 }
@@ -110,7 +110,10 @@ async function holdOnce(options: Options, holder: Holder, stay: Stay): Promise<b
   if (result.kind !== "ok") return false;
   if (result.output.kind !== "done") return true;
   const use: ClientCommand = {
-    ...{ kind: "setXattr", inode, name: `user.${hold}`, how: "set" },
+    kind: "setXattr",
+    inode,
+    name: `user.${hold}`,
+    how: "set",
     value: Buffer.from(hold),
   };
   const remove: ClientCommand = { kind: "removeXattr", inode, name: `user.${hold}` };
@@ -154,9 +157,9 @@ function lock(
   return perform(options, input, () =>
     orRefused(["Locked", "Deadlock"], async () => {
       const waits = options.random.below(2) === 0;
-      const { position, id } = await holder.execute({ kind: "lock", inode, ...wanted, waits });
-      if (id !== undefined) {
-        await awaitLock(options, holder, { inode, wanted, wait: id as Position });
+      const { position, wait } = await holder.execute({ kind: "lock", inode, ...wanted, waits });
+      if (wait !== undefined) {
+        await awaitLock(options, holder, { inode, wanted, wait });
       }
       return { kind: "ok", position, output: { kind: "done" } };
     }),
@@ -182,9 +185,9 @@ async function awaitLock(
     if (await isHeld()) return;
     await sleep(pollMs);
   }
-  const { id } = await holder.execute({ kind: "endLockWait", inode, wait });
+  const { hasEnded } = await holder.execute({ kind: "endLockWait", inode, wait });
   // The lock was granted before the wait was cancelled.
-  if (id === 1 && (await isHeld())) return;
+  if (hasEnded === true && (await isHeld())) return;
   throw new WeirError(
     "Locked",
     `Cannot lock inode ${String(inode)}: another client holds the lock`,
@@ -197,8 +200,17 @@ async function inodesOf(options: Options): Promise<ReadonlyMap<string, InodeId> 
   const found = new Map<string, InodeId>();
   for (const name of files) {
     const { status } = await execute(options.session, {
-      ...{ kind: "create", parent, name, fileKind: "file", mode: 0o644, uid: 0, gid: 0 },
-      ...{ target: undefined, lease: false, exclusive: false, writeType: "MUST_CACHE" },
+      kind: "create",
+      parent,
+      name,
+      fileKind: "file",
+      mode: 0o644,
+      uid: 0,
+      gid: 0,
+      target: undefined,
+      lease: false,
+      exclusive: false,
+      writeType: "MUST_CACHE",
     });
     found.set(name, status!.inode);
   }
@@ -207,15 +219,18 @@ async function inodesOf(options: Options): Promise<ReadonlyMap<string, InodeId> 
 
 async function livelyHolder({ masters, client }: Options): Promise<Holder> {
   const session = new Session({
-    ...{ masters, clock: systemClock, logger: silentLogger },
-    ...{ clientName: `jepsen-${String(client)}`, operationTimeoutMs: 10_000 },
+    masters,
+    clock: systemClock,
+    logger: silentLogger,
+    clientName: `jepsen-${String(client)}`,
+    operationTimeoutMs: 10_000,
   });
   const id = await session.ensure();
   return {
     session: id,
     execute: async (command) => {
       const { position, results } = await session.mutate([command], { session: id });
-      return { position, id: unwrap(results[0]!, `Cannot do "${command.kind}"`).id };
+      return { position, ...unwrap(results[0]!, `Cannot do "${command.kind}"`) };
     },
     end: () => session.close(),
   };
@@ -237,7 +252,7 @@ async function silentHolder(options: Options): Promise<Holder> {
         { ...under, commands: [command] },
         { deadlineMs: 10_000, idempotent: true },
       );
-      return { position, id: unwrap(results[0]!, `Cannot do "${command.kind}"`).id };
+      return { position, ...unwrap(results[0]!, `Cannot do "${command.kind}"`) };
     },
     end: async () => undefined,
   };

@@ -117,7 +117,12 @@ async function answered(options: Options, input: Input): Promise<Answer<MountsOu
       const { name, store } = input;
       const uri = await storeOf(options, parent, store);
       await execute(session, {
-        ...{ kind: "mount", parent, name, uri, readOnly: false, options: {} },
+        kind: "mount",
+        parent,
+        name,
+        uri,
+        readOnly: false,
+        options: {},
         overlap: false,
       });
       return ok({ kind: "done" });

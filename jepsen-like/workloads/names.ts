@@ -92,7 +92,8 @@ async function act(options: Options, input: Input): Promise<NamesOutput> {
   switch (input.kind) {
     case "find": {
       const request = { parent: directory, name: input.name, consistency } as const;
-      const { status } = await masters.call(masterApi.lookup, request, readOptions);
+      const withLayout = { ...request, withLayout: true };
+      const { status } = await masters.call(masterApi.lookup, withLayout, readOptions);
       return { kind: "found", found: [foundAt(input.name, status)] };
     }
     case "list": {
@@ -127,8 +128,16 @@ function commandOf(
   switch (input.kind) {
     case "make":
       return {
-        ...{ kind: "create", parent: directory, name: input.name, fileKind: "file", mode: 0o644 },
-        ...{ uid: 0, gid: 0, target: undefined, lease: false, exclusive: true },
+        kind: "create",
+        parent: directory,
+        name: input.name,
+        fileKind: "file",
+        mode: 0o644,
+        uid: 0,
+        gid: 0,
+        target: undefined,
+        lease: false,
+        exclusive: true,
         writeType: "MUST_CACHE",
       };
     case "remove":
@@ -137,14 +146,21 @@ function commandOf(
       return { kind: "link", inode: input.inode as InodeId, parent: directory, name: input.name };
     case "rename":
       return {
-        ...{ kind: "rename", sourceParent: directory, sourceName: input.from },
-        ...{ targetParent: directory, targetName: input.to },
-        ...{ noReplace: input.how === "noReplace", exchange: input.how === "exchange" },
+        kind: "rename",
+        sourceParent: directory,
+        sourceName: input.from,
+        targetParent: directory,
+        targetName: input.to,
+        noReplace: input.how === "noReplace",
+        exchange: input.how === "exchange",
       };
     case "mark":
       return {
-        ...{ kind: "setXattr", inode: input.inode as InodeId, name: attribute },
-        ...{ value: Buffer.from(input.value), how: input.how },
+        kind: "setXattr",
+        inode: input.inode as InodeId,
+        name: attribute,
+        value: Buffer.from(input.value),
+        how: input.how,
       };
   }
 }

@@ -59,7 +59,9 @@ export const queue: MastersWorkload<QueueInput, QueueOutput> = {
         if (elements === undefined) return false;
         const output = { kind: "elements", elements } as const;
         await perform(options, { kind: "look", place }, async () => ({
-          ...{ kind: "ok", output, position: 0 },
+          kind: "ok",
+          output,
+          position: 0,
         }));
         return true;
       });
@@ -75,8 +77,16 @@ function placeOf(options: Options, place: string): Promise<InodeId> {
 function put(options: Options, parent: InodeId, element: string) {
   return perform(options, { kind: "put", element }, async (): Promise<Answer<QueueOutput>> => {
     const { position } = await execute(options.session, {
-      ...{ kind: "create", parent, name: element, fileKind: "file", mode: 0o644 },
-      ...{ uid: 0, gid: 0, target: undefined, lease: false, exclusive: true },
+      kind: "create",
+      parent,
+      name: element,
+      fileKind: "file",
+      mode: 0o644,
+      uid: 0,
+      gid: 0,
+      target: undefined,
+      lease: false,
+      exclusive: true,
       writeType: "MUST_CACHE",
     });
     return { kind: "ok", position, output: { kind: "done" } };
@@ -90,8 +100,12 @@ function take(
   return perform(options, { kind: "take", element }, () =>
     orRefused(["NotFound"], async (): Promise<Answer<QueueOutput>> => {
       const { position } = await execute(options.session, {
-        ...{ kind: "rename", sourceParent: source, sourceName: element },
-        ...{ targetParent: own, targetName: element, noReplace: true },
+        kind: "rename",
+        sourceParent: source,
+        sourceName: element,
+        targetParent: own,
+        targetName: element,
+        noReplace: true,
       });
       return { kind: "ok", position, output: { kind: "done" } };
     }),

@@ -139,7 +139,10 @@ async function answered(options: Options, input: Input): Promise<Answer<Register
 function commandsOf(input: Exclude<Input, { readonly kind: "read" }>): readonly ClientCommand[] {
   const { directory: inode } = input;
   const set = (name: string, value: string, how: "create" | "replace"): ClientCommand => ({
-    ...{ kind: "setXattr", inode, name, how },
+    kind: "setXattr",
+    inode,
+    name,
+    how,
     value: Buffer.from(value),
   });
   const remove = (name: string): ClientCommand => ({ kind: "removeXattr", inode, name });

@@ -126,8 +126,13 @@ function send(
 ): Promise<Result<SessionsOutput>> {
   const { masters, random } = options;
   const rename: ClientCommand = {
-    ...{ kind: "rename", sourceParent: directory, sourceName: "a" },
-    ...{ targetParent: directory, targetName: "b", noReplace: false, exchange: true },
+    kind: "rename",
+    sourceParent: directory,
+    sourceName: "a",
+    targetParent: directory,
+    targetName: "b",
+    noReplace: false,
+    exchange: true,
   };
   const request = { session, sequence, acknowledgedBelow, atomic: false, commands: [rename] };
   const other = masters.each[random.below(masters.each.length)]!;
@@ -165,8 +170,16 @@ async function makePair(options: Options, name: string): Promise<Pair> {
   );
   const make = async (file: string) => {
     const { status } = await execute(making, {
-      ...{ kind: "create", parent: directory, name: file, fileKind: "file", mode: 0o644 },
-      ...{ uid: 0, gid: 0, target: undefined, lease: false, exclusive: true },
+      kind: "create",
+      parent: directory,
+      name: file,
+      fileKind: "file",
+      mode: 0o644,
+      uid: 0,
+      gid: 0,
+      target: undefined,
+      lease: false,
+      exclusive: true,
       writeType: "MUST_CACHE",
     });
     return status!.inode;

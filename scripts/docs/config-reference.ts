@@ -18,19 +18,25 @@ interface Schema {
 
 /** The constants that declare the element schemas of lists. */
 const elementConstants: Record<string, string> = { masters: "masterAddress", tiers: "tier" };
+/** The constants that declare sections in files of their own. */
+const sectionConstants: Record<string, string> = { "worker.nats": "natsSchema" };
 const docstrings = new Map([
   ...readDocstrings("../../src/lib/config/config.ts"),
   ...readDocstrings("../../src/lib/config/engine-config.ts"),
+  ...readDocstrings("../../src/lib/config/nats-config.ts"),
 ]);
 
 const introduction = `# Configuration reference
 
 The configuration is a YAML file that needs only the keys that differ from the defaults.
-Keys that end in \`Ms\` are in milliseconds. [weir.yaml](../weir.yaml) is a complete example.
+[weir.yaml](../weir.yaml) is a complete example. [Durations and sizes](../guides/cli.md#durations-and-sizes)
+are written as everywhere in Weir: \`30s\`, \`10GiB\`. A plain number is in the unit that ends the
+key's name.
 
 The CLI and the SDK use the first of: \`--config FILE\`, \`$WEIR_CONFIG\`, the file of a
-\`weir start\` running in the working directory, \`./weir.yaml\`, and \`./.weir/weir.yaml\`.
-A \`./weir.yaml\` that lists no masters comes last.
+running \`weir start\`, \`weir.yaml\`, and \`.weir/weir.yaml\`, in the
+[nearest cluster directory](../guides/cli.md#finding-the-cluster).
+A \`weir.yaml\` that lists no masters comes last.
 
 Environment variables override the file. A variable's name is the key in upper snake case:
 \`WEIR_WORKER_JOB_SLOTS=8\` sets \`worker.jobSlots\`. Lists and \`worker.engine\` are set as a
@@ -64,8 +70,13 @@ function sections(schema: Schema, prefix: string, declaredIn: string, title: str
     const text = docstrings.get(`${declaredIn}.${name}`) ?? docstrings.get(`common.${name}`);
     if (text === undefined) throw new Error(`Cannot document "${key}": add a docstring to it`);
     const fallback = schema.required?.includes(name) ? "required" : defaultText(value);
-    rows.push(`| \`${key}\` | ${typeText(value)} | ${fallback} | ${text.replaceAll("|", "\\|")} |`);
-    if (value.properties) nested.push(...sections(value, `${key}.`, `${declaredIn}.${name}`, key));
+    rows.push(
+      `| \`${key}\` | ${quantityOf(name) ?? typeText(value)} | ${fallback} | ${text.replaceAll("|", "\\|")} |`,
+    );
+    if (value.properties) {
+      const declaration = sectionConstants[key] ?? `${declaredIn}.${name}`;
+      nested.push(...sections(value, `${key}.`, declaration, key));
+    }
     if (value.items?.properties) {
       nested.push(...sections(value.items, `${key}[].`, elementConstants[name] ?? name, key));
     }
@@ -75,6 +86,11 @@ function sections(schema: Schema, prefix: string, declaredIn: string, title: str
     }
   }
   return [...rows, "", ...nested];
+}
+
+function quantityOf(key: string): string | undefined {
+  if (key.endsWith("Ms")) return "duration";
+  return /Bytes(PerSecond)?$/.test(key) ? "size" : undefined;
 }
 
 function typeText(schema: Schema): string {

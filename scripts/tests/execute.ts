@@ -36,6 +36,8 @@ export async function runMocha(options: {
   jobs?: number;
   /** Selects tests by whether their title has the tag `[slow]`. Default: all tests. */
   speed?: "fast" | "slow" | undefined;
+  /** A command prefix for mocha. */
+  launcher?: readonly string[] | undefined;
   /** Default: this process's environment. */
   environment?: NodeJS.ProcessEnv | undefined;
   print?: Print;
@@ -48,7 +50,8 @@ export async function runMocha(options: {
   const unmet = `.*${patternOf(options.without)}`;
   const left = options.without.length === 0 ? 0 : countTests(options.specs, `^${speed}${unmet}`);
   const filter = [`--grep=^${speed}(?!${unmet})`];
-  const child = spawn(process.execPath, [mocha, ...pool, ...filter, reporter, ...options.specs], {
+  const [program, ...args] = [...(options.launcher ?? []), process.execPath, mocha];
+  const child = spawn(program, [...args, ...pool, ...filter, reporter, ...options.specs], {
     stdio: ["ignore", "pipe", "inherit"],
     env: options.environment,
     detached: true,

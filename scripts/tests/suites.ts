@@ -23,6 +23,10 @@ export interface Suite {
   readonly runsAlone?: boolean;
   /** For a suite that runs alone: a command that sets up for all files; see `withEnvironment`. */
   readonly wrapper?: readonly string[];
+  /** The command prefix with which mocha runs each file. */
+  readonly launcher?: readonly string[];
+  /** The time after which a file is considered hung. Default: 15 minutes. */
+  readonly budgetMs?: number;
   /** Selects tests by whether their title has the tag `[slow]`. Default: all tests. */
   readonly speed?: "fast" | "slow";
 }
@@ -75,6 +79,14 @@ export const suites: readonly Suite[] = [
     isRequired: true,
     speed: "slow",
   },
+  {
+    name: "scale-out",
+    summary: "what reads and writes cost on eight workers in network namespaces",
+    runsAlone: true,
+    launcher: ["sh", "scripts/in-namespaces.sh"],
+    // .ci/run leaves this long for the last file that it starts.
+    budgetMs: 8 * 60_000,
+  },
   { name: "large-data-set", summary: "a cached epoch over 300,000 files", runsAlone: true },
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
   { name: "python", summary: "the Python package with fsspec, pandas, zarr and Dask" },
@@ -83,11 +95,14 @@ export const suites: readonly Suite[] = [
   { name: "hdfs", summary: "WebHDFS mounts on a real namenode and datanode" },
   { name: "hadoop", summary: "the Hadoop file system under Hadoop's contract tests" },
   { name: "r", summary: "the R package and its guide; installs R from conda-forge" },
-  { name: "browser", summary: "the dashboard in headless Chromium" },
+  { name: "browser", summary: "the dashboard and the documentation site in headless Chromium" },
   { name: "engines", summary: "jobs on Slurm and Dask" },
   { name: "trino", summary: "a Trino join of two mounted buckets; installs Trino" },
   { name: "spark", summary: "Spark over weir:// and s3a://; installs Spark and hadoop-aws" },
-  { name: "tooling", summary: "the scripts and the npm package" },
+  {
+    name: "tooling",
+    summary: "the scripts, the npm package and the workflows; installs actionlint",
+  },
   { name: "programs", summary: "git, rsync, gcc, SQLite and fio on a mount" },
   {
     name: "examples",
@@ -138,6 +153,7 @@ function suiteOf(file: string): string {
   if (file.endsWith(".sim.test.ts")) return "simulation";
   if (file.startsWith("test/ecosystem/")) return file.split("/")[2]!;
   if (file.startsWith("test/python/")) return "python";
+  if (file.startsWith("test/scale-out/")) return "scale-out";
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
   if (file === "test/integration/reads/large-data-set.test.ts") return "large-data-set";
@@ -149,7 +165,8 @@ function suiteOf(file: string): string {
   if (text.includes("[needs: programs]")) return "programs";
   if (text.includes("[needs: s3]")) return "s3";
   if (text.includes("[needs: fuse]")) return "mount";
-  const usesServers = /\[needs: |support\/(local-cluster|servers\/nats-server)\.ts/.test(text);
+  const usesServers =
+    /\[needs: |support\/(local-cluster|servers\/nats-server|block-connection)\.ts/.test(text);
   const usesGateway = usesServers || /(support\/gateway|admin-api|s3-cluster)\.ts/.test(text);
   if (file.includes("/gateway/") && usesGateway) return "api";
   return usesServers || file.startsWith("test/integration/") ? "cluster" : "unit";

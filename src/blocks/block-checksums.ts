@@ -2,8 +2,12 @@
  * Block lengths and CRCs (one per 64 KiB), computed by the process that writes the block file: the
  * worker or a co-located client.
  */
-import { crc32 } from "../lib/codec/crc32.ts";
-import { partOf, unitBytes, chunkChecksumsOf } from "../lib/codec/chunk-checksums.ts";
+import {
+  chunkChecksumsOf,
+  combineChecksums,
+  partOf,
+  unitBytes,
+} from "../lib/codec/chunk-checksums.ts";
 
 export interface BlockInfo {
   readonly length: number;
@@ -26,21 +30,13 @@ export class BlockChecksums {
   }
 
   add(chunk: Uint8Array): void {
-    if (this.#length % unitBytes === 0) {
-      const first = this.#length / unitBytes;
-      for (const [i, checksum] of chunkChecksumsOf(chunk).entries())
-        this.#crcs[first + i] = checksum;
-      this.#length += chunk.length;
-      return;
+    const first = Math.floor(this.#length / unitBytes);
+    const headBytes = Math.min(chunk.length, (first + 1) * unitBytes - this.#length);
+    for (const [i, checksum] of chunkChecksumsOf(chunk, this.#length).entries()) {
+      this.#crcs[first + i] =
+        i === 0 ? combineChecksums(this.#crcs[first] ?? 0, checksum, headBytes) : checksum;
     }
-    for (let at = 0; at < chunk.length; ) {
-      const unit = Math.floor(this.#length / unitBytes);
-      const space = (unit + 1) * unitBytes - this.#length;
-      const part = chunk.subarray(at, at + space);
-      this.#crcs[unit] = crc32(part, this.#crcs[unit] ?? 0);
-      this.#length += part.length;
-      at += part.length;
-    }
+    this.#length += chunk.length;
   }
 
   info(): BlockInfo {

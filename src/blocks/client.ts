@@ -1,7 +1,7 @@
 /** The block protocol client: reads blocks from workers and writes to replication chains. */
 import { setMaxListeners } from "node:events";
 import type { Logger } from "../lib/logger.ts";
-import type { BlockConnection } from "./nats-connection/connection.ts";
+import type { ConnectionPool } from "./nats-connection/pool.ts";
 import { readBatch } from "./read/read-batch.ts";
 import { readBlock } from "./read/read-stream.ts";
 import type { BlockClient } from "./types.ts";
@@ -15,21 +15,17 @@ export interface BlockClientOptions {
   readonly deadlineMs?: number | undefined;
 }
 
-/** Creates a client on `connection`. Closing the client leaves the connection open. */
-export function createBlockClient(
-  connection: BlockConnection,
-  options: BlockClientOptions,
-): BlockClient {
+/** Creates a client on `pool`. Closing the client leaves the pool open. */
+export function createBlockClient(pool: ConnectionPool, options: BlockClientOptions): BlockClient {
   const { clusterName } = options;
   const deadlineMs = options.deadlineMs ?? 10_000;
   const closing = new AbortController();
   setMaxListeners(0, closing.signal);
   return {
-    readBatch: (worker, request) =>
-      readBatch({ connection, clusterName, worker, deadlineMs }, request),
+    readBatch: (worker, request) => readBatch({ pool, clusterName, worker, deadlineMs }, request),
     read: (worker, request, { signal }) =>
       readBlock({
-        connection,
+        pool,
         clusterName,
         worker,
         request,
@@ -39,7 +35,7 @@ export function createBlockClient(
       }),
     openBlockFile: (chain, blockFile, { resumeAt, token, signal, degrade, silenceMs }) =>
       openWriter({
-        connection,
+        pool,
         clusterName,
         chain,
         blockFile,
@@ -49,7 +45,7 @@ export function createBlockClient(
         deadlineMs: silenceMs ?? deadlineMs,
         signal,
       }),
-    putWhole: (worker, request) => sendPut(connection, { clusterName, worker }, request),
+    putWhole: (worker, request) => sendPut(pool, { clusterName, worker }, request),
     close: async () => {
       closing.abort();
     },

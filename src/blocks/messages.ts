@@ -30,6 +30,7 @@ import {
   text,
   union,
   unsigned,
+  word,
 } from "../lib/codec/schema.ts";
 import { WeirError } from "../lib/errors.ts";
 import { blockToken } from "../security/block-tokens.ts";
@@ -57,6 +58,8 @@ export const header = union({
     credit: unsigned(),
     promote: appended(boolean),
     token: appended(blockToken),
+    holders: appended(list(worker)),
+    purpose: appended(word("probe", "handover", "forward")),
   },
   /**
    * Starts a write. `chain` lists the workers to forward the data to, in order. A worker that does
@@ -80,6 +83,8 @@ export const header = union({
   chunk: { offset: unsigned(), crc: unsigned(), last: boolean },
   /** Flow control: allows the peer to send `bytes` more bytes. */
   grant: { bytes: unsigned() },
+  /** Tells every worker of the chain that the write is large. It has no response. */
+  preferDisk: {},
   /** Asks every worker of the chain to store all earlier chunks; with `sync`, to fsync them. */
   flush: { id: unsigned(), sync: boolean, toDisk: appended(boolean) },
   close: { id: unsigned(), keep: boolean },

@@ -7,3 +7,21 @@
 export const pageBytes = 256 * 1024;
 /** The pages that are stored, checksummed and evicted together. */
 export const stripeBytes = 32 * pageBytes;
+
+/** Returns where the stripe that contains byte `offset` of a block file starts. */
+export function stripeStart(offset: number, blockSizeBytes: number): number {
+  return offset - ((offset % blockSizeBytes) % stripeBytes);
+}
+
+/** Splits bytes [from, to) of a block file at the ends of stripes. */
+export function* stripesIn(
+  { from, to }: { readonly from: number; readonly to: number },
+  blockSizeBytes: number,
+): Generator<{ readonly from: number; readonly to: number }, void> {
+  for (let at = from; at < to; ) {
+    const blockEnd = at - (at % blockSizeBytes) + blockSizeBytes;
+    const end = Math.min(to, blockEnd, stripeStart(at, blockSizeBytes) + stripeBytes);
+    yield { from: at, to: end };
+    at = end;
+  }
+}

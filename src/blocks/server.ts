@@ -11,6 +11,7 @@ import { rateLimited } from "../lib/rate-limited-logger.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
 import { createBlockClient } from "./client.ts";
 import type { BlockConnection } from "./nats-connection/connection.ts";
+import type { ConnectionPool } from "./nats-connection/pool.ts";
 import type { CreditPool } from "./flow-control/credit.ts";
 import {
   decodeMessage,
@@ -34,6 +35,8 @@ export interface ServeBlocksOptions {
   readonly clusterName: string;
   readonly worker: WorkerId;
   readonly service: BlockService;
+  /** Connects to the next worker of a replication chain. */
+  readonly peers: ConnectionPool;
   readonly logger: Logger;
   /** Returns the user of a request, or undefined if it never waits and no limits apply. */
   readonly userOf?: (token: BlockToken | undefined) => BlockUser | undefined;
@@ -69,7 +72,7 @@ export function serveBlocks(
   const puts = new PutServer(service, options.onRefused);
   const serveBatch = batchReadServer(service);
   const root = workerSubject(options.clusterName, worker);
-  const client = createBlockClient(connection, options);
+  const client = createBlockClient(options.peers, options);
   const streams = new Map<string, { stream: ServerStream; done: Promise<void> }>();
 
   const fairBytes = () => 2 ** Math.floor(Math.log2(readBufferBytes / streams.size));

@@ -41,6 +41,13 @@ export interface BlockRead {
   readonly cache: boolean;
   /** Whether to move the block to the worker's fastest tier. */
   readonly promote?: boolean | undefined;
+  /** Workers that may have the range, to ask on a miss before the UFS. */
+  readonly holders?: readonly WorkerId[] | undefined;
+  /**
+   * A `probe` asks only for cached data, as does a `handover`, whose sender will cache it as its
+   * owner. A `forward` is another worker's miss. Only workers may send the last two.
+   */
+  readonly purpose?: "probe" | "handover" | "forward" | undefined;
   /** Authorizes the read. Required unless the cluster runs without security. */
   readonly token?: BlockToken | undefined;
 }
@@ -120,6 +127,11 @@ export interface BlockFileSink {
    * Returns the access token for forwarding the data to the next worker in the replication chain.
    */
   downstreamToken?(): BlockToken;
+  /**
+   * Continues on a disk tier and writes data out as it arrives, so that a later fsync has little to
+   * do. If no disk accepts the block file, it stays in memory. This gives no durability.
+   */
+  preferDisk?(): Promise<void>;
   append(chunk: Uint8Array): Promise<void>;
   /** Makes appended bytes readable. With `sync`, also fsyncs them on a disk tier. */
   flush(options: FlushOptions): Promise<void>;
@@ -140,6 +152,8 @@ export interface BlockFileWriter {
   readonly length: number;
   /** Appends a chunk. The caller must not reuse the buffer until the promise resolves. */
   write(chunk: Uint8Array): Promise<void>;
+  /** Has the workers call `BlockFileSink.preferDisk` before the next chunk. Idempotent. */
+  preferDisk?(): void;
   /** Appends several chunks at once. Implemented only where that is faster than `write`. */
   writeAll?(chunks: readonly Uint8Array[]): Promise<void>;
   /** Resolves when every worker of the chain holds all bytes so far (on disk, with `sync`). */
@@ -149,7 +163,17 @@ export interface BlockFileWriter {
   abort(): Promise<void>;
 }
 
+export async function writeChunks(
+  writer: BlockFileWriter,
+  chunks: readonly Uint8Array[],
+): Promise<void> {
+  if (writer.writeAll !== undefined) await writer.writeAll(chunks);
+  else for (const chunk of chunks) await writer.write(chunk);
+}
+
 export interface BlockClient {
+  /** Returns a read token, or its renewal if it has expired. Never rejects. */
+  currentToken?(token: BlockToken): Promise<BlockToken>;
   /** Reads small cached block files with one message; see read-batch.ts for the limits. */
   readBatch?(worker: WorkerId, request: BatchRead): Promise<BatchContents>;
   read(

@@ -1,5 +1,5 @@
 /** The streams, environment and client factory that commands use. Tests supply their own. */
-import type { Command } from "commander";
+import type { Command, CommandOptions } from "commander";
 import type { WeirClient } from "../client/client.ts";
 import type { Config } from "../lib/config/config.ts";
 import { localUsers, parseCaller } from "./users.ts";
@@ -31,6 +31,13 @@ export interface CliContext {
   setExitCode(code: number): void;
 }
 
+/** The context of a command that has connected to the cluster. */
+export interface Connected {
+  readonly client: WeirClient;
+  readonly context: CliContext;
+  readonly output: Output;
+}
+
 /** Options that every command has. */
 export interface CommonOptions {
   readonly json?: true;
@@ -41,7 +48,7 @@ export interface CommonOptions {
 
 export const configOption = [
   "-c, --config <file>",
-  "Configuration file (default: $WEIR_CONFIG, ./weir.yaml, ./.weir/weir.yaml)",
+  "Configuration file (default: $WEIR_CONFIG, or the nearest cluster's)",
 ] as const;
 
 export const insecureOption = [
@@ -74,9 +81,9 @@ export type AddCommand = (
   examples: readonly string[],
 ) => Command;
 
-export function commandsBelow(parent: Command, defaultCommand?: string): AddCommand {
+export function commandsBelow(parent: Command, options?: CommandOptions): AddCommand {
   return (name, description, examples) =>
-    withCommonOptions(parent.command(name, { isDefault: name === defaultCommand }))
+    withCommonOptions(parent.command(name, options))
       .description(description)
       .addHelpText("after", examplesText(parent, examples));
 }

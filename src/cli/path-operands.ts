@@ -18,7 +18,7 @@ export const namespacePrefix = "weir:";
  */
 const removing = ["rm", "mv", "unmount"];
 /** These commands can act on a link inside a mount, and decide themselves whether to follow it. */
-const actOnLinks = ["stat", "test", "cp", "ln", "chown", "chgrp", "mkdir", "mkfifo", "mknod"];
+const actOnLinks = ["stat", "test", "cp", "ln", "chown", "mkdir", "mknod"];
 
 /** Returns the name of an argument, or of an option's value. */
 export function placeholderOf(operand: Argument | Option): string {

@@ -15,17 +15,18 @@ import { registerJournal } from "./commands/cluster/journal.ts";
 import { registerLineage } from "./commands/lineage/lineage.ts";
 import { registerServers } from "./commands/cluster/servers.ts";
 import { registerWriteback } from "./commands/mounts/writeback.ts";
-import { registerPath } from "./commands/policy/path.ts";
-import { registerPolicy } from "./commands/policy/policy.ts";
+import { registerPolicy } from "./commands/policy/path-policy.ts";
+import { registerRepro } from "./commands/lineage/repro.ts";
 import { registerRun } from "./commands/lineage/run.ts";
 import { registerStart } from "./commands/cluster/start.ts";
 import { registerLogs } from "./commands/cluster/logs.ts";
 import { registerStatus } from "./commands/cluster/status.ts";
 import { registerStop } from "./commands/cluster/stop.ts";
-import { registerTree } from "./commands/policy/tree.ts";
+import { registerDataJobs } from "./commands/policy/data-jobs.ts";
 import { registerUsers } from "./commands/cluster/users.ts";
 import { registerWorkers } from "./commands/cluster/workers.ts";
 import { type CliContext, fullName } from "./context.ts";
+import { groupByTask } from "./help.ts";
 import { showMessage } from "./paths.ts";
 import { registerCompletion } from "./completion/command.ts";
 import { translateOperands } from "./path-operands.ts";
@@ -39,26 +40,26 @@ export function buildProgram(context: CliContext, version: string): Command {
     .version(version, "-V, --version", "Print the version")
     .helpOption("-h, --help", "Show this help")
     .helpCommand(false)
-    // Keeps the options of `weir fuse` separate from those of `weir fuse mount`.
+    // Lets `weir kubernetes` pass options on to its component.
     .enablePositionalOptions()
     .showSuggestionAfterError();
   registerStart(program, context);
   registerStop(program, context);
   registerDestroy(program, context);
+  registerFs(program, context);
+  registerFuse(program, context);
+  registerPolicy(program, context);
+  registerDataJobs(program, context);
+  registerWriteback(program, context);
+  registerRun(program, context);
+  registerRepro(program, context);
+  registerLineage(program, context);
   registerStatus(program, context);
   registerDashboard(program, context);
   registerDoctor(program, context);
   registerStats(program, context);
   registerBench(program, context);
   registerServers(program, context);
-  registerFuse(program, context);
-  registerFs(program, context);
-  registerWriteback(program, context);
-  registerPath(program, context);
-  registerPolicy(program, context);
-  registerTree(program, context);
-  registerRun(program, context);
-  registerLineage(program, context);
   registerCluster(program, context);
   registerWorkers(program, context);
   registerLogs(program, context);
@@ -69,16 +70,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerFsck(program, context);
   registerCompletion(program, context);
   program.hook("preAction", (_, command) => translateOperands(context, command));
-  program.addHelpText(
-    "after",
-    `
-Examples:
-  $ weir start --tour              Start a local cluster and run a demonstration
-  $ weir status                    Show problems, masters, workers and the mount
-  $ weir fs mount /data file:///srv/data --read-only
-  $ weir fs ls /data
-  $ weir run --in /data/a.txt --out /b.txt -- sort -o {out} {in}`,
-  );
+  groupByTask(program);
   forEach(program, (command) => {
     command.exitOverride().configureOutput({
       writeOut: (text) => void context.stdout.write(text),

@@ -1,7 +1,7 @@
 /** The caller's identity, for requests and client-side permission checks. */
 import type { SecurityConfig } from "../lib/config/config.ts";
 import { isMember } from "../rpc/inode-rules/access.ts";
-import type { Caller } from "../rpc/protocol/namespace.ts";
+import { type Actor, type Caller, uidOf } from "../rpc/protocol/namespace.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Credentials, TokenUser } from "../security/tls/credentials.ts";
 
@@ -13,13 +13,10 @@ export function processCaller(): Caller {
   return { uid, gid, groups };
 }
 
-/**
- * Returns the identity to use when the client's options specify none. For an admin credential this
- * is undefined, which stands for the superuser.
- */
-export function defaultCaller(credentials: Credentials | undefined): Caller | undefined {
+/** Returns the identity to use when the client's options specify none. */
+export function defaultCaller(credentials: Credentials | undefined): Actor {
   const user = credentials?.user;
-  if ((user ?? credentials)?.role === "admin") return undefined;
+  if ((user ?? credentials)?.role === "admin") return "superuser";
   return user === undefined ? processCaller() : callerOfUser(user);
 }
 
@@ -31,13 +28,10 @@ export function callerOfUser({ uid, gid, groups }: TokenUser): Caller {
  * Checks that the credential allows acting as the user `wanted`, and returns the identity to use.
  * @throws WeirError `NotPermitted` if the token belongs to a different user who is not an admin
  */
-export function permittedCaller(
-  credentials: Credentials | undefined,
-  wanted: Caller | undefined,
-): Caller | undefined {
+export function permittedCaller(credentials: Credentials | undefined, wanted: Actor): Actor {
   const user = credentials?.user;
   if (user === undefined || user.role === "admin") return wanted;
-  if (wanted?.uid === user.uid) return callerOfUser(user);
+  if (uidOf(wanted) === user.uid) return callerOfUser(user);
   throw new WeirError(
     "NotPermitted",
     `Cannot act as another user: the token belongs to "${user.name}" (uid ${user.uid}), who is not an admin`,
@@ -45,20 +39,20 @@ export function permittedCaller(
 }
 
 /**
- * Predicts the identity that the masters will use for permission checks: undefined for the
- * superuser, or "unknown" if they remap users or groups. A client-side check may use the result to
- * allow access, but must ask the masters before denying it.
+ * Predicts the identity that the masters will use for permission checks, or "unknown" if they
+ * remap users or groups. A client-side check may use the result to allow access, but must ask the
+ * masters before denying it.
  */
 export function callerToMasters(
-  caller: Caller | undefined,
+  caller: Actor,
   security: SecurityConfig,
   user?: TokenUser,
-): Caller | undefined | "unknown" {
+): Actor | "unknown" {
   if (user !== undefined && user.role !== "admin") return callerOfUser(user);
-  if (caller === undefined) return undefined;
+  if (caller === "superuser") return caller;
   const { groupMapping, squash, superusers, supergroup } = security;
   if (squash !== "none" || groupMapping !== "client") return "unknown";
   const isSuperuser =
     superusers.includes(caller.uid) || (supergroup !== undefined && isMember(caller, supergroup));
-  return isSuperuser ? undefined : caller;
+  return isSuperuser ? "superuser" : caller;
 }

@@ -8,7 +8,13 @@ import type { InodeId, SessionId } from "../lib/ids.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
-import type { Caller, FileKind, FileStatus, WriteType } from "../rpc/protocol/namespace.ts";
+import {
+  type Actor,
+  type FileKind,
+  type FileStatus,
+  uidOf,
+  type WriteType,
+} from "../rpc/protocol/namespace.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
 import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";
 import { defaultCaller } from "./caller.ts";
@@ -26,15 +32,16 @@ import type {
   FileHandle,
   RenameOptions,
   ResolvedFile,
-  XattrMode,
 } from "./file-system.ts";
 import {
   openSnapshot,
   replaceFile,
   type ReplaceOptions,
   type SnapshotOptions,
+  type Content,
 } from "./files/whole-files.ts";
 import type { Published } from "./metadata/inode-commands.ts";
+import type { InodeUpdate } from "./metadata/inode-updates.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Lineages } from "./lineage/lineages.ts";
 import { Jobs } from "./lineage/incremental-runs/jobs.ts";
@@ -49,6 +56,7 @@ import type { SessionTicket } from "./session/session.ts";
 import { TreeOps } from "./admin/tree-ops.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
 import { KeyRemovals } from "./files/key-removals.ts";
+import { directoryPages } from "./metadata/directory-pages.ts";
 
 export interface WriteFileOptions {
   /**
@@ -121,16 +129,16 @@ export class WeirClient {
 
   /** Whether this client acts as a user other than the one that its credential stands for. */
   get isImpersonating(): boolean {
-    return this.#connection.caller?.uid !== defaultCaller(this.masters.credentials)?.uid;
+    return uidOf(this.#connection.caller) !== uidOf(defaultCaller(this.masters.credentials));
   }
 
   /**
-   * Returns a client that acts as `caller`, or as the superuser if that is undefined. Both clients
+   * Returns a client that acts as `caller`. Both clients
    * share one connection, so closing either closes both.
    * @throws WeirError `NotPermitted` if the client's token belongs to another user who is not an
    *   admin
    */
-  as(caller: Caller | undefined): WeirClient {
+  as(caller: Actor): WeirClient {
     return new WeirClient(connectionAs(caller, this.#connection));
   }
 
@@ -205,18 +213,15 @@ export class WeirClient {
   ): Promise<{ entries: DirectoryEntry[]; more: boolean }> {
     const directory = await this.#directoryAt(path);
     const entries: DirectoryEntry[] = [];
-    for (;;) {
-      const page = await this.#paths.read(masterApi.list, {
-        directory,
-        after: entries.at(-1)?.name ?? after,
-        limit: limit - entries.length,
-        namesOnly,
-        consistency: "linearizable",
-      });
-      entries.push(...page.entries);
-      const more = page.more && page.entries.length > 0;
-      if (!more || entries.length >= limit) return { entries, more };
+    const request = { directory, namesOnly, consistency: "linearizable" } as const;
+    const pages = directoryPages((name = after) =>
+      this.#paths.read(masterApi.list, { ...request, after: name, limit: limit - entries.length }),
+    );
+    for await (const page of pages) {
+      if (entries.push(...page.entries) < limit) continue;
+      return { entries, more: page.more && page.entries.length > 0 };
     }
+    return { entries, more: false };
   }
 
   async #directoryAt(path: string): Promise<InodeId> {
@@ -296,7 +301,8 @@ export class WeirClient {
 
   async symlink(target: string, path: string): Promise<FileStatus> {
     const { parent, name } = await this.#paths.place(path);
-    return this.inodes.symlink(parent, name, { target, ...this.#paths.owner });
+    const link = { kind: "symlink", mode: 0o777, target } as const;
+    return this.inodes.makeNode(parent, name, { ...link, ...this.#paths.owner });
   }
 
   async link(existing: string, path: string): Promise<FileStatus> {
@@ -321,17 +327,9 @@ export class WeirClient {
     return this.inodes.listXattrs((await this.#paths.stat(path)).inode);
   }
 
-  async setXattr(
-    path: string,
-    name: string,
-    value: Uint8Array,
-    how?: XattrMode,
-  ): Promise<FileStatus> {
-    return this.inodes.setXattr((await this.#paths.stat(path)).inode, name, value, how);
-  }
-
-  async removeXattr(path: string, name: string): Promise<FileStatus> {
-    return this.inodes.removeXattr((await this.#paths.stat(path)).inode, name);
+  /** Like `FileSystem.update`. Follows symbolic links. */
+  async update(path: string, change: InodeUpdate): Promise<FileStatus> {
+    return this.inodes.update((await this.#paths.stat(path)).inode, change);
   }
 
   /** Returns the ACLs of a path. If it has no access ACL, one is derived from its mode bits. */
@@ -347,11 +345,16 @@ export class WeirClient {
 
   /** Opens an existing file to read ("r"), read and write ("r+") or append ("a"). */
   async open(path: string, mode: "r" | "r+" | "a" = "r"): Promise<FileHandle> {
+    if (mode === "r") {
+      const options = { follow: true, forReading: true, withLayout: true };
+      const resolved = await this.#paths.resolve(path, options);
+      return this.inodes.open(resolved.status.inode, { read: true, write: false, resolved });
+    }
     const { inode } = await this.#paths.stat(path);
     const isAppending = mode === "a";
     return this.inodes.open(inode, {
       read: true,
-      write: mode !== "r",
+      write: true,
       append: isAppending,
       // For an append, check only write permission now. Read permission is checked on the first
       // read.
@@ -372,11 +375,7 @@ export class WeirClient {
    * @throws WeirError `VersionConflict` if the precondition fails; `Conflict` if it holds, but the
    *   file is being written or was changed in the UFS meanwhile; errors of `writeFile`
    */
-  replaceFile(
-    path: string,
-    source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
-    options: ReplaceOptions = {},
-  ): Promise<Published> {
+  replaceFile(path: string, source: Content, options: ReplaceOptions = {}): Promise<Published> {
     return replaceFile(this.#paths, path, source, options);
   }
 

@@ -1,12 +1,12 @@
 /** Sets up a client's master connection, session, change feed and block transport. */
 import { createBlockClient } from "../blocks/client.ts";
-import { connectBlocks } from "../blocks/nats-connection/connection.ts";
+import { ConnectionPool } from "../blocks/nats-connection/pool.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import type { Caller } from "../rpc/protocol/namespace.ts";
+import type { Actor, Caller } from "../rpc/protocol/namespace.ts";
 import { defaultCaller, permittedCaller } from "./caller.ts";
 import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
 import { InodeClient } from "./inode-client.ts";
@@ -20,6 +20,10 @@ import type { BufferLimits } from "./shared-parts.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
 import { withTokenRenewal } from "./token-renewal.ts";
 import type { Outages } from "../rpc/leader-discovery/outages.ts";
+import { WorkerList } from "../rpc/worker-list.ts";
+import { Watches } from "./metadata/watches.ts";
+import type { InodeId } from "../lib/ids.ts";
+import { idOfTopic, kindOfTopic } from "../rpc/protocol/master/feed.ts";
 
 /**
  * The cache of leased directory listings holds this many times `client.cacheEntries` entries,
@@ -60,8 +64,8 @@ export interface Connection {
   readonly masters: MasterConnection;
   readonly session: Session;
   readonly inodes: InodeClient;
-  /** Identity for all requests; undefined for the superuser. */
-  readonly caller: Caller | undefined;
+  /** Identity for all requests. */
+  readonly caller: Actor;
   /** Commits pending writes, then closes the session and all connections. */
   readonly close: () => Promise<void>;
 }
@@ -74,11 +78,13 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const clock = systemClock;
   const { operationTimeoutMs } = config.client;
   const outages: Outages = {
-    ...{ clock, operationTimeoutMs, limitMs: 0, leaderlessAtMs: Number.NEGATIVE_INFINITY },
-    isNatsDown: () => blockConnection.isInterrupted,
+    clock,
+    operationTimeoutMs,
+    limitMs: 0,
+    leaderlessAtMs: Number.NEGATIVE_INFINITY,
     workers: () =>
-      masters.call(masterApi.workers, { consistency: "stale" }, quickly).then(
-        ({ workers }) => workers,
+      outageWorkers.refresh(quickly).then(
+        () => [...outageWorkers.known.values()],
         () => [],
       ),
   };
@@ -90,16 +96,29 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     outages,
     holder: options.leases === true ? () => session.current : undefined,
   }).as(caller);
-  const cache = new MetadataCache(clock, config.client.cacheEntries);
+  // This list is separate from that of `Workers`, whose refresh may itself wait out an outage.
+  const outageWorkers = new WorkerList(masters);
+  const watches = new Watches(clock);
+  const cache = new MetadataCache(clock, config.client.cacheEntries, watches);
   const session: Session = new Session({
-    ...{ masters, clock, logger, clientName: name, operationTimeoutMs },
-    onOpened: options.onSession,
+    masters,
+    clock,
+    logger,
+    clientName: name,
+    operationTimeoutMs,
+    onOpened: (ticket) => {
+      watches.setSession(ticket.session);
+      options.onSession?.(ticket);
+    },
     onPostOpAttributes: (postOpAttributes, options) =>
       cache.putPostOpAttributes(postOpAttributes, options),
   });
+  session.whenExpired(() => watches.setSession(undefined));
   const capacity = leasedPerCacheEntry * config.client.cacheEntries;
   const leaseHolder =
-    options.leases === true ? new LeaseHolder({ masters, session, clock, capacity }) : undefined;
+    options.leases === true
+      ? new LeaseHolder({ masters, session, clock, capacity, watches })
+      : undefined;
   if (leaseHolder !== undefined) {
     session.observe(leaseHolder);
     session.whenExpired(() => leaseHolder.onExpired());
@@ -107,18 +126,29 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   }
   const security = masters.credentials && {
     credentials: masters.credentials,
-    login: (signal: AbortSignal) => masters.call(masterApi.natsLogin, {}, { ...quickly, signal }),
+    login: (server: string, signal: AbortSignal) =>
+      masters.call(masterApi.natsLogin, { server }, { ...quickly, signal }),
   };
-  const blockConnection = await connectBlocks({ ...config.nats, security, name, logger });
-  const transport = createBlockClient(blockConnection, {
-    ...{ clusterName: config.clusterName, logger },
+  const pool: ConnectionPool = new ConnectionPool({
+    workers: {
+      get: (id) => inodes.workers.get(id),
+      refresh: () => inodes.workers.refresh(),
+      isUp: (id) => inodes.workers.isUp(id),
+    },
+    security,
+    name,
+    logger,
+  });
+  const transport = createBlockClient(pool, {
+    clusterName: config.clusterName,
+    logger,
     deadlineMs: attemptTimeoutMs(operationTimeoutMs),
   });
   const blocks = withTokenRenewal(transport, async (token) => {
     const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
     return (await masters.call(masterApi.renewBlockToken, { token }, limits)).token;
   });
-  const inodes = new InodeClient({
+  const inodes: InodeClient = new InodeClient({
     masters,
     session,
     cache,
@@ -135,7 +165,12 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     },
   });
   const listener = toAll(leaseHolder ? [cache, leaseHolder] : [cache], inodes);
-  const feed = new ChangeFeed({ masters: masters.each, listener, clock, logger });
+  watches.isNeeded = (topic, isCrowded) => {
+    const id = idOfTopic(topic) as InodeId;
+    if (kindOfTopic(topic) === "inode") return inodes.isOpen(id);
+    return leaseHolder?.needsChanges(id, isCrowded) === true;
+  };
+  const feed = new ChangeFeed({ masters: masters.preferred, watches, listener, clock, logger });
   const traffic = TrafficReporter.to(masters, () => {
     const { local, remote } = inodes.readBytes;
     const writeBytes = inodes.writtenBytes;
@@ -148,7 +183,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     await Promise.all([session.close(), traffic.close()]);
     await feed.close();
     await blocks.close();
-    await blockConnection.close();
+    await pool.close();
     masters.close();
   };
   return { config, masters, session, inodes, caller, close };
@@ -158,7 +193,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
  * Returns a wrapper that sends requests over the same connection as the user `wanted`. Closing the
  * wrapper also closes the connection.
  */
-export function connectionAs(wanted: Caller | undefined, connection: Connection): Connection {
+export function connectionAs(wanted: Actor, connection: Connection): Connection {
   const caller = permittedCaller(connection.masters.credentials, wanted);
   const masters = connection.masters.as(caller);
   const session = connection.session.through(masters);
@@ -183,8 +218,8 @@ function toAll(caches: readonly ChangeListener[], inodes: InodeClient): ChangeLi
       for (const cache of caches) cache.onLive(live, index);
       inodes.onLive(live);
     },
-    onConfirmed: (atMs) => {
-      for (const cache of caches) cache.onConfirmed(atMs);
+    onConfirmed: (atMs, index) => {
+      for (const cache of caches) cache.onConfirmed(atMs, index);
     },
   };
 }

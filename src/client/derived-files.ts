@@ -15,13 +15,12 @@ import type {
   Capacity,
   LockOptions,
   NodeOptions,
-  SymlinkOptions,
-  XattrMode,
 } from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
-import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { PathPlace } from "./path-names.ts";
+import type { InodeUpdate } from "./metadata/inode-updates.ts";
 
 export abstract class DerivedFiles implements FileSystem {
   protected readonly below: FileSystem;
@@ -30,7 +29,7 @@ export abstract class DerivedFiles implements FileSystem {
     this.below = below;
   }
 
-  abstract as(caller: Caller | undefined): FileSystem;
+  abstract as(caller: Actor): FileSystem;
 
   get readBytes(): ReadBytes {
     return this.below.readBytes;
@@ -85,10 +84,6 @@ export abstract class DerivedFiles implements FileSystem {
     return this.outward(await this.below.mkdir(this.inward(parent), name, this.owned(options)));
   }
 
-  async symlink(parent: InodeId, name: string, options: SymlinkOptions): Promise<FileStatus> {
-    return this.outward(await this.below.symlink(this.inward(parent), name, this.owned(options)));
-  }
-
   async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
     return this.outward(await this.below.link(this.inward(inode), this.inward(parent), name));
   }
@@ -122,17 +117,8 @@ export abstract class DerivedFiles implements FileSystem {
     return this.below.listXattrs(this.inward(inode));
   }
 
-  async setXattr(
-    inode: InodeId,
-    name: string,
-    value: Uint8Array,
-    how?: XattrMode,
-  ): Promise<FileStatus> {
-    return this.outward(await this.below.setXattr(this.inward(inode), name, value, how));
-  }
-
-  async removeXattr(inode: InodeId, name: string): Promise<FileStatus> {
-    return this.outward(await this.below.removeXattr(this.inward(inode), name));
+  async update(inode: InodeId, change: InodeUpdate): Promise<FileStatus> {
+    return this.outward(await this.below.update(this.inward(inode), change));
   }
 
   async truncate(inode: InodeId, size: number): Promise<FileStatus> {

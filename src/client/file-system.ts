@@ -7,13 +7,14 @@ import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Xattr } from "../rpc/inode-rules/xattr.ts";
 import type {
-  Caller,
+  Actor,
   FileKind,
   FileLayout,
   FileStatus,
   Timestamp,
   WriteType,
 } from "../rpc/protocol/namespace.ts";
+import type { InodeUpdate } from "./metadata/inode-updates.ts";
 import type { PathPlace } from "./path-names.ts";
 import type { ClientProperties, PropertyFault } from "../lib/object-properties.ts";
 
@@ -91,7 +92,7 @@ export interface OpenOptions {
    * because the kernel cuts reads off at the latest size, which would yield only part of the old
    * version.
    */
-  readonly followsCuts?: boolean | undefined;
+  readonly followsTruncation?: boolean | undefined;
   /** Reads only the version that was committed at the open, or fails with `Stale`. */
   readonly snapshot?: boolean | undefined;
   /**
@@ -114,9 +115,11 @@ export interface OpenOptions {
 
 export interface ResolvedFile {
   readonly status: FileStatus;
+  /** The log index that `status` reflects. */
+  readonly appliedIndex?: number | undefined;
   /** The directory that contains the path's last component. */
   readonly parent?: InodeId | undefined;
-  /** All block locations of the file version in `status`. */
+  /** The block locations of the first window of the file version in `status`. */
   readonly layout?: FileLayout | undefined;
   /** The requested extended attributes that exist and are readable. */
   readonly xattrs?: readonly Xattr[] | undefined;
@@ -132,6 +135,9 @@ export interface CreateOptions extends Ownership {
    * close unless `publish` has given it a name.
    */
   readonly unnamed?: boolean | undefined;
+  /** With `unnamed`: a multipart upload. See the fields of these names in the command `create`. */
+  readonly partOf?: number | undefined;
+  readonly joins?: number | undefined;
   /** See `OpenOptions.durable`. */
   readonly durable?: boolean | undefined;
   /** Fail with `AlreadyExists` when the name is taken; otherwise the existing file is opened. */
@@ -139,8 +145,8 @@ export interface CreateOptions extends Ownership {
   readonly writeType?: WriteType | undefined;
   readonly writeReplicas?: number | undefined;
   readonly append?: boolean | undefined;
-  /** See `OpenOptions.followsCuts`. */
-  readonly followsCuts?: boolean | undefined;
+  /** See `OpenOptions.followsTruncation`. */
+  readonly followsTruncation?: boolean | undefined;
 }
 
 export interface LockOptions {
@@ -159,9 +165,6 @@ export interface NodeOptions extends Ownership {
   /** Target of a symbolic link. */
   readonly target?: string | undefined;
 }
-
-export type SymlinkOptions = Readonly<{ target: string; uid: number; gid: number }>;
-export type XattrMode = "set" | "create" | "replace";
 
 /** Minimum file size for which direct access to a local worker's block file is worth setting up. */
 export const minLocalFileBytes = 256 * 1024;
@@ -290,8 +293,8 @@ export interface ReadBytes {
 export interface FileSystem {
   /** Bytes read so far by this client, summed over all users that it acts for. */
   readonly readBytes: ReadBytes;
-  /** Returns a view that acts as `caller` (undefined: the superuser). */
-  as(caller: Caller | undefined): FileSystem;
+  /** Returns a view that acts as `caller`. */
+  as(caller: Actor): FileSystem;
   /** @throws WeirError `NotFound`, `NotDirectory` */
   lookup(parent: InodeId, name: string): Promise<FileStatus>;
   /** Resolves path components from the root. @throws WeirError as `lookup` */
@@ -303,10 +306,9 @@ export interface FileSystem {
    */
   list(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry>;
   create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle>;
-  /** Creates a FIFO, socket, device or empty file. */
+  /** Creates a symbolic link, FIFO, socket, device or empty file. */
   makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus>;
   mkdir(parent: InodeId, name: string, options: Ownership): Promise<FileStatus>;
-  symlink(parent: InodeId, name: string, options: SymlinkOptions): Promise<FileStatus>;
   link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus>;
   unlink(parent: InodeId, name: string): Promise<void>;
   rmdir(parent: InodeId, name: string): Promise<void>;
@@ -323,12 +325,12 @@ export interface FileSystem {
   /** Names of all extended attributes, in byte order. */
   listXattrs(inode: InodeId): Promise<readonly string[]>;
   /**
-   * Sets an extended attribute.
-   * @throws WeirError `AlreadyExists` if `how` is "create" and the attribute exists; `NoData` if
-   *   `how` is "replace" and it does not; `NotSupported` for an unsupported namespace
+   * Sets or removes an extended attribute, or replaces S3 properties, and returns the new status.
+   * @throws WeirError `AlreadyExists` if an attribute to "create" exists; `NoData` if one to
+   *   "replace" or remove does not; `NotSupported` for an unsupported namespace; `InvalidArgument`
+   *   if the UFS cannot store the properties
    */
-  setXattr(inode: InodeId, name: string, value: Uint8Array, how?: XattrMode): Promise<FileStatus>;
-  removeXattr(inode: InodeId, name: string): Promise<FileStatus>;
+  update(inode: InodeId, change: InodeUpdate): Promise<FileStatus>;
   truncate(inode: InodeId, size: number): Promise<FileStatus>;
   open(inode: InodeId, options: OpenOptions): Promise<FileHandle>;
   /**

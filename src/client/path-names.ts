@@ -9,7 +9,7 @@ export interface PathPlace {
 }
 
 /** A relative path: `name` in the directory `parent`, followed by the names in `below`. */
-export interface DeepPlace extends PathPlace {
+export interface RelativePath extends PathPlace {
   readonly below?: readonly string[];
 }
 

@@ -50,7 +50,8 @@ export class Paths {
     this.masters = masters;
     this.inodes = inodes;
     this.execute = (command, operation, options) => session.execute(command, operation, options);
-    const { uid, gid } = caller ?? masters.credentials?.user ?? processCaller();
+    const { uid, gid } =
+      caller === "superuser" ? (masters.credentials?.user ?? processCaller()) : caller;
     this.owner = { uid, gid };
   }
 

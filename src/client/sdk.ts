@@ -154,11 +154,11 @@ export interface JobSelection {
 /**
  * Creates a client. It connects lazily, so an unreachable cluster fails the first call instead.
  *
- * The configuration is found as by the CLI: `configFile`, `$WEIR_CONFIG`, the file of a `weir
- * start` running in the working directory, `./weir.yaml`, then `./.weir/weir.yaml` (which is
- * preferred if `./weir.yaml` lists no masters). `WEIR_*` variables override the file, and
- * `settings` override both. If either lists `masters`, the working directory is not searched.
- * @throws WeirError `ConfigInvalid` if no configuration is found or it is invalid
+ * The configuration is found as by the CLI: `configFile`, `$WEIR_CONFIG`, then the nearest
+ * `weir.yaml` or `.weir` at or above the working directory. `WEIR_*` variables override the file,
+ * and `settings` override both. If either lists `masters`, no directory is searched.
+ * @throws WeirError `ConfigInvalid` if the configuration is missing or invalid, or if the search
+ *   finds another user's
  * @example
  * ```ts
  * import { connect } from "weir";
@@ -305,12 +305,13 @@ export class Weir {
     how: "set" | "create" | "replace" = "set",
   ): Promise<void> {
     const bytes = typeof value === "string" ? Buffer.from(value, "utf8") : value;
-    await this.#client.setXattr(fromText(path), fromText(name), bytes, how);
+    const change = { kind: "setXattr", name: fromText(name), value: bytes, how } as const;
+    await this.#client.update(fromText(path), change);
   }
 
   /** Removes an extended attribute. @throws WeirError `NoData` if it is not set */
   async removeXattr(path: string, name: string): Promise<void> {
-    await this.#client.removeXattr(fromText(path), fromText(name));
+    await this.#client.update(fromText(path), { kind: "removeXattr", name: fromText(name) });
   }
 
   /** Returns the ACLs of `path` (see acl(5)). Without an ACL, `access` reflects the mode. */

@@ -6,7 +6,7 @@ import { WeirError } from "../lib/errors.ts";
 import type { InodeId, WriteId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
-import type { Caller } from "../rpc/protocol/namespace.ts";
+import type { Actor } from "../rpc/protocol/namespace.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import { Atimes } from "./metadata/atimes.ts";
 import { ReadOnlyMounts } from "./metadata/read-only-mounts.ts";
@@ -20,6 +20,7 @@ import type { SharedFile } from "./files/open-file.ts";
 import { LockOwners } from "./locks/lock-owners.ts";
 import { OwnVersions } from "./files/own-versions.ts";
 import { LocatedPages } from "./read/located-pages.ts";
+import { Owners } from "./read/owners.ts";
 import { Prefetcher } from "./prefetch/prefetcher.ts";
 import { ReadBudget } from "./read/read-ahead.ts";
 import type { Session } from "./session/session.ts";
@@ -46,14 +47,15 @@ export interface InodeClientOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly config: Config;
-  /** Identity for requests; undefined for the superuser. */
-  readonly caller?: Caller | undefined;
+  /** Identity for requests. */
+  readonly caller: Actor;
   readonly buffers?: BufferLimits | undefined;
   readonly onRecoveryWait?: ((wait: RecoveryWait) => void) | undefined;
 }
 
 export interface SharedParts {
   readonly workers: Workers;
+  readonly owners: Owners;
   readonly layouts: Layouts;
   readonly reservations: Reservations;
   readonly smallWrites: SmallWrites;
@@ -108,9 +110,12 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     distrusts: (id) => workers.distrusts(id) || workers.isSilent(id),
   });
   const pages = new LocatedPages(clock);
+  const { sharing } = local;
+  const { zone, machine } = config.client;
+  const owners = new Owners({ workers, sharing, replicas, zone, machine });
   const prefetcher =
     config.client.prefetchBytes > 0
-      ? new Prefetcher({ ...options, workers, replicas, pages, sharing: local.sharing })
+      ? new Prefetcher({ ...options, workers, owners, replicas, pages })
       : undefined;
   const files = new Map<InodeId, SharedFile>();
   const reservations = new Reservations({ session, masters, clock, operationTimeoutMs });
@@ -126,10 +131,18 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     return (await masters.call(masterApi.mounts, {}, limits)).mounts;
   });
   return {
-    ...{ lockOwners, unlocking: new Map<string, Promise<void>>() },
+    lockOwners,
+    unlocking: new Map<string, Promise<void>>(),
     workers,
+    owners,
     layouts: new Layouts({
-      ...{ masters, clock, cache, operationTimeoutMs, recoveryWaitMs, readType },
+      masters,
+      clock,
+      cache,
+      operationTimeoutMs,
+      recoveryWaitMs,
+      readType,
+      reads: config.client.reads,
       onRecoveryWait: options.onRecoveryWait,
       onFetched: (layout) => options.leaseHolder?.onLayout(layout),
     }),

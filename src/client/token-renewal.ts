@@ -1,44 +1,81 @@
 /**
  * Renews the expiring tokens that authorize block reads and writes on workers. A token is renewed
- * only after a worker has rejected it, so idle files cost nothing and the client's clock does not
- * matter.
+ * when it is used, so idle files cost nothing: before a read if it has expired by the client's clock,
+ * and after a worker has rejected it, because that clock may be wrong.
  */
 import type { BlockClient } from "../blocks/types.ts";
+import { type Clock, systemClock, waitAtMost } from "../lib/clock.ts";
+import { lru } from "../lib/collections/lru.ts";
 import { hasCode } from "../lib/errors.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
 
-/** Returns a client that repeats a request once, with a renewed token, if its token is rejected. */
+/** As many as the client caches layouts. */
+const maxTokens = 10_000;
+/** A token is renewed in the background during this last part of its lifetime. */
+const earlyPart = 1 / 10;
+/** How long a read waits for a renewal before it tries the token that seems to have expired. */
+const renewalWaitMs = 3000;
+
+interface Renewals {
+  latest: BlockToken;
+  /** When `latest` expires by the client's wall clock. */
+  untilMs: number;
+  running?: Promise<BlockToken> | undefined;
+}
+
+/** Returns a client that renews tokens, and repeats a request once if its token is rejected. */
 export function withTokenRenewal(
   client: BlockClient,
   renew: (token: BlockToken) => Promise<BlockToken>,
+  clock: Pick<Clock, "wallMs"> = systemClock,
 ): BlockClient {
-  // Both maps are keyed by the original token, because callers keep passing that one: the token
-  // stored in a layout or lease is never updated.
-  const renewed = new WeakMap<BlockToken, BlockToken>();
-  const renewing = new WeakMap<BlockToken, Promise<BlockToken>>();
-  const latest = (token: BlockToken | undefined) => token && (renewed.get(token) ?? token);
+  // The key is the signature of the original token, because callers keep passing that one: the
+  // token stored in a layout or lease is never updated.
+  const renewals = lru<string, Renewals>(maxTokens);
+  const latest = (token: BlockToken | undefined) =>
+    token && (renewals.get(token.signature)?.latest ?? token);
+
+  function startRenewal(token: BlockToken): Promise<BlockToken> {
+    const known = renewals.get(token.signature) ?? { latest: token, untilMs: token.expiresAtMs };
+    renewals.set(token.signature, known);
+    const run = async () => {
+      const askedMs = clock.wallMs();
+      const fresh = await renew(token);
+      // Count from the request, or a clock that is ahead would renew the token for every read.
+      known.untilMs = askedMs + fresh.expiresAtMs - fresh.issuedAtMs;
+      return (known.latest = fresh);
+    };
+    return (known.running ??= run().finally(() => (known.running = undefined)));
+  }
+
+  async function currentToken(token: BlockToken): Promise<BlockToken> {
+    const leftMs = (renewals.get(token.signature)?.untilMs ?? token.expiresAtMs) - clock.wallMs();
+    if (leftMs <= earlyPart * (token.expiresAtMs - token.issuedAtMs)) {
+      const renewal = startRenewal(token).catch(() => undefined);
+      if (leftMs <= 0) await waitAtMost(renewalWaitMs, renewal);
+    }
+    return latest(token)!;
+  }
 
   async function renewAfter(error: unknown, token: BlockToken | undefined): Promise<BlockToken> {
     if (token === undefined || !hasCode(error, "Unauthenticated")) throw error;
-    const renewal = renewing.get(token) ?? renew(token).finally(() => renewing.delete(token));
-    renewing.set(token, renewal);
-    const fresh = await renewal;
-    renewed.set(token, fresh);
-    return fresh;
+    return await startRenewal(token);
   }
 
   return {
+    currentToken,
     async readBatch(worker, { files, token }) {
       const read = async (token: BlockToken | undefined) =>
         (await client.readBatch?.(worker, { files, token })) ?? [];
-      return read(latest(token)).catch(async (error: unknown) =>
+      return read(token && (await currentToken(token))).catch(async (error: unknown) =>
         read(await renewAfter(error, token)),
       );
     },
     async *read(worker, request, options) {
       let hasData = false;
       try {
-        const first = { ...request, token: latest(request.token) };
+        const first = { ...request, token: request.token && (await currentToken(request.token)) };
+        options.signal.throwIfAborted();
         for await (const chunk of client.read(worker, first, options)) {
           hasData = true;
           yield chunk;

@@ -2,12 +2,13 @@
 import { type Clock, waitAtMost } from "../lib/clock.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
+import type { Placement } from "../rpc/placement.ts";
 import { RpcClient } from "../rpc/tcp/client.ts";
-import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { neverHeardMs, type WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { workerApi } from "../rpc/protocol/worker-api.ts";
 import { isSilent } from "../rpc/protocol/worker-silence.ts";
+import { WorkerList } from "../rpc/worker-list.ts";
 
 /**
  * A cached worker list older than `freshMs` is still used, but refreshed in the background. If it
@@ -28,7 +29,8 @@ export class Workers {
   readonly #timeoutMs: number;
   readonly #connections = new Map<string, RpcClient>();
   readonly #distrustedUntilMs = new Map<WorkerId, number>();
-  #known = new Map<WorkerId, WorkerInfo>();
+  readonly #list: WorkerList;
+  readonly #known: ReadonlyMap<WorkerId, WorkerInfo>;
   #fetchedMs = Number.NEGATIVE_INFINITY;
   #fetching: Promise<void> | undefined;
 
@@ -39,6 +41,8 @@ export class Workers {
     operationTimeoutMs: number;
   }) {
     this.#masters = options.masters;
+    this.#list = new WorkerList(options.masters);
+    this.#known = this.#list.known;
     this.#clock = options.clock;
     this.#logger = options.logger;
     this.#timeoutMs = options.operationTimeoutMs;
@@ -78,6 +82,11 @@ export class Workers {
     );
   }
 
+  /** The owners of stripes, by the cached list. */
+  get placement(): Placement {
+    return this.#list.placement;
+  }
+
   get(id: WorkerId): WorkerInfo | undefined {
     return this.#known.get(id);
   }
@@ -104,6 +113,12 @@ export class Workers {
   isSilent(id: WorkerId): boolean {
     const worker = this.#known.get(id);
     return worker !== undefined && isSilent(worker);
+  }
+
+  /** Returns whether the cached list shows the worker as running and connected to NATS. */
+  isUp(id: WorkerId): boolean {
+    const worker = this.#known.get(id);
+    return worker?.state === "live" && !isSilent(worker) && worker.natsProblem === undefined;
   }
 
   /**
@@ -159,14 +174,9 @@ export class Workers {
   }
 
   async #fetch(): Promise<void> {
-    const { workers } = await this.#masters.call(
-      masterApi.workers,
-      { consistency: "stale" },
-      { deadlineMs: this.#timeoutMs, idempotent: true },
-    );
-    this.#known = new Map(workers.map((worker) => [worker.id, worker]));
+    await this.#list.refresh({ deadlineMs: this.#timeoutMs });
     this.#fetchedMs = this.#clock.monotonicMs();
-    const addresses = new Set(workers.map((worker) => worker.address));
+    const addresses = new Set([...this.#known.values()].map((worker) => worker.address));
     for (const [address, client] of this.#connections) {
       if (addresses.has(address)) continue;
       client.close();

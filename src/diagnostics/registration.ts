@@ -26,12 +26,12 @@ const retryMs = 1000;
  * user's token, which the masters would refuse.
  */
 export function registerProcess(
-  options: DiagnosticsOptions & Pick<Registration, "kind" | "address" | "s3Url">,
+  options: DiagnosticsOptions & Pick<Registration, "kind" | "address" | "s3Url" | "isFallback">,
 ): () => void {
-  const { kind, address, s3Url, monitor, config, credentials } = options;
+  const { kind, address, s3Url, isFallback, monitor, config, credentials } = options;
   if (credentials?.user !== undefined && credentials.user.role !== "admin") return () => undefined;
   const metricsUrl = kind === "gateway" ? address : monitor?.url;
-  const registration = { kind, host: hostname(), address, metricsUrl, s3Url };
+  const registration = { kind, host: hostname(), address, metricsUrl, s3Url, isFallback };
   const server = new RelayedServer();
   serveDiagnostics(server, options);
   const stopping = new AbortController();

@@ -83,8 +83,11 @@ export class Activity {
     if (this.#readers.size === 0) return;
     const line = {
       time: new Date(this.#clock.wallMs()).toISOString(),
-      ...{ operation, ...details(), size },
-      ...{ result: errno === 0 ? "ok" : getSystemErrorName(errno), ms: rounded(ms) },
+      operation,
+      ...details(),
+      size,
+      result: errno === 0 ? "ok" : getSystemErrorName(errno),
+      ms: rounded(ms),
     };
     const text = Buffer.from(`${JSON.stringify(line)}\n`);
     for (const reader of this.#readers) reader.take(text);
@@ -94,8 +97,10 @@ export class Activity {
   stats(more: Readonly<Record<string, unknown>>): string {
     const mount = {
       since: new Date(this.#sinceMs).toISOString(),
-      ...{ readBytes: this.#bytes.read, writtenBytes: this.#bytes.write },
-      ...{ passedFiles: this.passedFiles, ...more },
+      readBytes: this.#bytes.read,
+      writtenBytes: this.#bytes.write,
+      passedFiles: this.passedFiles,
+      ...more,
     };
     const operations = [...this.#kinds].sort().map(([operation, kind]) => {
       const { count, errors, totalMs, longestMs } = kind;

@@ -13,7 +13,7 @@ import type {
 } from "../client/file-system.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
-import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { Activity } from "./activity.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
@@ -52,7 +52,7 @@ export class ControlFiles extends DerivedFiles {
     this.#options = options;
   }
 
-  as(caller: Caller | undefined): ControlFiles {
+  as(caller: Actor): ControlFiles {
     return new ControlFiles(this.below.as(caller), this.#options);
   }
 
@@ -161,9 +161,18 @@ function statusOf(inode: InodeId): FileStatus {
     uid: process.getuid?.() ?? 0,
     gid: process.getgid?.() ?? 0,
     size: inode === inodes.stats ? statsBytes : 0,
-    ...{ nlink: 1, version: 1, mountId: rootMountId, persistence: "none", loaded: true },
-    ...{ atime: now, mtime: now, ctime: now, mountPoint: false },
-    ...{ target: undefined, lineageId: undefined, writeType: undefined },
+    nlink: 1,
+    version: 1,
+    mountId: rootMountId,
+    persistence: "none",
+    loaded: true,
+    atime: now,
+    mtime: now,
+    ctime: now,
+    mountPoint: false,
+    target: undefined,
+    lineageId: undefined,
+    writeType: undefined,
   };
 }
 
@@ -185,8 +194,14 @@ function readOnlyHandle(
       return target.subarray(0, await readInto(target, offset));
     },
     readInPlace: () => false,
-    ...{ write: refuse, truncate: refuse, extend: refuse, punch: refuse },
-    ...{ localFile: ignore, seek: ignore, flush: ignore, sync: ignore },
+    write: refuse,
+    truncate: refuse,
+    extend: refuse,
+    punch: refuse,
+    localFile: ignore,
+    seek: ignore,
+    flush: ignore,
+    sync: ignore,
     abandon: close,
     close,
   };

@@ -1,15 +1,15 @@
 /**
- * Prepares, cleans up and unmounts mount points. Calls that could hang on a mount run in child
+ * Prepares and cleans up mount points. Calls that could hang on a mount run in child
  * processes with a timeout.
  */
 import { constants } from "node:fs";
-import { access, mkdir, readdir, realpath, stat } from "node:fs/promises";
-import { dirname, basename, join } from "node:path";
+import { access, mkdir, readdir, stat } from "node:fs/promises";
 import { isDeadMount } from "../lib/os/dead-mount.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
-import { mountAt, type Mounted } from "../lib/os/mount-table.ts";
+import { mountAt, type Mounted, pathInTable } from "../lib/os/mount-table.ts";
 import { runMountTool } from "../lib/os/mount-tool.ts";
+import { unmount } from "../lib/os/unmount.ts";
 
 const device = "/dev/fuse";
 
@@ -38,7 +38,9 @@ export async function checkMachine(): Promise<void> {
 
 /** Checks that libfuse can mount. @throws WeirError `NotSupported`, with a hint */
 export async function checkFusermount(): Promise<void> {
-  if ((await fusermount(["--version"])) !== undefined) return;
+  for (const tool of ["fusermount", "fusermount3"]) {
+    if ((await runMountTool(tool, ["--version"])) !== undefined) return;
+  }
   throw new WeirError(
     "NotSupported",
     "Cannot mount: fusermount is missing; on Debian: apt-get install fuse3",
@@ -71,7 +73,7 @@ export async function prepareMountPoint(
     if (ifDead === "refuse") {
       throw new WeirError(
         "Busy",
-        `Cannot mount at "${directory}": a dead mount is there; stop the programs that write to it, then run \`weir fuse umount ${directory}\``,
+        `Cannot mount at "${directory}": a dead mount is there; stop the programs that write to it, then run \`weir fuse unmount ${directory}\``,
       );
     }
     logger.warn({ directory, type: mounted.type }, "removing a dead mount");
@@ -103,35 +105,7 @@ export async function removeDeadMounts(directory: string): Promise<void> {
 
 /** Returns the topmost mount at a directory. Reads the mount table and never the mount itself. */
 export async function mountedAt(directory: string): Promise<Mounted | undefined> {
-  return mountAt(await resolved(directory));
-}
-
-/**
- * Unmounts a directory. `lazy` detaches it even if it is in use or its server has died.
- * @throws WeirError `Busy`
- */
-export async function unmount(directory: string, { lazy }: { lazy: boolean }): Promise<void> {
-  const status = await fusermount([lazy ? "-uz" : "-u", directory]);
-  if (status === 0) return;
-  const umount = await runMountTool("umount", lazy ? ["-l", directory] : [directory]);
-  if (umount === 0 || (await mountedAt(directory)) === undefined) return;
-  throw new WeirError(
-    "Busy",
-    `Cannot unmount "${directory}": it is in use; \`fuser -m ${directory}\` shows by whom`,
-  );
-}
-
-/** Resolves symlinks in the parent path only, because accessing the mount could hang. */
-async function resolved(directory: string): Promise<string> {
-  try {
-    return join(await realpath(dirname(directory)), basename(directory));
-  } catch {
-    return directory;
-  }
-}
-
-async function fusermount(args: string[]): Promise<number | undefined> {
-  return (await runMountTool("fusermount", args)) ?? (await runMountTool("fusermount3", args));
+  return mountAt(await pathInTable(directory));
 }
 
 function notDirectory(directory: string): WeirError {

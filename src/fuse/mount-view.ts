@@ -13,7 +13,7 @@ import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { readAcls } from "../client/metadata/acls.ts";
 import { isMember, mayAccess } from "../rpc/inode-rules/access.ts";
-import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { Actor, Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
 import { SavedState } from "./saved-state.ts";
 import { fromText } from "../client/path-names.ts";
@@ -127,10 +127,11 @@ export class MountView extends DerivedFiles {
     return this.#view.root;
   }
 
-  as(caller: Caller | undefined): MountView {
+  as(caller: Actor): MountView {
     const { user } = this.#view;
     if (user !== undefined) return new MountView(this.below.as(user), this.#view, user);
-    const mapped = caller && this.#mapCaller(caller);
+    if (caller === "superuser") return new MountView(this.below.as(caller), this.#view);
+    const mapped = this.#mapCaller(caller);
     const owner = mapped === caller ? undefined : mapped;
     return new MountView(this.below.as(mapped), this.#view, owner);
   }
@@ -141,10 +142,10 @@ export class MountView extends DerivedFiles {
    * @throws WeirError `PermissionDenied`
    */
   async checkAccess(inode: InodeId, requested: number): Promise<void> {
-    const { user } = this.#view;
+    const user = this.#view.user!;
     const status = await this.below.getStatus(this.inward(inode));
     const acl = status.hasAcl === true ? (await readAcls(this.below, status)).access : undefined;
-    if (mayAccess(user?.uid === 0 ? undefined : user, status, requested, acl)) return;
+    if (mayAccess(user.uid === 0 ? "superuser" : user, status, requested, acl)) return;
     throw new WeirError("PermissionDenied", `Cannot access inode ${inode}: permission denied`);
   }
 

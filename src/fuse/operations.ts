@@ -10,7 +10,6 @@
 import type {
   AttributeChanges,
   BytesTaker,
-  DirectoryEntry,
   FileHandle,
   FileSystem,
   HandleState,
@@ -18,12 +17,10 @@ import type {
   LocalFile,
   OpenOptions,
   ReadRange,
-  LockOptions,
 } from "../client/file-system.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
-import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import type { PathPlace } from "../client/path-names.ts";
@@ -33,8 +30,12 @@ const permissionMask = 0o7777;
 
 /** open(2) flags of Linux. */
 const flagBits = {
-  ...{ accessMode: 0o3, readOnly: 0, writeOnly: 1 },
-  ...{ exclusive: 0o200, truncate: 0o1000, append: 0o2000 },
+  accessMode: 0o3,
+  readOnly: 0,
+  writeOnly: 1,
+  exclusive: 0o200,
+  truncate: 0o1000,
+  append: 0o2000,
 };
 const renameFlags = { noReplace: 1, exchange: 2 };
 const xattrFlags = { create: 1, replace: 2 };
@@ -58,6 +59,24 @@ interface OpenHandles {
   readonly closing: Set<Promise<void>>;
   next: number;
 }
+
+/** The calls that need no translation and are allowed on a read-only mount. */
+type DirectCalls = Pick<
+  FileSystem,
+  | "walk"
+  | "lookup"
+  | "getStatus"
+  | "list"
+  | "getXattr"
+  | "listXattrs"
+  | "syncDirectory"
+  | "lock"
+  | "unlock"
+  | "testLock"
+  | "keepUnchanged"
+  | "keepAbsent"
+  | "isOwn"
+>;
 
 export class PosixOperations {
   /** The user on whose behalf operations run. Undefined means this process's own identity. */
@@ -87,27 +106,12 @@ export class PosixOperations {
     return new PosixOperations(this.#fileSystem.as(caller), options, this.#open);
   }
 
+  get files(): DirectCalls {
+    return this.#fileSystem;
+  }
+
   get openHandles(): number {
     return this.#open.handles.size;
-  }
-
-  /** Resolves path components from the root. @throws WeirError `NotFound`, `NotDirectory` */
-  walk(names: readonly string[]): Promise<FileStatus> {
-    return this.#fileSystem.walk(names);
-  }
-
-  /** @throws WeirError `NotFound`, `NotDirectory` */
-  lookup({ parent, name }: PathPlace): Promise<FileStatus> {
-    return this.#fileSystem.lookup(parent, name);
-  }
-
-  getStatus(inode: InodeId): Promise<FileStatus> {
-    return this.#fileSystem.getStatus(inode);
-  }
-
-  /** Lists a directory in byte order, optionally starting after the name `after`. */
-  entries(directory: InodeId, after?: string): AsyncIterable<DirectoryEntry> {
-    return this.#fileSystem.list(directory, after);
   }
 
   /** Opens a file and returns its handle. With `named`, an unlinked file fails with `NotFound`. */
@@ -121,7 +125,7 @@ export class PosixOperations {
         // Always allow reads on the handle. The kernel itself rejects reads on write-only
         // descriptors.
         read: true,
-        followsCuts: true,
+        followsTruncation: true,
         write,
         append: (flags & flagBits.append) !== 0,
         truncate,
@@ -143,7 +147,7 @@ export class PosixOperations {
     { inode, flags, resumed }: { inode: InodeId; flags: number; resumed: OpenOptions["resumed"] },
   ): Promise<boolean> {
     const write = (flags & flagBits.accessMode) !== flagBits.readOnly;
-    const options = { read: true, write, followsCuts: true, access: 0, resumed };
+    const options = { read: true, write, followsTruncation: true, access: 0, resumed };
     this.#open.next = Math.max(this.#open.next, handle + 1);
     try {
       this.#open.handles.set(handle, await this.#fileSystem.open(inode, options));
@@ -169,7 +173,7 @@ export class PosixOperations {
    */
   async openAt(names: readonly string[], flags: number): Promise<number> {
     for (let attempt = 1; ; attempt++) {
-      const { inode } = await this.walk(names);
+      const { inode } = await this.#fileSystem.walk(names);
       // On the last attempt, accept a file that was unlinked after the lookup, as a local disk
       // does.
       if (attempt === maxAttempts) return this.open(inode, flags);
@@ -184,7 +188,8 @@ export class PosixOperations {
     const handle = await this.#fileSystem.create(parent, name, {
       mode: mode & permissionMask,
       ...this.#owner,
-      ...{ exclusive: true, followsCuts: true },
+      exclusive: true,
+      followsTruncation: true,
     });
     return this.#enter(handle);
   }
@@ -203,7 +208,7 @@ export class PosixOperations {
       gid: this.#owner.gid,
       append,
       exclusive: true,
-      followsCuts: true,
+      followsTruncation: true,
     };
     for (let attempt = 1; ; attempt++) {
       try {
@@ -255,24 +260,6 @@ export class PosixOperations {
     return this.#handle(handle).localFile();
   }
 
-  /** See `FileSystem.keepAbsent`. */
-  keepAbsent({ parent, name }: PathPlace, wantedMs: number): number {
-    return this.#fileSystem.keepAbsent(parent, name, wantedMs);
-  }
-
-  /** See `FileSystem.keepUnchanged`. */
-  keepUnchanged(status: FileStatus, wantedMs: number): number {
-    return this.#fileSystem.keepUnchanged(status, wantedMs);
-  }
-
-  /**
-   * Returns whether every change to the file after version `from`, up to and including version
-   * `to`, was made through this mount.
-   */
-  isOwn(inode: InodeId, from: number, to: number): boolean {
-    return this.#fileSystem.isOwn(inode, from, to);
-  }
-
   /** Fills `target` and returns the byte count, which is short only at the end of the file. */
   read(handle: number, target: Uint8Array, offset: number): Promise<number> {
     return this.#handle(handle).readInto(target, offset);
@@ -296,10 +283,6 @@ export class PosixOperations {
     return this.#handle(handle).sync();
   }
 
-  syncDirectory(directory: InodeId): Promise<void> {
-    return this.#fileSystem.syncDirectory(directory);
-  }
-
   async release(handle: number): Promise<void> {
     if (this.#open.lost.delete(handle)) return;
     const open = this.#handle(handle);
@@ -316,22 +299,6 @@ export class PosixOperations {
 
   truncateOpen(handle: number, size: number): Promise<void> {
     return this.#handle(handle).truncate(size);
-  }
-
-  /**
-   * Acquires a cluster-wide fcntl(2) or flock(2) lock, and returns the file's status at the time
-   * the lock was granted. Having the file open is the only permission needed.
-   */
-  lock(inode: InodeId, lock: RequestedLock, options: LockOptions): Promise<FileStatus> {
-    return this.#fileSystem.lock(inode, lock, options);
-  }
-
-  unlock(inode: InodeId, range: LockRange): Promise<void> {
-    return this.#fileSystem.unlock(inode, range);
-  }
-
-  testLock(inode: InodeId, lock: RequestedLock): Promise<FileLock | undefined> {
-    return this.#fileSystem.testLock(inode, lock);
   }
 
   /** Implements SEEK_DATA and SEEK_HOLE. Returns undefined if there is no match. */
@@ -400,31 +367,24 @@ export class PosixOperations {
   /** Implements setxattr(2). `flags` may contain XATTR_CREATE or XATTR_REPLACE. */
   async setXattr(inode: InodeId, name: string, value: Uint8Array, flags: number): Promise<void> {
     this.#refuseReadOnly(`set attribute "${name}"`);
-    const mode =
+    const how =
       (flags & xattrFlags.create) !== 0
         ? "create"
         : (flags & xattrFlags.replace) !== 0
           ? "replace"
           : "set";
-    await this.#fileSystem.setXattr(inode, name, value, mode);
-  }
-
-  getXattr(inode: InodeId, name: string): Promise<Uint8Array> {
-    return this.#fileSystem.getXattr(inode, name);
-  }
-
-  listXattrs(inode: InodeId): Promise<readonly string[]> {
-    return this.#fileSystem.listXattrs(inode);
+    await this.#fileSystem.update(inode, { kind: "setXattr", name, value, how });
   }
 
   async removeXattr(inode: InodeId, name: string): Promise<void> {
     this.#refuseReadOnly(`remove attribute "${name}"`);
-    await this.#fileSystem.removeXattr(inode, name);
+    await this.#fileSystem.update(inode, { kind: "removeXattr", name });
   }
 
   async symlink({ parent, name }: PathPlace, target: string): Promise<FileStatus> {
     this.#refuseReadOnly(`create link "${name}"`);
-    return this.#fileSystem.symlink(parent, name, { target, ...this.#owner });
+    const link = { kind: "symlink", mode: 0o777, target } as const;
+    return this.#fileSystem.makeNode(parent, name, { ...link, ...this.#owner });
   }
 
   readlink(status: FileStatus): string {

@@ -1,7 +1,7 @@
 /**
  * The serving process of a mount, started by its supervisor (main.ts).
- * Arguments: `--config weir.yaml [--mount DIR] [-o OPTIONS [--sloppy]] [--write-type TYPE]
- * [--read-type TYPE]`. `--masters HOST:PORT,…` can replace `--config`.
+ * Arguments: `--config weir.yaml [--mount DIR] [-o OPTIONS [--sloppy]]`.
+ * `--masters HOST:PORT,…` can replace `--config`.
  */
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
@@ -17,7 +17,13 @@ import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
 import { cpuUse } from "../lib/os/cpu-starvation.ts";
 import { announceMount } from "../lib/os/mount-presence.ts";
-import { printErrorLine, configOfProcess, die, stopOnSignals } from "../lib/os/process.ts";
+import {
+  printErrorLine,
+  configOfProcess,
+  die,
+  endOnBugs,
+  stopOnSignals,
+} from "../lib/os/process.ts";
 import { serveMonitor } from "../metrics/server.ts";
 import { intactDrafts } from "./kernel/saved-handles.ts";
 import { whyUnusable } from "./readiness.ts";
@@ -43,8 +49,6 @@ async function main(): Promise<void> {
       sloppy: { type: "boolean" },
       "keep-dead-mount": { type: "boolean" },
       source: { type: "string" },
-      "write-type": { type: "string" },
-      "read-type": { type: "string" },
     },
   });
   const mount = values.mount === undefined ? undefined : resolve(values.mount);
@@ -53,8 +57,6 @@ async function main(): Promise<void> {
     "fuse.mountPoint": mount,
     "security.insecure": values.insecure,
     "fuse.source": values.source,
-    "client.writeType": values["write-type"],
-    "client.readType": values["read-type"],
     ...settingsOfOptions(values.options ?? "", values.sloppy),
   });
   const logger = createLogger("fuse", config.logLevel);
@@ -115,13 +117,15 @@ async function main(): Promise<void> {
   const files = DeferredFiles.over(client.inodes, {
     clock: systemClock,
     logger,
-    writeback: (state.value<Config["fuse"]>("options").inherited ?? config.fuse).writeback,
+    deferCommits: (state.value<Config["fuse"]>("options").inherited ?? config.fuse).deferCommits,
     operationTimeoutMs: config.client.operationTimeoutMs,
     outages: client.masters.outages,
     unsynced: state.value<boolean>("unsynced"),
   });
   const mounted = await startFuse(config, files, logger, {
-    ...{ state, backlog, keepsDeadMount: values["keep-dead-mount"] },
+    state,
+    backlog,
+    keepsDeadMount: values["keep-dead-mount"],
     metrics: monitor.metrics,
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });
@@ -159,20 +163,19 @@ async function main(): Promise<void> {
     if (mounted.transport === "native") crash();
     else process.exit(exitCodeOf.Internal);
   };
-  process.on("uncaughtException", endBadly);
-  process.on("unhandledRejection", endBadly);
+  endOnBugs(endBadly);
   void mounted.gone.then(() => {
     logger.info({ mountPoint: mounted.mountPoint }, "unmounted externally");
     end(0);
   });
-  const { mountPoint, transport, device, rootInode } = mounted;
+  const { mountPoint, transport, isFallback, device, rootInode } = mounted;
   const { credentials } = client.masters;
-  registerProcess({ kind: "mount", address: mountPoint, config, credentials, monitor });
+  registerProcess({ kind: "mount", address: mountPoint, isFallback, config, credentials, monitor });
   if (device !== undefined) {
     const since = new Date().toISOString();
     const presence = { cluster: config.clusterName, clusterId, rootInode, transport, since };
-    await announceMount(device, presence).catch((error: unknown) => {
-      logger.warn({ error: String(error) }, "`weir fuse list` will not show this mount");
+    await announceMount(device, { ...presence, isFallback }).catch((error: unknown) => {
+      logger.warn({ error: String(error) }, "`weir fuse ls` will not show this mount");
     });
   }
   const serving = { mountPoint, transport, device, pid: process.pid, metricsUrl: monitor.url };

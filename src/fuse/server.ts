@@ -26,10 +26,11 @@ import {
   mountedAt,
   prepareMountPoint,
   removeDeadMounts,
-  unmount,
 } from "./mount-point.ts";
+import { unmount } from "../lib/os/unmount.ts";
 import { MountView, viewOf } from "./mount-view.ts";
-import { isConnected, mountNative } from "./libfuse/native.ts";
+import { descriptorsOfDevice } from "../lib/os/mount-tool.ts";
+import { mountNative } from "./libfuse/native.ts";
 import { PosixOperations } from "./operations.ts";
 import { ControlFiles } from "./control-files.ts";
 import { SavedState } from "./saved-state.ts";
@@ -62,6 +63,8 @@ export interface RunningMount {
   /** The mounted directory of the namespace. */
   readonly rootInode: InodeId;
   readonly transport: Transport;
+  /** Whether libfuse is used although the configuration prefers the kernel transport. */
+  readonly isFallback: boolean;
   /**
    * The mount's `major:minor` device number. Undefined if it was unmounted right after mounting.
    */
@@ -122,9 +125,9 @@ export async function startFuse(
   const device = (connection ?? (await mountedAt(mountPoint)))?.device;
   if (device !== undefined) await widenReadAhead(device, readAheadKiB[transport], logger);
 
-  // libfuse does not report an unmount, so poll for it.
+  // libfuse does not report an unmount, but closes /dev/fuse after it.
   const watch = setInterval(() => {
-    if (transport === "native" && !isConnected()) onLost();
+    if (transport === "native" && descriptorsOfDevice().length === 0) onLost();
   }, watchEveryMs);
   watch.unref();
 
@@ -132,6 +135,7 @@ export async function startFuse(
     mountPoint,
     rootInode: shown instanceof MountView ? shown.root : rootInodeId,
     transport,
+    isFallback: transport === "native" && config.fuse.transport === "auto",
     device,
     gone,
     connection,
@@ -195,7 +199,12 @@ async function mount(
     try {
       const operations = operationsBy("kernel");
       const connection = await mountKernel(operations, {
-        ...{ ...options, ...start, access, activity, clock: systemClock, logger },
+        ...options,
+        ...start,
+        access,
+        activity,
+        clock: systemClock,
+        logger,
         onGone: onLost,
       });
       logger.info({ transport: "kernel" }, "mounted through the kernel transport");

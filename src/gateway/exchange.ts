@@ -3,14 +3,12 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { WeirError } from "../lib/errors.ts";
 import { chunkTurn } from "./admission.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
-import { countGarbage } from "../lib/os/young-garbage.ts";
 
 /** Yields the body, and throws if the connection ends before the body does. */
 export async function* bodyOf(request: IncomingMessage): AsyncGenerator<Buffer> {
   try {
     const chunks: AsyncIterable<Buffer> = request.iterator({ destroyOnReturn: false });
     for await (const chunk of chunks) {
-      countGarbage(chunk.length);
       const leave = await chunkTurn(request, chunk.length);
       try {
         yield chunk;

@@ -1,8 +1,8 @@
 /** Runs one gateway as a process: `node … main.js --config weir.yaml`. SIGTERM stops it. */
 import { parseArgs } from "node:util";
-import { setFlagsFromString } from "node:v8";
 import { createLogger } from "../lib/logger.ts";
-import { configOfProcess, die, reportReady, stopOnSignals } from "../lib/os/process.ts";
+import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
+import { tuneHeapGrowth } from "../lib/os/heap-growth.ts";
 import { startGateway } from "./server.ts";
 
 const operation = "Cannot run the gateway";
@@ -11,9 +11,7 @@ const dieAsGateway = (thrown: unknown) => die(thrown, operation);
 const asNumber = (text?: string) => (/^\d+$/.test(text ?? "") ? Number(text) : text);
 
 async function main(): Promise<void> {
-  // Network buffers count against the heap limit. By default, V8 would keep that limit close to the
-  // small live heap, and run a full collection for about every 50 MiB uploaded.
-  setFlagsFromString("--heap-growing-percent=300");
+  tuneHeapGrowth();
   const { values } = parseArgs({
     options: {
       config: { type: "string" },
@@ -35,6 +33,5 @@ async function main(): Promise<void> {
   reportReady(addresses);
 }
 
-process.on("uncaughtException", dieAsGateway);
-process.on("unhandledRejection", dieAsGateway);
+endOnBugs(dieAsGateway);
 main().catch(dieAsGateway);

@@ -104,5 +104,5 @@ async function connectWith(token: string, options: ClientOptions): Promise<WeirC
   const config = { ...options.config, security: { ...options.config.security, token } };
   const client = await WeirClient.connect({ ...options, config });
   client.waitOutOutages(config.client.outageTimeoutMs);
-  return config.security.insecure ? client.as(undefined) : client;
+  return config.security.insecure ? client.as("superuser") : client;
 }

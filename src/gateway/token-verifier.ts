@@ -58,7 +58,7 @@ export class TokenVerifier {
 
   /**
    * Returns the token's user.
-   * @param asksLeader The request itself will present the token to the leader.
+   * @param asksLeader The request itself will present the token to an up-to-date master.
    * @param needsQuorum Waits for a running election or a slow leader, so that the revocation check
    *   is not skipped.
    * @throws WeirError `Unauthenticated`; `Unavailable` if no master has answered since the start,

@@ -8,8 +8,7 @@
  * 2. `read`, `list` and `rename` see all earlier writes, durable or not.
  * 3. A buffer may be reused once `write` resolves. Only one write per directory is in flight.
  */
-import { constants } from "node:fs/promises";
-import { mkdir, open, readdir, readFile, rename, rm, statfs } from "node:fs/promises";
+import { constants, mkdir, open, readdir, readFile, rename, rm, statfs } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import { lockDirectory } from "./directory-lock.ts";
 import { syncPath, syncParents, writeAll } from "../lib/os/file-io.ts";

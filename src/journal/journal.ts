@@ -10,8 +10,8 @@
  *    next write, or an empty frame when idle or closing. Recovery can therefore detect even the
  *    complete loss of the last acknowledged frame.
  */
-import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
+import { assert } from "../lib/assert.ts";
 import type { Clock } from "../lib/clock.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -177,6 +177,8 @@ class FileJournal implements Journal {
   }
 
   async initialize(identity: JournalIdentity): Promise<void> {
+    // The leader repeats an admission that has failed.
+    if (this.#failure !== undefined) throw this.#failure;
     assert(this.#segments.isEmpty && this.#identity === undefined, "initialized twice");
     this.#identity = identity;
     await this.#enqueue([], "always");
@@ -229,6 +231,7 @@ class FileJournal implements Journal {
     // start a new segment, so that the current one can be deleted to free space.
     const isAll = index === this.#lastIndex && this.diskFull;
     await this.#enqueue([{ type: "base", index, term }], isAll ? "toFree" : undefined);
+    assert(this.#baseIndex >= index, "segments are deleted before their compaction is written");
     this.#segments.removeSegmentsThrough(index);
   }
 

@@ -3,9 +3,9 @@
  * I/O in libuv's thread pool. Data is passed in shared memory, and a futex wakes the thread.
  * Completion is sent as a message, which the event loop can await without spinning.
  */
-import assert from "node:assert/strict";
 import { once } from "node:events";
 import { Worker } from "node:worker_threads";
+import { assert } from "../lib/assert.ts";
 import { timeoutSignal } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
 

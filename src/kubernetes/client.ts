@@ -7,6 +7,7 @@ import {
   CoreV1Api,
   createConfiguration,
   CustomObjectsApi,
+  DiscoveryV1Api,
   HttpMethod,
   KubeConfig,
   type KubernetesObject,
@@ -29,6 +30,7 @@ export interface Kubernetes {
   readonly core: CoreV1Api;
   readonly apps: AppsV1Api;
   readonly batch: BatchV1Api;
+  readonly discovery: DiscoveryV1Api;
   readonly custom: CustomObjectsApi;
   readonly objects: ObjectApi;
 }
@@ -72,6 +74,7 @@ export function connectKubernetes(config = loadKubeConfig()): Kubernetes {
     core: new CoreV1Api(configuration),
     apps: new AppsV1Api(configuration),
     batch: new BatchV1Api(configuration),
+    discovery: new DiscoveryV1Api(configuration),
     custom: new CustomObjectsApi(configuration),
     objects: new ObjectApi(configuration, namespace),
   };

@@ -3,14 +3,14 @@
  * is a separate program, so that other commands do not load the Kubernetes client or gRPC.
  */
 import { WeirError } from "../lib/errors.ts";
-import { die } from "../lib/os/process.ts";
+import { die, endOnBugs } from "../lib/os/process.ts";
 
 /** A component parses its own options. The process ends when it has nothing left to wait for. */
 type Component = () => Promise<{ run(args: string[]): Promise<void> }>;
 
 const components: Readonly<Record<string, Component>> = {
   credentials: () => import("./credentials/run.ts"),
-
+  zone: () => import("./zone.ts"),
   csi: () => import("./csi/driver.ts"),
   operator: () => import("./operator/run.ts"),
 };
@@ -29,6 +29,5 @@ async function main(): Promise<void> {
 
 // The Kubernetes client uses deprecated Node APIs, about which a user can do nothing.
 Reflect.set(process, "noDeprecation", true);
-process.on("uncaughtException", dieAsComponent);
-process.on("unhandledRejection", dieAsComponent);
+endOnBugs(dieAsComponent);
 main().catch(dieAsComponent);

@@ -28,7 +28,7 @@ export type LineageId = Branded<"LineageId">;
 export type WritebackOpId = Branded<"WritebackOpId">;
 /** Identifies a background operation on a directory tree. Allocated from a counter. */
 export type TreeOpId = Branded<"TreeOpId">;
-/** Identifies a data policy. Allocated from a counter. */
+/** Identifies a migration policy. Allocated from a counter. */
 export type DataPolicyId = Branded<"DataPolicyId">;
 /** A command's log position: entry index × 1,024 + index within the entry (0 … 1,023). */
 export type Position = Branded<"Position">;

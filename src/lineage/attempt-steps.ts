@@ -39,14 +39,19 @@ export function startOf(attempt: JobAttempt): JobStart & { readonly searchPath: 
   // Fixed defaults make results reproducible on any machine. The job can override them.
   const environment = {
     PATH: defaultJobPath,
-    ...{ HOME: attempt.directory, TMPDIR: attempt.directory, LANG: "C.UTF-8", TZ: "UTC" },
+    HOME: attempt.directory,
+    TMPDIR: attempt.directory,
+    LANG: "C.UTF-8",
+    TZ: "UTC",
     ...job.environment,
   };
   return {
     command: commandOf(job, files),
     directory: workingDirectoryOf(attempt),
     mount,
-    ...{ environment, variables: fileVariables(files), searchPath: environment.PATH },
+    environment,
+    variables: fileVariables(files),
+    searchPath: environment.PATH,
   };
 }
 

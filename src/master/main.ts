@@ -1,7 +1,7 @@
 /** Runs one master as a process: `node … main.js --config weir.yaml --name master-1`. */
 import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
-import { configOfProcess, die, reportReady, stopOnSignals } from "../lib/os/process.ts";
+import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { serveMonitor } from "../metrics/server.ts";
 import { startMaster } from "./server.ts";
@@ -32,6 +32,5 @@ async function main(): Promise<void> {
   reportReady({ port: master.rpcPort, raftPort: master.raftPort, name, metricsUrl: monitor.url });
 }
 
-process.on("uncaughtException", dieAsMaster);
-process.on("unhandledRejection", dieAsMaster);
+endOnBugs(dieAsMaster);
 main().catch(dieAsMaster);

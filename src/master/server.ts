@@ -21,7 +21,7 @@ import { checkRestored } from "./backup/restore.ts";
 import { readSkippedEntries } from "./backup/skipped-entries.ts";
 import { ChangeFeed } from "./reads/change-feed.ts";
 import { authorize } from "./auth/gate.ts";
-import { isRevoked, verifyToken } from "./auth/tokens.ts";
+import { isRevoked, unlessRevoked, verifyToken } from "./auth/tokens.ts";
 import { serveUsers } from "./handlers/users.ts";
 import { Identities } from "./auth/identities.ts";
 import { RecallTimers } from "./directory-leases/recall-timers.ts";
@@ -29,7 +29,7 @@ import { LeaderServices } from "./runtime/leader-services.ts";
 import { Leadership, type LeaderTerm } from "./runtime/leadership.ts";
 import { Locations } from "./workers/locations.ts";
 import { type AppliedEvent, MachineHost } from "./runtime/machine-host.ts";
-import type { MasterParts } from "./handlers/context.ts";
+import type { MasterParts, MasterServer } from "./handlers/context.ts";
 import { PauseMonitor } from "./runtime/pause-monitor.ts";
 import { PendingMoves } from "./reads/pending-moves.ts";
 import { MasterChecks } from "./problems/master-checks.ts";
@@ -50,6 +50,7 @@ import { serveLineage } from "./handlers/lineage/lineage.ts";
 import { serveNamespace } from "./handlers/namespace.ts";
 import { servePrefetch } from "./handlers/prefetch.ts";
 import { servePaths } from "./handlers/paths.ts";
+import { Relay } from "./monitoring/relay.ts";
 import { serveProcesses } from "./monitoring/processes.ts";
 import { metadataOpsOf, Statistics } from "./monitoring/statistics.ts";
 import { serveSessions } from "./handlers/sessions.ts";
@@ -57,7 +58,6 @@ import { serveSync } from "./handlers/sync.ts";
 import { serveWorkers } from "./handlers/workers.ts";
 import { WorkerRegistry } from "./workers/registry.ts";
 import { clockOf, clusterOf } from "./state/core/queries.ts";
-import { contentOf } from "./state/ranges.ts";
 import { openMetastore } from "./metastore/level-store.ts";
 import type { Command } from "../rpc/protocol/commands.ts";
 import { loadCredentials, loadSecret } from "../security/tls/credentials.ts";
@@ -71,6 +71,11 @@ import type { Monitor } from "../metrics/monitor.ts";
 import { rpcObserver } from "../metrics/requests.ts";
 import { monitorMaster } from "./monitoring/metrics.ts";
 import { serveDirectoryLeases } from "./handlers/directory-leases.ts";
+import { Layouts } from "./reads/layouts.ts";
+import { LeaderLink } from "./runtime/leader-link.ts";
+import { FreshnessCopy } from "./ufs-sync/freshness-copy.ts";
+import { serveFeed } from "./handlers/feed.ts";
+import { contentOf } from "./state/command-table.ts";
 
 /**
  * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.
@@ -172,7 +177,7 @@ async function start(
 
   const audit = new AuditLog(config.security.audit, { name: own.name, directory }, logger);
   opened.push(audit);
-  const feed = new ChangeFeed(metastore.appliedIndex);
+  const feed = new ChangeFeed(metastore, metastore.appliedIndex);
   const locations = new Locations();
   const registry = new WorkerRegistry({ clock, locations });
   const moves = new PendingMoves(metastore);
@@ -298,6 +303,14 @@ async function start(
   opened.push(masterChecks);
   const pauses = new PauseMonitor(clock);
   opened.push({ close: async () => pauses.close() });
+  const leaderLink = new LeaderLink(leadership, credentials);
+  opened.push({ close: async () => leaderLink.close() });
+  const layouts = new Layouts({
+    reader: metastore,
+    locations,
+    pendingRenames: (file) => moves.renamesOf(file.mountId),
+    silentMs: (worker) => registry.silentMs(worker),
+  });
   let metadataOps = 0;
   const server = await RpcServer.listen({
     host: own.host,
@@ -306,7 +319,8 @@ async function start(
     credentials,
     authorize: (method, request, call) => authorize(identities, call.principal, method, request),
     scheduler: fairCalls(() => proposer.commandsInFlight),
-    intercept: (request, call, run) => ifVisible(parts, request, call, run),
+    intercept: (request, call, run) =>
+      ifVisible(parts, request, call, () => unlessRevoked(parts, request, call, run)),
     onOutcome: (call) => {
       observeCall?.(call);
       metadataOps += metadataOpsOf(call);
@@ -329,6 +343,7 @@ async function start(
     locations,
     registry,
     masterChecks,
+    relay: new Relay(clock),
     pauses,
     secret,
     blockTokens: BlockTokens.of(config, secret, clock),
@@ -343,31 +358,42 @@ async function start(
       return services;
     },
     leading: () => (leadership.leaderTerm === undefined ? undefined : late.services),
+    follower: {
+      layouts: () => moves.ready.then(() => layouts),
+      freshness: new FreshnessCopy({
+        clock,
+        term: () => leadership.status?.term,
+        leader: () => leaderLink.client(),
+        waitApplied: (index, signal) => machine.waitApplied(index, signal),
+      }),
+    },
   };
-  serveWriteback(server, parts);
+  const authorized = server as unknown as MasterServer;
+  serveWriteback(authorized, parts);
   serveStaging(server, parts);
   serveFlush(server, parts);
-  serveProblems(server, parts);
-  serveSessions(server, parts);
-  serveDirectoryLeases(server, parts);
+  serveProblems(authorized, parts);
+  serveSessions(authorized, parts);
+  serveDirectoryLeases(authorized, parts);
   serveUsers(server, parts);
-  serveNamespace(server, parts);
-  serveBlockTokens(server, parts);
-  servePaths(server, parts);
-  servePrefetch(server, parts);
-  serveSync(server, parts);
+  serveNamespace(authorized, parts);
+  serveBlockTokens(authorized, parts);
+  servePaths(authorized, parts);
+  servePrefetch(authorized, parts);
+  serveSync(authorized, parts);
   serveWorkers(server, parts);
   serveJobFiles(server, parts);
   serveJobCode(server, parts);
-  serveMultipart(server, parts);
-  serveLineage(server, parts);
-  serveCluster(server, parts);
+  serveMultipart(authorized, parts);
+  serveLineage(authorized, parts);
+  serveCluster(authorized, parts);
+  serveFeed(server, parts);
   serveNatsLogins(server, parts);
   serveProcesses(server, parts, { credentials, monitor, audit });
-  const statistics = new Statistics(parts, credentials, () => metadataOps);
+  const statistics = new Statistics(parts, leaderLink, () => metadataOps);
   statistics.serve(server);
-  serveBackup(server, parts);
-  serveFsck(server, parts);
+  serveBackup(authorized, parts);
+  serveFsck(authorized, parts);
   if (monitor !== undefined) monitorMaster(monitor, parts, statistics);
 
   return {
@@ -383,6 +409,7 @@ async function start(
       await server.close();
       await masterChecks.close();
       pauses.close();
+      leaderLink.close();
       await node.stop();
       await metastore.close();
       await journal.close();

@@ -60,9 +60,14 @@ const master = {
   weir_raft_commit_duration_seconds: histogram(
     "Time from proposing a log entry until it is committed and applied.",
   ),
+  weir_feed_subscriptions: gauge("Clients that get their metadata changes from this master."),
+  weir_feed_topics: gauge("Files, directories and sessions that those clients watch, in total."),
   weir_journal_sync_duration_seconds: histogram("Time to write and sync a batch of the journal."),
   weir_master_disk_available_bytes: gauge("Free space on the file system of master.dataDir."),
   weir_master_disk_reserved_bytes: gauge("Free space below which this master refuses writes."),
+  weir_master_replica_locations: gauge(
+    "Replicas that this master tracks. Cached data is not among them.",
+  ),
 };
 
 const leader = {
@@ -99,6 +104,11 @@ const worker = {
   weir_worker_streamed_bytes_total: counter("Bytes sent to readers, except by short-circuit I/O."),
   weir_worker_loaded_bytes_total: counter("Bytes loaded from a UFS."),
   weir_worker_written_bytes_total: counter("Bytes written to this worker, including replicas."),
+  weir_worker_tier_written_bytes_total: counter(
+    "Bytes written to the cache tiers, including cached reads and moves between tiers.",
+    "medium",
+  ),
+  weir_worker_checksummed_bytes_total: counter("Bytes whose checksum this worker has computed."),
   weir_worker_tier_capacity_bytes: gauge("Capacity of the cache tiers.", "medium"),
   weir_worker_tier_used_bytes: gauge("Space in use in the cache tiers.", "medium"),
   weir_worker_unpersisted_bytes: gauge("Size of the replicas that are not in a UFS yet."),

@@ -10,7 +10,7 @@
  *    `apply` in order and report `applied`.
  * 3. Send a snapshot to each follower in `snapshots` and report the result as `snapshotDone`.
  */
-import assert from "node:assert/strict";
+import { assert } from "../lib/assert.ts";
 import { applied, installed, takeApply, type Installed } from "./replication/application.ts";
 import { isSoleVoter } from "./membership/configuration.ts";
 import { onGone } from "./election/election.ts";

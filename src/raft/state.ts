@@ -8,6 +8,7 @@
  * 2. A vote or acknowledgement is sent only after the state that it reports is durable.
  * 3. `term` never decreases. Within a term, `vote` is set at most once.
  */
+import { assert } from "../lib/assert.ts";
 import type { Random } from "../lib/clock.ts";
 import { GracePeriod } from "./election/grace-period.ts";
 import { hasQuorum, isVoter, membersOf } from "./membership/configuration.ts";
@@ -345,6 +346,7 @@ export class State {
    * been installed and is durable.
    */
   resetLog(index: Index, term: Term): void {
+    assert(index > this.commitIndex, "a reset discards committed entries");
     this.log.reset(index, term);
     this.persistReset = { index, term };
     this.persistNext = index + 1;
@@ -354,6 +356,7 @@ export class State {
 
   /** Advances the commit index. Committed entries never change. */
   commitTo(index: number): void {
+    assert(index <= this.log.lastIndex, "a commit passes the end of the log");
     if (index > this.commitIndex) this.commitIndex = index as Index;
   }
 }

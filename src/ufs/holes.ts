@@ -4,9 +4,10 @@
  * stays unpersisted on the workers.
  */
 import { WeirError } from "../lib/errors.ts";
+import * as units from "../lib/units.ts";
 import type { WriteOptions } from "./types.ts";
 
-/** Name of the mount option that sets the limit, in bytes. */
+/** Name of the mount option that sets the limit. */
 export const holesOption = "maxHoleBytes";
 const defaultBytes = 1024 ** 3;
 
@@ -17,10 +18,10 @@ export function maxHoleBytes(
 ): number {
   const value = options[holesOption];
   if (value === undefined) return defaultBytes;
-  if (!/^\d{1,15}$/.test(value)) {
-    throw refuse(`${holesOption} is "${value}", expected a number of bytes`);
-  }
-  return Number(value);
+  const bytes = units.size.parse(value);
+  if (bytes === undefined)
+    throw refuse(`${holesOption} is "${value}", expected ${units.size.expected}`);
+  return bytes;
 }
 
 /** Rejects a file with over `maxBytes` of holes before reading it. @throws WeirError `TooLarge` */

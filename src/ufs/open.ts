@@ -1,4 +1,5 @@
 /** Opens a UFS by its URI. */
+import { interval, parseIntervalMs } from "../lib/units.ts";
 import { timeoutSignal } from "../lib/clock.ts";
 import { openAzure } from "./azure/azure.ts";
 import { holesOption } from "./holes.ts";
@@ -7,7 +8,7 @@ import { LocalFileSystem } from "./local/local.ts";
 import { readOnlyView } from "./read-only.ts";
 import { openS3 } from "./s3/s3.ts";
 import type { LocalDisk, UnderFileSystem, Warn } from "./types.ts";
-import { parseUfsUri, type UfsAddress } from "./uri.ts";
+import { parseUfsUri, type UfsAddress } from "../lib/ufs-uri.ts";
 import { openWebHdfs } from "./webhdfs/webhdfs.ts";
 import { mountRefusal } from "./errors.ts";
 import type { HostBoundary } from "./local/boundary.ts";
@@ -70,9 +71,9 @@ export async function openUfs(target: OpenOptions): Promise<UnderFileSystem> {
   const refuse = mountRefusal(target.uri);
   const address = parseUfsUri(target.uri);
   const known: readonly string[] = [...knownOptions[address.scheme], syncIntervalOption];
-  const interval = target.options[syncIntervalOption];
-  if (interval !== undefined && !/^(-1|\d{1,12})$/.test(interval)) {
-    throw refuse(`"${syncIntervalOption}" is "${interval}", expected -1, or milliseconds from 0`);
+  const intervalText = target.options[syncIntervalOption];
+  if (intervalText !== undefined && parseIntervalMs(intervalText) === undefined) {
+    throw refuse(`"${syncIntervalOption}" is "${intervalText}", expected ${interval.expected}`);
   }
   for (const option of Object.keys(target.options)) {
     if (known.includes(option)) continue;
@@ -86,24 +87,28 @@ export async function openUfs(target: OpenOptions): Promise<UnderFileSystem> {
 
 function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSystem> {
   const { uri, options } = target;
-  switch (address.scheme) {
-    case "file":
-      return LocalFileSystem.open(
-        uri,
-        address.directory,
-        target.boundary,
-        target.disks?.filter((disk) => disk.uri === uri),
-      );
+  if (address.scheme === "file") {
+    const disks = target.disks?.filter((disk) => disk.uri === uri);
+    return LocalFileSystem.open(uri, address.directory, target.boundary, disks);
+  }
+  const { scheme, authority, prefix } = address;
+  const checked = (url: string) => {
+    if (URL.canParse(url)) return url;
+    throw mountRefusal(uri)(`"${authority}" is not a valid host`);
+  };
+  switch (scheme) {
     case "s3":
-      return openS3(address, options, Date.now, target.warn, target.readOnly);
+      return openS3({ bucket: authority, prefix }, options, Date.now, target.warn, target.readOnly);
     case "az":
-      return openAzure(address, options, target.warn);
+      return openAzure({ container: authority, prefix }, options, target.warn);
     case "http":
     case "https":
-      return openHttp(uri, address.url, options);
+      return openHttp(uri, new URL(checked(uri.replace(/\/*$/, "/"))), options);
     case "webhdfs":
-    case "swebhdfs":
-      return openWebHdfs(uri, address, target);
+    case "swebhdfs": {
+      const origin = checked(`${scheme === "webhdfs" ? "http" : "https"}://${authority}`);
+      return openWebHdfs(uri, { origin, path: prefix === "" ? "" : `/${prefix}` }, target);
+    }
   }
 }
 

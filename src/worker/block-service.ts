@@ -72,7 +72,20 @@ export class WorkerBlockService implements BlockService {
     return Buffer.concat(pieces);
   }
 
-  async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
+  read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
+    return this.#read(request, signal, { demand });
+  }
+
+  /** Reads for this worker's own uploads and jobs. A miss goes to the stripe's owner. */
+  readOwn(request: BlockRead, signal: AbortSignal): AsyncIterable<Uint8Array> {
+    return this.#read(request, signal, { mayForward: true });
+  }
+
+  async *#read(
+    request: BlockRead,
+    signal: AbortSignal,
+    options: { demand?: Demand | undefined; mayForward?: boolean },
+  ): AsyncIterable<Uint8Array> {
     const end = request.offset + request.length;
     if (end > request.blockLength || request.blockLength > this.#blockStore.blockSizeBytes) {
       throw new WeirError(
@@ -81,7 +94,7 @@ export class WorkerBlockService implements BlockService {
       );
     }
     const staged = () => this.#stagedSource(request, signal);
-    for await (const piece of this.#loader.read(request, signal, { demand, staged })) {
+    for await (const piece of this.#loader.read(request, signal, { ...options, staged })) {
       this.#streamedBytes += piece.length;
       yield piece;
     }
@@ -92,9 +105,10 @@ export class WorkerBlockService implements BlockService {
    * cache space after the reader looked up its location.
    */
   async #stagedSource(
-    { blockFile, blockIndex }: BlockRead,
+    { blockFile, blockIndex, purpose }: BlockRead,
     signal: AbortSignal,
   ): Promise<BlockRead["ufs"]> {
+    if (purpose !== undefined) return undefined;
     const staged = await this.#findStaged?.(blockFile, signal).catch(() => undefined);
     return staged && { ...staged, blockOffset: blockIndex * this.#blockStore.blockSizeBytes };
   }

@@ -5,7 +5,7 @@
  */
 import { timingSafeEqual } from "node:crypto";
 import pMap from "p-map";
-import { type BlockClient, blockFileName } from "../blocks/types.ts";
+import { blockFileName } from "../blocks/types.ts";
 import { hasCode, WeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -29,8 +29,6 @@ export interface ControlOptions {
   readonly writers: BlockFileWriters;
   readonly loader: BlockLoader;
   readonly leases: BlockLeases;
-  /** Reads blocks from other workers. */
-  readonly client: Pick<BlockClient, "read">;
   /** Absent in an insecure cluster. */
   readonly tokens?: BlockTokens | undefined;
   readonly containerReads?: ContainerReads | undefined;
@@ -79,7 +77,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
     }
     // While the tiers are full, grant no lease on a clean block file. A lease would prevent its
     // eviction, and writers need the space.
-    if (blockStore.isFull && !blockFile.kept) return { address: undefined };
+    if (blockStore.isFull && !blockFile.dirty) return { address: undefined };
     // Give out no paths on a hung disk, because reading them would block the client's I/O threads
     // too.
     if (blockFile.directory.hangs) return { address: undefined };

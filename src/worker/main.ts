@@ -12,6 +12,7 @@ import {
   printErrorLine,
   configOfProcess,
   die,
+  endOnBugs,
   reportReady,
   stopOnSignals,
 } from "../lib/os/process.ts";
@@ -60,12 +61,12 @@ async function main(): Promise<void> {
     skipWriteback.abort();
     end(exitCodeOf[error.code]);
   });
-  const { port, uuid } = worker;
+  const { port, natsUrl, uuid } = worker;
   const id = await worker.registered.catch(() => undefined);
   if (id === undefined) return;
-  if (await worker.checkRoot()) reportReady({ port, worker: id, uuid, metricsUrl: monitor.url });
+  if (await worker.checkRoot())
+    reportReady({ port, natsUrl, worker: id, uuid, metricsUrl: monitor.url });
 }
 
-process.on("uncaughtException", dieAsWorker);
-process.on("unhandledRejection", dieAsWorker);
+endOnBugs(dieAsWorker);
 main().catch(dieAsWorker);

@@ -1,4 +1,5 @@
 /** The metrics of a worker. */
+import { checksummedBytes } from "../lib/codec/crc32.ts";
 import { toWeirError } from "../lib/errors.ts";
 import type { Metrics } from "../metrics/registry.ts";
 import type { UfsObserver } from "../ufs/timed.ts";
@@ -25,6 +26,13 @@ export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
   };
   metrics.collect("weir_worker_streamed_bytes_total", () => service.streamedBytes);
   metrics.collect("weir_worker_written_bytes_total", () => writers.writtenBytes);
+  metrics.collect("weir_worker_tier_written_bytes_total", () => {
+    const sums: Record<string, number> = {};
+    for (const { medium, writtenBytes } of blockStore.tiers.flatMap((tier) => tier.directories))
+      sums[medium] = (sums[medium] ?? 0) + writtenBytes;
+    return sums;
+  });
+  metrics.collect("weir_worker_checksummed_bytes_total", checksummedBytes);
   metrics.collect("weir_worker_loaded_bytes_total", () => loader.storeBytes);
   metrics.collect("weir_worker_tier_capacity_bytes", byMedium("quotaBytes"));
   metrics.collect("weir_worker_tier_used_bytes", byMedium("usedBytes"));

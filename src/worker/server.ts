@@ -3,7 +3,6 @@ import { hostname } from "node:os";
 import { join, resolve as resolvePath } from "node:path";
 import type { BlockClient } from "../blocks/types.ts";
 import { createBlockClient } from "../blocks/client.ts";
-import { type BlockConnection, connectBlocks } from "../blocks/nats-connection/connection.ts";
 import { serveBlocks } from "../blocks/server.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
@@ -16,13 +15,15 @@ import { stateDirOf } from "../lib/config/worker-state-dir.ts";
 import { removeTrees } from "../lineage/remove-trees.ts";
 import { decryptedOptions } from "../rpc/protocol/credentials.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
-import { NatsAccount } from "../security/nats-logins/account.ts";
 import { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { RpcServer } from "../rpc/tcp/server.ts";
+import { WorkerList } from "../rpc/worker-list.ts";
 import { openUfs } from "../ufs/open.ts";
+import { openNats, type WorkerNats } from "./nats/worker-nats.ts";
 import { watchPacks } from "./packs/compaction.ts";
 import { Balancer } from "./eviction/balancer.ts";
 import { BlockLoader } from "./ufs-load/block-loader.ts";
+import { Peers } from "./ufs-load/peers.ts";
 import { WorkerBlockService } from "./block-service.ts";
 import { BlockStore } from "./storage/block-store.ts";
 import { bindToCluster } from "./cluster-binding.ts";
@@ -62,6 +63,8 @@ import { collectWorker, ufsObserver } from "./metrics.ts";
 export interface RunningWorker {
   /** Port of the control RPC. */
   readonly port: number;
+  /** The advertised address of its NATS server. */
+  readonly natsUrl: string;
   readonly uuid: string;
   /** Resolves once the worker is registered and serving. Rejects if registration fails. */
   readonly registered: Promise<WorkerId>;
@@ -94,6 +97,8 @@ const mountTargetsDeadlineMs = 10_000;
 const writeStateDeadlineMs = 10_000;
 const layoutDeadlineMs = 30_000;
 const minHolderTimeoutMs = 10_000;
+/** How long a miss waits for a silent worker that may have the data, before it reads the UFS. */
+const probeTimeoutMs = 3000;
 /**
  * Timeout for asking the masters where a block file was spilled to in the UFS. It is short because
  * a reader is waiting.
@@ -149,17 +154,15 @@ export async function startWorker(
   );
   const metrics = monitor?.metrics;
   let blockRefusals = 0;
+  const workerList = new WorkerList({ call: (...args) => masters.call(...args) });
   const observeCall = metrics && rpcObserver(metrics, () => blockRefusals);
   let rpc: RpcServer;
   let ownRunner: OwnRunner | undefined;
-  let connection: BlockConnection | undefined;
+  let nats: WorkerNats | undefined;
   try {
     await saveIdentity(tiers, stateDir);
     ownRunner = await openRunner(own, { scratchDir, hidden: privatePathsOf(config), logger });
-    const name = `weir-worker-${uuid.slice(0, 8)}`;
-    const login = () => new NatsAccount(secret!, clusterName).workerLogin(name);
-    const security = credentials && { credentials, login };
-    connection = await connectBlocks({ ...config.nats, security, name, logger });
+    nats = await openNats({ config, uuid, secret, credentials, workerList, logger });
     rpc = await RpcServer.listen({
       host: own.host,
       port: own.port,
@@ -173,22 +176,23 @@ export async function startWorker(
       },
     });
   } catch (error) {
-    await connection?.close();
+    await nats?.close();
     await ownRunner?.runner.close?.();
     await blockStore.close();
     throw error;
   }
   const { runner, jobUser, isolationProblem, limitsJobs } = ownRunner;
+  const { connection, peers } = nats;
   const sweeper = new ScratchSweeper(logger);
   const jobMountPoint = runner.showsMount ? config.fuse.mountPoint : undefined;
-  const masters = new MasterConnection({
+  const masters: MasterConnection = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),
     logger,
     clock: systemClock,
     credentials,
   });
   const tokens = BlockTokens.of(config, secret, systemClock);
-  const transport = createBlockClient(connection, { clusterName, logger });
+  const transport = createBlockClient(peers, { clusterName, logger });
   const signed = (each: BlockClient) =>
     tokens ? withOwnTokens(each, tokens, own.blockSizeBytes) : each;
   const client = signed(transport);
@@ -210,7 +214,22 @@ export async function startWorker(
     observe: metrics && ufsObserver(metrics),
   });
   const ufsOwner = (): string => heartbeat.ufsOwner;
-  const loader = new BlockLoader({ blockStore, mounts, logger, clusterId: ufsOwner });
+  const loader = new BlockLoader({
+    blockStore,
+    mounts,
+    logger,
+    clusterId: ufsOwner,
+    peers: new Peers({
+      list: workerList,
+      worker: () => id,
+      client,
+      probeClient: signed(
+        createBlockClient(peers, { clusterName, logger, deadlineMs: probeTimeoutMs }),
+      ),
+      blockSizeBytes: own.blockSizeBytes,
+      clock: systemClock,
+    }),
+  });
   const writers = new BlockFileWriters(blockStore);
   const service = new WorkerBlockService(blockStore, loader, writers, async (blockFile, signal) => {
     const options = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal };
@@ -243,10 +262,8 @@ export async function startWorker(
   // A failed read restarts a job or an upload, so wait for a silent holder until it is suspect.
   const holderTimeoutMs = Math.max(minHolderTimeoutMs, suspectMs);
   const sources: LayoutSourceOptions = {
-    read: (request, ended) => service.read(request, ended),
-    client: signed(
-      createBlockClient(connection, { clusterName, logger, deadlineMs: holderTimeoutMs }),
-    ),
+    read: (request, ended) => service.readOwn(request, ended),
+    client: signed(createBlockClient(peers, { clusterName, logger, deadlineMs: holderTimeoutMs })),
     worker: () => id,
     ask: async (range, signal) => {
       const options = { deadlineMs: layoutDeadlineMs, idempotent: true, signal };
@@ -254,6 +271,7 @@ export async function startWorker(
         ...range,
         opened: true,
         isForWorker: true,
+        verified: true,
         consistency: "linearizable",
       } as const;
       return (await masters.call(masterApi.layout, request, options)).layout;
@@ -287,7 +305,6 @@ export async function startWorker(
     writers,
     loader,
     leases,
-    client,
     tokens,
     uuid,
     logger,
@@ -318,7 +335,11 @@ export async function startWorker(
         from: "any",
         signal,
       } as const;
-      const { any, pinned, media = [] } = await masters.call(masterApi.pinned, { inodes }, options);
+      const {
+        any,
+        pinned,
+        media = [],
+      } = await masters.call(masterApi.pinned, { inodes, worker: id! }, options);
       return any ? new Map(pinned.map((inode, i) => [inode, media[i]])) : undefined;
     },
     logger,
@@ -331,7 +352,14 @@ export async function startWorker(
     secretFingerprint: secretFingerprint(secret),
     masters,
     blockStore,
-    identity: { uuid, host: own.machine ?? hostname(), address: `${own.host}:${rpc.port}` },
+    identity: {
+      uuid,
+      host: own.machine ?? hostname(),
+      zone: own.zone,
+      cachePerZone: own.cachePerZone,
+      address: `${own.host}:${rpc.port}`,
+      nats: nats.advertised,
+    },
     heartbeatMs: own.heartbeatMs,
     execute: (task, attempt) => executor.execute(task, attempt),
     slots: ufsTaskSlots,
@@ -341,6 +369,7 @@ export async function startWorker(
     jobMountPoint,
     metricsUrl: monitor?.url,
     unhealthy: () => mounts.unhealthy(),
+    natsProblem: () => connection.problem,
     misplaced: () => pins.misplaced,
     blockSizeBytes: own.blockSizeBytes,
     logger,
@@ -376,6 +405,7 @@ export async function startWorker(
       clusterName,
       worker,
       service: guard ?? service,
+      peers,
       userOf: (token) => guard?.userOf(token),
       onRefused: () => blockRefusals++,
       logger,
@@ -401,6 +431,7 @@ export async function startWorker(
   const hangs = () => tiers.some(({ directories }) => directories.some((each) => each.hangs));
   return {
     port: rpc.port,
+    natsUrl: nats.advertised.url,
     uuid,
     registered,
     failure,
@@ -444,7 +475,7 @@ export async function startWorker(
       leases.close();
       await writers.close();
       await client.close();
-      await connection.close();
+      await nats.close();
       await loader.close();
       await traffic.close();
       masters.close();

@@ -104,7 +104,7 @@ export async function secureDirtyData(parts: ShutdownParts, stateDir: string): P
 /** Moves and syncs all dirty block files to disk tiers. Returns those that remain in memory. */
 async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promise<BlockFile[]> {
   await blockStore.scanned;
-  const isDirty = ({ kept, dropped, blocks }: BlockFile) => kept && !dropped && blocks.size > 0;
+  const isDirty = (each: BlockFile) => each.dirty && !each.dropped && each.blocks.size > 0;
   const dirty = [...blockStore.dirtyBlockFiles].filter(isDirty);
   // Handle memory tiers first, in case this process is killed midway. Data in disk tiers is at less
   // risk, because the kernel flushes it anyway.

@@ -4,11 +4,9 @@ import { setMaxListeners } from "node:events";
 import { crc32 } from "node:zlib";
 import { connect } from "nats";
 import { createBlockClient } from "../../src/blocks/client.ts";
-import {
-  type BlockConnection,
-  connectBlocks,
-} from "../../src/blocks/nats-connection/connection.ts";
-import type { CreditOptions } from "../../src/blocks/flow-control/credit.ts";
+import { BlockConnection } from "../../src/blocks/nats-connection/connection.ts";
+import type { ConnectionPool } from "../../src/blocks/nats-connection/pool.ts";
+import { type CreditOptions, CreditPool } from "../../src/blocks/flow-control/credit.ts";
 import { encodeMessage, workerSubject } from "../../src/blocks/messages.ts";
 import { serveBlocks } from "../../src/blocks/server.ts";
 import type { BlockClient, BlockRead, BlockFileId } from "../../src/blocks/types.ts";
@@ -16,6 +14,7 @@ import { sleep } from "../../src/lib/clock.ts";
 import { hasCode } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
+import { poolOf } from "../support/block-connection.ts";
 import { startNatsServer, type TestNatsServer } from "../support/servers/nats-server.ts";
 import { MemoryBlockService } from "./memory-service.ts";
 
@@ -61,13 +60,20 @@ describe("the block protocol over NATS", () => {
   let nats: TestNatsServer;
   const opened: { close(): Promise<void> }[] = [];
   let client: BlockClient;
+  let pool: ConnectionPool;
   let clientConnection: BlockConnection;
 
   const connection = async (
     name: string,
     credit?: Partial<CreditOptions>,
   ): Promise<BlockConnection> => {
-    const made = await connectBlocks({ urls: [nats.url], name, logger: silentLogger, credit });
+    const made = new BlockConnection({
+      server: { url: nats.url, name: "test" },
+      name,
+      logger: silentLogger,
+      credit: new CreditPool(credit),
+      staysConnected: true,
+    });
     opened.push(made);
     return made;
   };
@@ -78,8 +84,11 @@ describe("the block protocol over NATS", () => {
     attemptTimeoutMs?: number,
   ) => {
     const own = await connection(`worker-${worker}`, credit);
+    const peers = poolOf(() => nats, { credit: own.credit });
+    opened.push(peers);
     const options = {
       clusterName,
+      peers,
       worker,
       service,
       logger: silentLogger,
@@ -94,9 +103,10 @@ describe("the block protocol over NATS", () => {
 
   beforeEach(async () => {
     nats = await startNatsServer();
-    clientConnection = await connection("client");
-    client = createBlockClient(clientConnection, { clusterName, logger: silentLogger, deadlineMs });
-    await clientConnection.ready(5000);
+    pool = poolOf(() => nats);
+    opened.push(pool);
+    client = createBlockClient(pool, { clusterName, logger: silentLogger, deadlineMs });
+    clientConnection = await pool.connect(w1, 5000);
   });
   afterEach(async () => {
     for (const each of opened.splice(0).reverse()) await each.close();
@@ -312,7 +322,7 @@ describe("the block protocol over NATS", () => {
     const bytes = randomBytes(20_000_000);
     service.put(blockFile, bytes);
     const options = { clusterName, logger: silentLogger, deadlineMs: 300 };
-    const hasty = createBlockClient(clientConnection, options);
+    const hasty = createBlockClient(pool, options);
     opened.push(hasty);
     const reading = collect(hasty.read(w1, readOf(bytes.length), { signal: never }));
     await until(() => service.yieldedBytes > 0, "the worker started");
@@ -428,7 +438,9 @@ describe("the block protocol over NATS", () => {
     const logger = { ...silentLogger, warn: (...of: unknown[]) => warned.push(of) };
     const own = await connection(`worker-${w1}`);
     const service = new MemoryBlockService();
-    opened.push(serveBlocks(own, { clusterName, worker: w1, service, logger, deadlineMs }));
+    opened.push(
+      serveBlocks(own, { clusterName, worker: w1, service, peers: pool, logger, deadlineMs }),
+    );
     await own.subscribed(5000);
     const cancel = encodeMessage({ kind: "cancel" });
     clientConnection.send(`${workerSubject(clusterName, w1)}.flow.gone.1`, cancel);
@@ -476,7 +488,6 @@ describe("the block protocol over NATS", () => {
     });
     await nats.start();
     await own.ready(10_000);
-    await clientConnection.ready(10_000);
     const back = await collect(client.read(w1, readOf(bytes.length), { signal: never }));
     assert.ok(back.equals(bytes));
   });

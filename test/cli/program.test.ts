@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import type { CliContext } from "../../src/cli/context.ts";
-import { runProgram } from "../../src/cli/program.ts";
+import type { Command } from "commander";
+import { type CliContext, fullName } from "../../src/cli/context.ts";
+import { buildProgram, runProgram } from "../../src/cli/program.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 
@@ -36,8 +37,8 @@ describe("the weir command", () => {
     const connect = () => Promise.resolve({ close: () => Promise.resolve() } as never);
     const wrong: readonly (readonly [string[], RegExp])[] = [
       [
-        ["fs", "sync-interval", "/a", "60q"],
-        /'60q' is invalid .* expected always, never, or a time/,
+        ["policy", "set", "/a", "--sync-interval", "60q"],
+        /'60q' is invalid. expected always, never, or a duration/,
       ],
       [["writeback", "retyr"], /unknown command 'retyr', expected one of ls, retry, discard/],
       [["writeback", "retyr", "--all"], /unknown command 'retyr'/],
@@ -48,9 +49,14 @@ describe("the weir command", () => {
         /'--read-write' .* '--read-only'/,
       ],
       [["fs", "update-mount", "/a", "--shared", "--private"], /'--shared' .* '--private'/],
-      [["path", "quota", "set", "/é"], /^Cannot limit "\/é": expected --bytes or --inodes\n$/],
-      [["tree", "cancel", "abc"], /"abc": expected an operation id/],
-      [["path", "replication", "/a"], /the replication of "\/a": expected --min or --max/],
+      [["policy", "set", "/é"], /^Cannot set "\/é": expected a policy, such as .*\n$/],
+      [["data-jobs", "cancel", "abc"], /"abc": expected a data job id/],
+      [["policy", "set", "/a", "--ttl-action", "free"], /"\/a": --ttl-action needs --ttl/],
+      [["run"], /expected either a program or --job/],
+      [["run", "--job", "1", "ls"], /expected either a program or --job/],
+      [["run", "--job", "1", "--out", "/a"], /'--job <job>' cannot be used with .*--out/],
+      [["lineage", "recover"], /expected a path or --dry-run/],
+      [["token", "create"], /missing required argument 'user'/],
     ];
     await withTempDir(async (directory) => {
       const config = join(directory, "weir.yaml");
@@ -67,10 +73,11 @@ describe("the weir command", () => {
     const ran: string[][] = [];
     const runPart = (_: string, args: readonly string[]) =>
       Promise.resolve(void ran.push([...args]));
-    const types = ["--write-type", "THROUGH", "--read-type", "NO_CACHE"];
-    await weir(["fuse", "--config", "c.yaml", ...types], { runPart });
-    assert.deepEqual(ran[0]!.slice(2), types);
-    assert.equal((await weir(["fuse", "--read-type", "NEVER"], { runPart })).status, 64);
+    const types = "write_type=THROUGH,read_type=NO_CACHE";
+    const mount = ["fuse", "mount", "/m", "--foreground", "--config", "c.yaml", "-o"];
+    await weir([...mount, types], { runPart });
+    assert.deepEqual(ran[0]!.slice(2), ["--mount", "/m", "--options", types]);
+    assert.equal((await weir([...mount, "read-type=NO_CACHE"], { runPart })).status, 64);
   });
 
   it("reports missing files and files of the wrong kind concisely", async () => {
@@ -110,74 +117,37 @@ describe("the weir command", () => {
     assert.match(help.stdout, /Examples:\n {2}\$ weir start/);
   });
 
-  for (const path of [
-    ...[
-      "start",
-      "stop",
-      "destroy",
-      "status",
-      "doctor",
-      "stats",
-      "bench",
-      "master",
-      "worker",
-      "fuse",
-      "fs",
-      "lineage",
-      "run",
-      "cluster",
-      "workers",
-      "user",
-      "token",
-      "whoami",
-      "backup",
-    ].map((name) => [name]),
-    ...["ls", "cat", "put", "get", "mkdir", "mv", "rm", "stat", "mount", "unmount", "mounts"].map(
-      (name) => ["fs", name],
-    ),
-    ...["getfattr", "setfattr", "getfacl", "setfacl", "ln", "mkfifo", "mknod"].map((name) => [
-      "fs",
-      name,
-    ]),
-    ...["chmod", "chown", "chgrp"].map((name) => ["fs", name]),
-    ...["load", "persist", "free", "locations", "checksum"].map((name) => ["fs", name]),
-    ...["du", "count", "quota", "df", "head", "tail", "test", "touch", "cp"].map((name) => [
-      "fs",
-      name,
-    ]),
-    ...["get", "ls", "set", "clear", "pin", "unpin", "ttl", "replication", "write-type"].map(
-      (name) => ["path", name],
-    ),
-    ...["read-type", "owner", "clock"].map((name) => ["path", name]),
-    ...["set", "get", "ls", "clear"].map((name) => ["path", "quota", name]),
-    ...[
-      "record",
-      "run",
-      "ls",
-      "show",
-      "recover",
-      "rm",
-      "plan",
-      "graph",
-      "invalidate",
-      "checkpoint",
-    ].map((name) => ["lineage", name]),
-    ...["members", "add", "remove", "promote", "replace", "transfer"].map((name) => [
-      "cluster",
-      name,
-    ]),
-    ...["ls", "retry", "discard"].map((name) => ["writeback", name]),
-    ...["ls", "drain", "forget"].map((name) => ["workers", name]),
-    ...["create", "ls", "verify", "restore"].map((name) => ["backup", name]),
-  ]) {
-    it(`shows examples in the help of ${path.join(" ")} [slow]`, async () => {
-      const help = await weir([...path, "--help"]);
+  const program = buildProgram({ environment: {} } as CliContext, "");
+  const shownBelow = (command: Command) => command.createHelp().visibleCommands(command);
+  const allBelow = (command: Command): Command[] =>
+    shownBelow(command).flatMap((each) => [each, ...allBelow(each)]);
+
+  it("names every command in a help text that fits on a screen", async () => {
+    const { stdout } = await weir(["--help"]);
+    const lines = stdout.trimEnd().split("\n");
+    assert.ok(lines.length <= 40 && lines.every((line) => line.length <= 80), stdout);
+    const listed = lines.flatMap(
+      (line) =>
+        /^ {2}[A-Z]\w+: +(.*)/.exec(line)?.[1]?.split(", ") ??
+        /^ {2}([a-z][\w-]+) {2}/.exec(line)?.[1] ??
+        [],
+    );
+    assert.deepEqual(
+      listed.sort(),
+      shownBelow(program)
+        .map((each) => each.name())
+        .sort(),
+    );
+  });
+
+  for (const command of allBelow(program)) {
+    const name = fullName(command);
+    it(`shows examples in the help of ${name} [slow]`, async () => {
+      const help = await weir([...name.split(" ").slice(1), "--help"]);
       assert.equal(help.status, 0);
-      assert.match(help.stdout, new RegExp(`Examples:\n {2}\\$ weir ${path.join(" ")}`));
-      const isGroup = ["fs", "lineage", "cluster", "workers", "user", "token", "backup"].includes(
-        path[0]!,
-      );
-      if (path.length === 2 || !isGroup) assert.match(help.stdout, /--json/);
+      assert.match(help.stdout, new RegExp(`Examples:\n {2}\\$ ${name}`));
+      const hasNoResult = ["weir completion", "weir journal skip"].includes(name);
+      if (command.commands.length === 0 && !hasNoResult) assert.match(help.stdout, /--json/);
     });
   }
 
@@ -197,23 +167,28 @@ describe("the weir command", () => {
       ["fs", "mount", "/a", "file:///a", "--option", "x"],
       /^Cannot run weir: .* expected key=value/,
     ],
-    [["path", "quota", "set", "/a", "--bytes", "10 giga"], /^Cannot run weir: .* expected a size/],
+    [["policy", "set", "/a", "--quota-bytes", "10 giga"], /^Cannot run weir: .* expected a size/],
     [
-      ["path", "ttl", "/a", "soon"],
+      ["policy", "set", "/a", "--ttl", "soon"],
       /^Cannot run weir: .*expected a duration such as 90s, 10min, 12h or 7d/,
     ],
-    [["path", "write-type", "/a", "FAST"], /^Cannot run weir: .*MUST_CACHE/],
+    [["policy", "set", "/a", "--write-type", "FAST"], /^Cannot run weir: .*MUST_CACHE/],
     [
-      ["path", "clear", "/a", "pins"],
+      ["policy", "clear", "/a", "pins"],
       /^Cannot run weir: .*"pins" is not a policy, expected one of pin/,
     ],
-    [["path", "owner", "/a", "--umask", "8"], /^Cannot run weir: .*expected an octal mode/],
+    [["policy", "set", "/a", "--umask", "8"], /^Cannot run weir: .*expected an octal mode/],
     [["start", "--ports", "80"], /^Cannot run weir: .* expected default or auto/],
     [
-      ["lineage", "record", "--", "ls"],
+      ["run", "--record-only", "--", "ls"],
       /^Cannot record a job without outputs: expected --out PATH\n$/,
     ],
     [["run", "--", "ls"], /^Cannot record a job without outputs: expected --out PATH\n$/],
+    [["run", "--timeout", "600", "ls"], /^Cannot run weir: .*expected a duration such as/],
+    [["policy", "get", "/a", "--sync", "--own"], /cannot be used with/],
+    [["fs", "load", "/a", "--metadata-only", "--background"], /cannot be used with/],
+    [["fs", "load", "/a", "--metadata-only", "--limit", "1MB"], /cannot be used with/],
+    [["journal", "inspect", "a", "--export", "--decode"], /cannot be used with/],
     [["lineage", "graph", "/a", "--format", "svg"], /^Cannot run weir: .* table, json, dot/],
   ] as const) {
     it(`rejects "${args.join(" ")}" in one line with the usage exit status`, async () => {
@@ -323,7 +298,15 @@ describe("the weir command", () => {
   it("accepts several sources for a target directory, and continues after one fails", async () => {
     const done: string[][] = [];
     const time = { sec: 0, nsec: 0 };
-    const status = { kind: "file", atime: time, mtime: time, ctime: time };
+    const status = {
+      kind: "file",
+      mode: 0o644,
+      inode: 2,
+      version: 1,
+      atime: time,
+      mtime: time,
+      ctime: time,
+    };
     const operation =
       (what: string) =>
       (...paths: (string | object)[]) => {
@@ -336,12 +319,12 @@ describe("the weir command", () => {
         return Promise.resolve(status);
       };
     const client = {
-      ...{ mkdir: operation("mkdir"), rename: operation("rename"), link: operation("link") },
-      ...{
-        symlink: operation("symlink"),
-        remove: operation("remove"),
-        makeNode: operation("node"),
-      },
+      mkdir: operation("mkdir"),
+      rename: operation("rename"),
+      link: operation("link"),
+      symlink: operation("symlink"),
+      remove: operation("remove"),
+      makeNode: operation("node"),
       stat: (path: string) => Promise.resolve({ kind: path === "/d" ? "directory" : "file" }),
       close: () => Promise.resolve(),
     };
@@ -361,13 +344,7 @@ describe("the weir command", () => {
             ["mkdir", "/b"],
           ],
         ],
-        [
-          ["mkfifo", "/a", "/b"],
-          [
-            ["node", "/a"],
-            ["node", "/b"],
-          ],
-        ],
+        [["mknod", "/a", "p"], [["node", "/a"]]],
         [
           ["mv", "/a", "/x/b/.", "/d/"],
           [
@@ -419,7 +396,7 @@ describe("the weir command", () => {
   for (const entries of [0, 1, 2]) {
     it(`lists a directory of ${String(entries)} names as one JSON array`, async () => {
       const time = { sec: 0, nsec: 0 };
-      const status = { kind: "directory", atime: time, mtime: time, ctime: time };
+      const status = { kind: "directory", mode: 0o755, atime: time, mtime: time, ctime: time };
       const client = {
         stat: () => Promise.resolve(status),
         list: () => Array.from({ length: entries }, () => ({ name: "n", status })).values(),
@@ -468,7 +445,7 @@ describe("the weir command", () => {
       const wrong = await weir(mount, context);
       assert.match(wrong.stderr, /line 1 is not key=value\n$/);
       assert.doesNotMatch((await weir(["fs", "mount", "--help"])).stdout, /default: \{/);
-      assert.doesNotMatch((await weir(["lineage", "record", "--help"])).stdout, /default: [[{]/);
+      assert.doesNotMatch((await weir(["run", "--record-only", "--help"])).stdout, /default: [[{]/);
     });
   });
 

@@ -11,7 +11,7 @@ import { type InodeId, rootInodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { accessAclName, type Acl, encodeAcl } from "../../src/rpc/inode-rules/acl.ts";
 import { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
-import type { Caller } from "../../src/rpc/protocol/namespace.ts";
+import { type Caller, uidOf } from "../../src/rpc/protocol/namespace.ts";
 import { MemoryBlocks } from "../support/fakes/memory-blocks.ts";
 import { blockSizeBytes } from "../master/state/machine-fixture.ts";
 import { StateMaster } from "./state-master.ts";
@@ -48,7 +48,10 @@ describe("a client shared by several callers", () => {
     const masters = connection.as(root);
     cache = new MetadataCache(systemClock);
     session = new Session({
-      ...{ ...common, masters, clientName: "test", operationTimeoutMs: 5000 },
+      ...common,
+      masters,
+      clientName: "test",
+      operationTimeoutMs: 5000,
       onPostOpAttributes: (postOpAttributes, options) =>
         cache.putPostOpAttributes(postOpAttributes, options),
     });
@@ -201,7 +204,7 @@ describe("a client shared by several callers", () => {
     );
     await refused("NotPermitted", client.as(bob).mkdir(rootInodeId, "x", own(ann)));
     const sent = master.requests.filter(({ commands }) => commands[0]?.kind === "create");
-    assert.deepEqual(sent.map(({ caller }) => caller?.uid).sort(), [1, 2, 2, undefined]);
+    assert.deepEqual(sent.map(({ caller }) => uidOf(caller)).sort(), [1, 2, 2, undefined]);
   });
 
   it("checks permissions at open even if the file is cached or already open", async () => {
@@ -252,11 +255,11 @@ describe("a client's caller", () => {
 
   it("is the superuser only if the masters' settings establish that locally", () => {
     const security = (flags: Record<string, unknown>) => configOf(flags).security;
-    assert.equal(callerToMasters(undefined, security({})), undefined);
-    assert.equal(callerToMasters(root, security({})), undefined);
+    assert.equal(callerToMasters("superuser", security({})), "superuser");
+    assert.equal(callerToMasters(root, security({})), "superuser");
     assert.equal(callerToMasters(ann, security({})), ann);
-    assert.equal(callerToMasters(ann, security({ "security.superusers": [1] })), undefined);
-    assert.equal(callerToMasters(ann, security({ "security.supergroup": 10 })), undefined);
+    assert.equal(callerToMasters(ann, security({ "security.superusers": [1] })), "superuser");
+    assert.equal(callerToMasters(ann, security({ "security.supergroup": 10 })), "superuser");
     const token = { ...ann, name: "ann", role: "user" } as const;
     assert.deepEqual(callerToMasters(ann, security({ "security.superusers": [1] }), token), ann);
     assert.equal(callerToMasters(root, security({ "security.squash": "all" })), "unknown");

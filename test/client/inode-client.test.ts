@@ -32,9 +32,22 @@ const epoch = { sec: 1, nsec: 0 };
 /** An in-memory master with a single file, served over real RPC. */
 class OneFileMaster {
   status = {
-    ...{ inode, kind: "file", mode: 0o644, uid: 0, gid: 0, size: 0, nlink: 1 },
-    ...{ atime: epoch, mtime: epoch, ctime: epoch, version: 1, mountId: 1 },
-    ...{ persistence: "none", loaded: false, writeType: "MUST_CACHE", mountPoint: false },
+    inode,
+    kind: "file",
+    mode: 0o644,
+    uid: 0,
+    gid: 0,
+    size: 0,
+    nlink: 1,
+    atime: epoch,
+    mtime: epoch,
+    ctime: epoch,
+    version: 1,
+    mountId: 1,
+    persistence: "none",
+    loaded: false,
+    writeType: "MUST_CACHE",
+    mountPoint: false,
   } as FileStatus;
   extents: Extent[] = [];
   lease: WriteId | undefined;
@@ -52,18 +65,23 @@ class OneFileMaster {
     rpc.handle(masterApi.closeSession, async () => ({}));
     rpc.handle(masterApi.getStatus, async () => ({
       appliedIndex: this.#index,
-      feedIndex: this.#index,
       status: this.status,
     }));
     rpc.handle(masterApi.layout, async ({ length }) => {
       if (this.layoutFailure !== undefined && length > 0) throw this.layoutFailure;
       return { appliedIndex: this.#index, layout: this.#layout() };
     });
-    rpc.handle(masterApi.workers, async () => ({
-      appliedIndex: this.#index,
-      workers: holders.map((id) => ({
-        ...{ id, uuid: `uuid-${id}`, host: "here", address: "127.0.0.1:1", state: "live" as const },
-        ...{ tiers: [], silentMs: 0 },
+    rpc.handle(masterApi.workerChanges, () => ({
+      at: { epoch: 1, version: 1 },
+      dirtyBytes: [],
+      rows: holders.map((id) => ({
+        id,
+        uuid: `uuid-${id}`,
+        host: "here",
+        address: "127.0.0.1:1",
+        state: "live" as const,
+        tiers: [],
+        silentMs: 0,
       })),
     }));
     rpc.handle(masterApi.mutate, async ({ commands }) => {
@@ -160,8 +178,12 @@ describe("the inode client", () => {
     sessions.push(session);
     const config = loadConfig({ environment: {} });
     return new InodeClient({
+      caller: "superuser",
       ...common,
-      ...{ masters, session, blocks, cache },
+      masters,
+      session,
+      blocks,
+      cache,
       config: {
         ...config,
         client: {
@@ -292,7 +314,7 @@ describe("the inode client", () => {
     assert.deepEqual(await look(), [26, "first second"]);
     await overwrite("cut");
     assert.deepEqual(await look(), [3, "first second"]);
-    const byKernel = await other.open(inode, { read: true, write: false, followsCuts: true });
+    const byKernel = await other.open(inode, { read: true, write: false, followsTruncation: true });
     assert.equal(Buffer.from(await byKernel.read(0, 4096)).toString(), "cut");
     await overwrite("on");
     await look();

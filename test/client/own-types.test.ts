@@ -25,7 +25,9 @@ async function replicasOf(readType: ReadType, told: Partial<FileLayout>): Promis
     masters: { call: () => Promise.resolve(answer) } as unknown as MasterConnection,
     clock: systemClock,
     cache: new MetadataCache(systemClock),
-    ...{ operationTimeoutMs: 1000, recoveryWaitMs: 1000, readType },
+    operationTimeoutMs: 1000,
+    recoveryWaitMs: 1000,
+    readType,
   });
   const { cache, promote } = await layouts.fetch(1 as InodeId, 0);
   return cache === false ? "none" : promote === true ? "promoted" : "kept";
@@ -57,7 +59,15 @@ describe("The write type of a client", () => {
     const session = new Session({ ...common, masters, clientName: "", operationTimeoutMs: 5000 });
     const cache = new MetadataCache(systemClock);
     const blocks = new MemoryBlocks(blockSizeBytes);
-    const client = new InodeClient({ ...common, masters, session, cache, blocks, config });
+    const client = new InodeClient({
+      caller: "superuser",
+      ...common,
+      masters,
+      session,
+      cache,
+      blocks,
+      config,
+    });
     try {
       const own = { mode: 0o644, uid: 0, gid: 0 };
       const { inode: scratch } = await client.mkdir(rootInodeId, "scratch", own);

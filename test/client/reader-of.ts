@@ -6,9 +6,11 @@ import type { BlockClient } from "../../src/blocks/types.ts";
 import { ReplicaChoice } from "../../src/client/read/replica-choice.ts";
 import { FileReader, type ReadSources } from "../../src/client/read/file-reader.ts";
 import { LocatedPages } from "../../src/client/read/located-pages.ts";
+import { Owners, type OwnersOptions } from "../../src/client/read/owners.ts";
 import { ReadBudget } from "../../src/client/read/read-ahead.ts";
 import { seededRandom, systemClock } from "../../src/lib/clock.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
+import { Placement } from "../../src/rpc/placement.ts";
 import type { FileLayout, FileStatus } from "../../src/rpc/protocol/namespace.ts";
 
 export const writeId = 100 as WriteId;
@@ -38,7 +40,7 @@ export function layoutInStore(file: {
 const nothingShared = {
   opened: () => undefined,
   open: () => Promise.resolve(undefined),
-  sharing: { prove: () => Promise.resolve(undefined) },
+  sharing: { prove: () => Promise.resolve(undefined), isProven: () => false, proven: [] },
   shares: () => Promise.resolve(false),
   sharesNow: () => false,
 };
@@ -49,24 +51,33 @@ export function readerOf(
   live: readonly WorkerId[],
   others: { readonly [Key in keyof ReadSources]?: object } = {},
 ): FileReader {
-  const workers = live.map((id) => ({ id, address: "localhost:1" }));
+  const infos = live.map((id) => {
+    return { id, uuid: `${id}`, state: "live", address: "localhost:1", tiers: [] } as const;
+  });
+  const workers = {
+    live: () => Promise.resolve(infos),
+    liveNow: () => infos,
+    get: (id: WorkerId) => infos.find((each) => each.id === id),
+    placement: new Placement(infos),
+    refresh: () => Promise.resolve(),
+  };
+  const replicas = new ReplicaChoice({
+    clock: systemClock,
+    random: seededRandom(1),
+    distance: () => 2,
+    distrusts: () => false,
+  });
+  const { sharing } = { ...nothingShared, ...others.local };
   const sources = {
     layouts: { cached: () => layout, fetch: () => Promise.resolve(layout) },
     local: nothingShared,
     pages: new LocatedPages(systemClock),
-    workers: {
-      live: () => Promise.resolve(workers),
-      liveNow: () => workers,
-      refresh: () => Promise.resolve(),
-      distrusts: () => false,
-    },
+    workers,
+    owners: new Owners({ workers, sharing, replicas } as unknown as OwnersOptions),
     blocks,
     budget: new ReadBudget(),
     readBytes: { local: 0, remote: 0 },
-    replicas: new ReplicaChoice({
-      ...{ clock: systemClock, random: seededRandom(1) },
-      ...{ distance: () => 2, distrusts: () => false },
-    }),
+    replicas,
     clock: systemClock,
     operationTimeoutMs: 10_000,
     recoveryWaitMs: 10_000,

@@ -7,7 +7,7 @@ import { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { Identities } from "../../src/master/auth/identities.ts";
-import type { MasterParts } from "../../src/master/handlers/context.ts";
+import type { MasterParts, MasterServer } from "../../src/master/handlers/context.ts";
 import { serveNamespace } from "../../src/master/handlers/namespace.ts";
 import { serveSessions } from "../../src/master/handlers/sessions.ts";
 import type { AppliedEntry } from "../../src/master/state/machine.ts";
@@ -18,6 +18,8 @@ import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import { ManualClock } from "../support/manual-clock.ts";
 import { blockSizeBytes, Machine, requestOf } from "../master/state/machine-fixture.ts";
+import { authorize } from "../../src/master/auth/gate.ts";
+import { insecurePrincipal } from "../../src/security/principal.ts";
 
 export class StateMaster {
   readonly machine: Machine;
@@ -44,7 +46,7 @@ export class StateMaster {
       host: "127.0.0.1",
       port: 0,
       logger: silentLogger,
-      authorize: (_method, request) => identities.identified(request),
+      authorize: (method, request) => authorize(identities, insecurePrincipal, method, request),
     });
     return new StateMaster(rpc, Machine.make());
   }
@@ -63,15 +65,21 @@ export class StateMaster {
           return handler(request as never, call as never) as never;
         });
       },
-    } as unknown as RpcServer;
+    } as unknown as MasterServer;
     const parts = this.#parts();
     serveNamespace(counting, parts);
     serveSessions(counting, parts);
-    rpc.handle(masterApi.workers, () => ({
-      appliedIndex: this.machine.index,
-      workers: this.holders.map((id) => ({
-        ...{ id, uuid: String(id), host: "here", address: "127.0.0.1:1", state: "live" as const },
-        ...{ tiers: [], silentMs: 0 },
+    rpc.handle(masterApi.workerChanges, () => ({
+      at: { epoch: 1, version: 1 },
+      dirtyBytes: [],
+      rows: this.holders.map((id) => ({
+        id,
+        uuid: String(id),
+        host: "here",
+        address: "127.0.0.1:1",
+        state: "live" as const,
+        tiers: [],
+        silentMs: 0,
       })),
     }));
   }
@@ -111,8 +119,6 @@ export class StateMaster {
       metastore: Object.defineProperty(machine.state, "appliedIndex", { get: appliedIndex }),
       config: loadConfig({}),
       clock: new ManualClock(),
-      feed: { lastPublished: 0 },
-
       leadership: {
         leaderTerm: {},
         clusterTimeMs: () => 0,

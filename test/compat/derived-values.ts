@@ -61,6 +61,7 @@ export async function derivedValues(): Promise<Record<string, string>> {
     userTokenHash: (await tokens.sign(user, 1000, "ann-1")).stored.hash,
     s3Secret: tokens.secretOf("ann-S31"),
     blockTokenSignature: blockTokens.issue({ mode: "read", owner: "ann", grants }).signature,
-    natsAccount: (await new NatsAccount(secret, "weir").trust()).accountKey,
+    natsAccount: (await new NatsAccount(secret, { clusterName: "weir", server: "nats-1" }).trust())
+      .accountKey,
   };
 }

@@ -55,7 +55,7 @@ function assertUnchanged(actual: Record<string, string>, expected: Record<string
 
 async function assertGoldenState(directory: string): Promise<void> {
   const metastore = await openMetastore({ directory, clock: systemClock, logger });
-  const link = resolvePath(metastore, "/link");
+  const link = resolvePath(metastore, "/link", { caller: "superuser" });
   await metastore.close();
   assert.ok(link.found);
   const { size, nlink, persistence } = link.inode;
@@ -117,7 +117,7 @@ for (const version of new Set([...Object.values(releases), formatVersion])) {
           for (const { id, content } of Object.values(blockFiles)) {
             const range = { offset: 0, length: content.length };
             assert.deepEqual(await collect(blockStore.read(id, 0, range)), content);
-            assert.equal(blockStore.peek(id)?.kept, true);
+            assert.equal(blockStore.peek(id)?.dirty, true);
           }
         } finally {
           await blockStore.close();

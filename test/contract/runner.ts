@@ -43,7 +43,9 @@ export class AttemptDirectory {
       job: { argv, environment: {}, timeoutMs: 20_000, captureStdout: false, ...of },
       inputs: paths,
       outputs: Array.from({ length: outputs }, (_, index) => ({ path: join(to!, `out-${index}`) })),
-      ...{ root: this.path, directory: directory!, signal },
+      root: this.path,
+      directory: directory!,
+      signal,
     });
   }
 

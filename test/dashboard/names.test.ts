@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { cursorBefore } from "../../dashboard/lib/names.ts";
-import { fromApiPath, toApiPath } from "../../src/gateway/http/paths.ts";
+import { fromApiPath, toApiPath } from "../../src/api/paths.ts";
 
 describe("The dashboard's jump to a name", () => {
   it("starts between the name and the one before it, whatever its bytes are", () => {

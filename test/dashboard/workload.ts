@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import type { LineageJob } from "../../src/gateway/http/schemas/lineage.ts";
+import type { LineageJob } from "../../src/api/schemas/lineage.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import type { GatewayRequest, TestGateway } from "../support/gateway.ts";
 

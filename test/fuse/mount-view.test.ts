@@ -3,14 +3,14 @@ import type { FileSystem } from "../../src/client/file-system.ts";
 import { viewOf } from "../../src/fuse/mount-view.ts";
 import { loadConfig } from "../../src/lib/config/config.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
-import type { Caller } from "../../src/rpc/protocol/namespace.ts";
+import type { Actor, Caller } from "../../src/rpc/protocol/namespace.ts";
 import { MemoryFileSystem } from "../support/fakes/memory-file-system.ts";
 
 /** A file system that records its callers. */
 class AskedFileSystem extends MemoryFileSystem {
-  readonly callers: (Caller | undefined)[] = [];
+  readonly callers: (Actor | undefined)[] = [];
 
-  override as(caller?: Caller): this {
+  override as(caller?: Actor): this {
     this.callers.push(caller);
     return this;
   }

@@ -43,7 +43,7 @@ describe("opening a path that another client has replaced", () => {
   });
 
   it("opens the new file after the old one is gone [slow]", async () => {
-    await operations.walk(["a"]);
+    await operations.files.walk(["a"]);
     await other.rename("/a.new", "/a");
     const keys = master.machine.state.entries("garbage/").map(([key]) => key);
     master.machine.done({ kind: "reapGarbage", keys });
@@ -53,14 +53,14 @@ describe("opening a path that another client has replaced", () => {
   it("truncates the new file, not the old one", async () => {
     const former = await other.stat("/a");
     await other.inodes.truncate(former.inode, 5);
-    await operations.walk(["a"]);
+    await operations.files.walk(["a"]);
     await other.rename("/a.new", "/a");
     await operations.openAt(["a"], constants.O_WRONLY | constants.O_TRUNC);
     assert.equal(master.machine.inode(former.inode).size, 5);
   });
 
   it("fails without leaking a handle if the path was removed", async () => {
-    await operations.walk(["a"]);
+    await operations.files.walk(["a"]);
     await other.remove("/a");
     await assert.rejects(opened(), { code: "NotFound" });
     assert.equal(operations.openHandles, 0);

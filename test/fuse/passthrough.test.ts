@@ -12,7 +12,7 @@ import { promisify } from "node:util";
 import type { LocalFile } from "../../src/client/file-system.ts";
 import { generations, readNode, writeNode } from "../../src/fuse/kernel/nodes.ts";
 import { Passthrough } from "../../src/fuse/kernel/passthrough.ts";
-import { unmount } from "../../src/fuse/mount-point.ts";
+import { unmount } from "../../src/lib/os/unmount.ts";
 import type { InodeId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { ManualClock } from "../support/manual-clock.ts";
@@ -39,7 +39,11 @@ describe("FUSE passthrough", () => {
     passthrough.enter(handle, { node, version, isReader: true, isCached, local: local(version) });
   const write = (handle: number, node = first) =>
     passthrough.enter(handle, {
-      ...{ node, version: 1, isReader: false, isCached: false, local: undefined },
+      node,
+      version: 1,
+      isReader: false,
+      isCached: false,
+      local: undefined,
     });
 
   beforeEach(() => {
@@ -58,8 +62,11 @@ describe("FUSE passthrough", () => {
         },
         mayBeWritten: () => isWritten,
       },
-      ...{ device: 3, logger: silentLogger, onNewNode: (each) => renewed.push(each) },
-      ...{ clock, nameMs: 500 },
+      device: 3,
+      logger: silentLogger,
+      onNewNode: (each) => renewed.push(each),
+      clock,
+      nameMs: 500,
     });
   });
 

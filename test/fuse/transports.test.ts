@@ -9,7 +9,8 @@ import { mkdir, mkdtemp, readFile, rm, stat, symlink, writeFile } from "node:fs/
 import { constants as osConstants, tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import { mountedAt, unmount } from "../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../src/fuse/mount-point.ts";
+import { unmount } from "../../src/lib/os/unmount.ts";
 import { isDeadMount } from "../../src/lib/os/dead-mount.ts";
 import { eventually } from "../support/eventually.ts";
 

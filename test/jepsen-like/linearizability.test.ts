@@ -17,7 +17,10 @@ const register: Specification<number, Input, number> = {
 };
 
 const answered = (input: Input, output: number, called: number, returned: number): Op => ({
-  ...{ client: 0, calledNs: BigInt(called), returnedNs: BigInt(returned), input },
+  client: 0,
+  calledNs: BigInt(called),
+  returnedNs: BigInt(returned),
+  input,
   result: { kind: "ok", output, position: 0 },
 });
 const write = (value: number, called: number, returned: number) =>
@@ -25,7 +28,10 @@ const write = (value: number, called: number, returned: number) =>
 const read = (value: number, called: number, returned: number) =>
   answered(undefined, value, called, returned);
 const unanswered = (kind: "unknown" | "failed", value: number, called: number): Op => ({
-  ...{ client: 0, calledNs: BigInt(called), returnedNs: BigInt(called + 1), input: value },
+  client: 0,
+  calledNs: BigInt(called),
+  returnedNs: BigInt(called + 1),
+  input: value,
   result: { kind, code: "DeadlineExceeded" },
 });
 

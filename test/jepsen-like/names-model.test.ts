@@ -10,7 +10,9 @@ type Step = readonly [NamesInput, NamesOutput | "unheard"];
 const isGood = (...steps: readonly Step[]) =>
   names.judge(
     steps.map(([input, output], i) => ({
-      ...{ client: 0, calledNs: BigInt(10 * i), returnedNs: BigInt(10 * i + 1) },
+      client: 0,
+      calledNs: BigInt(10 * i),
+      returnedNs: BigInt(10 * i + 1),
       input: { ...input, directory: 1 as InodeId },
       result:
         output === "unheard"

@@ -116,6 +116,7 @@ describe("journal on files", () => {
     for (const result of results) assert.equal(result.status, "rejected");
     await assert.rejects(journal.append({ entries: [entryAt(4)] }), { code: "Unavailable" });
     await assert.rejects(journal.reset(9 as Index, 1 as Term), { code: "Unavailable" });
+    await assert.rejects(journal.initialize(identity), { code: "Unavailable" });
     assert.equal(writes, atFailure);
     await journal.close();
   });

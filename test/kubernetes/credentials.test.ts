@@ -7,15 +7,13 @@ import {
   type RoleSecrets,
 } from "../../src/kubernetes/credentials/plan.ts";
 import { certificatesIn, dayMs, isSignedBy } from "../../src/security/tls/certificates.ts";
-import { certificateRoles } from "../../src/security/principal.ts";
 
 describe("the Secrets of a Helm release", () => {
   const settings: CredentialSettings = {
     clusterName: "weir",
     caSecret: "weir-ca",
     lifetimeMs: 100 * dayMs,
-    hosts: { nats: ["*.weir-nats.data.svc"], gateway: ["weir-gateway", "::1"] },
-    natsRoutes: ["weir-nats-0.weir-nats.data.svc:6222"],
+    hosts: { worker: ["weir-worker.data.svc"], gateway: ["weir-gateway", "::1"] },
   };
   const { now } = Date;
   let authority: Files;
@@ -42,7 +40,6 @@ describe("the Secrets of a Helm release", () => {
         "mount: ca.crt mount.pem",
         "gateway: ca.crt gateway.pem",
         "admin: ca.crt admin.pem",
-        "nats: ca.crt nats.pem nats.conf",
         "metrics: token",
       ],
     );
@@ -53,13 +50,12 @@ describe("the Secrets of a Helm release", () => {
     assert.deepEqual(await changed(), []);
     for (const days of [51, 101]) {
       Date.now = () => now() + days * dayMs;
-      assert.deepEqual(await changed(), certificateRoles);
+      assert.deepEqual(await changed(), ["master", "worker", "mount", "gateway", "admin"]);
     }
   });
 
-  it("follow new host names and NATS servers", async () => {
+  it("follow new host names", async () => {
     assert.deepEqual(await changed({ hosts: { gateway: ["weir.example.com"] } }), ["gateway"]);
-    assert.deepEqual(await changed({ natsRoutes: ["a:6222", "b:6222"] }), ["nats"]);
   });
 
   it("are replaced if missing or damaged", async () => {
@@ -72,9 +68,12 @@ describe("the Secrets of a Helm release", () => {
   it("trust a new CA before they use it", async () => {
     const both = { ...authority, "ca.crt": authority["ca.crt"]! + other["ca.crt"]! };
     const trusting = await planSecrets(settings, both, secrets);
-    assert.deepEqual(trusting.get("nats"), { ...secrets.get("nats"), "ca.crt": both["ca.crt"] });
+    assert.deepEqual(trusting.get("worker"), {
+      ...secrets.get("worker"),
+      "ca.crt": both["ca.crt"],
+    });
     const signed = await planSecrets(settings, { ...both, "ca.key": other["ca.key"]! }, trusting);
-    assert(isSignedBy(certificatesIn(signed.get("nats")!["nats.pem"]!), other["ca.crt"]!));
+    assert(isSignedBy(certificatesIn(signed.get("worker")!["worker.pem"]!), other["ca.crt"]!));
   });
 
   it("stay as they are if the CA is lost, unusable or another cluster's", async () => {

@@ -128,7 +128,8 @@ describe("jobs with a user of their own [needs: root]", () => {
   const tell = async (script: string): Promise<{ text: string; outcome: JobOutcome }> => {
     const runner = new LocalRunner({ killGraceMs, confinement });
     const outcome = await attempt.run(runner, shell(`{ ${script}; } > "$WEIR_OUT_0" 2>&1`), {
-      ...{ inputs: ["x"], outputs: 1 },
+      inputs: ["x"],
+      outputs: 1,
       environment: { LD_PRELOAD: "/no/such/library.so" },
     });
     return { text: outcome.exitCode === 0 ? await attempt.output(0) : "", outcome };
@@ -187,7 +188,9 @@ describe("jobs with a user of their own [needs: root]", () => {
     const { user } = confinement;
     const job = {
       command: ["/bin/sh", "-c", "echo begun; exec sleep 60"],
-      ...{ directory: attempt.path, environment: {}, variables: {} },
+      directory: attempt.path,
+      environment: {},
+      variables: {},
     } as const;
     for (const how of [confinement, { user }]) {
       const { command, environment } = confined(job, attempt.path, how);

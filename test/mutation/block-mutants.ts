@@ -53,8 +53,8 @@ export const blockMutants: readonly Mutant[] = [
   {
     name: "moves a synced record without syncing its new pack",
     file: "src/worker/storage/moves.ts",
-    find: "const sync = blockFile.kept && directory.persistent;",
-    replace: "const sync = blockFile.kept && directory.persistent && record === undefined;",
+    find: "const sync = blockFile.dirty && directory.persistent && !isLazy;",
+    replace: "const sync = blockFile.dirty && directory.persistent && !isLazy && !record;",
     suites: ["test/worker/packs/crash.test.ts"],
   },
   {

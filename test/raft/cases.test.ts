@@ -163,7 +163,12 @@ describe("raft core: gaps found by mutation testing", () => {
   it("acknowledges entries when they are on the disk, and not before", () => {
     const core = makeCore({ voters, hardState: { term: 1 as Term, vote: undefined } });
     receive(core, {
-      ...{ kind: "append", from: "n2", term: 1, prevIndex: 0, prevTerm: 0, commit: 0 },
+      kind: "append",
+      from: "n2",
+      term: 1,
+      prevIndex: 0,
+      prevTerm: 0,
+      commit: 0,
       entries: [entry(1, 1)],
     });
     const { send, sendAfterPersist } = core.take();
@@ -178,7 +183,12 @@ describe("raft core: gaps found by mutation testing", () => {
     const entries = [entry(1, 1), entry(2, 1), entry(3, 1)];
     const core = makeCore({ voters, hardState: { term: 1 as Term, vote: undefined }, entries });
     receive(core, {
-      ...{ kind: "append", from: "n2", term: 1, prevIndex: 0, prevTerm: 0, commit: 0 },
+      kind: "append",
+      from: "n2",
+      term: 1,
+      prevIndex: 0,
+      prevTerm: 0,
+      commit: 0,
       entries: entries.slice(0, 2),
     });
     assert.equal(core.lastIndex, 3);
@@ -222,8 +232,13 @@ describe("raft core: gaps found by mutation testing", () => {
   it("keeps its term when it grants a pre-vote", () => {
     const core = makeCore({ voters, hardState: { term: 3 as Term, vote: "n1" } });
     receive(core, {
-      ...{ kind: "requestVote", from: "n2", term: 4, preVote: true, transfer: false },
-      ...{ lastIndex: 0, lastTerm: 0 },
+      kind: "requestVote",
+      from: "n2",
+      term: 4,
+      preVote: true,
+      transfer: false,
+      lastIndex: 0,
+      lastTerm: 0,
     });
     const output = core.take();
     assert.deepEqual([core.term, core.vote, output.persist], [3, "n1", undefined]);
@@ -234,8 +249,13 @@ describe("raft core: gaps found by mutation testing", () => {
     const core = leadingCore({ voters });
     const ack = (index: number) => {
       receive(core, {
-        ...{ kind: "appendReply", from: "n2", term: 1, ok: true },
-        ...{ index, hintIndex: index, hintTerm: 1 },
+        kind: "appendReply",
+        from: "n2",
+        term: 1,
+        ok: true,
+        index,
+        hintIndex: index,
+        hintTerm: 1,
       });
       return core.take().send.some(({ kind }) => kind === "timeoutNow");
     };

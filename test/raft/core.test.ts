@@ -177,8 +177,13 @@ describe("raft core", () => {
       // A crash after the write, whether or not the vote left: nobody else gets one in this term.
       const restarted = makeCore({ voters, hardState: output.persist.hardState });
       receive(restarted, {
-        ...{ kind: "requestVote", from: "n3", term: 5, preVote: false, transfer: false },
-        ...{ lastIndex: 9, lastTerm: 4 },
+        kind: "requestVote",
+        from: "n3",
+        term: 5,
+        preVote: false,
+        transfer: false,
+        lastIndex: 9,
+        lastTerm: 4,
       });
       const again = restarted.take();
       assert.equal(again.persist, undefined);

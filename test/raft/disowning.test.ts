@@ -10,14 +10,20 @@ function listen(name: string): Promise<Transport> {
   return Transport.listen({
     listen: { host: "127.0.0.1", port: 0 },
     peers: [],
-    ...{ clock: systemClock, logger: silentLogger },
+    clock: systemClock,
+    logger: silentLogger,
     identity: () => ({
-      ...{ name, clusterName: "test", stage: "member", nodeId: `node-${name}`, clusterId: "c" },
+      name,
+      clusterName: "test",
+      stage: "member",
+      nodeId: `node-${name}`,
+      clusterId: "c",
       members: [],
     }),
     roster: () => ({
       boundTo: () => undefined,
-      ...{ wasRemoved: () => false, knownAt: undefined },
+      wasRemoved: () => false,
+      knownAt: undefined,
     }),
     onMessage: () => undefined,
     onSnapshot: (socket) => socket.close(),

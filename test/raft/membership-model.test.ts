@@ -184,9 +184,15 @@ describe("raft membership under faults", () => {
     const drawn = fc.constantFrom(4, 4, 4, 2, 3, 5).chain((voters) => {
       const voter = fc.constantFrom(...ids.slice(0, voters));
       return fc.record({
-        ...{ voters: fc.constant(voters), seed: fc.nat(1e6), learner: node },
-        ...{ first: voter, change: node, sees: fc.subarray(ids) },
-        ...{ second: voter, other: node, split: fc.subarray(ids) },
+        voters: fc.constant(voters),
+        seed: fc.nat(1e6),
+        learner: node,
+        first: voter,
+        change: node,
+        sees: fc.subarray(ids),
+        second: voter,
+        other: node,
+        split: fc.subarray(ids),
       });
     });
     fc.assert(

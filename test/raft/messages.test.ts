@@ -140,7 +140,10 @@ describe("raft messages", () => {
 
   it("are rejected if their fields describe an impossible log", () => {
     const entries = [5, 5, 6].map((term, i) => ({
-      ...{ index: 4 + i, term, kind: "command", payload: Buffer.from("x") },
+      index: 4 + i,
+      term,
+      kind: "command",
+      payload: Buffer.from("x"),
     }));
     const append = { kind: "append", term: 6, prevIndex: 3, prevTerm: 5, commit: 0, entries };
     const vote = { kind: "requestVote", term: 6, preVote: false, transfer: false };

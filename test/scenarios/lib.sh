@@ -16,6 +16,8 @@ if [ -n "$SHARED_CLUSTER" ]; then trap empty EXIT; else trap finish EXIT; fi
 
 start() { # [FLAG…]
   [ -z "$SHARED_CLUSTER" ] || return 0
+  # The background process may open the log late, and an earlier start's would pass for its own.
+  rm -f log
   env -u AWS_ACCESS_KEY_ID -u AWS_SECRET_ACCESS_KEY setsid weir start --ports auto "$@" >log 2>&1 </dev/null &
   within 90 grep -q 'The cluster stays up' log || { cat log; exit 2; }
 }
@@ -43,7 +45,7 @@ mount_bucket() {
 }
 
 # Requests to Weir's own S3 API, where the directory /d is the bucket "d".
-api_key() { api_env=$(weir user s3-key) || exit 2; }
+api_key() { api_env=$(weir token create --s3) || exit 2; }
 via_weir() { (eval "$api_env"; bucket=d; "$@"); } # runs s3, put, header, status or keys against Weir
 status() { s3 "$@" -o /dev/null -w '%{http_code}'; }
 keys() { s3 GET "?list-type=2" | grep -o '<Key>[^<]*' | cut -c6- | paste -sd' '; }

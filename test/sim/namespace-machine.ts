@@ -65,7 +65,7 @@ export function entryOf(
 ): Uint8Array {
   const id = session as SessionId;
   const request = { session: id, sequence, acknowledgedBelow, atomic, commands };
-  return encode(entryPayload, { ...time, requests: [request] });
+  return encode(entryPayload, { ...time, requests: [{ ...request, caller: "superuser" }] });
 }
 
 /** Formats results as text, omitting undefined fields. */

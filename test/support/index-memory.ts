@@ -35,7 +35,7 @@ export async function bytesPerCachedFile(count: number, fileBytes = 100) {
       const id = blockFileOf(2 ** 40 + from + i, 2 ** 50);
       const loaded = i % 2 === 0 && store.admits(id, fileBytes, "read");
       await store.put(id, data, { loaded });
-      await store.release(id);
+      await store.release(id, { isInUfs: true });
       store.find(id, 0, 1);
     };
     await pMap(Array.from({ length }).keys(), add, { concurrency: 256 });

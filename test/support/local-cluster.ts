@@ -1,6 +1,6 @@
 /**
  * A whole cluster of real processes on loopback, for tests, the fault harness and benches:
- * nats-server, masters, workers, and a mount where asked. Ports are free ones, state lies under one
+ * masters, workers with their NATS servers, and a mount where asked. Ports are free ones, state lies under one
  * directory.
  *
  * Invariant: every process is ended through the handle with which it was started; `close` leaves
@@ -9,9 +9,10 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { closeSync, existsSync, fstatSync, openSync, readdirSync, readFileSync } from "node:fs";
+import { closeSync, fstatSync, openSync, readdirSync, readFileSync } from "node:fs";
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { stringify } from "yaml";
 import { type Config, loadConfig } from "../../src/lib/config/config.ts";
@@ -25,7 +26,6 @@ import { freePorts } from "./free-ports.ts";
 import { damageAtTheEnd } from "./fsck.ts";
 import { ensureCredentials } from "../../src/security/tls/authority.ts";
 import { type Credentials, loadCredentials } from "../../src/security/tls/credentials.ts";
-import { natsServerConfig } from "../../src/security/nats-logins/config.ts";
 import type { CertificateRole } from "../../src/security/principal.ts";
 
 const repository = fileURLToPath(new URL("../..", import.meta.url));
@@ -46,9 +46,9 @@ export interface LocalClusterOptions {
   readonly overrides?: {
     readonly [Section in "master" | "worker" | "client" | "fuse" | "security" | "metrics"]?: object;
   };
-  /** Two ports per master (RPC first), then one for nats-server. Default: free ports. */
+  /** Two ports per master (RPC first). Default: free ports. */
   readonly ports?: readonly number[] | undefined;
-  /** Returns the host for `nats`, `master-1`, `worker-1` and so on, or undefined for loopback. */
+  /** Returns the host for `master-1`, `worker-1` and so on, or undefined for loopback. */
   readonly hostOf?: (name: string) => Host | undefined;
   /** Returns extra environment variables for the named process. */
   readonly environmentOf?: (name: string, config: Config) => Readonly<Record<string, string>>;
@@ -64,7 +64,6 @@ export class LocalCluster {
   readonly directory: string;
   readonly configPath: string;
   readonly config: Config;
-  readonly nats: ControlledProcess;
   readonly masters: readonly ControlledProcess[];
   readonly workers: readonly ControlledProcess[];
   readonly #hostOf: (name: string) => Host;
@@ -76,14 +75,6 @@ export class LocalCluster {
     this.config = config;
     this.#hostOf = hostsOf(options);
     this.#environmentOf = options.environmentOf;
-    const natsHost = this.#hostOf("nats");
-    this.nats = new ControlledProcess({
-      name: "nats",
-      ...on(natsHost, [natsServer(), "-c", join(options.directory, "nats.conf")]),
-      logPath: join(options.directory, "nats.log"),
-      // The same settings as in `weir start`.
-      environment: { GOGC: "400", GODEBUG: "madvdontneed=0" },
-    });
     this.masters = config.masters.map(({ name }) =>
       this.process(name, "master", ["--name", name], {
         WEIR_MASTER_DATA_DIR: join(options.directory, name),
@@ -105,11 +96,10 @@ export class LocalCluster {
     });
   }
 
-  /** Starts nats-server, all masters and all workers, and waits until each says READY. */
+  /** Starts all masters and all workers, and waits until each says READY. */
   static async start(options: LocalClusterOptions): Promise<LocalCluster> {
     const masterCount = options.masters ?? 3;
-    const ports = options.ports ?? (await freePorts(2 * masterCount + 1));
-    const natsPort = ports[2 * masterCount]!;
+    const ports = options.ports ?? (await freePorts(2 * masterCount));
     await mkdir(join(options.directory, "root"), { recursive: true });
     const { master, worker, client, fuse, security } = options.overrides ?? {};
     const hostOf = hostsOf(options);
@@ -122,7 +112,6 @@ export class LocalCluster {
         rpcPort: ports[2 * i],
         raftPort: ports[2 * i + 1],
       })),
-      nats: { urls: [`nats://${hostOf("nats").address}:${natsPort}`] },
       master: {
         rootUri: `file://${join(options.directory, "root")}`,
         // Tests kill workers in the middle of uploads, which then wait for this long.
@@ -138,13 +127,9 @@ export class LocalCluster {
     const configPath = join(options.directory, "weir.yaml");
     await writeFile(configPath, text);
     const config = loadConfig({ file: { path: configPath, text } });
-    const listen = `${hostOf("nats").address}:${natsPort}`;
-    const natsConfig = await natsServerConfig(config, { listen });
-    await writeFile(join(options.directory, "nats.conf"), natsConfig);
     const cluster = new LocalCluster(options, configPath, config);
     const beside = options.beside?.(cluster) ?? [];
     try {
-      cluster.nats.start();
       await Promise.all(
         [...cluster.masters, ...cluster.workers, ...beside].map(async (each) => {
           each.start();
@@ -196,17 +181,18 @@ export class LocalCluster {
   /** Kills all processes and checks the state with fsck. The caller removes the directory. */
   async close(): Promise<void> {
     const masters = this.config.masters.map(({ name, host, rpcPort: port }, place) => ({
-      ...{ host, port, dataDir: join(this.directory, name), process: this.masters[place]! },
+      host,
+      port,
+      dataDir: join(this.directory, name),
+      process: { running: this.masters[place]!.running, kill: () => this.masters[place]!.end() },
     }));
-    assert.deepEqual(
-      await damageAtTheEnd(masters, this.credentials()).finally(() => this.kill()),
-      [],
-    );
+    const endAll = () => Promise.all([...this.workers, ...this.masters].map((each) => each.end()));
+    assert.deepEqual(await damageAtTheEnd(masters, this.credentials()).finally(endAll), []);
   }
 
   /** Kills all processes without running fsck. */
   async kill(): Promise<void> {
-    await Promise.all([...this.workers, ...this.masters, this.nats].map((each) => each.kill()));
+    await Promise.all([...this.workers, ...this.masters].map((each) => each.kill()));
   }
 }
 
@@ -226,10 +212,6 @@ export function programOf(part: string): readonly string[] {
     return [join(repository, "dist/programs", part, "main.js")];
   }
   return ["--import", "tsx", join(repository, "src", part, "main.ts")];
-}
-
-function natsServer(): string {
-  return existsSync("/usr/sbin/nats-server") ? "/usr/sbin/nats-server" : "nats-server";
 }
 
 interface ProcessOptions {
@@ -261,8 +243,17 @@ export class ControlledProcess {
 
   /** The serving process of a mount; during a restart also its successor. */
   get servers(): ProcessIdentity[] {
+    return this.#options.isSupervisor === true ? this.#children() : [];
+  }
+
+  /** The NATS server that a worker runs now. `pause` does not affect it. */
+  get natsServer(): ProcessIdentity | undefined {
+    return this.#children().find(({ pid }) => commandLineOf(pid).includes("nats-server"));
+  }
+
+  #children(): ProcessIdentity[] {
     const { pid } = this;
-    if (pid === undefined || this.#options.isSupervisor !== true) return [];
+    if (pid === undefined) return [];
     const children = readFileSync(`/proc/${pid}/task/${pid}/children`, "latin1");
     return children.split(" ").flatMap((child) => identify(Number(child)) ?? []);
   }
@@ -335,12 +326,14 @@ export class ControlledProcess {
 
   /** kill -9, also of a paused process; resolves when it is gone. */
   async kill(): Promise<void> {
-    const { servers } = this;
+    const { servers, natsServer } = this;
+    // The NATS server must end by itself.
+    const children = natsServer === undefined ? servers : [...servers, natsServer];
     const ending = this.#end("SIGKILL");
     for (const server of servers) signalProcess(server, "SIGKILL");
     await ending;
     await eventually(`the children of ${this.name} to exit`, () =>
-      servers.some(hasThreads) ? undefined : true,
+      children.some(hasThreads) ? undefined : true,
     );
   }
 
@@ -350,12 +343,28 @@ export class ControlledProcess {
     return this.#child?.exitCode ?? null;
   }
 
+  /** Kills the process after a test. Under c8, first lets it exit, which writes its coverage. */
+  async end(): Promise<void> {
+    if (process.env["NODE_V8_COVERAGE"]) {
+      await Promise.race([this.stop(), delay(20_000, undefined, { ref: false })]);
+    }
+    await this.kill();
+  }
+
   async #end(signal: NodeJS.Signals): Promise<void> {
     const child = this.#child;
     if (child === undefined || !this.running) return;
     const exited = once(child, "exit");
     child.kill(signal);
     await exited;
+  }
+}
+
+function commandLineOf(pid: number): string {
+  try {
+    return readFileSync(`/proc/${pid}/cmdline`, "latin1");
+  } catch {
+    return "";
   }
 }
 

@@ -25,8 +25,12 @@ export function makeManyBlockFiles(
   for (let i = 0; i < count; i++) {
     const id = { inode: (firstInodeOfMany + i) as InodeId, writeId: writeIdOfMany as WriteId };
     const blockFile = new BlockFile({
-      ...{ id, blockSizeBytes, loaded: false, kept: i % cachedOf !== 0 },
-      ...{ directory: {} as TierDirectory, tier: {} as Tier },
+      id,
+      blockSizeBytes,
+      loaded: false,
+      dirty: i % cachedOf !== 0,
+      directory: {} as TierDirectory,
+      tier: {} as Tier,
     });
     blockFile.blocks = blocks;
     blockFile.revision = 1;

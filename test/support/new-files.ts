@@ -22,8 +22,15 @@ export function createFileCommand(
   overrides: Partial<CommandOf<"createFile">> = {},
 ): CommandOf<"createFile"> {
   return {
-    ...{ ...defaults, parent: rootInodeId, name, reserved, staysOpen: false },
-    ...{ umask: undefined, writeType: undefined, byDefault: undefined, content: undefined },
+    ...defaults,
+    parent: rootInodeId,
+    name,
+    reserved,
+    staysOpen: false,
+    umask: undefined,
+    writeType: undefined,
+    byDefault: undefined,
+    content: undefined,
     ...overrides,
   };
 }

@@ -9,16 +9,16 @@ import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import type { FileLayout } from "../../src/rpc/protocol/namespace.ts";
 import type { Credentials } from "../../src/security/tls/credentials.ts";
-import { openBlockConnection } from "./block-connection.ts";
+import { openPool } from "./block-connection.ts";
 
-/** Returns a block client that renews no tokens. Closing it closes its connection. */
+/** Returns a block client that renews no tokens. Closing it closes its connections. */
 export async function openRawBlocks(
   config: Config,
   credentials: Credentials | undefined,
 ): Promise<BlockClient> {
-  const connection = await openBlockConnection(config, credentials);
-  const client = createBlockClient(connection, { clusterName: config.clusterName, logger });
-  return { ...client, close: () => connection.close() };
+  const pool = openPool(config, credentials);
+  const client = createBlockClient(pool, { clusterName: config.clusterName, logger });
+  return { ...client, close: () => pool.close() };
 }
 
 /** Returns the request that reads the first block of a layout. */

@@ -24,9 +24,7 @@ describe("holes written to a UFS without sparse files", () => {
   it("are limited by an option in bytes", () => {
     assert.equal(maxHoleBytes({}, refuse), gibibyte);
     assert.equal(maxHoleBytes({ maxHoleBytes: "0" }, refuse), 0);
-    assert.throws(
-      () => maxHoleBytes({ maxHoleBytes: "1GiB" }, refuse),
-      /expected a number of bytes/,
-    );
+    assert.equal(maxHoleBytes({ maxHoleBytes: "2GiB" }, refuse), 2 * gibibyte);
+    assert.throws(() => maxHoleBytes({ maxHoleBytes: "1 giga" }, refuse), /expected a size/);
   });
 });

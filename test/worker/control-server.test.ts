@@ -64,7 +64,6 @@ describe("a worker's control server", () => {
         logger: silentLogger,
       }),
       leases,
-      client: { read: () => assert.fail("no other worker is there") },
       uuid: "u",
       logger: silentLogger,
       worker: () => (isKnown ? (1 as WorkerId) : undefined),

@@ -7,6 +7,7 @@ import type { WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import type { Infer } from "../../src/lib/codec/schema.ts";
+import type { WorkerInfo } from "../../src/rpc/protocol/namespace.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import type {
@@ -19,7 +20,12 @@ import type {
 
 type Heartbeat = Infer<typeof heartbeat>;
 
+/** A new epoch for each response makes workers replace their whole list. */
+let epoch = 0;
+
 export class FakeMaster {
+  /** The latest NATS server of each worker. A test may give each worker its own master. */
+  static readonly natsServers = new Map<WorkerId, WorkerInfo["nats"]>();
   readonly port: number;
   readonly beats: Heartbeat[] = [];
   readonly registrations: Infer<typeof masterApi.registerWorker.request>[] = [];
@@ -62,8 +68,23 @@ export class FakeMaster {
       if (this.refusal !== undefined) throw this.refusal;
       this.register = false;
       const { worker, clusterId, blockSizeBytes } = this;
+      FakeMaster.natsServers.set(worker, request.nats);
       return { worker, clusterId, blockSizeBytes };
     });
+    server.handle(masterApi.workerChanges, async () => ({
+      at: { epoch: ++epoch, version: 0 },
+      dirtyBytes: [],
+      rows: [...FakeMaster.natsServers].map(([id, nats]) => ({
+        id,
+        nats,
+        uuid: String(id),
+        host: "h",
+        address: "127.0.0.1:1",
+        state: "live" as const,
+        tiers: [],
+        silentMs: 0,
+      })),
+    }));
     server.handle(masterApi.heartbeat, async (beat, { signal }) => {
       this.beats.push(beat);
       if (beat.full && beat.sequence === 0) this.holds.clear();
@@ -83,7 +104,7 @@ export class FakeMaster {
       }
       const { resync, register, leader, term, masters, ownAddress } = this;
       this.resync = false;
-      const released = beat.changed.filter(({ kept, inode }) => kept && this.released.has(inode));
+      const released = beat.changed.filter(({ dirty, inode }) => dirty && this.released.has(inode));
       const tasks = this.tasks.splice(0);
       return {
         term,

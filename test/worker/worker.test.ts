@@ -4,10 +4,7 @@ import { mkdir, readdir, readFile, stat, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { createOutputHash } from "../../src/lib/codec/output-hash.ts";
 import { createBlockClient } from "../../src/blocks/client.ts";
-import {
-  type BlockConnection,
-  connectBlocks,
-} from "../../src/blocks/nats-connection/connection.ts";
+import type { ConnectionPool } from "../../src/blocks/nats-connection/pool.ts";
 import type { BlockClient, BlockFileId } from "../../src/blocks/types.ts";
 import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
@@ -26,7 +23,7 @@ import type { Extent, FileLayout, Job, Segment } from "../../src/rpc/protocol/na
 import type { Task, TaskResult } from "../../src/rpc/protocol/tasks.ts";
 import { type RunningWorker, startWorker } from "../../src/worker/server.ts";
 import { eventually } from "../support/eventually.ts";
-import { startNatsServer, type TestNatsServer } from "../support/servers/nats-server.ts";
+import { poolOf } from "../support/block-connection.ts";
 import { FakeMaster } from "./fake-master.ts";
 import {
   blockSizeBytes,
@@ -91,10 +88,9 @@ function layoutOf(
 
 describe("worker", () => {
   let root: { path: string; remove(): Promise<void> };
-  let nats: TestNatsServer;
   let master: FakeMaster;
   let workers: RunningWorker[];
-  let connection: BlockConnection;
+  let pool: ConnectionPool;
   let client: BlockClient;
   let taskIds = 0;
   const extraMasters: FakeMaster[] = [];
@@ -111,7 +107,6 @@ describe("worker", () => {
       flags: {
         "security.insecure": true,
         masters: masters.map(({ port }, place) => ({ name: `m-${place}`, rpcPort: port })),
-        "nats.urls": [nats.url],
         "worker.tiers": twoTiers(join(root.path, name), [8 * MiB, 32 * MiB]),
         "worker.blockSizeBytes": blockSizeBytes,
         "worker.heartbeatMs": 50,
@@ -148,24 +143,21 @@ describe("worker", () => {
 
   beforeEach(async () => {
     root = await temporaryDirectory();
-    nats = await startNatsServer();
     master = await FakeMaster.start();
     workers = [];
-    connection = await connectBlocks({ urls: [nats.url], name: "test", logger: silentLogger });
-    client = createBlockClient(connection, {
+    pool = poolOf((id) => FakeMaster.natsServers.get(id));
+    client = createBlockClient(pool, {
       clusterName: "weir",
       logger: silentLogger,
       deadlineMs: 2000,
     });
-    await connection.ready(5000);
   });
   afterEach(async () => {
     for (const worker of workers) await worker.stop();
     await client.close();
-    await connection.close();
+    await pool.close();
     for (const each of extraMasters.splice(0)) await each.close();
     await master.close();
-    await nats.stop();
     await root.remove();
   });
 
@@ -176,10 +168,10 @@ describe("worker", () => {
     assert.ok((await get(blockFileOf(5), 2, 77)).equals(bytes.subarray(2 * MiB)));
     const report = { ...blockFileOf(5), blocks: [0, 1, 2], length: bytes.length };
     await until(() => master.holds.get("5.100")?.blocks.length === 3, "it is reported");
-    const told = { ...report, kept: true, isEndangered: undefined, pages: undefined };
+    const told = { ...report, dirty: true, isEndangered: undefined };
     assert.deepEqual(master.holds.get("5.100"), told);
     master.released.add(5 as InodeId);
-    await until(() => master.holds.get("5.100")?.kept === false, "it is cache now");
+    await until(() => master.holds.get("5.100")?.dirty === false, "it is cache now");
     assert.ok((await get(blockFileOf(5), 0, 99)).equals(bytes.subarray(0, 99)));
   });
 
@@ -208,9 +200,9 @@ describe("worker", () => {
       await until(() => each.holds.size === 3, "all are reported again");
     }
     const blockFiles = [blockFileOf(2)];
-    await run({ kind: "dropBlockFiles", blockFiles, kept: false } as Omit<Task, "taskId">);
-    assert.equal(master.holds.size, 3, "kept ones stay");
-    await run({ kind: "dropBlockFiles", blockFiles, kept: true } as Omit<Task, "taskId">);
+    await run({ kind: "dropBlockFiles", blockFiles, includesDirty: false } as Omit<Task, "taskId">);
+    assert.equal(master.holds.size, 3, "dirty ones stay");
+    await run({ kind: "dropBlockFiles", blockFiles, includesDirty: true } as Omit<Task, "taskId">);
     for (const each of [master, follower]) {
       await until(() => each.holds.size === 2, "the removal is reported");
     }
@@ -305,7 +297,7 @@ describe("worker", () => {
     const second = await start();
     assert.equal(second.uuid, first.uuid);
     await until(() => master.holds.has("5.100"), "it is reported again");
-    assert.equal(master.holds.get("5.100")!.kept, true);
+    assert.equal(master.holds.get("5.100")!.dirty, true);
     assert.equal(master.holds.has("6.100"), false, "never flushed");
     assert.ok((await get(blockFileOf(5), 1, 5)).equals(bytes.subarray(MiB)));
     await writer.abort();
@@ -483,7 +475,7 @@ describe("worker", () => {
     assert.deepEqual(first!.extents, extents);
     const got = await get({ inode: 50 as InodeId, writeId }, 1, 327);
     assert.ok(got.equals(expected.subarray(MiB)));
-    await until(() => master.holds.get("51.4096")?.kept === true, "outputs are kept");
+    await until(() => master.holds.get("51.4096")?.dirty === true, "outputs are dirty");
     const sorted = await get({ inode: 51 as InodeId, writeId }, 0, 6);
     assert.equal(sorted.toString(), "a\nb\nc\n");
     await eventually("its directory is removed", async () => {
@@ -532,7 +524,7 @@ describe("worker", () => {
     master.clusterId = "cluster-a";
     const again = await start();
     master.released.add(5 as InodeId).add(6 as InodeId);
-    await until(() => [...master.holds.values()].every(({ kept }) => kept !== true), "all cache");
+    await until(() => [...master.holds.values()].every(({ dirty }) => dirty !== true), "all cache");
     await again.stop();
     master.clusterId = "cluster-b";
     master.holds.clear();
@@ -616,17 +608,14 @@ describe("worker", () => {
     await until(() => master.beats.at(-1)!.taskIds?.length === 0, "none is left");
   });
 
-  it("waits for masters and NATS that start later", async () => {
-    await nats.kill();
+  it("waits for masters that start later", async () => {
     await master.close();
     const worker = await startWorker(configOf("one"), silentLogger);
     workers.push(worker);
-    await nats.start();
     await worker.stop();
     await assert.rejects(worker.registered);
     master = await FakeMaster.start();
     await start("one");
-    await connection.ready(5000);
     const bytes = randomBytes(100);
     await until(
       () =>

@@ -83,6 +83,13 @@ def test_explains_a_missing_or_stopped_cluster(no_variables, tmp_path, monkeypat
         WeirFileSystem().exists("/")
 
 
+@pytest.mark.parametrize("below", ["notebooks/2026", "mnt"])
+def test_finds_the_cluster_from_a_subdirectory(weir_cluster, no_variables, monkeypatch, below):
+    (weir_cluster.home / below).mkdir(parents=True, exist_ok=True)
+    monkeypatch.chdir(weir_cluster.home / below)
+    assert Client().settings.token == weir_cluster.token
+
+
 def test_picks_up_a_renewed_token_file(weir_cluster, no_variables, tmp_path, monkeypatch):
     monkeypatch.setenv("WEIR_SECURITY_TOKEN_FILE", str(tmp_path / "token"))
     (tmp_path / "token").write_text("expired")

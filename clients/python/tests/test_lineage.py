@@ -104,10 +104,10 @@ def test_agrees_with_the_cli_that_code_is_unchanged(lineage, volatile_cluster):
     Path("helper.py").write_text("print(1)")
     Path("main.py").write_text("import helper")
     job = lineage.run(["python", "main.py"], outputs="/d/one", stdout=True, name="one")
-    volatile_cluster.cli("lineage", "repro", "/d/one")
+    volatile_cluster.cli("repro", "/d/one")
     assert lineage.get("one").id == job.id
     Path("helper.py").write_text("print(2)")
-    volatile_cluster.cli("lineage", "repro", "/d/one")
+    volatile_cluster.cli("repro", "/d/one")
     assert lineage.get("one").id != job.id
 
 

@@ -85,3 +85,24 @@ def test_draws_each_job_in_its_own_place_and_escapes_names():
     find = xml.dom.minidom.parseString(Graph(tuple(nodes))._repr_svg_()).getElementsByTagName
     assert len({box.getAttribute("transform") for box in find("g")}) == 4
     assert (len(find("path")), find("script")) == (5, [])
+
+
+COUNT = 1
+LOCK = threading.Lock()
+
+
+def test_captures_only_the_globals_that_a_function_can_read():
+    def top(lock: LOCK = None):
+        global COUNT
+        COUNT += 1
+        LOCK = lock  # noqa: N806
+
+        class Settings:
+            LIMITS = LIMITS
+
+        return Settings, lambda: LOCK
+
+    text = text_of(top)
+    assert "\nCOUNT = 1\n" in text
+    assert "\nLIMITS = " in text
+    assert "\nLOCK = " not in text

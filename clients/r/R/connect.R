@@ -2,8 +2,8 @@
 #'
 #' Finds a gateway and the credentials for it, without sending a request. If there is no endpoint,
 #' it reads the file named by `WEIR_CONFIG`, or else the configuration of the cluster that
-#' `weir start` runs in the working directory. A token from such a file is sent only to that file's
-#' own gateway.
+#' `weir start` runs in the working directory or a parent, unless another user owns it. A token from
+#' such a file is sent only to that file's own gateway.
 #'
 #' @section Errors:
 #' Failed requests signal a condition of the classes `weir_error` and `weir_CODE`, such as
@@ -53,12 +53,66 @@ print.weir_client <- function(x, ...) {
 
 find_config <- function() {
   variable("WEIR_CONFIG") %||%
-    first_existing(c(".weir/ephemeral/weir.yaml", ".weir/weir.yaml", "weir.yaml")) %||%
+    config_in(find_home(getwd())) %||%
     fail(
       "ConfigInvalid",
-      'Cannot find a cluster in "', getwd(), '". ',
+      'Cannot find a cluster from "', getwd(), '". ',
       "Hint: start one there (weir start), or set WEIR_ENDPOINT and WEIR_TOKEN"
     )
+}
+
+# Returns the nearest directory with .weir or weir.yaml. Follows src/lib/config/find-config.ts.
+find_home <- function(cwd) {
+  table <- if (file.exists("/proc/self/mountinfo")) readLines("/proc/self/mountinfo")
+  points <- vapply(strsplit(as.character(table), " "), `[`, "", 5)
+  points <- gsub("\\040", " ", points, fixed = TRUE)
+  is_above <- startsWith(paste0(cwd, "/"), sprintf("%s/", points))
+  # A Weir mount may hang, and other users may write to it.
+  mount <- points[is_above & grepl(" - fuse.weir ", table, fixed = TRUE)][1]
+  if (!is.na(mount)) {
+    return(if (basename(mount) == "mnt" && exists_trusted(dirname(mount))) dirname(mount))
+  }
+  home <- cwd
+  while (!any(file.exists(file.path(home, c(".weir", "weir.yaml"))))) {
+    if (home == dirname(home) || home %in% points) {
+      return(NULL)
+    }
+    home <- dirname(home)
+  }
+  # The directory's owner could swap its entries.
+  if (exists_trusted(home)) home
+}
+
+config_in <- function(home) {
+  if (is.null(home)) {
+    return(NULL)
+  }
+  state <- file.path(home, ".weir")
+  own <- file.path(home, "weir.yaml")
+  first_existing(c(
+    if (exists_trusted(state)) file.path(state, c("ephemeral/weir.yaml", "weir.yaml")),
+    if (exists_trusted(own)) own
+  ))
+}
+
+# Returns whether `path` exists. Fails unless this user, root or sudo's caller owns it.
+exists_trusted <- function(path) {
+  if (!file.exists(path) || .Platform$OS.type != "unix") {
+    return(file.exists(path))
+  }
+  # R has neither geteuid nor lstat. The session owns its temporary directory, and ls(1) shows the
+  # owner of a symbolic link itself.
+  uid <- file.info(tempdir(check = TRUE))$uid
+  listed <- system2("ls", c("-ldn", shQuote(path)), stdout = TRUE)
+  owner <- strsplit(listed[1], " +")[[1]][3]
+  if (!owner %in% c("0", if (uid == 0) variable("SUDO_UID") else sprintf("%d", uid))) {
+    fail(
+      "ConfigInvalid",
+      'Cannot use "', path, '": it belongs to another user (uid ', owner, "). ",
+      "Hint: run as its owner, or ask them for WEIR_ENDPOINT and WEIR_TOKEN"
+    )
+  }
+  TRUE
 }
 
 # Returns the section `security` of a configuration file, with the gateway's URL as `endpoint`.
@@ -77,7 +131,9 @@ read_config <- function(file) {
     fail("Unavailable", "Cannot connect: the local cluster is stopped. Hint: weir start")
   }
   settings <- as.list(config$security)
-  settings$tokenFile <- settings$tokenFile %||% first_existing(file.path(directory, "owner-token"))
+  # Outside the private state directory, another user could have planted their own token.
+  owner_token <- if (basename(state) == ".weir") first_existing(file.path(directory, "owner-token"))
+  settings$tokenFile <- settings$tokenFile %||% owner_token
   settings$endpoint <- config$gateway$publicUrl %||% fail(
     "ConfigInvalid",
     'Cannot find a gateway in "', file, '". Hint: set gateway.publicUrl there, or WEIR_ENDPOINT'

@@ -5,7 +5,7 @@
 #' functions, such as `write_dataset()` and `read_parquet()`.
 #'
 #' Both use Weir's S3 API, so the top-level directory must exist and be a valid bucket name.
-#' `weir user s3-key` prints the variables that the defaults read.
+#' `weir token create --s3` prints the variables that the defaults read.
 #'
 #' @inheritParams weir_list
 #' @param ... Further arguments for `arrow::open_dataset()`, such as `format = "csv"`.
@@ -33,7 +33,7 @@ weir_s3 <- function(endpoint = Sys.getenv("AWS_ENDPOINT_URL"),
     fail(
       "ConfigInvalid",
       "Cannot use the S3 API: expected its URL and an access key. ",
-      'Hint: run eval "$(weir user s3-key)" before starting R'
+      'Hint: run eval "$(weir token create --s3)" before starting R'
     )
   }
   if (!requireNamespace("arrow", quietly = TRUE) || !arrow::arrow_with_s3()) {

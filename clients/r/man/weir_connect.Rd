@@ -22,8 +22,8 @@ A \code{weir_client}, for the argument \code{client} of the other functions.
 \description{
 Finds a gateway and the credentials for it, without sending a request. If there is no endpoint,
 it reads the file named by \code{WEIR_CONFIG}, or else the configuration of the cluster that
-\verb{weir start} runs in the working directory. A token from such a file is sent only to that file's
-own gateway.
+\verb{weir start} runs in the working directory or a parent, unless another user owns it. A token from
+such a file is sent only to that file's own gateway.
 }
 \section{Errors}{
 

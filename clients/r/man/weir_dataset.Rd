@@ -37,5 +37,5 @@ functions, such as \code{write_dataset()} and \code{read_parquet()}.
 }
 \details{
 Both use Weir's S3 API, so the top-level directory must exist and be a valid bucket name.
-\verb{weir user s3-key} prints the variables that the defaults read.
+\verb{weir token create --s3} prints the variables that the defaults read.
 }

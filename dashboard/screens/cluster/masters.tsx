@@ -1,6 +1,6 @@
 /** The Raft group: each master's role and progress, and the elections that they saw. */
 import { Vote } from "lucide-preact";
-import type { Election, Master } from "../../../src/gateway/http/schemas/cluster.ts";
+import type { Election, Master } from "../../../src/api/schemas/cluster.ts";
 import { Card, Facts, Page } from "../../components/layout.tsx";
 import { Badge, Empty, Loaded, type Tone } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";

@@ -1,6 +1,6 @@
 /** The first screen: problems, then capacity and traffic. */
-import type { Cluster } from "../../../src/gateway/http/schemas/cluster.ts";
-import type { ClusterStats, StatsSample } from "../../../src/gateway/http/schemas/stats.ts";
+import type { Cluster } from "../../../src/api/schemas/cluster.ts";
+import type { ClusterStats, StatsSample } from "../../../src/api/schemas/stats.ts";
 import { Chart, type Unit } from "../../components/chart.tsx";
 import { Page, Stat } from "../../components/layout.tsx";
 import { Loaded } from "../../components/status.tsx";

@@ -1,5 +1,5 @@
 /** The cluster's problems, each with its fix and a link to the screen that shows more. */
-import type { ClusterProblem } from "../../../src/gateway/http/schemas/cluster.ts";
+import type { ClusterProblem } from "../../../src/api/schemas/cluster.ts";
 import { Loaded, Notice } from "../../components/status.tsx";
 import { useHealth } from "../../lib/health.ts";
 import { href } from "../../lib/router.ts";
@@ -23,7 +23,7 @@ const details = [
   {
     path: "/workers",
     label: "View workers",
-    kinds: ["noWorkers", "lostWorker", "suspectWorker", "starvedWorker", "failingDisk"],
+    kinds: ["noWorkers", "lostWorker", "suspectWorker", "starvedWorker", "failingDisk", "natsDown"],
   },
   { path: "/mounts", label: "View mounts", kinds: ["unreachableUfs", "ufsAccessDenied"] },
   { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },

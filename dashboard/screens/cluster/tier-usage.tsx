@@ -1,4 +1,4 @@
-import type { Tier } from "../../../src/gateway/http/schemas/cluster.ts";
+import type { Tier } from "../../../src/api/schemas/cluster.ts";
 import { Meter } from "../../components/status.tsx";
 import { formatBytes } from "../../lib/format.ts";
 

@@ -1,6 +1,6 @@
 /** Workers with their tiers and heartbeats. Admins can drain them and forget lost ones. */
 import { HardDrive } from "lucide-preact";
-import type { Worker, WorkerDetail } from "../../../src/gateway/http/schemas/cluster.ts";
+import type { Worker, WorkerDetail } from "../../../src/api/schemas/cluster.ts";
 import { Action } from "../../components/actions.tsx";
 import { Card, Page } from "../../components/layout.tsx";
 import { Badge, Empty, Loaded, Notice, type Tone } from "../../components/status.tsx";
@@ -23,10 +23,11 @@ const stateTones: Record<Worker["state"], Tone> = {
 const columns: Column<Worker>[] = [
   {
     title: "Worker",
-    cell: ({ id, address }) => (
+    cell: ({ id, address, zone }) => (
       <>
         <strong>Worker {id}</strong>
         <p class="mono muted">{address}</p>
+        {zone !== undefined && <p class="muted">Zone {zone}</p>}
       </>
     ),
   },

@@ -1,7 +1,7 @@
 /** The newest audit records of all masters and workers. */
 import { ShieldCheck } from "lucide-preact";
 import { useState } from "preact/hooks";
-import type { AuditRecord, AuditTail } from "../../../src/gateway/http/schemas/processes.ts";
+import type { AuditRecord, AuditTail } from "../../../src/api/schemas/processes.ts";
 import { matches, Search, Segmented } from "../../components/inputs.tsx";
 import { Card, Page } from "../../components/layout.tsx";
 import { Badge, Empty, Loaded, Notice } from "../../components/status.tsx";

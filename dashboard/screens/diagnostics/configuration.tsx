@@ -1,7 +1,7 @@
 /** The settings that a process is running with. */
 import { SearchX } from "lucide-preact";
 import { useState } from "preact/hooks";
-import type { ProcessConfig, ProcessInfo } from "../../../src/gateway/http/schemas/processes.ts";
+import type { ProcessConfig, ProcessInfo } from "../../../src/api/schemas/processes.ts";
 import { matches, Search, Segmented } from "../../components/inputs.tsx";
 import { Card, Stat } from "../../components/layout.tsx";
 import { Badge, Empty, Loaded } from "../../components/status.tsx";

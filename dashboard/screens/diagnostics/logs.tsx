@@ -2,7 +2,7 @@
 import "./logs.css";
 import { Pause, Play, ScrollText } from "lucide-preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import type { LogLevel, LogPage, LogRecord } from "../../../src/gateway/http/schemas/processes.ts";
+import type { LogLevel, LogPage, LogRecord } from "../../../src/api/schemas/processes.ts";
 import { toast } from "../../components/actions.tsx";
 import { matches, Search, Segmented } from "../../components/inputs.tsx";
 import { Card } from "../../components/layout.tsx";

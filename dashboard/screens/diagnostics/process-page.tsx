@@ -1,7 +1,7 @@
 /** A page about one process, which the user chooses. The choice is part of the URL. */
 import type { ComponentType } from "preact";
 import { useRef } from "preact/hooks";
-import type { ProcessList } from "../../../src/gateway/http/schemas/processes.ts";
+import type { ProcessList } from "../../../src/api/schemas/processes.ts";
 import { Page } from "../../components/layout.tsx";
 import { Loaded } from "../../components/status.tsx";
 import { useApi } from "../../lib/poll.ts";

@@ -1,6 +1,6 @@
 /** The attributes, locations and actions of one file or directory. */
-import type { FileInfo, FileLocations } from "../../../src/gateway/http/schemas/files.ts";
-import type { PathPolicy } from "../../../src/gateway/http/schemas/policies.ts";
+import type { FileInfo, FileLocations } from "../../../src/api/schemas/files.ts";
+import type { PathPolicy } from "../../../src/api/schemas/policies.ts";
 import { Group, Inspector } from "../../components/inspector.tsx";
 import { Facts } from "../../components/layout.tsx";
 import { Name, PathLink } from "../../components/names.tsx";

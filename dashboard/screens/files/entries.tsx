@@ -1,6 +1,6 @@
 /** One page of a directory. */
 import { Database, File, FileCog, FileSymlink, Folder, Pin } from "lucide-preact";
-import type { FileInfo } from "../../../src/gateway/http/schemas/files.ts";
+import type { FileInfo } from "../../../src/api/schemas/files.ts";
 import { Name } from "../../components/names.tsx";
 import { Badge, Meter } from "../../components/status.tsx";
 import { Table } from "../../components/table.tsx";

@@ -1,9 +1,9 @@
 /** Downloads, loads, frees, persists and pins a file or directory. */
 import { CloudUpload, Download, Eraser, Pin, PinOff, Zap } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
-import type { DataJob, NewDataJob } from "../../../src/gateway/http/schemas/data-jobs.ts";
-import type { FileInfo } from "../../../src/gateway/http/schemas/files.ts";
-import type { PathPolicy } from "../../../src/gateway/http/schemas/policies.ts";
+import type { DataJob, NewDataJob } from "../../../src/api/schemas/data-jobs.ts";
+import type { FileInfo } from "../../../src/api/schemas/files.ts";
+import type { PathPolicy } from "../../../src/api/schemas/policies.ts";
 import { Action } from "../../components/actions.tsx";
 import { Name } from "../../components/names.tsx";
 import { Loaded, Meter, Notice } from "../../components/status.tsx";

@@ -5,7 +5,7 @@
 import "./files.css";
 import { ChevronRight, FolderOpen, House } from "lucide-preact";
 import { useLayoutEffect, useState } from "preact/hooks";
-import type { FileInfo, FileList } from "../../../src/gateway/http/schemas/files.ts";
+import type { FileInfo, FileList } from "../../../src/api/schemas/files.ts";
 import { Search } from "../../components/inputs.tsx";
 import { Card, Page } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";

@@ -4,7 +4,7 @@
  */
 import { Maximize, Minus, Plus } from "lucide-preact";
 import { useLayoutEffect, useMemo } from "preact/hooks";
-import type { GraphNode } from "../../../src/gateway/http/schemas/lineage.ts";
+import type { GraphNode } from "../../../src/api/schemas/lineage.ts";
 import { Loading, Notice } from "../../components/status.tsx";
 import { formatDuration, plural } from "../../lib/format.ts";
 import { baseName, printable } from "../../lib/names.ts";

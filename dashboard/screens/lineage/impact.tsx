@@ -1,5 +1,5 @@
 /** Previews the loss of a worker. Nothing in the cluster changes. */
-import type { WorkerImpact } from "../../../src/gateway/http/schemas/lineage.ts";
+import type { WorkerImpact } from "../../../src/api/schemas/lineage.ts";
 import { Inspector } from "../../components/inspector.tsx";
 import { Facts } from "../../components/layout.tsx";
 import { Loaded, Notice } from "../../components/status.tsx";

@@ -1,7 +1,7 @@
 /** One job: its command, its files, and the log of each attempt. */
 import { Focus, Play, RotateCw } from "lucide-preact";
 import { useEffect } from "preact/hooks";
-import type { JobLogs, LineageJob, RunResult } from "../../../src/gateway/http/schemas/lineage.ts";
+import type { JobLogs, LineageJob, RunResult } from "../../../src/api/schemas/lineage.ts";
 import { Action } from "../../components/actions.tsx";
 import { Group, Inspector } from "../../components/inspector.tsx";
 import { Facts } from "../../components/layout.tsx";

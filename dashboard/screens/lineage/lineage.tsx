@@ -5,12 +5,8 @@
 import "./lineage.css";
 import { Workflow } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
-import type {
-  GraphNode,
-  LineageGraph,
-  WorkerImpact,
-} from "../../../src/gateway/http/schemas/lineage.ts";
-import type { LineageStatus } from "../../../src/gateway/http/schemas/repro.ts";
+import type { GraphNode, LineageGraph, WorkerImpact } from "../../../src/api/schemas/lineage.ts";
+import type { LineageStatus } from "../../../src/api/schemas/repro.ts";
 import { matches, Search } from "../../components/inputs.tsx";
 import { Card, Page } from "../../components/layout.tsx";
 import { Empty, Loaded, Notice } from "../../components/status.tsx";

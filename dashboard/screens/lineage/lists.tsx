@@ -1,6 +1,6 @@
 /** The tables below the graph. */
 import { useState } from "preact/hooks";
-import type { GraphNode, RecoveryList } from "../../../src/gateway/http/schemas/lineage.ts";
+import type { GraphNode, RecoveryList } from "../../../src/api/schemas/lineage.ts";
 import { Card } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";
 import { Pager } from "../../components/pager.tsx";

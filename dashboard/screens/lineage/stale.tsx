@@ -1,6 +1,6 @@
 /** The jobs whose outputs are out of date, and the button that brings them up to date. */
 import { RefreshCw } from "lucide-preact";
-import type { LineageStatus, ReproResult } from "../../../src/gateway/http/schemas/repro.ts";
+import type { LineageStatus, ReproResult } from "../../../src/api/schemas/repro.ts";
 import { Action } from "../../components/actions.tsx";
 import { Card } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";
@@ -31,7 +31,7 @@ export function StaleJobs({ status, linkTo }: { status: Resource<LineageStatus>;
       description={
         <>
           {plural(jobs.length, "job")} out of date. To check for edited scripts too, run{" "}
-          <code>weir lineage status</code>.
+          <code>weir repro --dry-run</code>.
         </>
       }
       actions={pager}

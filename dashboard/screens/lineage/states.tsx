@@ -1,5 +1,5 @@
 /** The states of a job in the graph, with their colours. */
-import type { GraphNode } from "../../../src/gateway/http/schemas/lineage.ts";
+import type { GraphNode } from "../../../src/api/schemas/lineage.ts";
 import { formatCount } from "../../lib/format.ts";
 
 export type JobState = GraphNode["state"];

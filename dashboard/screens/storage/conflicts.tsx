@@ -1,7 +1,7 @@
 /** Conflicts between write-back and changes that were made directly in a UFS. */
 import { CircleCheck } from "lucide-preact";
 import { useState } from "preact/hooks";
-import type { Conflict, ConflictPage } from "../../../src/gateway/http/schemas/writeback.ts";
+import type { Conflict, ConflictPage } from "../../../src/api/schemas/writeback.ts";
 import { Action } from "../../components/actions.tsx";
 import { Card } from "../../components/layout.tsx";
 import { PathLink } from "../../components/names.tsx";

@@ -1,5 +1,5 @@
 /** The mounted under file systems, and whether the workers can reach them. */
-import type { Mount, MountList } from "../../../src/gateway/http/schemas/mounts.ts";
+import type { Mount, MountList } from "../../../src/api/schemas/mounts.ts";
 import { Card, Page } from "../../components/layout.tsx";
 import { Name, PathLink } from "../../components/names.tsx";
 import { Badge, Loaded, Notice } from "../../components/status.tsx";

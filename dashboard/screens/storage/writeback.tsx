@@ -1,10 +1,7 @@
 /** The queue of changes that have not reached a UFS yet. */
 import { CircleCheck } from "lucide-preact";
 import { useState } from "preact/hooks";
-import type {
-  WritebackOperation,
-  WritebackPage,
-} from "../../../src/gateway/http/schemas/writeback.ts";
+import type { WritebackOperation, WritebackPage } from "../../../src/api/schemas/writeback.ts";
 import { Action } from "../../components/actions.tsx";
 import { Segmented } from "../../components/inputs.tsx";
 import { Card, Page } from "../../components/layout.tsx";

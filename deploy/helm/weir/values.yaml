@@ -19,9 +19,9 @@ podSecurityContext:
   fsGroup: 10001
 
 cluster:
-  # Installs masters, workers, NATS servers and gateways.
+  # Installs masters, workers and gateways.
   enabled: true
-  # With OnDelete, an upgrade replaces no master, worker or NATS pod until you delete it.
+  # With OnDelete, an upgrade replaces no master or worker pod until you delete it.
   updateStrategy: RollingUpdate
   # The minimum age of a ready pod, and so the pause between two pods in an upgrade or a drain. A
   # replaced pod has a new IP address, so this must cover the time for which DNS answers are cached.
@@ -48,7 +48,7 @@ root:
 # Additional weir.yaml settings; see docs/reference/configuration.md.
 config: {}
 
-# master, worker, nats, gateway and cli also accept nodeSelector, tolerations, affinity,
+# master, worker, gateway and cli also accept nodeSelector, tolerations, affinity,
 # topologySpreadConstraints, priorityClassName, podLabels, podAnnotations, env, envFrom,
 # extraVolumes and extraVolumeMounts.
 master:
@@ -70,6 +70,12 @@ worker:
   # Confirms that the workers which a lower `replicas` removes have been drained.
   allowScaleDown: false
   antiAffinity: preferred
+  # Gives each worker the zone in its node's label topology.kubernetes.io/zone. A starting pod then
+  # needs to reach the Kubernetes API. To keep reads within a zone, set config.worker.cachePerZone.
+  zoneFromNode: true
+  # Each worker runs its own NATS server. For clients that cannot reach the workers, name one that
+  # you run instead: { name: NAME, url: nats://HOST:PORT }.
+  sharedNats: {}
   # The capacity of the memory tier, which counts as the pod's memory.
   memory:
     enabled: true
@@ -82,8 +88,8 @@ worker:
     medium: SSD
   # Slower disk tiers, each with the same keys as `storage`.
   extraTiers: []
-  # The memory request defaults to 1.25 × memory.size + 512Mi. A limit must also exceed
-  # 2 × memory.size, and leave another 512Mi for fetches from the UFS.
+  # The memory request defaults to 1.25 × memory.size + 640Mi, which includes the worker's NATS
+  # server. A limit must also exceed 2 × memory.size, and leave another 512Mi for UFS fetches.
   resources:
     requests: { cpu: 100m }
   # Time to move dirty data from memory to disk, in addition to config.worker.shutdownTimeoutMs.
@@ -91,12 +97,6 @@ worker:
   serviceAccount:
     # For a cloud's workload identity, such as eks.amazonaws.com/role-arn.
     annotations: {}
-
-nats:
-  replicas: 3
-  antiAffinity: preferred
-  resources:
-    requests: { cpu: 50m, memory: 128Mi }
 
 gateway:
   # 0 turns off the REST API, the S3 API and the dashboard.
@@ -175,7 +175,7 @@ jobs:
   egress: []
 
 networkPolicy:
-  # Closes the Raft and NATS route ports to all but their peers.
+  # Closes the Raft port to all but the masters.
   enabled: true
   # NetworkPolicy peers that may reach the other ports, besides this release. Default: everyone.
   # Include the namespace of the CSI driver and the operator.

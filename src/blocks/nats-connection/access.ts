@@ -1,36 +1,45 @@
-/** NATS connection settings: server addresses, TLS and login. */
+/** NATS connection settings: server address, TLS and login. */
+import type * as tls from "node:tls";
 import { type ConnectionOptions, jwtAuthenticator, type TlsOptions } from "nats";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
+import { identityIn } from "../../security/tls/certificates.ts";
 import { clientTlsOptions } from "../../security/tls/tls.ts";
 
+export interface NatsServer {
+  /** `nats://HOST:PORT`. */
+  readonly url: string;
+  /** Selects the server's account, so that a login is valid there only. */
+  readonly name: string;
+}
+
 export interface NatsAccess {
-  /** `nats://HOST:PORT` of each server. */
-  readonly urls: readonly string[];
+  readonly server: NatsServer;
   /** Absent for a cluster that runs without security. */
   readonly security?: NatsSecurity | undefined;
 }
 
-interface NatsSecurity {
+export interface NatsSecurity {
   /** Used to verify the server's certificate. */
   readonly credentials: Credentials;
-  /** Gets a new login. Called at the start, and whenever the server rejects the previous one. */
-  login(signal: AbortSignal): Promise<NatsLogin>;
+  /** Gets a login for the named server: at first, and whenever it rejects the previous one. */
+  login(server: string, signal: AbortSignal): Promise<NatsLogin>;
 }
 
 export const connectTimeoutMs = 2000;
 
 /** Returns the NATS client options for one connection attempt, using the currently trusted CAs. */
 export function natsOptions(
-  urls: readonly string[],
+  server: NatsServer,
   credentials: Credentials | undefined,
   login: NatsLogin | undefined,
 ): ConnectionOptions {
   return {
-    servers: urls.map((url) => new URL(url).host),
+    servers: [new URL(server.url).host],
+    ignoreClusterUpdates: true,
     ...(credentials && {
       // The library passes these options on to `tls.connect`.
-      tls: clientTlsOptions(credentials, "nats") as TlsOptions,
+      tls: tlsOptions(credentials, server.name) as TlsOptions,
       ...(login && { authenticator: jwtAuthenticator(login.jwt) }),
     }),
     // `BlockConnection` reconnects by itself. The library's automatic reconnect would replay
@@ -39,5 +48,21 @@ export function natsOptions(
     timeout: connectTimeoutMs,
     pingInterval: 5000,
     maxPingOut: 2,
+  };
+}
+
+/**
+ * Accepts the `nats` certificate of that name only, or its holder could pose as another server and
+ * collect logins for it. Any worker's certificate will do, because a worker can issue every login.
+ */
+function tlsOptions(credentials: Credentials, name: string): tls.ConnectionOptions {
+  return {
+    ...clientTlsOptions(credentials, "worker"),
+    checkServerIdentity: (_host, certificate) => {
+      const identity = identityIn(certificate, credentials.clusterName);
+      const isNamed = identity?.role === "nats" && identity.name === name;
+      if (isNamed || identity?.role === "worker") return undefined;
+      return new Error(`its certificate is not that of a worker or of the NATS server "${name}"`);
+    },
   };
 }

@@ -1,6 +1,6 @@
 /**
- * A NATS connection that reconnects indefinitely in the background. A disconnect loses in-flight
- * messages, so it fails all open streams.
+ * A connection to one NATS server. A disconnect loses in-flight messages, so it fails all open
+ * streams. It reconnects when a caller waits for it, and in the background if it `staysConnected`.
  *
  * Invariants
  * 1. Nothing is queued while NATS is down: sends fail with `Unavailable`.
@@ -12,17 +12,27 @@ import { sleep, waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
-import { type CreditOptions, CreditPool } from "../flow-control/credit.ts";
+import { CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
 import { connectTimeoutMs, type NatsAccess, natsOptions } from "./access.ts";
-import { connectInBulk, publishInPlace } from "./transport.ts";
+import { connectInBulk } from "./transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
   /** The client name shown in the NATS server's monitoring. */
   readonly name: string;
   readonly logger: Logger;
-  /** Overrides the flow control limits for incoming data. */
-  readonly credit?: Partial<CreditOptions> | undefined;
+  /** The flow control budget for incoming data. Default: one of its own. */
+  readonly credit?: CreditPool | undefined;
+  /** Reconnects without being asked, as a worker must in order to receive requests. */
+  readonly staysConnected?: boolean | undefined;
+  /** What a closed connection to the same server has left. At most one connection may use it. */
+  readonly resume?: Resumption | undefined;
+}
+
+/** A login, and the number of stream subjects that it has used, which must not be used again. */
+export interface Resumption {
+  readonly login: NatsLogin;
+  readonly streams: number;
 }
 
 /** Callbacks for the messages and failures that arrive on a stream's NATS reply subject. */
@@ -41,20 +51,24 @@ export interface Inbox {
 }
 
 const largestChunkBytes = 512 * 1024;
+const largeChunkBytes = largestChunkBytes / 2;
 const unsentLimitBytes = 8 * 1024 * 1024;
 const retryMs = 200;
 /** The timeout doubles up to this, because a starved machine may need longer for a handshake. */
 const longestConnectMs = 8000;
-const spareBuffers = 4;
+/**
+ * After this many attempts in a row have timed out, callers no longer wait for the next one. One is
+ * not enough, because this process may have been too busy for the handshake.
+ */
+const silentAfterAttempts = 2;
+const maxSpareBuffers = 8;
+/** Reusable buffers for encoding messages, shared by all connections. */
+const spareBuffers: Buffer[] = [];
 const isSubject = /^[^ \t\r\n]+$/;
 
-/** Starts connecting, without waiting for NATS to be reachable. */
-export async function connectBlocks(options: ConnectBlocksOptions): Promise<BlockConnection> {
-  return new BlockConnection(options);
-}
-
+/** Starts connecting when it is created. */
 export class BlockConnection {
-  /** The flow control budget, shared by all streams that receive data over this connection. */
+  /** The flow control budget, for all streams that receive data over this connection. */
   readonly credit: CreditPool;
   readonly #options: ConnectBlocksOptions;
   readonly #closing = new AbortController();
@@ -86,15 +100,26 @@ export class BlockConnection {
   #newest: NatsConnection | undefined;
   /** The error message of the last connection attempt, if it failed. */
   #connectError: string | undefined;
-  #waiting: (() => void)[] = [];
+  /** The number of the latest attempts that all timed out. */
+  #timeouts = 0;
+  /** Ends the pause before the next attempt. */
+  #endPause: (() => void) | undefined;
+  /** Each function settles one call of `ready`, and removes itself. */
+  readonly #waiting = new Set<() => void>();
+  /** Block data that the server has not yet confirmed. */
   #unsentBytes = 0;
+  /** The part of `#unsentBytes` for which no confirmation has been requested. */
+  #unflushedBytes = 0;
   #unsentWaiting: (() => void)[] = [];
-  /** Reusable buffers for encoding messages. */
-  readonly #buffers: Buffer[] = [];
 
   constructor(options: ConnectBlocksOptions) {
     this.#options = options;
-    this.credit = new CreditPool(options.credit);
+    this.credit = options.credit ?? new CreditPool();
+    if (options.resume !== undefined) {
+      this.#login = options.resume.login;
+      this.#id = this.#login.connectionId;
+      this.#streams = options.resume.streams;
+    }
     this.#loop = this.#run();
   }
 
@@ -102,9 +127,19 @@ export class BlockConnection {
     return this.#nats !== undefined;
   }
 
-  /** Whether NATS has been reachable and is not now. */
-  get isInterrupted(): boolean {
-    return this.#hasConnected && !this.connected;
+  /** Why the server is unreachable. Undefined while connected, and during the first attempt. */
+  get problem(): string | undefined {
+    const isDown = !this.connected && (this.#hasConnected || this.#connectError !== undefined);
+    return isDown ? this.unreachable().message : undefined;
+  }
+
+  /** Lets the next connection to this server do without a master. */
+  get resumption(): Resumption | undefined {
+    return this.#login && { login: this.#login, streams: this.#streams };
+  }
+
+  get hasStreams(): boolean {
+    return this.#inboxes.size > 0 || this.#waiting.size > 0;
   }
 
   /** Largest payload of one message, in bytes. */
@@ -115,22 +150,28 @@ export class BlockConnection {
 
   /** Returns the error with which calls fail while NATS is down. */
   unreachable(cause?: unknown): WeirError {
-    const urls = this.#options.urls.join(", ");
+    const { url } = this.#options.server;
     const reason = this.#connectError === undefined ? "" : `: ${this.#connectError}`;
-    return new WeirError("Unavailable", `NATS at ${urls} cannot be reached${reason}`, { cause });
+    return new WeirError("Unavailable", `NATS at ${url} cannot be reached${reason}`, { cause });
   }
 
   /**
-   * Waits for the connection. @throws WeirError `Unavailable` after `waitMs`; the signal's reason
+   * Connects if necessary, and waits for the connection.
+   * @throws WeirError `Unavailable` if the server refuses it, is known to be silent, or `waitMs`
+   *   has passed; the signal's reason
    */
   async ready(waitMs: number, signal?: AbortSignal): Promise<void> {
     signal?.throwIfAborted();
     if (this.#nats !== undefined) return;
+    this.#endPause?.();
+    if (this.#timeouts >= silentAfterAttempts || this.#closing.signal.aborted) {
+      throw this.unreachable();
+    }
     await new Promise<void>((resolve, reject) => {
       const end = (): void => {
         clearTimeout(timer);
         signal?.removeEventListener("abort", onAbort);
-        this.#waiting = this.#waiting.filter((each) => each !== onReady);
+        this.#waiting.delete(onReady);
       };
       const onReady = (): void => {
         end();
@@ -143,7 +184,7 @@ export class BlockConnection {
       };
       const timer = setTimeout(onReady, waitMs);
       signal?.addEventListener("abort", onAbort, { once: true });
-      this.#waiting.push(onReady);
+      this.#waiting.add(onReady);
     });
   }
 
@@ -164,7 +205,12 @@ export class BlockConnection {
    * @throws WeirError `Unavailable`; `InvalidArgument` if a subject is empty or has white space
    */
   send(subject: string, body: Uint8Array, reply?: string): void {
-    const nats = this.#toSendWith(subject, reply);
+    if (!isSubject.test(subject) || !isSubject.test(reply ?? subject)) {
+      const text = `Cannot send over NATS to "${subject}": a subject is empty, or has white space`;
+      throw new WeirError("InvalidArgument", text);
+    }
+    const nats = this.#nats;
+    if (nats === undefined || nats.isClosed()) throw this.unreachable();
     try {
       nats.publish(subject, body, reply === undefined ? {} : { reply });
     } catch (cause) {
@@ -182,17 +228,14 @@ export class BlockConnection {
     payload: Uint8Array,
     reply?: string,
   ): Promise<void> {
-    const nats = this.#toSendWith(subject, reply);
     // Reuse large buffers: allocating one costs more than the copy.
-    const buffer = payload.length > largestChunkBytes / 2 ? this.#takeBuffer() : undefined;
+    const buffer = payload.length > largeChunkBytes ? takeBuffer() : undefined;
     const body = encodeMessage(header, payload, buffer);
+    this.send(subject, body, reply);
     this.#unsentBytes += body.length;
-    publishInPlace(nats, { subject, reply, body }, () => {
-      if (buffer !== undefined && this.#buffers.length < spareBuffers) this.#buffers.push(buffer);
-      if (this.#nats !== nats) return;
-      this.#unsentBytes -= body.length;
-      if (this.#unsentBytes <= unsentLimitBytes) this.#wakeUnsent();
-    });
+    this.#unflushedBytes += body.length;
+    // A confirmation costs a message in each direction, so small chunks share one.
+    if (this.#unflushedBytes > largeChunkBytes) this.#confirm(this.#nats!, buffer);
     while (this.#unsentBytes > unsentLimitBytes && this.#nats !== undefined) {
       await new Promise<void>((resolve) => this.#unsentWaiting.push(resolve));
     }
@@ -247,6 +290,8 @@ export class BlockConnection {
   async close(): Promise<void> {
     if (this.#closing.signal.aborted) return;
     this.#closing.abort();
+    this.#endPause?.();
+    this.#wakeReady();
     // Flush the last messages, but do not wait long for a dead server.
     const nats = this.#nats;
     if (nats !== undefined) {
@@ -256,32 +301,39 @@ export class BlockConnection {
     await waitAtMost(connectTimeoutMs, this.#loop);
   }
 
-  #toSendWith(subject: string, reply: string | undefined): NatsConnection {
-    if (!isSubject.test(subject) || !isSubject.test(reply ?? subject)) {
-      const text = `Cannot send over NATS to "${subject}": a subject is empty, or has white space`;
-      throw new WeirError("InvalidArgument", text);
-    }
-    const nats = this.#nats;
-    if (nats === undefined || nats.isClosed()) throw this.unreachable();
-    return nats;
-  }
-
-  #takeBuffer(): Buffer {
-    return this.#buffers.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
+  /** Stops counting the data sent so far, and recycles `buffer`, once the server has it. */
+  #confirm(nats: NatsConnection, buffer: Buffer | undefined): void {
+    const bytes = this.#unflushedBytes;
+    this.#unflushedBytes = 0;
+    const onConfirmed = () => {
+      if (buffer !== undefined && spareBuffers.length < maxSpareBuffers) spareBuffers.push(buffer);
+      if (this.#nats !== nats) return;
+      this.#unsentBytes -= bytes;
+      if (this.#unsentBytes <= unsentLimitBytes) this.#wakeUnsent();
+    };
+    // A flush fails only together with the connection, which `#lost` handles.
+    nats.flush().then(onConfirmed, () => undefined);
   }
 
   async #run(): Promise<void> {
-    const { logger, urls } = this.#options;
+    const { logger, server } = this.#options;
+    const { url } = server;
     const { signal } = this.#closing;
     let failures = 0;
     while (!signal.aborted) {
+      // Only an attempt that starts after a caller arrives can tell it that the server is down.
+      const waiting = [...this.#waiting];
+      const hadLogin = this.#login !== undefined;
+      const startMs = performance.now();
       try {
-        const nats = await this.#connect(backoffMs(failures, connectTimeoutMs, longestConnectMs));
+        const timeoutMs = backoffMs(this.#timeouts, connectTimeoutMs, longestConnectMs);
+        const nats = await this.#connect(timeoutMs);
         if (signal.aborted) {
           await nats.close();
           return;
         }
         failures = 0;
+        this.#timeouts = 0;
         this.#connectError = undefined;
         this.#newest = nats;
         for (const subscription of this.#subscriptions) this.#attach(nats, subscription);
@@ -298,33 +350,49 @@ export class BlockConnection {
         }
         this.#nats = nats;
         this.#hasConnected = true;
-        logger.info({ server: nats.getServer() }, "NATS connected");
+        logger.debug({ url }, "NATS connected");
         this.#wakeReady();
         const reason = await nats.closed();
         this.#dropRejectedLogin(reason);
         this.#lost(reason instanceof Error ? reason : undefined);
-        if (!signal.aborted) logger.warn({ urls, err: reason }, "NATS connection lost");
+        if (!signal.aborted) logger.warn({ url, err: reason }, "NATS connection lost");
       } catch (err) {
         this.#newest = undefined;
         this.#dropRejectedLogin(err);
         this.#connectError = err instanceof Error ? err.message : String(err);
         if (failures++ === 0 && !signal.aborted)
-          logger.warn({ urls, err }, "NATS cannot be reached; will keep trying");
+          logger.warn({ url, err }, "NATS cannot be reached");
+        const isTimeout = performance.now() - startMs > connectTimeoutMs / 2;
+        this.#timeouts = isTimeout ? this.#timeouts + 1 : 0;
+        const needsNewLogin = hadLogin && this.#login === undefined;
+        if (this.#timeouts >= silentAfterAttempts) this.#wakeReady();
+        else if (!isTimeout && !needsNewLogin) this.#wakeReady(waiting);
       }
-      await sleep(retryMs, signal).catch(() => undefined);
+      if (this.#waiting.size === 0 && !signal.aborted) await this.#pause();
     }
   }
 
+  async #pause(): Promise<void> {
+    let timer: NodeJS.Timeout | undefined;
+    await new Promise<void>((resolve) => {
+      this.#endPause = resolve;
+      // Callers do not wait for a silent server, so its return must be noticed without them.
+      if (this.#options.staysConnected === true || this.#timeouts > 0)
+        timer = setTimeout(resolve, retryMs);
+    });
+    clearTimeout(timer);
+  }
+
   async #connect(timeout: number): Promise<NatsConnection> {
-    const { urls, security, name } = this.#options;
+    const { server, security, name } = this.#options;
     if (security !== undefined && this.#login === undefined) {
-      this.#login = await security.login(this.#closing.signal);
+      this.#login = await security.login(server.name, this.#closing.signal);
       this.#id = this.#login.connectionId;
       for (const unsubscribe of this.#inboxRoots.values()) unsubscribe();
       this.#inboxRoots.clear();
     }
     return connectInBulk({
-      ...natsOptions(urls, security?.credentials, this.#login),
+      ...natsOptions(server, security?.credentials, this.#login),
       name,
       timeout,
     });
@@ -355,16 +423,14 @@ export class BlockConnection {
     this.#nats = undefined;
     this.#newest = undefined;
     this.#unsentBytes = 0;
+    this.#unflushedBytes = 0;
     this.#wakeUnsent();
     const error = this.unreachable(cause);
     for (const handler of [...this.#inboxes.values()]) handler.disconnected(error);
     for (const callback of [...this.#broken]) callback(error);
-    if (this.#closing.signal.aborted) this.#wakeReady();
   }
 
-  #wakeReady(): void {
-    const waiting = this.#waiting;
-    this.#waiting = [];
+  #wakeReady(waiting = [...this.#waiting]): void {
     for (const wake of waiting) wake();
   }
 
@@ -373,4 +439,8 @@ export class BlockConnection {
     this.#unsentWaiting = [];
     for (const wake of waiting) wake();
   }
+}
+
+function takeBuffer(): Buffer {
+  return spareBuffers.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
 }

@@ -1,7 +1,6 @@
 /**
- * A NATS transport that avoids copying large messages: each is read into a buffer of its exact size
- * and written from the caller's buffer. The library still handles TLS and the protocol, except for
- * the PUB line of those messages.
+ * A NATS transport that reads each large message into a buffer of its exact size, and insists on
+ * TLS. It extends the library's internal transport; see docs/internals/private-apis.md.
  */
 import { once } from "node:events";
 import { createConnection, type Socket } from "node:net";
@@ -14,7 +13,6 @@ import {
 } from "nats";
 import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
 import { WeirError } from "../../lib/errors.ts";
-import { countGarbage } from "../../lib/os/young-garbage.ts";
 import { WholeMessages } from "./whole-messages.ts";
 
 /** Like the NATS library's `connect`, using this transport. */
@@ -23,30 +21,6 @@ export function connectInBulk(options: ConnectionOptions): Promise<NatsConnectio
   // are interchangeable.
   setTransportFactory({ factory: () => new BulkTransport(), dnsResolveFn: nodeResolveHost });
   return NatsConnectionImpl.connect(options);
-}
-
-/**
- * Like the NATS library's `publish`, but does not copy `body`. Messages published earlier are sent
- * first. Calls `onWritten` once `body` can be reused, even if sending failed. Subjects must have no
- * white space, and `body` must fit in `max_payload`.
- */
-export function publishInPlace(
-  nats: NatsConnection,
-  { subject, reply, body }: { subject: string; reply: string | undefined; body: Uint8Array },
-  onWritten: () => void,
-): void {
-  const { protocol } = nats as NatsConnectionImpl;
-  const socket = (protocol.transport as NodeTransport).socket as Socket | undefined;
-  if (socket === undefined) {
-    queueMicrotask(onWritten);
-    return;
-  }
-  socket.cork();
-  if (protocol.outbound.size() > 0) socket.write(protocol.outbound.drain());
-  socket.write(`PUB ${subject} ${reply === undefined ? "" : `${reply} `}${body.length}\r\n`);
-  socket.write(body);
-  socket.write("\r\n", onWritten);
-  socket.uncork();
 }
 
 class BulkTransport extends NodeTransport {
@@ -93,11 +67,7 @@ class BulkTransport extends NodeTransport {
     if (!this.isEncrypted()) return;
     const [deliver] = this.socket.listeners("data") as [(piece: Uint8Array) => void];
     const messages = new WholeMessages(deliver);
-    const onRecord = (record: Buffer) => {
-      messages.push(record);
-      countGarbage(record.length);
-    };
-    this.socket.on("data", onRecord).off("data", deliver);
+    this.socket.on("data", (record: Buffer) => messages.push(record)).off("data", deliver);
   }
 
   /**

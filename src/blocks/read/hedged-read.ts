@@ -5,6 +5,7 @@
  * Invariants
  * 1. At most two requests run at once, the second only if the hedging budget allows it.
  * 2. The slower worker does not count as failed. It is tried again if all others fail.
+ * 3. A hedged request never names the UFS, so it cannot fetch the same bytes a second time.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -12,18 +13,16 @@ import type { BlockRead } from "../types.ts";
 
 export interface ReadSource {
   readonly worker: WorkerId;
+  /** If set, the worker reads the UFS on a miss. */
   readonly ufs: BlockRead["ufs"];
-  /**
-   * Whether the master listed this worker as having a replica. If not, the worker must read the
-   * UFS.
-   */
-  readonly hasReplica: boolean;
 }
 
 /** The replica selection and hedging policy. */
 export interface Replicas {
   /** Sorts workers by preference. */
   inOrder(workers: readonly WorkerId[]): readonly WorkerId[];
+  /** Returns whether the worker was recently slow or failed. */
+  avoids(worker: WorkerId): boolean;
   /** Records the start of a read from `worker`. */
   begin(worker: WorkerId): ReplicaRead;
   /**
@@ -75,7 +74,7 @@ class Reading {
     this.#chunks = read(place, this.#abort.signal)[Symbol.asyncIterator]();
     this.first = this.#chunks.next().then(
       (chunk) => {
-        if (place.hasReplica) this.#tracker?.answered();
+        this.#tracker?.answered();
         return { reading: this, result: { chunk } };
       },
       (error: unknown) => ({ reading: this, result: { error } }),
@@ -119,7 +118,7 @@ export async function* hedgedRead(
   let cancelHedge: (() => void) | undefined;
   try {
     let late: Promise<undefined> | undefined;
-    if (replicas !== undefined && places[0]?.hasReplica === true) {
+    if (replicas !== undefined && places.length > 0 && places[0]!.ufs === undefined) {
       late = new Promise((resolve) => {
         cancelHedge = replicas.whenLate(() => resolve(undefined));
       });

@@ -1,6 +1,6 @@
 /**
  * Reads a file using its layout, which maps byte ranges to blocks and workers. Tries a local
- * replica, then remote replicas, then the UFS, resuming at the byte where the last attempt failed.
+ * replica, then other workers, resuming at the byte where the last attempt failed.
  * The layout types are redeclared here to avoid importing the RPC layer.
  */
 import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
@@ -46,8 +46,13 @@ export interface LayoutSources {
   readonly client: Pick<BlockClient, "read">;
   /** Replica selection and hedging. Default: try replicas one at a time in layout order. */
   readonly replicas?: Replicas;
-  /** Returns the workers that could read from the UFS, in order of preference. */
+  /**
+   * Returns the workers that may read the range from the UFS: its owner, and then its stand-ins. If
+   * there are any, the range must be within one stripe.
+   */
   anyWorker(): readonly WorkerId[];
+  /** Returns whether a worker is on the reader's machine. Default: none is. */
+  readonly isNear?: (worker: WorkerId) => boolean;
   readonly signal: AbortSignal;
   /** Whether the worker caches data that it reads from the UFS. Default: true. */
   readonly cache?: boolean;
@@ -109,6 +114,35 @@ export function sourceOf(
   return { mountId, path, fingerprint, blockOffset: blockIndex * blockSizeBytes };
 }
 
+/**
+ * Orders the sources of a range. Its owner asks the holders itself, so they are only probed, when
+ * the owner is slow or fails. Without holders, the next in rank may have a replica.
+ *
+ * A holder on the reader's machine comes first. Schedulers send tasks there, and through the owner
+ * their data would cross the network twice.
+ */
+function placesOf(
+  holders: readonly WorkerId[],
+  [owner, ...standIns]: readonly WorkerId[],
+  ufs: UfsSource | undefined,
+  { replicas, isNear }: LayoutSources,
+): ReadSource[] {
+  if (owner === undefined) return holders.map((worker) => ({ worker, ufs: undefined }));
+  const spares = holders.length > 0 || replicas === undefined ? holders : standIns.slice(0, 1);
+  const probes = spares
+    .filter((worker) => worker !== owner && replicas?.avoids(worker) !== true)
+    .map((worker) => ({ worker, ufs: undefined }));
+  const isLocalHolder = (worker: WorkerId) => holders.includes(worker) && isNear?.(worker) === true;
+  const precedesOwner = ({ worker }: ReadSource) =>
+    replicas?.avoids(owner) === true || (isLocalHolder(worker) && !isLocalHolder(owner));
+  return [
+    ...probes.filter(precedesOwner),
+    { worker: owner, ufs },
+    ...probes.filter((probe) => !precedesOwner(probe)),
+    ...standIns.map((worker) => ({ worker, ufs })),
+  ];
+}
+
 async function* readSegment(
   layout: Layout,
   segment: LayoutSegment,
@@ -137,14 +171,8 @@ async function* readSegment(
 
   const source = sourceOf(layout, block);
   const holders = sources.replicas?.inOrder(segment.locations) ?? segment.locations;
-  // Send the UFS location even to workers that have a replica, so that they can still serve the
-  // read if they have evicted it in the meantime.
-  const places: ReadSource[] = holders.map((worker) => ({ worker, ufs: source, hasReplica: true }));
-  if (source !== undefined) {
-    for (const worker of sources.anyWorker()) {
-      if (!holders.includes(worker)) places.push({ worker, ufs: source, hasReplica: false });
-    }
-  }
+  const loaders = source === undefined ? [] : sources.anyWorker();
+  const places = placesOf(holders, loaders, source, sources);
   /** Set once the UFS object is known to have changed. Only cached data can help then. */
   let stale: WeirError | undefined;
   const read = (place: ReadSource, signal: AbortSignal): AsyncIterable<Uint8Array> => {
@@ -156,6 +184,8 @@ async function* readSegment(
       length: range.to - at,
       ufs: stale ? undefined : place.ufs,
       cache: sources.cache ?? true,
+      ...(place.ufs !== undefined && holders.length > 0 && { holders }),
+      ...(place.ufs === undefined && source !== undefined && { purpose: "probe" as const }),
       ...(sources.promote === true ? { promote: true } : {}),
     };
     const token = layout.tokens?.find((each) => allowsRead(each, request, layout.blockSizeBytes));
@@ -169,8 +199,9 @@ async function* readSegment(
     const onFailure = (place: ReadSource, error: unknown): void => {
       if (!(error instanceof WeirError) || sources.signal.aborted) throw error;
       if (hasCode(error, "Stale")) stale ??= error;
-      if (stale && !left.some(({ hasReplica }) => hasReplica)) throw stale;
-      failures.push(error);
+      if (stale && !left.some(({ ufs }) => ufs === undefined)) throw stale;
+      // A probe was only a guess, so its failure says nothing about the data.
+      if (place.ufs !== undefined || loaders.length === 0) failures.push(error);
       if (hasCode(error, "Corrupt")) damaged.push(place);
     };
     const { signal, replicas } = sources;

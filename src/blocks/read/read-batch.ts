@@ -7,6 +7,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { Overloaded } from "../../lib/fair-queue.ts";
 import { ClientStream, type StreamOptions } from "../client-stream.ts";
 import type { Message } from "../messages.ts";
+import type { ConnectionPool } from "../nats-connection/pool.ts";
 import type { ServerStream } from "../server-stream.ts";
 import {
   type BatchContents,
@@ -25,13 +26,13 @@ const operation = "Cannot read a batch of block files";
 
 /** Implements `BlockClient.readBatch`. */
 export async function readBatch(
-  options: Pick<StreamOptions, "connection" | "clusterName" | "worker" | "deadlineMs">,
+  options: Pick<StreamOptions, "clusterName" | "worker" | "deadlineMs"> & { pool: ConnectionPool },
   { files, token }: BatchRead,
 ): Promise<BatchContents> {
-  await options.connection.ready(Math.min(options.deadlineMs, 1000));
+  const connection = await options.pool.connect(options.worker, options.deadlineMs);
   let stream: ClientStream | undefined;
   const { header, payload } = await new Promise<Message>((onMessage, onFailure) => {
-    stream = new ClientStream({ ...options, operation, onMessage, onFailure });
+    stream = new ClientStream({ ...options, connection, operation, onMessage, onFailure });
     stream.request("read", { kind: "readBatch", files, token });
   }).finally(() => stream?.end({ cancel: false }));
   if (header.kind !== "batch" || header.crc !== crc32(payload)) {

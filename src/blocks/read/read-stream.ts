@@ -2,18 +2,18 @@
  * The client side of a block read. Verifies the order and CRC of each chunk. For flow control, it
  * grants the worker credit (permission to send more bytes) as the caller consumes data.
  */
-import { crc32 } from "../../lib/codec/crc32.ts";
+import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { ClientStream } from "../client-stream.ts";
-import type { BlockConnection } from "../nats-connection/connection.ts";
+import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message } from "../messages.ts";
 import { pageBytes } from "../pages.ts";
 import { type BlockRead, blockFileName } from "../types.ts";
 
 export interface ReadOptions {
-  readonly connection: BlockConnection;
+  readonly pool: ConnectionPool;
   readonly clusterName: string;
   readonly worker: WorkerId;
   readonly request: BlockRead;
@@ -35,9 +35,9 @@ const smallGrant = 1 / 4;
  * @throws WeirError `Unavailable`, `Corrupt`, `NotFound`, `Busy`, or the worker's error
  */
 export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array> {
-  const { connection, request, signal, deadlineMs } = options;
+  const { pool, request, signal, deadlineMs } = options;
   const operation = `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
-  await connection.ready(Math.min(deadlineMs, 1000), signal);
+  const connection = await pool.connect(options.worker, deadlineMs, signal);
   const share = await connection.credit.open({ waitMs: deadlineMs, signal });
   const received: Uint8Array[] = [];
   const endOffset = request.offset + request.length;
@@ -53,7 +53,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     if (header.offset !== nextOffset) {
       throw stream.unavailable(`byte ${nextOffset} was lost in transit`);
     }
-    if (crc32(payload) !== header.crc) {
+    if (bufferChecksumOf(checksummed(payload, header.offset)) !== header.crc) {
       throw new WeirError(
         "Corrupt",
         `${operation}: ${payload.length} bytes at ${header.offset} from worker ${options.worker} do not match their checksum`,
@@ -86,6 +86,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   let grantedTo = request.offset + takeCredit(request.length);
   const stream = new ClientStream({
     ...options,
+    connection,
     operation,
     onMessage,
     onFailure: (error) => {

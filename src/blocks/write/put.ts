@@ -7,7 +7,7 @@ import { crc32 } from "../../lib/codec/crc32.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { Overloaded } from "../../lib/fair-queue.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import type { BlockConnection } from "../nats-connection/connection.ts";
+import type { ConnectionPool } from "../nats-connection/pool.ts";
 import {
   decodeMessage,
   encodeMessage,
@@ -41,11 +41,11 @@ const timeoutMs = 2000;
  * @throws WeirError `Unavailable`, or the worker's error. Some files may be stored even then.
  */
 export async function sendPut(
-  connection: BlockConnection,
+  pool: ConnectionPool,
   { clusterName, worker }: { readonly clusterName: string; readonly worker: WorkerId },
   { files, token }: BlockPut,
 ): Promise<void> {
-  await connection.ready(timeoutMs);
+  const connection = await pool.connect(worker, timeoutMs);
   const operation = `Cannot store ${files.length} block files at worker ${worker}`;
   const payload =
     files.length === 1 ? files[0]!.bytes : Buffer.concat(files.map(({ bytes }) => bytes));

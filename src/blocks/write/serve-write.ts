@@ -6,11 +6,7 @@
  */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import {
-  rememberChunkChecksums,
-  bufferChecksumOf,
-  chunkChecksumsOf,
-} from "../../lib/codec/chunk-checksums.ts";
+import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { chunkCost, type CreditShare, smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message, OpenHeader } from "../messages.ts";
 import type { ServerStream } from "../server-stream.ts";
@@ -33,7 +29,7 @@ export interface WriteServer {
 
 /** Maximum bytes that one writer may have in flight. A larger window is no faster. */
 const windowBytes = 4 * 1024 * 1024;
-/** Maximum number of queued flush and close messages, which flow control does not limit. */
+/** Maximum number of queued messages other than chunks, which flow control does not limit. */
 const maxQueuedCalls = 1024;
 /** Limit on the idle timeout that a writer may request for the next worker. */
 const longestSilenceMs = 300_000;
@@ -57,7 +53,7 @@ export async function serveWrite(
     stream.fail(new WeirError("ProtocolError", `${write.operation}: ${reason}`));
   stream.onMessage = (message) => {
     const { header, payload } = message;
-    const isCall = (header.kind === "flush" || header.kind === "close") && payload.length === 0;
+    const isCall = ["flush", "close", "preferDisk"].includes(header.kind) && payload.length === 0;
     if (header.kind !== "chunk" && !isCall) {
       refuse(`got a "${header.kind}" message`);
       return;
@@ -163,6 +159,13 @@ class ServedWrite {
       return;
     }
     const sink = this.#sink!;
+    if (header.kind === "preferDisk") {
+      await this.#both(
+        async () => sink.preferDisk?.(),
+        async (next) => next.preferDisk?.(),
+      );
+      return;
+    }
     if (header.kind === "flush") {
       await this.#both(
         () => sink.flush(header),
@@ -203,8 +206,7 @@ class ServedWrite {
       );
     }
     // Cache the chunk's checksums, so that storing and forwarding it need not recompute them.
-    rememberChunkChecksums(chunk, chunkChecksumsOf(chunk));
-    if (bufferChecksumOf(chunk) !== header.crc) {
+    if (bufferChecksumOf(checksummed(chunk, header.offset)) !== header.crc) {
       throw new WeirError(
         "Corrupt",
         `${this.operation}: ${chunk.length} bytes at ${header.offset} do not match their checksum`,

@@ -4,9 +4,10 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import { partOf, bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
+import { bufferChecksumOf, partOf, unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { ClientStream } from "../client-stream.ts";
 import type { BlockConnection } from "../nats-connection/connection.ts";
+import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { chunkCost, SendWindow, smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message } from "../messages.ts";
 import {
@@ -18,7 +19,7 @@ import {
 import type { BlockToken } from "../../security/block-tokens.ts";
 
 export interface OpenOptions {
-  readonly connection: BlockConnection;
+  readonly pool: ConnectionPool;
   readonly clusterName: string;
   readonly chain: readonly WorkerId[];
   readonly blockFile: BlockFileId;
@@ -29,6 +30,8 @@ export interface OpenOptions {
   readonly signal: AbortSignal;
 }
 
+type WriterOptions = OpenOptions & { readonly connection: BlockConnection };
+
 interface Acknowledgement {
   readonly holders: readonly WorkerId[];
   readonly trouble: string | undefined;
@@ -36,15 +39,15 @@ interface Acknowledgement {
 
 /** Opens the block file for writing on every worker in `chain`. See `BlockClient.openBlockFile`. */
 export async function openWriter(options: OpenOptions): Promise<BlockFileWriter> {
-  const { connection, chain, deadlineMs, signal } = options;
+  const { pool, chain, deadlineMs, signal } = options;
   if (chain.length === 0 || new Set(chain).size !== chain.length) {
     throw new WeirError(
       "InvalidArgument",
       `Cannot write "${blockFileName(options.blockFile)}" to workers [${chain.join(", ")}]: expected one or more distinct workers`,
     );
   }
-  await connection.ready(Math.min(deadlineMs, 1000), signal);
-  const writer = new StreamWriter(options);
+  const connection = await pool.connect(chain[0]!, deadlineMs, signal);
+  const writer = new StreamWriter({ ...options, connection });
   const onAbort = (): void => {
     writer.stop(signal.reason as Error);
   };
@@ -58,7 +61,7 @@ export async function openWriter(options: OpenOptions): Promise<BlockFileWriter>
 }
 
 class StreamWriter implements BlockFileWriter {
-  readonly #options: OpenOptions;
+  readonly #options: WriterOptions;
   readonly #stream: ClientStream;
   readonly #window = new SendWindow(0);
   readonly #operation: string;
@@ -71,8 +74,9 @@ class StreamWriter implements BlockFileWriter {
   #calls = 0;
   #failure: Error | undefined;
   #closed = false;
+  #prefersDisk = false;
 
-  constructor(options: OpenOptions) {
+  constructor(options: WriterOptions) {
     this.#options = options;
     this.#workers = options.chain;
     this.#length = options.resumeAt;
@@ -82,7 +86,10 @@ class StreamWriter implements BlockFileWriter {
       worker: options.chain[0]!,
       operation: this.#operation,
       onMessage: (message) => this.#receive(message),
-      onFailure: (error) => this.stop(error),
+      onFailure: (error) => {
+        // The worker refuses a keep-alive that crossed its confirmation of `close`.
+        if (!this.#closed || this.#waiting.size > 0) this.stop(error);
+      },
     });
   }
 
@@ -103,6 +110,16 @@ class StreamWriter implements BlockFileWriter {
     });
   }
 
+  preferDisk(): void {
+    if (this.#prefersDisk || this.#failure !== undefined) return;
+    this.#prefersDisk = true;
+    try {
+      this.#stream.send({ kind: "preferDisk" });
+    } catch (error) {
+      this.stop(error as Error);
+    }
+  }
+
   async write(chunk: Uint8Array): Promise<void> {
     let at = 0;
     while (at < chunk.length) {
@@ -110,7 +127,13 @@ class StreamWriter implements BlockFileWriter {
       this.#check();
       const min = chunkCost(Math.min(max, smallestChunkBytes));
       if (this.#window.available < min) this.#stream.expecting = true;
-      const taken = Math.min(max, await this.#window.take(min, chunkCost(max)));
+      let taken = Math.min(max, await this.#window.take(min, chunkCost(max)));
+      // Split a chunk between checksum units if possible, so that its checksums can be reused.
+      const excess = at + taken < chunk.length ? (this.#length + taken) % unitBytes : 0;
+      if (taken - excess >= chunkCost(0)) {
+        taken -= excess;
+        this.#window.grant(excess);
+      }
       this.#expectIfDue();
       const piece = partOf(chunk, at, at + taken);
       const header = {

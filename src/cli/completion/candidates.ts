@@ -59,7 +59,7 @@ function positionAfter(program: Command, words: readonly string[]) {
   let hasEndedOptions = false;
   for (const word of words) {
     const isFlag = !hasEndedOptions && /^-./.test(word);
-    const below = command.commands.find((each) => [each.name(), ...each.aliases()].includes(word));
+    const below = command.commands.find((each) => each.name() === word);
     if (option !== undefined && (option.required || !isFlag)) {
       if (option.long === "--config") config = word.replace(/^~(?=\/)/, homedir());
       option = undefined;

@@ -115,14 +115,25 @@ async function checkIdentity(results: Results, { masters }: Cluster): Promise<vo
   results.warn("credentials", message, `Ask an admin for a new one: weir token create ${name}`);
 }
 
-async function checkNatsServers(results: Results, { masters, config }: Cluster): Promise<void> {
-  const hint = "Start nats-server with the file from weir cert nats-config, or correct nats.urls";
-  await pMap(config.nats.urls, (url) =>
-    checkNats(masters, url, deadlineMs).catch((error: unknown) =>
-      results.failed("nats", error, hint),
-    ),
+/** Logs in at the NATS server of each worker that is not already reported as a problem. */
+async function checkNatsServers(results: Results, { masters }: Cluster): Promise<void> {
+  const limits = { deadlineMs: slowMasterMs, idempotent: true };
+  const { workers } = await masters.call(masterApi.workers, { consistency: "stale" }, limits);
+  const servers = new Map(
+    workers
+      .filter((each) => each.state === "live" && !each.isSuspect && each.natsProblem === undefined)
+      .flatMap(({ id, nats }) => (nats === undefined ? [] : [[nats.url, { id, nats }] as const])),
   );
-  results.done("nats", config.nats.urls.join(", "));
+  await pMap(
+    servers.values(),
+    ({ id, nats }) =>
+      checkNats(masters, nats, deadlineMs).catch((error: unknown) => {
+        const hint = `Check the log of worker ${id}, its worker.nats settings, and the firewall`;
+        results.failed("nats", error, hint);
+      }),
+    { concurrency: 64 },
+  );
+  results.done("nats", countOf(servers.size, "server"));
 }
 
 async function inspectProcesses(results: Results, { masters, config }: Cluster): Promise<void> {

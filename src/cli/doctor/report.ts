@@ -47,6 +47,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   noWorkers: "workers",
   lostWorker: "workers",
   suspectWorker: "workers",
+  natsDown: "nats",
   starvedWorker: "workers",
   fullDisk: "disks",
   failingDisk: "disks",
@@ -59,6 +60,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   stuckWork: "data",
   conflicts: "data",
   deadMount: "mounts",
+  degradedMount: "mounts",
   unresponsiveMount: "mounts",
 };
 

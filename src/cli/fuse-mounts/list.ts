@@ -1,6 +1,4 @@
 /** Lists this machine's Weir mounts from the kernel's mount table and the mount processes. */
-import { realpath } from "node:fs/promises";
-import { basename, dirname, join, resolve } from "node:path";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
 import { isWeirMount, type Mounted, mountTable } from "../../lib/os/mount-table.ts";
@@ -18,6 +16,7 @@ export interface FuseMountStatus {
   readonly pid?: number;
   readonly cluster?: string;
   readonly transport?: string;
+  readonly isFallback?: boolean;
   /** The start time, in ISO 8601. */
   readonly since?: string;
   /** The command that cleans up a dead or unresponsive mount. */
@@ -39,7 +38,7 @@ export async function listFuseMounts(): Promise<FuseMountStatus[]> {
 
 async function inspect(mounted: Mounted, pid: number | undefined): Promise<FuseMountStatus> {
   const { mountPoint: directory, source, device } = mounted;
-  const cleaning = `weir fuse umount ${shellWord(directory)}`;
+  const cleaning = `weir fuse unmount ${shellWord(directory)}`;
   if (pid === undefined) {
     // No serving process was found, but it may be hidden from this user or pid namespace. Probe the
     // mount itself before reporting it as dead.
@@ -53,14 +52,4 @@ async function inspect(mounted: Mounted, pid: number | undefined): Promise<FuseM
   if (presence !== undefined) return { directory, source, state: "running", pid, ...presence };
   const hint = `kill -9 ${pid}; ${cleaning}`;
   return { directory, source, state: "unresponsive", pid, hint };
-}
-
-/** Returns a directory's path in the mount table, without accessing the possibly hung mount. */
-export async function pathInTable(cwd: string, directory: string): Promise<string> {
-  const path = resolve(cwd, directory);
-  try {
-    return join(await realpath(dirname(path)), basename(path));
-  } catch {
-    return path;
-  }
 }

@@ -57,7 +57,7 @@ export class MountPaths {
     const hint = `Hint: if you mean the directory in Weir, write weir:${path}`;
     if (/(^|\/)\.\.?\/*$/.test(text)) throw invalid(`it ends in "." or "..". ${hint}`);
     if (this.#mountOf(local)?.mountPoint === local) {
-      throw invalid(`it is a local mount point, which weir fuse umount detaches. ${hint}`);
+      throw invalid(`it is a local mount point, which weir fuse unmount detaches. ${hint}`);
     }
     return path;
   }
@@ -148,7 +148,7 @@ export class MountPaths {
       pid === undefined ? undefined : await askAboutMount(device, pid, presenceTimeoutMs);
     const hint = "or write a path in Weir as weir:/PATH";
     if (presence === undefined) {
-      const reason = `the mount at "${mountPoint}" does not respond. Hint: see weir fuse list, ${hint}`;
+      const reason = `the mount at "${mountPoint}" does not respond. Hint: see weir fuse ls, ${hint}`;
       throw new WeirError("Unavailable", fromText(reason));
     }
     // Do a read first, so that the client connects to a master that has the cluster's state. Only

@@ -1,17 +1,14 @@
 /** Unmounts a FUSE mount and waits until its process has flushed pending writes. */
-import { execFile } from "node:child_process";
-import { promisify } from "node:util";
 import { sleep } from "../../lib/clock.ts";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isWeirMount, mountAt, mountTable } from "../../lib/os/mount-table.ts";
 import { identify, isAlive, signalProcess } from "../../lib/os/process-identity.ts";
-import { abortConnection } from "../start/mounts.ts";
+import { abortConnection, unmount } from "../../lib/os/unmount.ts";
 import { usersOfMount } from "./mount-users.ts";
 import type { FuseMountStatus } from "./list.ts";
 import { shellWord } from "../format/output.ts";
 
-const toolOptions = { timeout: 5000, killSignal: "SIGKILL" } as const;
 const exitTimeoutMs = 15_000;
 const maxNamed = 5;
 
@@ -31,21 +28,12 @@ export async function unmountAndWait(
   // Abort the kernel's FUSE connection. If another process inherited the descriptor, the connection
   // outlives the mount process and pending requests would hang forever.
   if (state === "dead" || (lazy && pid === undefined)) abortConnection(directory);
-  const isLazy = lazy || state === "dead";
-  const before = countAt(directory);
   const device = mountAt(directory)?.device;
-  const commands: [string, string[]][] = [
-    ["umount", isLazy ? ["-l"] : []],
-    ["fusermount3", isLazy ? ["-u", "-z"] : ["-u"]],
-    ["fusermount", isLazy ? ["-u", "-z"] : ["-u"]],
-  ];
-  for (const [program, flags] of commands) {
-    await promisify(execFile)(program, [...flags, directory], toolOptions).catch(() => undefined);
-    if (countAt(directory) < before) break;
-  }
-  if (countAt(directory) >= before) throw await inUse(directory);
+  await unmount(directory, { lazy: lazy || state === "dead" }).catch(async () => {
+    throw await inUse(directory);
+  });
   // Unmounting may have uncovered an older dead mount on the same directory. Remove it too.
-  if (state === "dead" && countAt(directory) > 0 && (await isDeadMount(directory))) {
+  if (state === "dead" && isWeirMount(mountAt(directory)) && (await isDeadMount(directory))) {
     await unmountAndWait(mount, { lazy });
   }
   if (mountTable().some((each) => isWeirMount(each) && each.device === device)) return;
@@ -64,11 +52,6 @@ export async function unmountAndWait(
   }
 }
 
-/** Counts the Weir mounts stacked on a directory. */
-function countAt(directory: string): number {
-  return mountTable().filter((each) => isWeirMount(each) && each.mountPoint === directory).length;
-}
-
 async function inUse(directory: string): Promise<WeirError> {
   const users = await usersOfMount(directory);
   const named = users
@@ -80,6 +63,6 @@ async function inUse(directory: string): Promise<WeirError> {
   return new WeirError(
     "Busy",
     `Cannot unmount "${directory}": it is used by ${userList}. Hint: stop them, or force the unmount: ` +
-      `weir fuse umount --lazy ${shellWord(directory)}`,
+      `weir fuse unmount --lazy ${shellWord(directory)}`,
   );
 }

@@ -206,7 +206,10 @@ function jobOf(
     ...own,
   };
   return {
-    ...{ key, name, inputs, outputs },
+    key,
+    name,
+    inputs,
+    outputs,
     code: [...(defaults.code ?? []), ...(own.code ?? [])],
     job: {
       argv: typeof run === "string" ? [run] : run,
@@ -214,7 +217,9 @@ function jobOf(
       timeoutMs: timeout ?? defaultTimeoutMs,
       captureStdout: stdout ?? false,
       shell: typeof run === "string" ? true : undefined,
-      ...{ directory, attempts, memoryBytes: memory },
+      directory,
+      attempts,
+      memoryBytes: memory,
       checkpoint: own.checkpoint ?? defaults.checkpoint,
       ...atMountPoint(mountPoint),
       deterministic: deterministic === false ? false : undefined,

@@ -10,15 +10,14 @@ const checkIntervalMs = 3_600_000;
 export function keepRenewing(options: {
   readonly config: Config;
   readonly clock: Pick<Clock, "after">;
-  readonly onRenewed: () => void;
   readonly onError: (message: string) => void;
 }): () => void {
-  const { config, clock, onRenewed, onError } = options;
+  const { config, clock, onError } = options;
   const check = () => {
     cancel = clock.after(checkIntervalMs, check);
-    ensureCredentials(config.security.certsDir, config.clusterName)
-      .then((isRenewed) => (isRenewed ? onRenewed() : undefined))
-      .catch((error: unknown) => onError(toWeirError(error, "Cannot renew certificates").message));
+    ensureCredentials(config.security.certsDir, config.clusterName).catch((error: unknown) =>
+      onError(toWeirError(error, "Cannot renew certificates").message),
+    );
   };
   let cancel = clock.after(checkIntervalMs, check);
   return () => cancel();

@@ -88,11 +88,6 @@ export class SupervisedChild {
     this.#cancelRestart?.();
   }
 
-  /** Asks the process to read its configuration again. */
-  reload(): void {
-    this.#process?.kill("SIGHUP");
-  }
-
   /** Simulates a crash with SIGKILL and waits for the process to exit. */
   async kill(): Promise<void> {
     const child = this.#process;
@@ -213,9 +208,7 @@ export function parseReadiness(text: string, ready: RegExp): Readiness | undefin
   if (match === null) return undefined;
   if (match[1] === undefined) return { port: undefined };
   try {
-    const report = JSON.parse(match[1]) as { port?: unknown; url?: unknown };
-    const port = typeof report.port === "number" ? report.port : undefined;
-    return typeof report.url === "string" ? { port, url: report.url } : { port };
+    return { port: undefined, ...(JSON.parse(match[1]) as Partial<Readiness>) };
   } catch {
     return undefined;
   }

@@ -9,10 +9,9 @@ import { WeirError } from "../../lib/errors.ts";
 import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
 import { isAlive, signalProcess } from "../../lib/os/process-identity.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
-import { abortConnection, unmount } from "./mounts.ts";
+import { abortConnection, detachAll } from "../../lib/os/unmount.ts";
 import { readPidFiles, removePidFile } from "../../lib/os/pid-file.ts";
 import { removeTree } from "./remove-tree.ts";
-import { stopS3 } from "./s3-server.ts";
 
 const supervisorName = "supervisor";
 const graceMs = 3000;
@@ -26,7 +25,7 @@ export async function clearLeftovers(layout: Layout): Promise<string[]> {
   if (isWeirMount(mountAt(layout.mountPoint))) {
     const served = left.some(({ name, identity }) => name === "fuse" && isAlive(identity));
     if (!served) abortConnection(layout.mountPoint);
-    if (!(await unmount(layout.mountPoint))) {
+    if (!(await detachAll(layout.mountPoint))) {
       throw new WeirError(
         "Busy",
         `Cannot remove the mount at "${layout.mountPoint}" that an earlier start left. ` +
@@ -45,7 +44,6 @@ export async function clearLeftovers(layout: Layout): Promise<string[]> {
   await untilGone(identities);
   for (const { name } of left) removePidFile(layout.run, name);
   const ephemeral = layoutOf(layout.home, { ephemeral: true });
-  await Promise.all([stopS3(layoutOf(layout.home)), stopS3(ephemeral)]);
   wipeState(ephemeral);
   removeIfEmpty(ephemeral.state);
   return done;

@@ -1,6 +1,6 @@
 /**
- * Starts, supervises and stops a local cluster: nats-server, three masters, two workers, a gateway
- * and a mount, each in its own process.
+ * Starts, supervises and stops a local cluster: three masters, two workers, a gateway and a mount,
+ * each in its own process.
  *
  * Invariants
  * 1. This process holds the state directory's lock while the cluster runs.
@@ -11,6 +11,7 @@ import { dirname } from "node:path";
 import { sleep, systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { natsCommand } from "../../lib/os/nats-program.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
 import {
   type ClusterView,
@@ -40,9 +41,8 @@ import {
   requireFree,
   defaultClusterPorts,
 } from "./ports.ts";
-import { requireFuse, requireNatsServer, requireRoot, requireSpace } from "./preflight.ts";
+import { requireFuse, requireRoot, requireSpace } from "./preflight.ts";
 import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
-import { stopS3 } from "./s3-server.ts";
 import { changeTiers, recordStop, requireCompatible, savedConfig } from "./saved-state.ts";
 import { readSettings, withSecurity } from "./settings.ts";
 import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
@@ -79,7 +79,6 @@ export class LocalCluster {
   readonly fuse: boolean;
   readonly masters: readonly SupervisedChild[];
   readonly workers: readonly SupervisedChild[];
-  readonly nats: SupervisedChild;
   readonly mount: SupervisedChild | undefined;
   /** The base URL of the REST API and the dashboard, if there is a gateway. */
   readonly url: string | undefined;
@@ -95,7 +94,6 @@ export class LocalCluster {
     this.layout = parts.layout;
     this.config = parts.config;
     this.fuse = parts.mount !== undefined;
-    this.nats = parts.nats;
     this.masters = parts.masters;
     this.workers = parts.workers;
     this.mount = parts.mount;
@@ -107,7 +105,6 @@ export class LocalCluster {
     this.#stopRenewing = keepRenewing({
       config: parts.config,
       clock: systemClock,
-      onRenewed: () => parts.nats.reload(),
       onError: onEvent,
     });
   }
@@ -126,18 +123,19 @@ export class LocalCluster {
     try {
       for (const line of await clearLeftovers(layout))
         options.onEvent(`left by an earlier start: ${line}`);
-      const nats = requireNatsServer();
+      // The workers would fail in the same way, but only after the masters have started.
+      natsCommand();
       if (options.fuse) requireFuse(layout);
       const ports = await choosePorts(layout, options);
       await requireFree(ports);
-      parts = await prepare({ layout, lock, nats, ports, options });
+      parts = await prepare({ layout, lock, ports, options });
       const toAdd = mastersToAdd(layout, parts.config);
       const startedMs = performance.now();
       // Workers get their ids in the order of their first registration. Starting them in turn
       // makes those ids match the names of their logs and directories.
       const later = parts.isNew ? parts.workers.slice(1) : [];
       const first = parts.workers.filter((worker) => !later.includes(worker));
-      const all = [parts.nats, ...parts.masters, ...first];
+      const all = [...parts.masters, ...first];
       if (parts.mount !== undefined) all.push(parts.mount);
       if (parts.gateway !== undefined) all.push(parts.gateway);
       await Promise.all(all.map((child) => child.start()));
@@ -184,7 +182,6 @@ interface Parts {
   readonly gateway: SupervisedChild | undefined;
   readonly layout: Layout;
   readonly config: Config;
-  readonly nats: SupervisedChild;
   readonly masters: readonly SupervisedChild[];
   readonly workers: readonly SupervisedChild[];
   readonly mount: SupervisedChild | undefined;
@@ -201,7 +198,6 @@ async function choosePorts(layout: Layout, options: LocalClusterOptions): Promis
 async function prepare(from: {
   layout: Layout;
   lock: Lock;
-  nats: string;
   ports: ClusterPorts;
   options: LocalClusterOptions;
 }): Promise<Parts> {
@@ -222,15 +218,15 @@ async function prepare(from: {
   const tierDirs = config.worker.tiers.flatMap((tier) => tier.directories);
   if (tierDirs.some((each) => dirname(each) === layout.memory)) makePrivateDirectory(layout.memory);
   await ensureCredentials(layout.certs, config.clusterName);
-  const { natsServerConfig } = await import("../../security/nats-logins/config.ts");
-  const listen = `127.0.0.1:${ports.nats}`;
-  replaceFile(layout.natsConfig, await natsServerConfig(config, { listen }));
   replaceFile(layout.config, text);
   const metricsPorts = await metricsEnvironments(
     config,
     { master: config.masters.map(({ name }) => name), worker: workerNames, mount: ["fuse"] },
     options.ports,
   );
+  // Without root, libfuse is a choice and not a problem: the cluster has only this mount.
+  const needsLibfuse = config.fuse.transport === "auto" && process.geteuid?.() !== 0;
+  const transport: Record<string, string> = needsLibfuse ? { WEIR_FUSE_TRANSPORT: "native" } : {};
   const child = (
     part: "master" | "worker" | "fuse" | "gateway",
     name: string,
@@ -260,20 +256,6 @@ async function prepare(from: {
     config,
     lock,
     isNew,
-    nats: new SupervisedChild(
-      {
-        name: "nats-server",
-        program: from.nats,
-        args: ["-c", layout.natsConfig],
-        // Make nats-server collect garbage less often. Its heap is small compared with the data
-        // that passes through it, so Go's default setting triggers frequent collections.
-        // GODEBUG lets it reuse freed memory without page faults.
-        environment: { GOGC: "400", GODEBUG: "madvdontneed=0" },
-        ready: /Server is ready/,
-      },
-      layout,
-      options.onEvent,
-    ),
     masters: config.masters.map(({ name }) =>
       child("master", name, ["--name", name], masterEnvironment(layout, name)),
     ),
@@ -290,7 +272,7 @@ async function prepare(from: {
     ),
     gateway: options.gateway === true ? child("gateway", "gateway", [], {}) : undefined,
     mount: options.fuse
-      ? child("fuse", "fuse", ["--mount", layout.mountPoint, "--keep-dead-mount"], {}, () =>
+      ? child("fuse", "fuse", ["--mount", layout.mountPoint, "--keep-dead-mount"], transport, () =>
           prepareMountPoint(layout),
         )
       : undefined,
@@ -347,7 +329,6 @@ async function takeDown(
   const report = await stopDataPath(parts, shutdown && { ...shutdown, timeoutMs, onProgress });
   await Promise.all(parts.masters.map((child) => child.stop(graceMs)));
   recordStop(layout, report);
-  await Promise.all([parts.nats.stop(1000), stopS3(layout)]);
   // If the very first start failed before the masters formed a cluster, delete its state. It holds
   // no user data, and the next start could not use it.
   const neverBootstrapped =

@@ -71,7 +71,6 @@ export function localConfigText(
       rpcPort: master.rpc,
       raftPort: master.raft,
     })),
-    nats: { urls: [`nats://127.0.0.1:${ports.nats}`] },
     master: {
       rootUri: fileUri(layout.root),
       // This process restarts a worker at once, so one that stays away has been stopped.
@@ -84,8 +83,10 @@ export function localConfigText(
       heartbeatMs: 500,
       blockSizeBytes: sizes.blockSizeBytes,
       ...settings.worker,
+      // Each worker starts its own server, on a free port.
+      nats: {},
       tiers,
-      localRoots: [...(settings.worker?.localRoots ?? ["/"]), layout.tour],
+      localRoots: settings.worker?.localRoots ?? ["/"],
       // All processes of this cluster share one machine, so each worker must deny users access to
       // the state, configuration and cache directories of the others too.
       hiddenPaths: [

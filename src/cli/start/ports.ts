@@ -6,14 +6,12 @@ import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 
 export interface ClusterPorts {
-  readonly nats: number;
   /** Absent if the cluster has no gateway. */
   readonly gateway?: { readonly port: number; readonly s3Port: number } | undefined;
   readonly masters: readonly { readonly rpc: number; readonly raft: number }[];
 }
 
 export const defaultClusterPorts: ClusterPorts = {
-  nats: 4222,
   masters: [
     { rpc: 19998, raft: 19200 },
     { rpc: 19996, raft: 19201 },
@@ -85,12 +83,11 @@ export async function metricsEnvironments(
 }
 
 export async function autoPorts(masters: number): Promise<ClusterPorts> {
-  const [nats, ...rest] = await freePorts(1 + 2 * masters);
+  const ports = await freePorts(2 * masters);
   return {
-    nats: nats!,
     masters: Array.from({ length: masters }, (_, index) => ({
-      rpc: rest[2 * index]!,
-      raft: rest[2 * index + 1]!,
+      rpc: ports[2 * index]!,
+      raft: ports[2 * index + 1]!,
     })),
   };
 }
@@ -113,13 +110,10 @@ export async function gatewayPorts(
  * @throws WeirError `Unavailable` naming the first port in use and, if known, its process
  */
 export async function requireFree(ports: ClusterPorts): Promise<void> {
-  const named: [string, number][] = [
-    ["nats-server", ports.nats],
-    ...ports.masters.flatMap((master, index): [string, number][] => [
-      [`master-${index + 1}`, master.rpc],
-      [`master-${index + 1} (raft)`, master.raft],
-    ]),
-  ];
+  const named: [string, number][] = ports.masters.flatMap((master, index): [string, number][] => [
+    [`master-${index + 1}`, master.rpc],
+    [`master-${index + 1} (raft)`, master.raft],
+  ]);
   if (ports.gateway !== undefined) {
     named.push(["the gateway", ports.gateway.port], ["the S3 API", ports.gateway.s3Port]);
   }

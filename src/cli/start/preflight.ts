@@ -1,6 +1,5 @@
 /** Checks the prerequisites of a local cluster. Each failure is a one-line error with a hint. */
 import { accessSync, constants, existsSync, mkdirSync, readdirSync, statfsSync } from "node:fs";
-import { join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
@@ -10,20 +9,6 @@ import type { Space } from "./local-config.ts";
 const mebibyte = 1024 ** 2;
 /** Disk space needed for the journals, the metadata and the files of the --tour demonstration. */
 const neededDiskBytes = 1024 * mebibyte;
-
-/**
- * Returns the path of the nats-server program.
- * @throws WeirError `Unavailable`, with installation instructions, if it is missing
- */
-export function requireNatsServer(): string {
-  const directories = `${process.env["PATH"] ?? ""}:/usr/sbin`.split(":").filter(Boolean);
-  const program = directories.map((each) => join(each, "nats-server")).find(existsSync);
-  if (program !== undefined) return program;
-  throw new WeirError(
-    "Unavailable",
-    "Cannot start: nats-server is missing. Hint: sudo apt-get install nats-server",
-  );
-}
 
 /** @throws WeirError if this user cannot mount, or the mount point is in use */
 export function requireFuse(layout: Layout, device = "/dev/fuse"): void {

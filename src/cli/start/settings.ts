@@ -1,7 +1,7 @@
 /**
  * Reads the user's `./weir.yaml`, which overrides the configuration that `weir start` generates.
  */
-import { existsSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { stringify } from "yaml";
 import {
@@ -11,6 +11,7 @@ import {
   type TierConfig,
 } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { existsTrusted } from "../../lib/config/find-config.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
 
 /** A tier setting. Each worker uses a subdirectory of `directories`, or a default location. */
@@ -63,7 +64,7 @@ export function withSecurity(settings: Settings, insecure: boolean): Settings {
  */
 export function readSettings(layout: Layout): Settings {
   const path = join(layout.home, "weir.yaml");
-  if (!existsSync(path)) return {};
+  if (!existsTrusted(path)) return {};
   const settings = parseConfigFile({ path, text: readFileSync(path, "utf8") }) as Settings;
   const tiers = settings.worker?.tiers;
   const flags = Array.isArray(tiers)

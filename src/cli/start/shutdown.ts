@@ -18,7 +18,7 @@ import { showMessage, showPath } from "../paths.ts";
 import type { SupervisedChild } from "./child.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
 import { removeIfEmpty, safeList } from "./leftovers.ts";
-import { abortConnection, unmount } from "./mounts.ts";
+import { abortConnection, detachAll } from "../../lib/os/unmount.ts";
 import { loadCredentials } from "../../security/tls/credentials.ts";
 
 /** How long shutdown waits without progress. Allows for a leader election or a worker restart. */
@@ -112,8 +112,8 @@ async function stopMount(mount: SupervisedChild, { layout, config }: Running): P
   // Wait longer than the mount's own flush timeout, so that it is not killed while flushing.
   const isClean = await mount.stop(wasServing ? config.client.operationTimeoutMs + 15_000 : 3000);
   clearInterval(removing);
-  if (mountAt(mountPoint) !== undefined) abortConnection(mountPoint);
-  await unmount(mountPoint);
+  abortConnection(mountPoint);
+  await detachAll(mountPoint);
   removeIfEmpty(mountPoint);
   if (!wasServing || isClean) return [];
   return [

@@ -1,6 +1,6 @@
-/** Formats the tour's output: one line per step, failure details and a summary. */
+/** Formats the tour's output: each step with its findings or its failure, and a summary. */
 import { durationText, type Output, paint } from "../format/output.ts";
-import { StepFailure } from "./run.ts";
+import { StepFailure } from "./step.ts";
 
 export interface StepRecord {
   readonly number: number;
@@ -13,35 +13,33 @@ export interface StepRecord {
     | undefined;
 }
 
-const titleWidth = 28;
+const titleWidth = 32;
 
-/** Formats a step's number, result, title, duration and figures, plus details if it failed. */
+/** Formats a step's number, result, title and duration, and below them its figures or failure. */
 export function stepText(record: StepRecord, output: Output): string {
   const mark = record.passed ? paint(output, "green", "✓") : paint(output, "red", "✗");
   const title = paint(output, "bold", record.title.padEnd(titleWidth));
   const duration = durationText(record.durationMs).padStart(8);
-  const figures = record.figures.join(" · ");
-  const head = ` ${record.number} ${mark} ${title} ${duration}  ${figures}`.trimEnd();
-  if (record.failure === undefined) return `${head}\n`;
-  const { expected, got, log } = record.failure;
-  return `${head}\n     expected  ${expected}\n     got       ${got}\n     log       ${log}\n`;
+  const { failure } = record;
+  const lines =
+    failure === undefined
+      ? record.figures
+      : [`expected  ${failure.expected}`, `got       ${failure.got}`, `log       ${failure.log}`];
+  const details = lines.map((line) => `     ${line}\n`).join("");
+  return ` ${record.number} ${mark} ${title} ${duration}\n${details}`;
 }
 
-/** Builds a failed step's record. `logs` is shown unless the error names a specific log. */
+/** Builds a failed step's record. `logs` is the directory of the cluster's logs. */
 export function failedRecord(
   step: { number: number; title: string; durationMs: number },
   thrown: unknown,
   logs: string,
 ): StepRecord {
-  const failure =
+  const { expected, got } =
     thrown instanceof StepFailure
-      ? { expected: thrown.expected, got: thrown.got, log: thrown.log ?? logs }
-      : {
-          expected: "no error",
-          got: thrown instanceof Error ? thrown.message : String(thrown),
-          log: logs,
-        };
-  return { ...step, passed: false, figures: [], failure };
+      ? thrown
+      : { expected: "no error", got: thrown instanceof Error ? thrown.message : String(thrown) };
+  return { ...step, passed: false, figures: [], failure: { expected, got, log: logs } };
 }
 
 /** Returns whether the logs are kept after the tour. */
@@ -84,7 +82,7 @@ export function summaryText(
   const next = [
     ["npx weir status", "Show the masters and workers"],
     ["npx weir fs ls /tour", "List the tour's files"],
-    ["npx weir fs locations /tour/text", "Show where the replicas are"],
+    ["npx weir fs stat --locations /tour/lines", "Show where the replicas are"],
     ["npx weir lineage ls", "List the recorded jobs"],
     ...(context.mount === undefined
       ? []
@@ -92,6 +90,6 @@ export function summaryText(
   ];
   const advice = context.once
     ? ""
-    : `\n   Try, in another terminal:\n${next.map(([command, what]) => `     ${command!.padEnd(36)} ${paint(output, "dim", what!)}\n`).join("")}`;
+    : `\n   Try, in another terminal:\n${next.map(([command, what]) => `     ${command!.padEnd(42)} ${paint(output, "dim", what!)}\n`).join("")}`;
   return `${stepText(record, output)}${advice}`;
 }

@@ -1,7 +1,8 @@
-/** Data policies move or copy files between UFSs by age and name, on demand or on a schedule. */
+/**
+ * Migration policies move or copy files between UFSs by age and name, on demand or on a schedule.
+ */
 import { WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
-import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { DataPolicyInfo, Migration, TreeOpInfo } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
@@ -25,7 +26,7 @@ export class DataPolicies {
   async get(name: string): Promise<DataPolicyInfo> {
     const found = (await this.all()).find((each) => each.name === name);
     if (found !== undefined) return found;
-    throw new WeirError("NotFound", `Cannot find the data policy "${name}": there is none`);
+    throw new WeirError("NotFound", `Cannot find the migration policy "${name}": there is none`);
   }
 
   /** Creates or updates the named policy for a directory tree. */
@@ -36,12 +37,12 @@ export class DataPolicies {
   ): Promise<void> {
     if (options.migration.pattern !== undefined) compileGlob(options.migration.pattern);
     const { inode } = await this.#paths.stat(path);
-    const operation = `Cannot set the data policy "${name}"`;
+    const operation = `Cannot set the migration policy "${name}"`;
     await this.#paths.execute({ kind: "setDataPolicy", name, inode, ...options }, operation);
   }
 
   async delete(name: string): Promise<void> {
-    const operation = `Cannot delete the data policy "${name}"`;
+    const operation = `Cannot delete the migration policy "${name}"`;
     await this.#paths.execute({ kind: "deleteDataPolicy", name }, operation);
   }
 
@@ -50,11 +51,11 @@ export class DataPolicies {
     name: string,
     options: { readonly isDryRun: boolean; readonly bytesPerSecond?: number | undefined },
   ): Promise<TreeOpInfo> {
-    const operation = `Cannot run the data policy "${name}"`;
-    const { id } = await this.#paths.execute(
+    const operation = `Cannot run the migration policy "${name}"`;
+    const { treeOp } = await this.#paths.execute(
       { kind: "runDataPolicy", name, ...options },
       operation,
     );
-    return await this.#treeOps.get(id as TreeOpId);
+    return await this.#treeOps.get(treeOp);
   }
 }

@@ -82,7 +82,10 @@ export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOption
   return {
     ...mountFields("", mountOptions),
     layers: layers.map(({ name, uri, readOnly = false, options = {} }) => ({
-      ...{ name, uri, readOnly, options },
+      name,
+      uri,
+      readOnly,
+      options,
     })),
     ...(writeLayer === undefined ? {} : { writeLayer }),
   };

@@ -44,11 +44,11 @@ export class Mounts {
   ): Promise<{ id: MountId | undefined; status: FileStatus }> {
     const { parent, name } = await this.#paths.place(path);
     const fields = mountFields(uri, { owner: this.#paths.owner, ...options });
-    const { id, status } = await this.#paths.execute(
+    const { mount, status } = await this.#paths.execute(
       { kind: "mount", parent, name, ...fields },
       `Cannot mount "${redactUri(uri)}" at "${path}"`,
     );
-    return { id: id as MountId | undefined, status: status ?? (await this.#paths.stat(path)) };
+    return { id: mount, status };
   }
 
   /** Mounts several UFSs as layers of one directory. */
@@ -86,9 +86,9 @@ export class Mounts {
       const request = { after, onlyFailed: false, limit: discardBatchSize };
       const { writeback } = await this.#paths.read(masterApi.writeback, request);
       const force = writeback.filter(({ mountId }) => mountId === mount).map(({ op }) => op);
-      const { id } = await this.#paths.execute({ kind: "unmount", ...place, force }, operation);
+      const { count } = await this.#paths.execute({ kind: "unmount", ...place, force }, operation);
       discarded += force.length;
-      isMounted = id !== undefined && id > 0;
+      isMounted = count > 0;
     }
     return discarded;
   }

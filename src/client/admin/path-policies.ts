@@ -11,6 +11,7 @@ import {
   type PolicyKey,
 } from "../../rpc/protocol/path-policy.ts";
 import type { Paths } from "../paths.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 /** An explicitly set policy and its path. */
 export interface SetPolicy {
@@ -98,16 +99,12 @@ export class PathPolicies {
 
   /** Yields all explicitly set policies, in inode order, starting after the inode `start`. */
   async *all(start?: InodeId): AsyncGenerator<SetPolicy> {
-    let after = start;
-    for (;;) {
-      const request = { after, limit: pageLimit };
-      const page = await this.#paths.read(masterApi.policies, request);
-      for (const each of page.policies) {
-        yield each;
-        after = each.inode;
-      }
-      if (!page.more || page.policies.length === 0) return;
-    }
+    const pages = pagesOf(
+      (after: InodeId | undefined = start) =>
+        this.#paths.read(masterApi.policies, { after, limit: pageLimit }),
+      ({ policies, more }) => (more ? policies.at(-1)?.inode : undefined),
+    );
+    for await (const { policies } of pages) yield* policies;
   }
 
   /**
@@ -122,12 +119,6 @@ export class PathPolicies {
   async acceptClock(): Promise<void> {
     const command = { kind: "setTtlClock", accept: true } as const;
     await this.#paths.execute(command, "Cannot confirm the leader's clock for TTL expiry");
-  }
-
-  /** Sets the metadata sync interval of a tree. Undefined restores the inherited interval. */
-  async setSyncInterval(path: string, intervalMs: number | undefined): Promise<void> {
-    if (intervalMs === undefined) await this.clear(path, ["syncIntervalMs"]);
-    else await this.set(path, { syncIntervalMs: intervalMs });
   }
 
   async syncInterval(path: string): Promise<SyncIntervalInfo> {

@@ -53,7 +53,7 @@ function givenFields<T extends object>(
 
 /**
  * Replaces the policy values in `whole`, updates the individual fields in `parts` and clears the
- * keys in `removed`. Returns the path's resulting policy, without inherited values.
+ * keys in `removed`.
  */
 export async function setPolicy(
   { policies }: { readonly policies: PathPolicies },
@@ -61,11 +61,10 @@ export async function setPolicy(
   whole: Partial<PathPolicy>,
   parts: PolicyParts,
   removed: readonly PolicyKey[] = [],
-): Promise<PathPolicy> {
+): Promise<void> {
   const { values, gone } = merged((await policies.get(path)).own, parts);
   const updates = { ...whole, ...values };
   const cleared = [...gone, ...removed];
   if (hasAnyField(updates) || cleared.length === 0) await policies.set(path, updates);
   if (cleared.length > 0) await policies.clear(path, cleared);
-  return (await policies.get(path)).own;
 }

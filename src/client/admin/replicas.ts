@@ -1,6 +1,7 @@
 /** Inspects and controls where file data is stored: in worker tiers and in the UFS. */
-import { systemClock } from "../../lib/clock.ts";
-import { hasCode } from "../../lib/errors.ts";
+import { backoffMs } from "../../lib/backoff.ts";
+import { sleep, systemClock } from "../../lib/clock.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -21,6 +22,7 @@ import { retryWhileBusy } from "../retry-while-busy.ts";
  * after close(2) has returned, so a file that was just closed can be `Busy` for a moment.
  */
 const lastCloseWaitMs = 2000;
+const failingWaitMs = 30_000;
 
 const inodesPerRequest = 500;
 
@@ -76,7 +78,31 @@ export class Replicas {
       await retryWhileBusy({ clock: systemClock, operationTimeoutMs: lastCloseWaitMs }, request);
       if (options.wait === true) await this.#paths.inodes.waitPersisted(inode);
     }
+    if (options.wait === true) await this.untilChangesPersisted(path);
     return files;
+  }
+
+  /**
+   * Waits for the renames, deletions and attribute changes under `path` that are queued now. A
+   * renamed file counts as persisted, although the UFS may still have it under its old name.
+   * @throws WeirError `DeadlineExceeded` if some fail, and none succeeds for `failingWaitMs`
+   */
+  async untilChangesPersisted(path: string): Promise<void> {
+    const { inode } = await this.#paths.stat(path);
+    let lastOp: number | undefined;
+    let progress = { count: Infinity, atMs: 0 };
+    for (let polls = 0; ; polls++) {
+      const now = await this.#paths.read(masterApi.pendingChanges, { inode, lastOp });
+      if (now.count === 0) return;
+      lastOp = now.lastOp;
+      const atMs = systemClock.monotonicMs();
+      if (now.failing === 0 || now.count < progress.count) progress = { count: now.count, atMs };
+      if (atMs - progress.atMs >= failingWaitMs) {
+        const reason = "the UFS rejects a rename or another change, see `weir writeback ls`";
+        throw new WeirError("DeadlineExceeded", `Cannot persist "${path}": ${reason}`);
+      }
+      await sleep(backoffMs(polls, 20, 1000));
+    }
   }
 
   /**
@@ -105,13 +131,14 @@ export class Replicas {
     return found;
   }
 
+  /** Asks the workers where the file's data is. A segment is at most one stripe of cached data. */
   async locations(path: string): Promise<FileLocations> {
     const { inode, size } = await this.#paths.stat(path);
     const { masters, config } = this.#paths;
     const layout = await inPages({ offset: 0, length: size }, async (page) => {
       const answer = await masters.call(
         masterApi.layout,
-        { inode, consistency: "linearizable", ...page },
+        { inode, consistency: "linearizable", verified: true, ...page },
         { deadlineMs: config.master.recoveryWaitMs, idempotent: true },
       );
       return answer.layout;

@@ -19,11 +19,11 @@ export class TreeOps {
     // take over any directory by linking to it.
     const isOwned = change.uid !== undefined || change.gid !== undefined;
     const { inode } = await this.#paths.stat(path, { follow: !isOwned });
-    const { id } = await this.#paths.execute(
+    const { treeOp } = await this.#paths.execute(
       { kind: "startTreeOp", inode, change },
       `Cannot change "${path}" recursively`,
     );
-    return await this.get(id as TreeOpId);
+    return await this.get(treeOp);
   }
 
   /**
@@ -35,8 +35,8 @@ export class TreeOps {
     if (job.pattern !== undefined) compileGlob(job.pattern, { isOfPaths: true });
     const { inode } = await this.#paths.stat(path);
     const command = { kind: "startDataJob", inode, job } as const;
-    const { id } = await this.#paths.execute(command, `Cannot ${job.what} "${path}"`);
-    return await this.get(id as TreeOpId);
+    const { treeOp } = await this.#paths.execute(command, `Cannot ${job.what} "${path}"`);
+    return await this.get(treeOp);
   }
 
   /** Returns running and recently finished operations, in start order. */
@@ -48,12 +48,12 @@ export class TreeOps {
   async get(id: TreeOpId): Promise<TreeOpInfo> {
     const found = (await this.all()).find((each) => each.id === id);
     if (found !== undefined) return found;
-    throw new WeirError("NotFound", `Cannot find operation ${id}: it is unknown or has expired`);
+    throw new WeirError("NotFound", `Cannot find data job ${id}: it is unknown or has expired`);
   }
 
   /** Stops an operation without undoing its completed work. */
   async cancel(id: TreeOpId): Promise<void> {
-    const operation = `Cannot cancel operation ${id}`;
+    const operation = `Cannot cancel data job ${id}`;
     await this.#paths.execute({ kind: "cancelTreeOp", treeOp: id }, operation);
   }
 }

@@ -3,6 +3,7 @@ import type { Infer } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { User, UserInfo } from "../../rpc/protocol/users.ts";
 import type { Paths } from "../paths.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 export const defaultTokenTtlMs = 30 * 86_400_000;
 export const defaultS3KeyTtlMs = 3650 * 86_400_000;
@@ -32,11 +33,12 @@ export class Users {
   /** Lists users by name, with the ids of their valid tokens. */
   async list(): Promise<UserInfo[]> {
     const all: UserInfo[] = [];
-    for (;;) {
-      const { users, more } = await this.#paths.read(masterApi.users, { after: all.at(-1)?.name });
-      all.push(...users);
-      if (!more) return all;
-    }
+    const pages = pagesOf(
+      (after?: string) => this.#paths.read(masterApi.users, { after }),
+      ({ users, more }) => (more ? users.at(-1)?.name : undefined),
+    );
+    for await (const { users } of pages) all.push(...users);
+    return all;
   }
 
   /**

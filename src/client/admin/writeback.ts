@@ -5,6 +5,7 @@ import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ConflictInfo } from "../../rpc/protocol/conflicts.ts";
 import type { Paths } from "../paths.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 const pageLimit = 1000;
 const maxListed = 100_000;
@@ -35,13 +36,9 @@ export class Writeback {
 
   /** Yields outstanding operations; with `onlyFailed`, only those that failed permanently. */
   async *all(options: { readonly onlyFailed: boolean }): AsyncGenerator<WritebackEntry, void> {
-    let after: QueuePosition | undefined;
-    do {
-      const request = { after, onlyFailed: options.onlyFailed, limit: pageLimit };
-      const page = await this.page(request);
-      yield* page.writeback;
-      after = page.next;
-    } while (after !== undefined);
+    const { onlyFailed } = options;
+    const fetch = (after?: QueuePosition) => this.page({ after, onlyFailed, limit: pageLimit });
+    for await (const page of pagesOf(fetch, ({ next }) => next)) yield* page.writeback;
   }
 
   /** Returns the first 100,000 results of `all`. */
@@ -67,12 +64,8 @@ export class Writeback {
   /** Lists conflicts with changes made directly in a UFS. @throws WeirError `NotPermitted` */
   async conflicts(): Promise<ConflictInfo[]> {
     const all: ConflictInfo[] = [];
-    let after: string | undefined;
-    do {
-      const page = await this.conflictsPage(after);
-      all.push(...page.conflicts);
-      after = page.next;
-    } while (after !== undefined);
+    const fetch = (after?: string) => this.conflictsPage(after);
+    for await (const page of pagesOf(fetch, ({ next }) => next)) all.push(...page.conflicts);
     return all;
   }
 

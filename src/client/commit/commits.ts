@@ -20,7 +20,6 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { CreateOptions, FileHandle } from "../file-system.ts";
 import type { OpenFiles } from "../files/open-files.ts";
 import type { InodeCommands } from "../metadata/inode-commands.ts";
-import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import type { NewFile, NewNode, Operation, ReservedInode } from "./operations.ts";
 import type { Content } from "./small-writes.ts";
@@ -43,8 +42,7 @@ export interface OrderedOutcome {
 
 interface CommitParts {
   readonly shared: SharedParts;
-  readonly metadata: InodeMetadata;
-  readonly commands: InodeCommands;
+  readonly inodes: InodeCommands;
   readonly files: OpenFiles;
 }
 
@@ -76,7 +74,7 @@ export class Commits {
    * and recall all leases on the directory.
    */
   async isNameFree(parent: InodeId, name: string): Promise<boolean> {
-    return (await this.#parts.metadata.read(masterApi.checkName, { parent, name })).isFree;
+    return (await this.#parts.inodes.read(masterApi.checkName, { parent, name })).isFree;
   }
 
   /**
@@ -123,16 +121,16 @@ export class Commits {
    */
   async commitOpen(
     file: NewFile,
-    options: Pick<CreateOptions, "append" | "followsCuts" | "writeReplicas"> = {},
+    options: Pick<CreateOptions, "append" | "followsTruncation" | "writeReplicas"> = {},
   ): Promise<FileHandle> {
-    const { shared, commands, files } = this.#parts;
+    const { shared, inodes, files } = this.#parts;
     const { reserved, data, times } = file;
     const command = { ...this.#createFile(file, undefined), staysOpen: true };
     const { status, writeId, token, ...at } = await this.#options.session
       .execute(command, describe(file), { session: reserved.session })
       .finally(() => this.discard(reserved));
-    commands.cacheResult(command, status, at);
-    const handle = files.openCreated({ status: status!, writeId, token }, options);
+    inodes.cacheResult(command, status, at);
+    const handle = files.openCreated({ status, writeId, token }, options);
     if (data.length === 0) return handle;
     try {
       await handle.write(0, data);
@@ -158,7 +156,7 @@ export class Commits {
    */
   openCommitted(
     status: FileStatus,
-    options: Pick<CreateOptions, "append" | "followsCuts">,
+    options: Pick<CreateOptions, "append" | "followsTruncation">,
   ): FileHandle {
     return this.#parts.files.openCreated({ status, writeId: undefined, token: undefined }, options);
   }
@@ -251,7 +249,7 @@ export class Commits {
       const { status } = unwrap(results[i]!, describe(operation));
       if ("reserved" in operation) this.discard(operation.reserved);
       if (operation.kind === "createFile") this.#parts.shared.writtenBytes += operation.data.length;
-      this.#parts.commands.cacheResult(commands[i]!, status, at);
+      this.#parts.inodes.cacheResult(commands[i]!, status, at);
       return status;
     });
   }

@@ -108,11 +108,12 @@ export class Reservations {
     const client = this.#options.session;
     const session = await client.ensure();
     const operation = "Cannot reserve inode ids";
-    const { id, writeId } = await client.execute({ kind: "reserveInodes" }, operation, { session });
+    const command = { kind: "reserveInodes" } as const;
+    const { inode, writeId } = await client.execute(command, operation, { session });
     if (client.current !== session) return;
-    const end = id! + inodesPerReservation;
-    this.#current = { session, writeId: writeId!, next: id!, end, unsettled: new Set() };
-    this.#held.set(writeId!, this.#current);
+    const end = inode + inodesPerReservation;
+    this.#current = { session, writeId, next: inode, end, unsettled: new Set() };
+    this.#held.set(writeId, this.#current);
   }
 
   #release(held: Reservation): void {

@@ -14,10 +14,11 @@ import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import { maxXattrNameBytes, namespaceOf } from "../../rpc/inode-rules/xattr.ts";
-import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { maxNewFileChanges, type NewFileChange } from "../../rpc/protocol/reserved-inodes.ts";
 import type { NewFile, ReservedInode } from "../commit/operations.ts";
-import type { AttributeChanges, CreateOptions, FileHandle, XattrMode } from "../file-system.ts";
+import type { AttributeChanges, CreateOptions, FileHandle } from "../file-system.ts";
+import type { InodeUpdate } from "../metadata/inode-updates.ts";
 import type { InodeClient } from "../inode-client.ts";
 import type { Effects, Overlay } from "./overlay.ts";
 import { withAttributes } from "./predictions.ts";
@@ -38,7 +39,7 @@ interface FileHost {
 interface Creation {
   readonly client: InodeClient;
   /** The user who created the file. The masters apply all buffered changes as this user. */
-  readonly caller: Caller | undefined;
+  readonly caller: Actor;
   readonly reserved: ReservedInode;
   readonly options: CreateOptions;
   readonly effects: Effects;
@@ -95,7 +96,7 @@ export class BufferedFile {
     }
     this.#buffer.set(data, from);
     const now = this.#now();
-    this.#show({ ...this.status, size: Math.max(size, to), mtime: now, ctime: now });
+    this.#setStatus({ ...this.status, size: Math.max(size, to), mtime: now, ctime: now });
     return true;
   }
 
@@ -106,11 +107,11 @@ export class BufferedFile {
     if ((mode ?? uid ?? gid) !== undefined)
       this.#changes.push({ kind: "setAttributes", mode, uid, gid });
     this.hasFinalTime ||= changes.mtime !== undefined;
-    this.#show(status);
+    this.#setStatus(status);
     return true;
   }
 
-  setXattr(name: string, bytes: Uint8Array, how: XattrMode): boolean {
+  setXattr({ name, value: bytes, how }: Extract<InodeUpdate, { kind: "setXattr" }>): boolean {
     const isPlain =
       namespaceOf(name) === "user" && name.length <= maxXattrNameBytes && !name.includes("\0");
     if (!isPlain || bytes.length > maxBufferedXattrBytes || !this.#acceptsChanges) return false;
@@ -119,7 +120,7 @@ export class BufferedFile {
     const value = Uint8Array.from(bytes);
     this.xattrs.set(name, value);
     this.#changes.push({ kind: "setXattr", name, value, how });
-    this.#show({ ...this.status, hasXattrs: true, ctime: this.#now() });
+    this.#setStatus({ ...this.status, hasXattrs: true, ctime: this.#now() });
     return true;
   }
 
@@ -151,7 +152,7 @@ export class BufferedFile {
       times: { atime, mtime, ctime },
       seenAt: effects.statuses[0]!.ctime,
     };
-    if (as === "finished" && size > 0) this.#show({ ...this.status, version: version + 1 });
+    if (as === "finished" && size > 0) this.#setStatus({ ...this.status, version: version + 1 });
     const commitOpen = async () => {
       this.handle = await client.commits.commitOpen(operation, options);
       if (as === "visible") await client.commits.commitWrites(reserved.inode);
@@ -179,7 +180,7 @@ export class BufferedFile {
     return this.isBuffering && this.#changes.length < maxNewFileChanges;
   }
 
-  #show(status: FileStatus): void {
+  #setStatus(status: FileStatus): void {
     this.status = status;
     this.#host.overlay.update(status);
   }

@@ -1,17 +1,17 @@
 /**
  * A file system layer that saves round trips by delaying changes to directories on which this
  * client has an exclusive lease. A new small file is buffered in memory and sent to the masters in
- * one command when it is closed. With the `fuse.writeback` setting, close, mkdir, unlink and rename
- * return at once and are committed from a queue. See docs/internals/deferred.md.
+ * one command when it is closed. With the `fuse.deferCommits` setting, close, mkdir, unlink and
+ * rename return at once and are committed from a queue. See docs/internals/deferred.md.
  *
  * Invariant: a change that cannot be deferred first commits the deferred changes that it depends on
- * (with `fuse.writeback`, the whole queue), and then runs as it would without this layer.
+ * (with `fuse.deferCommits`, the whole queue), and then runs as it would without this layer.
  */
 import { isDeepStrictEqual } from "node:util";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { RequestedLock } from "../../rpc/inode-rules/locks.ts";
-import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ReservedInode } from "../commit/operations.ts";
 import type {
   AttributeChanges,
@@ -22,10 +22,9 @@ import type {
   OpenOptions,
   Ownership,
   RenameOptions,
-  SymlinkOptions,
-  XattrMode,
 } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
+import type { InodeUpdate } from "../metadata/inode-updates.ts";
 import type { PathPlace } from "../path-names.ts";
 import { BufferedFile } from "./buffered-file.ts";
 import { DeferredHandle } from "./handle.ts";
@@ -41,11 +40,12 @@ export class DeferredFiles extends OverlaidFiles {
   /** Undefined if nothing can be deferred for this caller. */
   readonly #planner: Planner | undefined;
   /**
-   * Equal to `#planner` if `fuse.writeback` is on, and undefined otherwise. Used for the operations
-   * that are deferred only in that mode.
+   * Equal to `#planner` if `fuse.deferCommits` is on, and undefined otherwise. Used for the
+   * operations that are deferred only in that mode.
    */
   readonly #queuePlanner: Planner | undefined;
-  readonly #caller: Caller | undefined;
+  /** Set together with `#planner`. */
+  readonly #caller: Actor | undefined;
 
   /** Wraps `client`. From then on, all changes must go through the returned wrapper. */
   static over(client: InodeClient, options: DeferralOptions): DeferredFiles {
@@ -63,7 +63,7 @@ export class DeferredFiles extends OverlaidFiles {
     if (pending.queue.isOrdered) this.#queuePlanner = this.#planner;
   }
 
-  as(caller: Caller | undefined): DeferredFiles {
+  as(caller: Actor): DeferredFiles {
     return new DeferredFiles(this.client.as(caller), this.pending);
   }
 
@@ -107,7 +107,7 @@ export class DeferredFiles extends OverlaidFiles {
         { parent, name },
         { kind: "file", ...options },
         (reserved, effects) =>
-          new BufferedFile(pending, { client, caller: this.#caller, reserved, options, effects }),
+          new BufferedFile(pending, { client, caller: this.#caller!, reserved, options, effects }),
       );
       if (file !== undefined) return new DeferredHandle(pending, file.status.inode, file);
     }
@@ -200,27 +200,14 @@ export class DeferredFiles extends OverlaidFiles {
     return queued ?? this.#direct([inode], () => this.client.setAttributes(inode, changes));
   }
 
-  override async setXattr(
-    inode: InodeId,
-    name: string,
-    value: Uint8Array,
-    how: XattrMode = "set",
-  ): Promise<FileStatus> {
+  override async update(inode: InodeId, change: InodeUpdate): Promise<FileStatus> {
     const file = this.#ownFile(inode);
-    if (file?.setXattr(name, value, how) === true) return file.status;
-    return this.#direct([inode], () => this.client.setXattr(inode, name, value, how));
-  }
-
-  override removeXattr(inode: InodeId, name: string): Promise<FileStatus> {
-    return this.#direct([inode], () => this.client.removeXattr(inode, name));
+    if (change.kind === "setXattr" && file?.setXattr(change) === true) return file.status;
+    return this.#direct([inode], () => this.client.update(inode, change));
   }
 
   override makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
     return this.#direct([parent], () => this.client.makeNode(parent, name, options));
-  }
-
-  override symlink(parent: InodeId, name: string, options: SymlinkOptions): Promise<FileStatus> {
-    return this.#direct([parent], () => this.client.symlink(parent, name, options));
   }
 
   override link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {

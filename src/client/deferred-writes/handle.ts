@@ -1,6 +1,6 @@
 /**
  * A handle to a new file that so far exists only in client memory. Once the file is committed to
- * the masters, calls are forwarded to an ordinary handle. With `fuse.writeback`, this class also
+ * the masters, calls are forwarded to an ordinary handle. With `fuse.deferCommits`, this class also
  * wraps the handles of existing files, so that their writes wait for earlier queued changes.
  *
  * Invariant: calls that wait for a commit are forwarded in the order in which they arrived.
@@ -26,7 +26,7 @@ export class DeferredHandle implements FileHandle {
   readonly #wrapped: FileHandle | undefined;
   #turn: Promise<unknown> = Promise.resolve();
   /**
-   * Set if closing the file queued its commit. With `fuse.writeback`, the close then returns
+   * Set if closing the file queued its commit. With `fuse.deferCommits`, the close then returns
    * without waiting for that commit.
    */
   #isFinished = false;
@@ -154,7 +154,7 @@ export class DeferredHandle implements FileHandle {
 
   /**
    * Waits until this file is committed to the masters, and returns the underlying handle. With
-   * scope "queue" and `fuse.writeback` on, waits for all queued changes.
+   * scope "queue" and `fuse.deferCommits` on, waits for all queued changes.
    */
   #committed(scope: "file" | "queue" = "file"): Promise<FileHandle> {
     const { queue } = this.#pending;

@@ -22,9 +22,9 @@ export interface DeferralOptions {
   readonly logger: Logger;
   /**
    * Whether close, mkdir, unlink and rename may return before they are committed
-   * (`fuse.writeback`).
+   * (`fuse.deferCommits`).
    */
-  readonly writeback: boolean;
+  readonly deferCommits: boolean;
   readonly operationTimeoutMs: number;
   readonly outages?: Outages | undefined;
   /**
@@ -68,7 +68,7 @@ export class PendingChanges {
   #isAcknowledged = true;
 
   constructor(options: DeferralOptions) {
-    const { clock, operationTimeoutMs, outages, writeback, unsynced } = options;
+    const { clock, operationTimeoutMs, outages, deferCommits, unsynced } = options;
     this.#options = options;
     this.clock = clock;
     this.queue = new CommitQueue({
@@ -76,7 +76,7 @@ export class PendingChanges {
       clock,
       operationTimeoutMs,
       outages,
-      isOrdered: writeback,
+      isOrdered: deferCommits,
       onFailure: (effects, error) => this.#onFailure(effects, error),
       onEmptyChanged: () => this.#save(),
     });
@@ -131,7 +131,7 @@ export class PendingChanges {
   }
 
   /**
-   * Commits the deferred changes to the inodes in `scope`. With `fuse.writeback`, waits for the
+   * Commits the deferred changes to the inodes in `scope`. With `fuse.deferCommits`, waits for the
    * whole queue, to keep changes in order.
    */
   async barrier(scope: Scope): Promise<void> {
@@ -193,7 +193,7 @@ export class PendingChanges {
 
   #onFailure({ statuses, created }: Effects, error: WeirError): void {
     this.#options.logger.error({ error: error.message }, "a deferred change failed");
-    // Without `writeback`, the file is still open and its handle reports the error.
+    // Without `deferCommits`, the file is still open and its handle reports the error.
     if (!this.queue.isOrdered) return;
     this.#unreported ??= error;
     this.#lastFailure = error;

@@ -12,7 +12,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { isDeniedBySticky, permission } from "../../rpc/inode-rules/access.ts";
 import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
-import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Operation } from "../commit/operations.ts";
 import type { AttributeChanges, RenameOptions } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
@@ -40,10 +40,10 @@ export class Planner {
   readonly #client: InodeClient;
   readonly #leases: DirectoryLeases;
   readonly #pending: PendingChanges;
-  readonly #caller: Caller | undefined;
+  readonly #caller: Actor;
 
   /** `client` must have directory leases enabled. `caller` is the user whose permissions apply. */
-  constructor(client: InodeClient, pending: PendingChanges, caller: Caller | undefined) {
+  constructor(client: InodeClient, pending: PendingChanges, caller: Actor) {
     this.#client = client;
     this.#leases = client.leases!;
     this.#pending = pending;
@@ -232,7 +232,7 @@ export class Planner {
     const child = this.#status(inode);
     if (child === undefined || this.#isInUse(inode)) return undefined;
     if ((child.lineageId ?? child.draft) !== undefined) return undefined;
-    if (child.attributesPending === true && this.#caller !== undefined) return undefined;
+    if (child.attributesPending === true && this.#caller !== "superuser") return undefined;
     if (child.kind !== "directory" && child.nlink !== 1) return undefined;
     return isDeniedBySticky(this.#caller, parent, child) ? undefined : child;
   }

@@ -9,7 +9,7 @@ import { markNameBytes, markPrefix, temporaryPrefix } from "../../lib/reserved-n
 import { partOf } from "../../lib/s3-limits.ts";
 import { chmodMode, isMember, isOwner, mayAccess } from "../../rpc/inode-rules/access.ts";
 import { setGroupId, setUserId } from "../../rpc/inode-rules/access.ts";
-import { type Caller, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import { type Actor, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { AttributeChanges, Ownership } from "../file-system.ts";
 
@@ -21,8 +21,8 @@ const greatestId = 2 ** 32 - 2;
  */
 const minNameBytes = 8;
 
-export function may(caller: Caller | undefined, status: FileStatus, access: number): boolean {
-  return caller === undefined || (status.hasAcl !== true && mayAccess(caller, status, access));
+export function may(caller: Actor, status: FileStatus, access: number): boolean {
+  return caller === "superuser" || (status.hasAcl !== true && mayAccess(caller, status, access));
 }
 
 /** Returns an upper bound on the bytes that a name adds to a path, in Weir or in any UFS. */
@@ -44,9 +44,9 @@ export interface NewAttributes extends Ownership {
   readonly kind: "file" | "directory";
 }
 
-export function mayCreate(caller: Caller | undefined, { mode, uid, gid }: Ownership): boolean {
+export function mayCreate(caller: Actor, { mode, uid, gid }: Ownership): boolean {
   if ((mode & setIdBits) !== 0 || Math.max(uid, gid) > greatestId) return false;
-  return caller === undefined || (uid === caller.uid && isMember(caller, gid));
+  return caller === "superuser" || (uid === caller.uid && isMember(caller, gid));
 }
 
 export function statusOfNew(
@@ -93,7 +93,7 @@ export function withEntries(
 
 /** Returns the status after a chmod, chown or utimens by the owner or the superuser. */
 export function withAttributes(
-  caller: Caller | undefined,
+  caller: Actor,
   status: FileStatus,
   changes: AttributeChanges,
   now: Timestamp,
@@ -107,7 +107,7 @@ export function withAttributes(
   if (Object.values(changes).every((each) => each === undefined)) return undefined;
   if (Math.max(uid, gid) > greatestId || Math.max(atime.nsec, mtime.nsec) >= 1e9) return undefined;
   const mayChown =
-    caller === undefined || (uid === status.uid && (gid === status.gid || isMember(caller, gid)));
+    caller === "superuser" || (uid === status.uid && (gid === status.gid || isMember(caller, gid)));
   if (!mayChown) return undefined;
   const newMode = changes.mode === undefined ? mode : chmodMode(caller, mode & 0o7777, gid);
   return { ...status, mode: newMode, uid, gid, atime, mtime, ctime: now };

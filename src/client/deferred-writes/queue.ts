@@ -1,12 +1,14 @@
 /**
  * Commits a mount's pending changes to the masters. By default, only concurrent closes are batched.
- * With the `writeback` mount option the queue is ordered: changes are sent in order, in batches.
+ * With the `defer_commits` mount option the queue is ordered: changes are sent in order, in
+ * batches.
  *
  * Invariants of an ordered queue
  * 1. One batch is in flight at a time, so a crash loses only the newest changes.
  * 2. After a change fails, queued changes that would remove or replace a file are cancelled.
  *    Otherwise `cp a b && rm a` would delete `a` even though the copy was never committed.
  */
+import { assert } from "../../lib/assert.ts";
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -220,7 +222,9 @@ export class CommitQueue {
   }
 
   #end(change: Queued, outcome: FileStatus | WeirError | undefined): void {
-    this.#changes.splice(this.#changes.indexOf(change), 1);
+    const place = this.#changes.indexOf(change);
+    assert(place >= 0, "a deferred change ends twice");
+    this.#changes.splice(place, 1);
     this.#bytes -= bytesOf(change);
     change.onEnded?.(outcome);
     this.#options.overlay.remove(change.effects);

@@ -67,7 +67,11 @@ export class DataSets {
       const { status, appliedIndex: index } = await masters.call(
         masterApi.getStatus,
         { inode: directory, consistency: "linearizable" },
-        { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
+        {
+          deadlineMs: config.client.operationTimeoutMs,
+          idempotent: true,
+          from: config.client.reads,
+        },
       );
       // The cache passes the status on to the holder, which begins the listing.
       cache.putStatus(status, { index, requestedAtMs });

@@ -10,7 +10,7 @@ import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
-import { type Caller, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import { type Actor, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
 import { minLocalFileBytes } from "../file-system.ts";
 import { isMoved, type Layouts } from "../read/layouts.ts";
@@ -35,17 +35,13 @@ export class DirectoryLeases {
   readonly #options: InodeClientOptions;
   readonly #holder: LeaseHolder;
   readonly #loader: PageLoader;
-  readonly #caller: Caller | undefined | "unknown";
+  readonly #caller: Actor | "unknown";
 
   /**
-   * `caller` is the user as the masters would see it: undefined for the superuser, or "unknown" if
+   * `caller` is the user as the masters would see it, or "unknown" if
    * the client cannot tell (see `callerToMasters`).
    */
-  constructor(
-    options: InodeClientOptions,
-    holder: LeaseHolder,
-    caller: Caller | undefined | "unknown",
-  ) {
+  constructor(options: InodeClientOptions, holder: LeaseHolder, caller: Actor | "unknown") {
     this.table = holder.table;
     this.#options = options;
     this.#holder = holder;
@@ -78,11 +74,6 @@ export class DirectoryLeases {
       if (!(await this.#loader.advance(directory, mode))) break;
     }
     return this.holds(directory, mode);
-  }
-
-  /** Returns a leased directory's status. Its times, size and link count may be outdated. */
-  directoryStatus(directory: InodeId): FileStatus | undefined {
-    return this.#listing(directory, 0)?.self.status;
   }
 
   /**
@@ -291,7 +282,7 @@ export class DirectoryLeases {
     const listing = this.#holder.listings.of(directory);
     if (listing === undefined || this.table.freshMs(directory) === 0) return undefined;
     listing.isUsed = true;
-    return this.#caller === undefined || this.#may(listing.self.status, access)
+    return this.#caller === "superuser" || this.#may(listing.self.status, access)
       ? listing
       : undefined;
   }
@@ -308,7 +299,7 @@ export class DirectoryLeases {
 
   #may(status: FileStatus, access: number): boolean {
     const caller = this.#caller;
-    if (caller === undefined) return true;
+    if (caller === "superuser") return true;
     return caller !== "unknown" && status.hasAcl !== true && mayAccess(caller, status, access);
   }
 }

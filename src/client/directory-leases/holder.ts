@@ -21,6 +21,8 @@ import { Demand } from "./demand.ts";
 import { Listings, positionOfRead } from "./listings.ts";
 import { isHarmless, OwnChanges } from "./own-changes.ts";
 import { LeaseTable } from "./table.ts";
+import { directoryTopic } from "../../rpc/protocol/master/feed.ts";
+import type { Watches } from "../metadata/watches.ts";
 
 const sweepIntervalMs = 2000;
 const idleExclusiveMs = 5000;
@@ -45,11 +47,12 @@ interface HolderOptions {
   readonly clock: Clock;
   /** Maximum total number of entries in the cached directory listings. */
   readonly capacity: number;
+  readonly watches?: Watches;
 }
 
 export class LeaseHolder implements ChangeListener, SessionObserver {
   readonly table: LeaseTable;
-  readonly listings = new Listings();
+  readonly listings = new Listings((status, position) => this.#watch(status, position));
   readonly ownChanges: OwnChanges;
   readonly demand: Demand;
   /** The request in flight for the next page of each directory's listing. */
@@ -144,6 +147,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     for (const recall of leaseRecalls) {
       if (recall.session !== this.#options.session.current) continue;
       this.table.onRecall(recall);
+      if (recall.user !== undefined) continue;
       this.demand.refuse(recall.directory, recall.keepsShared ? "exclusive" : "shared");
     }
     for (const inode of inodes) {
@@ -164,14 +168,31 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     this.table.onGap(index);
   }
 
-  onLive(live: boolean, index: number): void {
+  /** A new subscription replays the recalls that were missed, or reports a gap. */
+  onLive(live: boolean): void {
     this.#isLive = live;
-    if (live) this.table.onGap(index);
+  }
+
+  /** Returns whether a directory's topic is needed for its listing. */
+  needsChanges(directory: InodeId, isCrowded: boolean): boolean {
+    const listing = this.listings.of(directory);
+    if (listing === undefined) return false;
+    return listing.dataSet === undefined || !(listing.isComplete || isCrowded);
+  }
+
+  /** Watches for the changes that recall no lease. A loaded directory of a data set has none. */
+  #watch({ inode, dataSet, loaded }: FileStatus, position: number): void {
+    const index = indexOfPosition(Math.ceil(position) as Position) - 1;
+    const { watches } = this.#options;
+    if (dataSet === undefined) watches?.add(directoryTopic(inode), index);
+    else if (!loaded) watches?.forCache(directoryTopic(inode), index);
   }
 
   onConfirmed(atMs: number): void {
     const { table, listings } = this;
     table.onConfirmed(atMs);
+    const { watches } = this.#options;
+    if (watches !== undefined) watches.usedMs = Math.max(watches.usedMs, table.usedMs);
     if (atMs - this.#sweptMs < sweepIntervalMs) return;
     this.#sweptMs = atMs;
     const fill = Math.max(table.size / maxLeasesPerSession, listings.size / this.#options.capacity);
@@ -196,7 +217,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
       this.ownChanges.onResult(command, result, position + place);
       if (!result.ok) continue;
       if (command.kind === "touchAtimes") {
-        this.#touch(command, position + place, result.id === command.reads.length);
+        this.#touch(command, position + place, result.count === command.reads.length);
       }
       if (command.kind !== "create" || !command.exclusive || this.#inDoubt !== undefined) continue;
       const grant = granted.find(({ directory }) => directory === result.status?.inode);

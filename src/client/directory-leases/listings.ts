@@ -138,7 +138,12 @@ export class Listings {
   readonly #covered = new Map<InodeId, Entry>();
   /** The listings of each data set, by its root. */
   readonly #dataSets = new Map<InodeId, Set<Listing>>();
+  readonly #onBegin: (status: FileStatus, position: number) => void;
   #size = 0;
+
+  constructor(onBegin: (status: FileStatus, position: number) => void = () => undefined) {
+    this.#onBegin = onBegin;
+  }
 
   /** The number of names in all listings, plus `entriesPerListing` for each one in a data set. */
   get size(): number {
@@ -159,6 +164,7 @@ export class Listings {
     const listing = new Listing(status, position);
     this.#listings.set(status.inode, listing);
     this.#covered.set(status.inode, listing.self);
+    this.#onBegin(status, position);
     const { dataSet } = listing;
     if (dataSet !== undefined) {
       this.#dataSets.set(dataSet, (this.#dataSets.get(dataSet) ?? new Set<Listing>()).add(listing));

@@ -13,6 +13,7 @@ import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Listings } from "./listings.ts";
+import { isUpdate } from "../metadata/inode-updates.ts";
 
 type Change =
   /** A directory entry was added or replaced, or removed if `status` is undefined. */
@@ -30,7 +31,7 @@ const harmless: ReadonlySet<ClientCommand["kind"]> = new Set([
   ...(["acquireDirectories", "releaseDirectories", "reserveInodes", "releaseInodes"] as const),
   ...(["touchAtimes", "retain", "release", "persist", "lowerHeight"] as const),
   ...(["lock", "unlock", "endLockWait"] as const),
-  ...(["startUpload", "putPart", "abortUpload"] as const),
+  ...(["startUpload", "putPart", "joinParts", "abortUpload"] as const),
 ]);
 
 export function isHarmless({ kind }: ClientCommand): boolean {
@@ -174,9 +175,6 @@ function changesOf(command: ClientCommand, result: CommandResult): Change[] {
     case "endDraft":
       return command.outcome === "complete" ? changed : [{ kind: "unknown" }];
     case "setAttributes":
-    case "setXattr":
-    case "removeXattr":
-    case "setProperties":
     case "truncate":
     case "punch":
     case "lease":
@@ -184,6 +182,8 @@ function changesOf(command: ClientCommand, result: CommandResult): Change[] {
     case "releaseLease":
       return [{ kind: "status", inode: command.inode, status }];
     default:
-      return [{ kind: "unknown" }];
+      return [
+        isUpdate(command) ? { kind: "status", inode: command.inode, status } : { kind: "unknown" },
+      ];
   }
 }

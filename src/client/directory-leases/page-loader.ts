@@ -120,10 +120,12 @@ export class PageLoader {
     const wasUnloaded = cache.status(directory)?.loaded === false;
     const holder = await session.ensure();
     const requestedAtMs = clock.monotonicMs();
+    const isGrant = request.lease !== undefined && request.renews === undefined;
+    const from = isGrant ? "leader" : config.client.reads;
     const page = await masters.call(
       masterApi.list,
       { ...request, directory, withLayouts: request.limit > 1, consistency: "linearizable" },
-      { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
+      { deadlineMs: config.client.operationTimeoutMs, idempotent: true, from },
     );
     if (holder !== session.current) return false;
     // This is no refusal: the masters list the directory once it has had enough lookups.

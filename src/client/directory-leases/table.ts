@@ -20,6 +20,7 @@ import {
   directoryLeaseMs,
   type LeaseGrant,
   type LeaseMode,
+  type LeaseRecall,
   type LeaseRelease,
   maxLeaseBatch,
   maxLeasesPerSession,
@@ -42,6 +43,8 @@ const promiseSlackMs = 30;
 const suspendMs = 100;
 const retryMs = 200;
 
+type Recall = Omit<LeaseRecall, "session">;
+
 export interface LeaseTableOptions {
   readonly clock: Clock;
   /** Asks the masters to release the leases. It is retried if it fails. */
@@ -50,7 +53,7 @@ export interface LeaseTableOptions {
   readonly fetch: () => Promise<{
     readonly appliedIndex: number;
     readonly leases: readonly LeaseGrant[];
-    readonly recalls: readonly LeaseRelease[];
+    readonly recalls: readonly Recall[];
   }>;
   /** Must discard everything that was cached under the directory's lease. */
   readonly onEnded: (directory: InodeId) => void;
@@ -72,6 +75,8 @@ interface Lease {
 }
 
 export class LeaseTable {
+  /** When a lease was last used. */
+  usedMs = Number.NEGATIVE_INFINITY;
   readonly #options: LeaseTableOptions;
   readonly #leases = new Map<InodeId, Lease>();
   /**
@@ -84,6 +89,8 @@ export class LeaseTable {
   readonly #hooks: ((directory: InodeId) => Promise<void>)[] = [];
   readonly #unsent: LeaseRelease[] = [];
   readonly #stop = new AbortController();
+  /** The id of the latest user recall, which covers late grants of any directory. */
+  #userRecallId = 0;
   #isSending = false;
   #isFetching = false;
   /** The change feed had a gap, so lease recalls up to this log index may have been missed. */
@@ -125,7 +132,7 @@ export class LeaseTable {
     const lease = this.#leases.get(this.#leased(directory));
     if (lease === undefined || lease.index < this.#gapIndex) return 0;
     if (mode === "exclusive" && lease.mode !== mode) return 0;
-    const nowMs = (lease.usedMs = this.#nowMs());
+    const nowMs = (this.usedMs = lease.usedMs = this.#nowMs());
     if (mode === "exclusive") lease.usedExclusivelyMs = nowMs;
     return Math.max(0, this.#confirmedMs + directoryLeaseMs - suspendMs - nowMs);
   }
@@ -177,6 +184,7 @@ export class LeaseTable {
   /** Records a granted lease. Returns false if it has already been recalled or superseded. */
   onGrant(grant: LeaseGrant, requestedAtMs: number): boolean {
     const { directory, id, freshForMs = Infinity, createsForMs = Infinity } = grant;
+    if (id <= this.#userRecallId) this.onRecall({ directory, id, keepsShared: false });
     const known = this.#leases.get(directory);
     const isOvertaken = known === undefined ? this.#released.covers(grant) : id < known.id;
     if (isOvertaken || this.#stop.signal.aborted) return false;
@@ -201,7 +209,13 @@ export class LeaseTable {
   }
 
   /** Stops using a lease at once, and releases it as soon as that is safe. */
-  onRecall({ directory, id, keepsShared }: LeaseRelease): void {
+  onRecall({ directory, id, keepsShared, user }: Recall): void {
+    if (user !== undefined) {
+      this.#userRecallId = Math.max(this.#userRecallId, id);
+      for (const [each, lease] of this.#leases)
+        if (lease.id <= id) this.onRecall({ directory: each, id: lease.id, keepsShared: false });
+      return;
+    }
     const release = { directory, id, keepsShared };
     (keepsShared ? this.#downgraded : this.#released).add(release);
     const lease = this.#leases.get(directory);
@@ -230,6 +244,8 @@ export class LeaseTable {
 
   /** Forgets all leases, because their session has ended. */
   clear(): void {
+    // A restored cluster issues lower ids again.
+    this.#userRecallId = 0;
     for (const directory of this.#leases.keys()) this.#drop(directory);
   }
 

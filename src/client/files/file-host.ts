@@ -6,9 +6,8 @@ import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { chooseChain, type Candidate } from "../write/placement.ts";
 import { BlockFileOpener } from "../write/block-file-opener.ts";
-import type { InodeMetadata } from "../metadata/inode-metadata.ts";
+import type { InodeCommands } from "../metadata/inode-commands.ts";
 import { moveToDisk, syncDirtyData } from "../write/late-sync.ts";
-import type { Layouts } from "../read/layouts.ts";
 import type { FileHost } from "./open-file.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import type { WriteTargets } from "../write/targets.ts";
@@ -17,15 +16,14 @@ import { untilStaged } from "../write/until-staged.ts";
 interface FileHostParts {
   readonly options: InodeClientOptions;
   readonly shared: SharedParts;
-  readonly metadata: InodeMetadata;
-  readonly layouts: Layouts;
+  readonly inodes: InodeCommands;
 }
 
 export function makeFileHost(
   parts: FileHostParts,
-  callbacks: Pick<FileHost, "truncate" | "waitPersisted" | "free" | "onClosed" | "onRead">,
+  callbacks: Pick<FileHost, "truncate" | "onClosed">,
 ): FileHost {
-  const { options, shared, metadata, layouts } = parts;
+  const { options, shared, inodes } = parts;
   const { blocks, config } = options;
   const { operationTimeoutMs, writeType } = config.client;
   const { local, workers, budget, replicas, readBytes, awakeClock: clock } = shared;
@@ -37,11 +35,10 @@ export function makeFileHost(
     diskError: unknown,
     isUnnamed: boolean,
   ): Promise<number> => {
-    const status = await metadata.freshStatus(inode);
+    const status = await inodes.freshStatus(inode);
     if (isMemoryOnly(status)) throw diskError;
     if (isUnnamed && status.nlink === 0) {
-      const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
-      const stage = () => options.masters.call(masterApi.stageUnnamed, { inode }, limits);
+      const stage = () => inodes.read(masterApi.stageUnnamed, { inode });
       await untilStaged(status, stage, { clock, timeoutMs: operationTimeoutMs, outages });
       return status.version;
     }
@@ -50,7 +47,7 @@ export function makeFileHost(
     const operation = `Cannot sync inode ${inode}`;
     try {
       await options.session.execute({ kind: "persist", inode }, operation);
-      await callbacks.waitPersisted(inode, status.version);
+      await inodes.waitPersisted(inode, status.version);
     } catch (cause) {
       if (hasCode(cause, "NotFound")) return status.version;
       const reason = `neither a disk tier nor the UFS accepted the data (${toWeirError(cause, operation).message})`;
@@ -60,14 +57,25 @@ export function makeFileHost(
   };
   return {
     reads: {
-      ...{ layouts, local, workers, blocks, budget, replicas, clock, outages },
-      ...{ operationTimeoutMs, recoveryWaitMs, readBytes, prefetcher: shared.prefetcher },
+      layouts: inodes.layouts,
+      local,
+      workers,
+      blocks,
+      budget,
+      replicas,
+      clock,
+      outages,
+      operationTimeoutMs,
+      recoveryWaitMs,
+      readBytes,
+      prefetcher: shared.prefetcher,
       pages: shared.pages,
+      owners: shared.owners,
     },
     writes: writeTargets(parts),
     defaultWriteType: writeType,
-    freshStatus: (inode) => metadata.freshStatus(inode),
-    currentStatus: (inode) => metadata.currentStatus(inode),
+    freshStatus: (inode) => inodes.freshStatus(inode),
+    currentStatus: (inode) => inodes.currentStatus(inode),
     // Fetch the file's layout with the client's own credentials. That needs read permission, which
     // the user who calls fsync may lack.
     syncDirtyData: (inode, { isUnnamed }) =>
@@ -78,13 +86,16 @@ export function makeFileHost(
         operationTimeoutMs,
         outages,
       }).catch((error: unknown) => syncToUfs(inode, error, isUnnamed)),
+    waitPersisted: (...args) => inodes.waitPersisted(...args),
+    free: (inode) => inodes.freeIfPersisted(inode),
+    onRead: (status) => inodes.wasRead(status),
     isSessionResumed: () => options.session.isResumed,
     onWritten: (bytes) => void (shared.writtenBytes += bytes),
     ...callbacks,
   };
 }
 
-function writeTargets({ options, shared, metadata, layouts }: FileHostParts): WriteTargets {
+function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets {
   const { session, blocks, clock, logger, config, cache, masters } = options;
   const { operationTimeoutMs, writeReplicas, strictWriteReplicas, placement } = config.client;
   const attemptTimeoutMs = Math.max(config.master.recoveryWaitMs, operationTimeoutMs);
@@ -93,7 +104,12 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
   const { outages } = masters;
   let turn = 0;
   return {
-    ...{ session, clock, logger, operationTimeoutMs, outages, spent },
+    session,
+    clock,
+    logger,
+    operationTimeoutMs,
+    outages,
+    spent,
     blockFiles: new BlockFileOpener({ blocks, sharing, clock, logger }),
     budget: shared.writeBudget,
     synced: shared.synced,
@@ -115,10 +131,7 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
     },
     isAnyFull: async (ids) =>
       (await Promise.all(ids.map((id) => workers.isFull(id)))).includes(true),
-    spaceOutlook: (inode) => {
-      const within = { deadlineMs: operationTimeoutMs, idempotent: true };
-      return masters.call(masterApi.spaceOutlook, { inode }, within);
-    },
+    spaceOutlook: (inode) => inodes.read(masterApi.spaceOutlook, { inode }),
     moveToDisk: (blockFile, end, holders, token) =>
       moveToDisk(
         blockFile,
@@ -126,12 +139,11 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
         { workers, operationTimeoutMs },
       ),
     stageSealed: (inode, size) => {
-      const within = { deadlineMs: operationTimeoutMs, idempotent: true };
-      const stage = () => masters.call(masterApi.stageSealed, { inode }, within);
+      const stage = () => inodes.read(masterApi.stageSealed, { inode });
       return untilStaged({ inode, size }, stage, { clock, timeoutMs: operationTimeoutMs, outages });
     },
-    blockSizeBytes: (inode) => layouts.blockSizeBytes(inode),
-    getStatus: (inode) => metadata.freshStatus(inode),
+    blockSizeBytes: (inode) => inodes.layouts.blockSizeBytes(inode),
+    getStatus: (inode) => inodes.freshStatus(inode),
     recoverIfLost: async (inode) => {
       await masters.call(
         masterApi.recover,
@@ -144,7 +156,7 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
     onCommitted: (status, at, from) => {
       ownVersions.record(status.inode, { from, to: status.version });
       cache.putResult(status, at);
-      layouts.forget(status.inode, status.version);
+      inodes.layouts.forget(status.inode, status.version);
       files.get(status.inode)?.committed(status);
     },
     onLeased: (status) => files.get(status.inode)?.follow(status),
@@ -160,12 +172,13 @@ function writeTargets({ options, shared, metadata, layouts }: FileHostParts): Wr
 }
 
 /** Returns the workers that accept new data. */
-export async function candidatesOf({ workers, local }: SharedParts): Promise<Candidate[]> {
+export async function candidatesOf({ workers, owners, local }: SharedParts): Promise<Candidate[]> {
   const live = (await workers.liveForWrite()).filter(({ draining }) => draining !== true);
   return await Promise.all(
     live.map(async (worker) => {
       const distrusted = workers.isAvoided(worker);
-      return { worker, distrusted, shared: !distrusted && (await local.shares(worker.id)) };
+      const mayShare = !distrusted && owners.isNear(worker.id);
+      return { worker, distrusted, shared: mayShare && (await local.shares(worker.id)) };
     }),
   );
 }

@@ -6,7 +6,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PathPlace } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
-import { atDeepPlace } from "./deep-places.ts";
+import { withDeepestAncestor } from "./deepest-ancestor.ts";
 import { createUnnamed } from "./whole-files.ts";
 
 export class KeyRemovals {
@@ -19,7 +19,7 @@ export class KeyRemovals {
   /**
    * Compares up to 1,000 paths of one directory with the UFS; see `masterApi.observeNames`.
    * `beneath` is an existing ancestor. Returns the values for `PruneOptions.observed`, by name.
-   * @throws WeirError the UFS's error; errors of `atDeepPlace`
+   * @throws WeirError the UFS's error; errors of `withDeepestAncestor`
    */
   async observe(
     siblings: readonly string[],
@@ -27,10 +27,14 @@ export class KeyRemovals {
   ): Promise<ReadonlyMap<string, Observation>> {
     const paths = this.#paths;
     const names = siblings.map((path) => posix.basename(path));
-    const { observed } = await atDeepPlace(paths, { path: siblings[0]!, beneath }, (place) => {
-      const below = [place.name, ...place.below].slice(0, -1);
-      return paths.read(masterApi.observeNames, { parent: place.parent, below, names, mode });
-    });
+    const { observed } = await withDeepestAncestor(
+      paths,
+      { path: siblings[0]!, beneath },
+      (place) => {
+        const below = [place.name, ...place.below].slice(0, -1);
+        return paths.read(masterApi.observeNames, { parent: place.parent, below, names, mode });
+      },
+    );
     return new Map(observed.map(({ name, observation }) => [name, observation]));
   }
 

@@ -1,9 +1,9 @@
 /**
  * Multipart uploads, which any client of the same user can continue. To complete one, pass its
- * parts to `replaceFile` with the option `completes`. Changing an upload that is not open fails
- * with `Conflict`. See rpc/protocol/multipart.ts.
+ * parts to `replaceFile` as `JoinedParts`. Changing an upload that is not open fails with
+ * `Conflict`. See rpc/protocol/multipart.ts.
  */
-import { undefinedOn, WeirError } from "../../lib/errors.ts";
+import { undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
@@ -13,8 +13,7 @@ import {
   type UploadSummary,
 } from "../../rpc/protocol/multipart.ts";
 import type { Paths } from "../paths.ts";
-import { atDeepPlace } from "./deep-places.ts";
-import { bytesOf, flushDurably } from "./file-streams.ts";
+import { withDeepestAncestor } from "./deepest-ancestor.ts";
 import { createUnnamed, writeThrough } from "./whole-files.ts";
 
 /**
@@ -39,13 +38,13 @@ export class MultipartUploads {
     fields: Pick<UploadInfo, "directory" | "initiator" | "attributes">,
   ): Promise<number> {
     const key = target.path.slice(target.beneath.length + 1);
-    const { id } = await atDeepPlace(this.#paths, target, ({ parent }) =>
+    const { upload } = await withDeepestAncestor(this.#paths, target, ({ parent }) =>
       this.#paths.execute(
         { kind: "startUpload", ...fields, key, targetParent: parent },
         `Cannot start an upload to "${target.path}"`,
       ),
     );
-    return id!;
+    return upload;
   }
 
   /** Returns an open or completed upload, with up to `limit` parts numbered above `after`. */
@@ -86,12 +85,13 @@ export class MultipartUploads {
     source: AsyncIterable<Uint8Array>,
   ): Promise<void> {
     const paths = this.#paths;
-    const handle = await atDeepPlace(paths, target, (at) =>
-      createUnnamed(paths, at, { mode: 0o600 }),
+    const handle = await withDeepestAncestor(paths, target, (at) =>
+      createUnnamed(paths, at, { mode: 0o600, partOf: part.upload }),
     );
     try {
       for await (const chunk of source) await handle.write(handle.size, chunk);
-      await flushDurably(handle);
+      // Each commit to a part syncs or spills its data first.
+      await handle.flush();
       await paths.execute(
         { kind: "putPart", ...part, inode: handle.status.inode, attributes: part.attributes() },
         `Cannot store part ${part.number} of "${target.path}"`,
@@ -100,17 +100,6 @@ export class MultipartUploads {
       // The data is either flushed or unwanted, so an error from close does not matter.
       await handle.close().catch(() => undefined);
     }
-  }
-
-  /** Yields a part's content. @throws WeirError `NotFound` or `Lost` if it is gone */
-  async *readPart({ number, inode, version }: UploadPart): AsyncGenerator<Uint8Array> {
-    const options = { read: true, write: false, snapshot: true };
-    const handle = await this.#paths.inodes.open(inode, options);
-    if (handle.status.version !== version) {
-      await handle.close();
-      throw new WeirError("Lost", `Cannot read part ${number}: it was modified after its upload`);
-    }
-    yield* bytesOf(handle, {});
   }
 
   /** Waits until the file of a completed upload is as durable as its write type requires. */

@@ -5,12 +5,16 @@
  * 1. All writes of this client to one inode go through one `InodeWriter`.
  * 2. Each handle reads one version of the file. It switches to this client's commits immediately.
  *    It switches to another client's commit when a read reaches end of file, before this client
- *    writes, and, with `followsCuts`, when that commit shrinks the file. A handle opened with
+ *    writes, and, with `followsTruncation`, when that commit shrinks the file. A handle opened with
  *    `snapshot` never switches.
  */
 import { toWeirError, WeirError, withOutcomeUnknown, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
+import {
+  type FileStatus,
+  type WriteType,
+  layoutWindowBytes,
+} from "../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../rpc/inode-rules/relatime.ts";
 import type { DraftKind, DraftOutcome } from "../write/draft.ts";
 import { FileReader, type ReadSources } from "../read/file-reader.ts";
@@ -24,7 +28,6 @@ import type {
   ReadRange,
 } from "../file-system.ts";
 import { type FlushOptions, InodeWriter } from "../write/inode-writer.ts";
-import { layoutWindowBytes } from "../read/layouts.ts";
 import type { WriteTargets } from "../write/targets.ts";
 
 /** The parts of the client that a file handle depends on. */
@@ -44,8 +47,8 @@ export interface FileHost {
   waitPersisted(inode: InodeId, version: number, conflictIndex?: number): Promise<void>;
   /** Syncs the file's committed dirty data to disk and returns the synced version. */
   syncDirtyData(inode: InodeId, options: { readonly isUnnamed: boolean }): Promise<number>;
-  /** Evicts the cached replicas of a persisted file. */
-  free(inode: InodeId): Promise<void>;
+  /** Evicts the cached block files of a persisted file, and returns their number. */
+  free(inode: InodeId): Promise<number>;
   isSessionResumed(): boolean;
   onClosed(file: SharedFile): void;
   /** Records a read, for atime. */
@@ -79,22 +82,23 @@ export class SharedFile {
    * The newest file attributes returned to the application, which expects to be able to read up to
    * the size that it saw there.
    */
-  #shown: FileStatus | undefined;
+  #reported: FileStatus | undefined;
 
   constructor(inode: InodeId) {
     this.inode = inode;
   }
 
-  get shown(): FileStatus | undefined {
-    return this.#shown;
+  get reported(): FileStatus | undefined {
+    return this.#reported;
   }
 
   /** Returns `status` adjusted for this client's uncommitted writes. */
   overlay(status: FileStatus): FileStatus {
-    if (this.#shown === undefined || this.#shown.version < status.version) this.#shown = status;
+    if (this.#reported === undefined || this.#reported.version < status.version)
+      this.#reported = status;
     const { writer } = this;
     if (writer === undefined || !writer.dirty) return status;
-    const { size, holes, mtime, ctime } = writer.show();
+    const { size, holes, mtime, ctime } = writer.pendingStatus();
     return { ...status, size, holes, mtime, ctime: laterOf(status.ctime, ctime) };
   }
 
@@ -270,7 +274,7 @@ export class OpenFile implements FileHandle {
     if (this.#snapshot !== undefined) return this.#readSnapshot(this.#snapshot, target, offset);
     const { writer } = this.#file;
     if (writer !== undefined && writer.dirty) return this.#readThrough(writer, target, offset);
-    if (this.#options.followsCuts === true) this.#followCut();
+    if (this.#options.followsTruncation === true) this.#followTruncation();
     if (target.length > 0) await this.#followAtEnd(offset);
     const got = await this.#reader.readInto(target, offset);
     return got > 0 && got < target.length ? this.#readAppended(target, offset, got) : got;
@@ -288,7 +292,7 @@ export class OpenFile implements FileHandle {
   readInPlace(range: ReadRange, take: BytesTaker): boolean {
     const mayRead = this.#options.read && !this.#closed && this.#failure === undefined;
     if (!mayRead || this.#file.writer?.dirty === true) return false;
-    if (this.#options.followsCuts === true) this.#followCut();
+    if (this.#options.followsTruncation === true) this.#followTruncation();
     // The first read of a version must use `readInto`, which updates atime.
     return (
       this.#reader.status.version === this.#reportedVersion && this.#reader.readInPlace(range, take)
@@ -447,11 +451,11 @@ export class OpenFile implements FileHandle {
    * Switches to the newest version if another client has shrunk the file. Otherwise the caller
    * would read the old content cut off at the new size.
    */
-  #followCut(): void {
-    const { shown } = this.#file;
+  #followTruncation(): void {
+    const { reported } = this.#file;
     const { version, size } = this.#reader.status;
-    if (shown === undefined || shown.version <= version || shown.size >= size) return;
-    this.#reader.adopt(shown);
+    if (reported === undefined || reported.version <= version || reported.size >= size) return;
+    this.#reader.adopt(reported);
   }
 
   /** At end of file, checks whether other clients have appended. */
@@ -467,21 +471,21 @@ export class OpenFile implements FileHandle {
    * handle stays on its old version.
    */
   async #readAppended(target: Uint8Array, offset: number, got: number): Promise<number> {
-    const { shown } = this.#file;
+    const { reported } = this.#file;
     const { version, size } = this.#reader.status;
-    const isLonger = shown !== undefined && shown.version > version && shown.size > size;
-    if (!isLonger || shown.version === this.#foreignVersion) return got;
-    const next = new FileReader(this.#host.reads, shown);
+    const isLonger = reported !== undefined && reported.version > version && reported.size > size;
+    if (!isLonger || reported.version === this.#foreignVersion) return got;
+    const next = new FileReader(this.#host.reads, reported);
     const again = Buffer.allocUnsafeSlow(got);
     try {
       const isSame = (await next.readInto(again, offset)) === got;
       if (!isSame || !again.equals(target.subarray(0, got))) {
-        this.#foreignVersion = shown.version;
+        this.#foreignVersion = reported.version;
         return got;
       }
     } catch {
       // The bytes already read are valid even if the new version is unreadable.
-      this.#foreignVersion = shown.version;
+      this.#foreignVersion = reported.version;
       return got;
     } finally {
       next.close();

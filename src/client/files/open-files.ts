@@ -15,9 +15,7 @@ import { makeFileHost } from "./file-host.ts";
 import type { CreateOptions, FileHandle, OpenOptions } from "../file-system.ts";
 import { HeldVersions } from "../read/held-versions.ts";
 import type { InodeCommands } from "../metadata/inode-commands.ts";
-import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import { InodeWriter, type TruncateOptions } from "../write/inode-writer.ts";
-import { type Layouts, layoutWindowBytes } from "../read/layouts.ts";
 import { type FileHost, OpenFile, SharedFile } from "./open-file.ts";
 import type { Session } from "../session/session.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
@@ -25,43 +23,31 @@ import { retryWhileBusy } from "../retry-while-busy.ts";
 
 export class OpenFiles {
   readonly #session: Session;
-  readonly #metadata: InodeMetadata;
-  readonly #commands: InodeCommands;
-  readonly #layouts: Layouts;
+  readonly #cache: InodeClientOptions["cache"];
+  readonly #inodes: InodeCommands;
   readonly #files: Map<InodeId, SharedFile>;
   readonly #spent: ReadonlySet<WriteId>;
   readonly #held: HeldVersions;
   readonly #host: FileHost;
 
-  constructor(
-    options: InodeClientOptions,
-    parts: {
-      readonly shared: SharedParts;
-      readonly metadata: InodeMetadata;
-      readonly commands: InodeCommands;
-      readonly layouts: Layouts;
-    } & Pick<FileHost, "waitPersisted" | "free" | "onRead">,
-  ) {
+  constructor(options: InodeClientOptions, shared: SharedParts, inodes: InodeCommands) {
     const { session, clock, logger } = options;
-    const { shared, metadata, commands, layouts, ...callbacks } = parts;
     const { files, spent } = shared;
     this.#session = session;
-    this.#metadata = metadata;
-    this.#commands = commands;
-    this.#layouts = layouts;
+    this.#cache = options.cache;
+    this.#inodes = inodes;
     this.#files = files;
     this.#spent = spent;
-    const freshStatus = (inode: InodeId) => metadata.freshStatus(inode);
+    const freshStatus = (inode: InodeId) => inodes.freshStatus(inode);
     this.#held = new HeldVersions({ session, clock, logger, files, freshStatus });
     this.#host = makeFileHost(
-      { options, shared, metadata, layouts },
+      { options, shared, inodes },
       {
-        ...callbacks,
         // ftruncate(2) must work on a file opened for writing, even if a chmod has since made it
         // read-only. The masters skip the permission check for the holder of the write lease, so
         // take that lease unless the caller is root.
         truncate: (inode, size, holder) =>
-          this.#truncate(inode, size, { lease: metadata.caller !== undefined, holder }),
+          this.#truncate(inode, size, { lease: inodes.identity !== "superuser", holder }),
         onClosed: (file) => this.#onClosed(file),
       },
     );
@@ -69,7 +55,7 @@ export class OpenFiles {
 
   async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
     const created = await retryWhileBusy(this.#host.writes, () =>
-      this.#commands.create(parent, name, { ...options, kind: "file", lease: true }),
+      this.#inodes.createInode(parent, name, { ...options, kind: "file", lease: true }),
     );
     const handle = this.openCreated(created, options);
     const isJobOutput = created.status.lineageId !== undefined;
@@ -79,16 +65,21 @@ export class OpenFiles {
 
   /** Returns a handle for a file whose create command also acquired the write lease. */
   openCreated(
-    { status, writeId, token }: Awaited<ReturnType<InodeCommands["create"]>>,
-    { writeReplicas, append, followsCuts, unnamed, durable }: Partial<CreateOptions>,
+    { status, writeId, token, blockFileInode }: Awaited<ReturnType<InodeCommands["createInode"]>>,
+    { writeReplicas, append, followsTruncation, unnamed, durable }: Partial<CreateOptions>,
   ): FileHandle {
     const file = this.#file(status.inode);
+    this.#cache.watchOpened(status, this.#cache.mark().index);
     if (unnamed === true) file.unlinked = true;
     const session = this.#session.current;
     const usable = writeId !== undefined && !this.#spent.has(writeId);
     if (usable && session !== undefined && file.writer === undefined) {
       const lease = { session, writeId, token };
-      file.writer = new InodeWriter(this.#host.writes, status, { writeReplicas, lease });
+      file.writer = new InodeWriter(this.#host.writes, status, {
+        writeReplicas,
+        lease,
+        blockFileInode,
+      });
     }
     const draft = status.draft === "new" ? status.draft : undefined;
     const openOptions = {
@@ -96,7 +87,7 @@ export class OpenFiles {
       write: true,
       append,
       writeReplicas,
-      followsCuts,
+      followsTruncation,
       draft,
       skipsWriteThrough: unnamed,
       unnamed,
@@ -107,8 +98,9 @@ export class OpenFiles {
 
   async open(inode: InodeId, requested: OpenOptions): Promise<FileHandle> {
     const options = { ...requested };
+    const index = options.resolved?.appliedIndex ?? this.#cache.mark().index;
     const status = await this.#opened(inode, options).catch((error: unknown) => {
-      if (hasCode(error, "NotFound")) this.#metadata.forget(inode);
+      if (hasCode(error, "NotFound")) this.#inodes.forget(inode);
       throw error;
     });
     if (options.named === true && status.nlink === 0) {
@@ -123,6 +115,7 @@ export class OpenFiles {
         `Cannot open inode ${inode}: it is a ${status.kind}, expected a file`,
       );
     }
+    this.#cache.watchOpened(status, index);
     if (options.truncate === true) {
       return this.#pinned(inode, async (file) => {
         const { writeReplicas } = options;
@@ -139,7 +132,7 @@ export class OpenFiles {
           writer.draft.holders.delete(options);
           throw error;
         }
-        return new OpenFile(this.#host, file, writer.show(), options);
+        return new OpenFile(this.#host, file, writer.pendingStatus(), options);
       });
     }
     const file = this.#file(inode);
@@ -153,7 +146,7 @@ export class OpenFiles {
   async truncate(inode: InodeId, size: number): Promise<FileStatus> {
     // Check this caller's permission, since an existing writer may belong to another user.
     // Requesting write access also revalidates the file against the UFS.
-    await this.#metadata.freshStatus(inode, permission.write);
+    await this.#inodes.freshStatus(inode, permission.write);
     return this.#truncate(inode, size, { lease: false });
   }
 
@@ -215,42 +208,44 @@ export class OpenFiles {
 
   /** Checks the permissions for an open and returns the current status. */
   async #opened(inode: InodeId, options: OpenOptions): Promise<FileStatus> {
-    if (options.resolved !== undefined) {
+    const writer = this.#files.get(inode)?.writer;
+    const hasOwnWrites = writer !== undefined && writer.busy && options.snapshot !== true;
+    if (options.resolved !== undefined && !hasOwnWrites) {
       const { status, layout, lazy = false } = options.resolved;
       // The status may describe the version before an overwrite, which only the handle can locate.
       if (options.snapshot === true && status.draft !== undefined) return status;
-      if (layout !== undefined && status.size <= layoutWindowBytes) this.#layouts.adopt(layout);
+      if (layout !== undefined) this.#inodes.layouts.adopt(layout);
       // A job's output may have to be computed first. Fetch its layout even for a lazy open,
       // because that request waits for the job.
       const mayBeMissing = status.lineageId !== undefined;
-      if ((lazy && !mayBeMissing) || this.#layouts.cached(status, 0) !== undefined) return status;
+      if ((lazy && !mayBeMissing) || this.#inodes.layouts.cached(status, 0) !== undefined)
+        return status;
     }
     const needed = options.access ?? accessOf(options);
-    const isSuperuser = this.#metadata.caller === undefined;
+    const isSuperuser = this.#inodes.identity === "superuser";
     // The superuser needs no permission check. Still check write access, so that the open fails on
     // a read-only mount.
     const asks = isSuperuser && (needed & permission.write) === 0 ? undefined : needed;
-    const writer = this.#files.get(inode)?.writer;
-    if (writer !== undefined && writer.busy && options.snapshot !== true) {
-      const fresh = await this.#metadata.freshStatus(inode, asks);
-      const own = writer.show();
+    if (hasOwnWrites) {
+      const fresh = await this.#inodes.freshStatus(inode, asks);
+      const own = writer.pendingStatus();
       // Prefer the masters' status if it is newer. The local writer may not know yet that its lease
       // was revoked and that another client has changed the file.
       return fresh.version > own.version ? fresh : { ...own, nlink: fresh.nlink };
     }
-    const { leases } = this.#metadata;
+    const { leases } = this.#inodes;
     if (leases !== undefined && needed === permission.read && !options.write) {
-      const leased = await leases.open(inode, this.#layouts);
+      const leased = await leases.open(inode, this.#inodes.layouts);
       if (leased !== undefined) return leased;
     }
-    if (!options.read || options.truncate === true) return this.#metadata.freshStatus(inode, asks);
+    if (!options.read || options.truncate === true) return this.#inodes.freshStatus(inode, asks);
     try {
       return await this.#locate(inode, asks);
     } catch (error) {
       if (!options.write || !hasCode(error, "Lost")) throw error;
       // A file whose data is lost may still be opened for writing, unless it is a job's output: a
       // write would prevent recomputing it.
-      const status = await this.#metadata.freshStatus(inode, asks);
+      const status = await this.#inodes.freshStatus(inode, asks);
       if (status.lineageId !== undefined) throw error;
       return status;
     }
@@ -262,28 +257,34 @@ export class OpenFiles {
    */
   async #locate(inode: InodeId, access: number | undefined): Promise<FileStatus> {
     const reads = access === undefined || (access & permission.read) !== 0;
-    if (!reads || this.#isLocated(inode)) return this.#metadata.freshStatus(inode, access);
-    if (this.#metadata.caller === undefined) {
-      return (await this.#layouts.fetch(inode, 0, { access, opening: true })).status;
+    if (!reads || this.#isLocated(inode)) {
+      const status = await this.#inodes.freshStatus(inode, access);
+      // The cache may not know yet that a job's output was invalidated. It is then empty until the
+      // job has run, and only a layout request waits for that.
+      const mayBeMissing = status.lineageId !== undefined && status.size === 0;
+      if (!reads || !mayBeMissing) return status;
+    }
+    if (this.#inodes.identity === "superuser") {
+      return (await this.#inodes.layouts.fetch(inode, 0, { access, opening: true })).status;
     }
     // A layout request checks only read permission; other permissions need a separate call.
     const asksMore = access !== undefined && access !== permission.read;
-    if (asksMore) await this.#metadata.freshStatus(inode, access);
-    return (await this.#layouts.fetch(inode, 0, { opening: !asksMore })).status;
+    if (asksMore) await this.#inodes.freshStatus(inode, access);
+    return (await this.#inodes.layouts.fetch(inode, 0, { opening: !asksMore })).status;
   }
 
   #isLocated(inode: InodeId): boolean {
-    const cached = this.#metadata.cachedStatus(inode);
-    return cached !== undefined && this.#layouts.cached(cached, 0) !== undefined;
+    const cached = this.#inodes.cachedStatus(inode);
+    return cached !== undefined && this.#inodes.layouts.cached(cached, 0) !== undefined;
   }
 
   #truncate(inode: InodeId, size: number, options: TruncateOptions): Promise<FileStatus> {
     return this.#pinned(inode, async (file) => {
-      const known = await this.#metadata.knownStatus(inode);
+      const known = await this.#inodes.knownStatus(inode);
       // Always go through the writer, which serializes size changes and commits.
       const writer = (file.writer ??= new InodeWriter(this.#host.writes, known));
       await writer.truncate(size, options);
-      return writer.show();
+      return writer.pendingStatus();
     });
   }
 

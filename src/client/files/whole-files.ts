@@ -4,13 +4,13 @@ import { hasCode, undefinedOn, WeirError, withOutcomeUnknown } from "../../lib/e
 import type { Xattr } from "../../rpc/inode-rules/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
-import type { FileHandle } from "../file-system.ts";
-import type { UploadCompletion } from "../../rpc/protocol/multipart.ts";
+import type { CreateOptions, FileHandle } from "../file-system.ts";
 import type { ExpectedFile, Published } from "../metadata/inode-commands.ts";
-import { type DeepPlace, splitPath } from "../path-names.ts";
+import { type RelativePath, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
-import { atDeepPlace } from "./deep-places.ts";
+import { withDeepestAncestor } from "./deepest-ancestor.ts";
 import { flushDurably } from "./file-streams.ts";
+import { type JoinedParts, joinParts } from "./join-parts.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 
 /** Maximum number of attempts when other clients keep replacing the file. */
@@ -42,16 +42,18 @@ export interface ReplaceOptions {
   readonly xattrs?: ((file: FileStatus) => readonly Xattr[]) | undefined;
   /** S3 headers and tags. By default, an object in a bucket keeps those that it has. */
   readonly properties?: ClientProperties | undefined;
-  /** A multipart upload that must still be open, and that ends when the file is published. */
-  readonly completes?: ((file: FileStatus) => UploadCompletion) | undefined;
 }
+
+type Chunks = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+/** The content of a new file. */
+export type Content = Chunks | JoinedParts;
 
 /** Implements `WeirClient.replaceFile`. */
 export async function replaceFile(
   paths: Paths,
   path: string,
-  source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
-  { precondition, beneath, xattrs, properties, completes, ...options }: ReplaceOptions,
+  source: Content,
+  { precondition, beneath, xattrs, properties, ...options }: ReplaceOptions,
 ): Promise<Published> {
   if (splitPath(path).length === 0 || path.endsWith("/")) {
     throw new WeirError("IsDirectory", `Cannot write "${path}": the path ends in "/"`);
@@ -63,28 +65,22 @@ export async function replaceFile(
     if (await precondition(current)) return { inode: current?.inode, version: current?.version };
     throw new WeirError("VersionConflict", `Cannot write "${path}": the precondition failed`);
   };
-  const handle = await target.at((place) => createUnnamed(paths, place, options));
+  const joined = "upload" in source ? source : undefined;
+  const handle = await target.at((place) =>
+    createUnnamed(paths, place, { ...options, joins: joined?.upload }),
+  );
   const isConditional = precondition !== undefined && handle.status.writeType !== "MUST_CACHE";
   const observe = () =>
     target.at((place) => observeName(paths, place, isConditional ? "settled" : "lenient"));
   try {
     // Fail before the upload if possible, but not because of outdated metadata.
     await check().catch(() => observe().then(check));
-    // The data goes to an unnamed temporary file, which counts against no quota. Check the quota
-    // here, or an endless upload could fill the cluster.
-    let allowedBytes = uncheckedBytes;
-    for await (const chunk of source) {
-      const size = handle.size + chunk.length;
-      if (size > allowedBytes) allowedBytes = await maxSizeAt(paths, target);
-      if (size > allowedBytes) {
-        const reason = `a quota leaves room for only ${allowedBytes} bytes`;
-        throw new WeirError("QuotaExceeded", `Cannot write "${path}": ${reason}`);
-      }
-      await handle.write(handle.size, chunk);
-    }
-    // Sync before publishing, or a power loss could destroy both the old and the new content.
-    await flushDurably(handle);
-    const file = handle.status;
+    const file =
+      "upload" in source
+        ? await joinParts(paths, handle.status, source)
+        : await writeChunks(paths, handle, source, { path, target });
+    const { version } = file;
+    const completes = joined && { upload: joined.upload, version, result: joined.result(file) };
     for (let attempt = 1; ; attempt++) {
       const observed = await observe();
       const expected = await check();
@@ -96,9 +92,14 @@ export async function replaceFile(
             observed,
             isConditional,
             xattrs: xattrs?.(file),
-            completes: completes?.(file),
+            completes,
           }),
         );
+        // Requests share an upload's file, so the outcome that this one saw may be a later one's.
+        if (joined !== undefined && published.status.version !== version) {
+          const message = `Cannot write "${path}": another request may have completed the upload`;
+          throw new WeirError("LeaseLost", message, { outcome: "unknown" });
+        }
         return { ...published, status: await writeThrough(paths, published.status) };
       } catch (error) {
         // Prefer the precondition's own error, if the winner's version fails it.
@@ -115,19 +116,51 @@ export async function replaceFile(
   }
 }
 
+/** Fills an unnamed file, and returns its status once it is durable. */
+async function writeChunks(
+  paths: Paths,
+  handle: FileHandle,
+  source: Chunks,
+  { path, target }: { readonly path: string; readonly target: Target },
+): Promise<FileStatus> {
+  // The data goes to an unnamed temporary file, which counts against no quota. Check the quota
+  // here, or an endless upload could fill the cluster.
+  let allowedBytes = uncheckedBytes;
+  for await (const chunk of source) {
+    const size = handle.size + chunk.length;
+    if (size > allowedBytes) allowedBytes = await maxSizeAt(paths, target);
+    if (size > allowedBytes) {
+      const reason = `a quota leaves room for only ${allowedBytes} bytes`;
+      throw new WeirError("QuotaExceeded", `Cannot write "${path}": ${reason}`);
+    }
+    await handle.write(handle.size, chunk);
+  }
+  // Sync before publishing, or a power loss could destroy both the old and the new content.
+  await flushDurably(handle);
+  return handle.status;
+}
+
 /**
  * Creates an unnamed temporary file, like O_TMPFILE, for content that will be published at `place`.
  */
 export function createUnnamed(
   { inodes, owner }: Paths,
-  { parent, name, below = [] }: DeepPlace,
-  { mode = 0o644, writeType, writeReplicas }: ReplaceOptions,
+  { parent, name, below = [] }: RelativePath,
+  {
+    mode = 0o644,
+    writeType,
+    writeReplicas,
+    partOf,
+    joins,
+  }: ReplaceOptions & Pick<CreateOptions, "partOf" | "joins">,
 ): Promise<FileHandle> {
   const options = { ...owner, mode, writeType, writeReplicas, exclusive: true, unnamed: true };
   // The masters check that the new file could replace the given name. If `name` is a parent
   // directory of the target, that check does not apply, so pass a random name.
   return inodes.create(parent, below.length > 0 ? randomUUID() : name, {
     ...options,
+    partOf,
+    joins,
     durable: true,
   });
 }
@@ -135,7 +168,7 @@ export function createUnnamed(
 /** See `masterApi.observeNames`. */
 async function observeName(
   paths: Paths,
-  { parent, name, below = [] }: DeepPlace,
+  { parent, name, below = [] }: RelativePath,
   mode: "lenient" | "settled",
 ) {
   const names = [name, ...below];
@@ -145,7 +178,7 @@ async function observeName(
 
 /** The path at which a file is being created or replaced. */
 interface Target {
-  at<T>(work: (place: DeepPlace) => Promise<T>): Promise<T>;
+  at<T>(work: (place: RelativePath) => Promise<T>): Promise<T>;
   current(): Promise<FileStatus | undefined>;
 }
 
@@ -154,7 +187,7 @@ async function targetOf(paths: Paths, path: string, beneath: string | undefined)
     (await found.catch(undefinedOn("NotFound")))?.status;
   if (beneath !== undefined) {
     return {
-      at: (work) => atDeepPlace(paths, { path, beneath }, work),
+      at: (work) => withDeepestAncestor(paths, { path, beneath }, work),
       current: () => statusOf(paths.resolve(path, { noSymlinks: true, asObject: true })),
     };
   }

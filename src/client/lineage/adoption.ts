@@ -13,6 +13,7 @@ import type { LineageId } from "../../lib/ids.ts";
 import type { FileStatus, LineageInfo } from "../../rpc/protocol/namespace.ts";
 import type { WeirClient } from "../client.ts";
 import type { LineageDefinition } from "./lineages.ts";
+import { directoryPages } from "../metadata/directory-pages.ts";
 
 /** The entries of a tree by their path below its root, such as "/a/b". The root is "". */
 type Tree = Map<string, FileStatus>;
@@ -76,10 +77,10 @@ export async function treeAt(client: WeirClient, path: string): Promise<Tree> {
     await file.close();
   }
   for (const [below, { kind }] of tree) {
-    for (let more = kind === "directory", after: string | undefined; more; ) {
-      const page = await client.listPage(path + below, { after, limit: 1000 });
-      for (const { name, status } of page.entries) tree.set(`${below}/${name}`, status);
-      [more, after] = [page.more, page.entries.at(-1)?.name];
+    if (kind !== "directory") continue;
+    const pages = directoryPages((after) => client.listPage(path + below, { after, limit: 1000 }));
+    for await (const { entries } of pages) {
+      for (const { name, status } of entries) tree.set(`${below}/${name}`, status);
     }
   }
   return tree;

@@ -18,6 +18,7 @@ import type { Paths } from "../paths.ts";
 import { declareInput, selectorOf } from "./inputs.ts";
 import { nameForeignFile, placeOutput } from "./outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 /** Timeout for an explicitly requested run or recovery. */
 const jobsTimeoutMs = 24 * 3_600_000;
@@ -61,15 +62,13 @@ export class Lineages {
       })),
     );
     const operation = "Cannot record the lineage";
-    const { id } = await this.#paths
+    const recorded = await this.#paths
       .execute(
         { kind: "recordLineage", inputs, outputs, job, name, replaces, ...this.#paths.owner },
         operation,
       )
       .catch((error: unknown) => nameForeignFile(this.#paths, outputs, error));
-    if (id === undefined)
-      throw new WeirError("ProtocolError", `${operation}: the response has no id`);
-    return id as LineageId;
+    return recorded.lineage;
   }
 
   /** Runs the job and its prerequisites to completion. @throws WeirError `JobFailed` */
@@ -108,12 +107,8 @@ export class Lineages {
   }
 
   async *#filesOf(lineage: LineageId, root: InodeId): AsyncGenerator<LineageOutput> {
-    for (let from = 0; ; ) {
-      const page = await this.manifestPage(lineage, root, from);
-      yield* page.files;
-      if (page.next === undefined) return;
-      from = page.next;
-    }
+    const fetch = (from = 0) => this.manifestPage(lineage, root, from);
+    for await (const { files } of pagesOf(fetch, ({ next }) => next)) yield* files;
   }
 
   /**
@@ -144,13 +139,12 @@ export class Lineages {
 
   /** Yields the lineages that have all of `labels`, ordered by id. */
   async *all(labels: Readonly<Record<string, string>> = {}): AsyncGenerator<LineageInfo> {
-    let after: LineageId | undefined;
-    for (;;) {
-      const page = await this.page({ after, limit: pageLimit, labels });
-      for (const lineage of page.lineages) if (hasLabels(lineage.job, labels)) yield lineage;
-      after = page.next ?? page.lineages.at(-1)?.id;
-      if (!page.more || after === undefined) return;
-    }
+    const pages = pagesOf(
+      (after?: LineageId) => this.page({ after, limit: pageLimit, labels }),
+      ({ lineages, more, next }) => (more ? (next ?? lineages.at(-1)?.id) : undefined),
+    );
+    for await (const { lineages } of pages)
+      yield* lineages.filter(({ job }) => hasLabels(job, labels));
   }
 
   /**
@@ -297,7 +291,8 @@ export class Lineages {
     for (const each of all) {
       const { inputs, outputs } = await this.get(each);
       const command = {
-        ...{ kind: "invalidateLineage" as const, lineage: each },
+        kind: "invalidateLineage" as const,
+        lineage: each,
         inputs: await Promise.all(
           inputs.map(
             async (input) =>

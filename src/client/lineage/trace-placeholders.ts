@@ -38,7 +38,7 @@ export async function placeholdersOf(
   const placeholders: string[] = [];
   // List the directories with the permissions of the job's owner. The owner can read the result,
   // which must not reveal names that they could not list themselves.
-  const caller = isAdmin ? undefined : owner;
+  const caller = isAdmin ? "superuser" : owner;
   const options = { deadlineMs: paths.config.client.operationTimeoutMs, idempotent: true };
   for (const directory of listed) {
     const request = { path: fromText(directory), consistency: "linearizable" } as const;

@@ -163,10 +163,10 @@ export class FileLocks {
       const done = await this.#options.session.execute(command, locking(inode), { session: id });
       // Register the owner again, in case a concurrent close removed it during the request.
       lockOwners.add(inode, lock, id);
-      const { id: wait, status } = done;
-      if (wait === undefined) return this.#seen(status!, done);
+      const { wait, status } = done;
+      if (wait === undefined) return this.#seen(status, done);
       dropFlock();
-      return await this.#awaitGrant(inode, lock, wait as Position, signal);
+      return await this.#awaitGrant(inode, lock, wait, signal);
     } catch (error) {
       if (hasCode(error, "SessionExpired") && !hasAny) return undefined;
       if (hasCode(error, "Locked")) dropFlock();
@@ -229,8 +229,8 @@ export class FileLocks {
     const { session } = this.#options;
     const command = { kind: "endLockWait", inode, wait } as const;
     try {
-      const { id } = await session.execute(command, locking(inode), { session: lock.session });
-      if (id === 1) {
+      const done = await session.execute(command, locking(inode), { session: lock.session });
+      if (done.hasEnded) {
         // Verify the grant: another thread may have closed the file and released the lock.
         const request = { inode, lock, wait };
         const { status, isHeld } = await this.#metadata.read(masterApi.testLock, request);

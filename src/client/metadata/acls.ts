@@ -33,14 +33,11 @@ export async function writeAcls(
   before: FileStatus,
   { access, defaults }: Partial<AccessLists>,
 ): Promise<FileStatus> {
-  const { inode } = before;
+  const set = (name: string, acl: Acl) =>
+    inodes.update(before.inode, { kind: "setXattr", name, value: encodeAcl(acl), how: "set" });
   let status = before;
-  if (access !== undefined) {
-    status = await inodes.setXattr(inode, accessAclName, encodeAcl(access));
-  }
-  if (defaults !== undefined) {
-    status = await inodes.setXattr(inode, defaultAclName, encodeAcl(defaults));
-  }
+  if (access !== undefined) status = await set(accessAclName, access);
+  if (defaults !== undefined) status = await set(defaultAclName, defaults);
   return status;
 }
 

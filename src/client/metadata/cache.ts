@@ -1,6 +1,6 @@
 /**
  * The client's cache of file attributes and name lookups. The masters send invalidations over the
- * change feed. While the feed is connected, entries live for up to `feedLifetimeMs`. Otherwise they
+ * change feed. While it watches their topics, entries live for up to `feedLifetimeMs`. Otherwise they
  * live for `blindLifetimeMs`, and "not found" results (negative entries) are not cached.
  * Directories under a lease are cached in ../directory-leases/ instead, without these lifetimes.
  *
@@ -13,6 +13,8 @@
  * 3. The number of entries is bounded; the oldest are evicted first.
  * 4. The feed identifies inodes, not names. A cached name is invalidated when its inode gains or
  *    loses a link, and a negative entry when its directory gains or loses any entry.
+ * 5. A name is watched through its directory, and so is the status of a file that is known to have
+ *    its only link there. Any other status has a topic of its own.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -21,6 +23,8 @@ import type { PostOpAttributes, FileStatus } from "../../rpc/protocol/namespace.
 import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import { directoryTopic, inodeTopic } from "../../rpc/protocol/master/feed.ts";
+import type { Watch, Watches } from "./watches.ts";
 
 /**
  * Maximum age of a cache entry, even while invalidations are being received. Entries must expire,
@@ -57,6 +61,9 @@ interface CacheEntry<T> {
   /** The value reflects changes up to this log index. */
   readonly index: number;
   readonly requestedAtMs: number;
+  readonly watch: Watch;
+  /** For a status that is watched through a directory: the log index at which it was linked there. */
+  readonly linkedAtIndex?: number;
   /** Only for "not found" entries: how many changes the cache had seen when the lookup was sent. */
   readonly changeCount?: number;
 }
@@ -66,7 +73,12 @@ export interface Mark {
   /** Number of changes seen so far. */
   readonly changeCount: number;
   readonly requestedAtMs: number;
+  /** A log index that the response will reflect. */
+  readonly index: number;
 }
+
+/** For a listener that is told of every change. */
+const allTopics: Watch = { since: 0, state: "active" };
 
 export class MetadataCache implements ChangeListener {
   /**
@@ -86,13 +98,20 @@ export class MetadataCache implements ChangeListener {
    */
   readonly #renamed: LastChanges<InodeId>;
   readonly #relisted: LastChanges<InodeId>;
+  /** The directory in which each inode was last found, and the log index of that read. */
+  readonly #places: Lru<InodeId, { readonly parent: InodeId; readonly index: number }>;
+  readonly #watches: Pick<Watches, "forOpen" | "forCache">;
+  /** The highest log index that this client has heard of. */
+  #latestIndex = 0;
   #changeCount = 0;
   #live = false;
   /** The change feed has delivered every change made before this monotonic time. */
   #confirmedMs = Number.NEGATIVE_INFINITY;
 
-  constructor(clock: Clock, capacity = 100_000) {
+  constructor(clock: Clock, capacity = 100_000, watches?: Watches) {
     this.#clock = clock;
+    this.#watches = watches ?? { forOpen: () => undefined, forCache: () => allTopics };
+    this.#places = lru(capacity);
     this.#statuses = lru(capacity);
     this.#names = lru(capacity);
     this.#changed = new LastChanges(capacity);
@@ -118,7 +137,8 @@ export class MetadataCache implements ChangeListener {
   }
 
   /** Records that all changes acknowledged before monotonic time `atMs` have been received. */
-  onConfirmed(atMs: number): void {
+  onConfirmed(atMs: number, index = 0): void {
+    this.#latestIndex = Math.max(this.#latestIndex, index);
     this.#confirmedMs = Math.max(this.#confirmedMs, atMs);
   }
 
@@ -126,6 +146,7 @@ export class MetadataCache implements ChangeListener {
   onGap(index: number): void {
     this.#statuses.clear();
     this.#names.clear();
+    this.#places.clear();
     const at = this.#countChange(index);
     for (const changes of [this.#changed, this.#renamed, this.#relisted]) changes.noteAll(at);
   }
@@ -135,11 +156,22 @@ export class MetadataCache implements ChangeListener {
    * it before sending a request whose response will be cached.
    */
   mark(): Mark {
-    return { changeCount: this.#changeCount, requestedAtMs: this.#clock.monotonicMs() };
+    const requestedAtMs = this.#clock.monotonicMs();
+    return { changeCount: this.#changeCount, requestedAtMs, index: this.#latestIndex };
+  }
+
+  /** Watches a file that was opened with `status`, which reflects at least log index `since`. */
+  watchOpened({ inode, version }: FileStatus, since: number): void {
+    const entry = this.#statuses.peek(inode);
+    const index = entry?.value.version === version && entry.value.nlink > 0 ? entry.index : 0;
+    this.#watches.forOpen(inodeTopic(inode), Math.max(index, since));
   }
 
   status(inode: InodeId): FileStatus | undefined {
-    return this.#fresh(this.#statuses, inode)?.value;
+    const entry = this.#fresh(this.#statuses, inode);
+    const isMoved =
+      entry?.linkedAtIndex !== undefined && this.#renamed.get(inode).index > entry.linkedAtIndex;
+    return isMoved ? undefined : entry?.value;
   }
 
   /**
@@ -166,11 +198,40 @@ export class MetadataCache implements ChangeListener {
 
   /** Caches the status returned by a read. */
   putStatus(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
+    this.#latestIndex = Math.max(this.#latestIndex, index);
     if (status.attributesPending === true) return;
     if (this.onStatus?.(status, index) === true) return;
     if (index < this.#changed.get(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
-    this.#statuses.set(status.inode, { value: status, index, requestedAtMs });
+    this.#setStatus(status, { index, requestedAtMs });
+  }
+
+  #setStatus(value: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
+    const { inode, kind, nlink } = value;
+    const place = kind !== "directory" && nlink === 1 ? this.#places.peek(inode) : undefined;
+    if (place !== undefined && this.#renamed.get(inode).index <= place.index) {
+      const watch = this.#watches.forCache(directoryTopic(place.parent), index);
+      // Otherwise the file may have left the directory before the watch began.
+      if (watch.since <= place.index) {
+        this.#statuses.set(inode, {
+          value,
+          index,
+          requestedAtMs,
+          watch,
+          linkedAtIndex: place.index,
+        });
+        return;
+      }
+    }
+    const watch = this.#watches.forCache(inodeTopic(inode), index);
+    this.#statuses.set(inode, { value, index, requestedAtMs, watch });
+  }
+
+  #setName(parent: InodeId, name: string, value: InodeId, at: ResponseFreshness): void {
+    const { index, requestedAtMs } = at;
+    const watch = this.#watches.forCache(directoryTopic(parent), index);
+    this.#names.set(nameKey(parent, name), { value, index, requestedAtMs, watch });
+    this.#places.set(value, { parent, index });
   }
 
   putName(
@@ -182,14 +243,15 @@ export class MetadataCache implements ChangeListener {
     const key = nameKey(parent, name);
     if (index < this.#changed.get(key).index) return;
     if (index < (this.#names.get(key)?.index ?? 0)) return;
-    this.#names.set(key, { value: inode, index, requestedAtMs });
+    this.#setName(parent, name, inode, { index, requestedAtMs });
   }
 
   /** Caches that a name does not exist, unless the name has changed since the lookup was sent. */
-  putAbsence(parent: InodeId, name: string, { changeCount, requestedAtMs }: Mark): void {
+  putAbsence(parent: InodeId, name: string, { changeCount, requestedAtMs, index }: Mark): void {
     const key = nameKey(parent, name);
     if (this.#live && this.#changed.get(key).changeCount <= changeCount) {
-      this.#names.set(key, { value: undefined, index: 0, requestedAtMs, changeCount });
+      const watch = this.#watches.forCache(directoryTopic(parent), index);
+      this.#names.set(key, { value: undefined, index, requestedAtMs, changeCount, watch });
     }
   }
 
@@ -204,7 +266,7 @@ export class MetadataCache implements ChangeListener {
     if (status.attributesPending === true) return;
     // Do not replace a status that survived the invalidation: it is at least as new as this one.
     if (!isNews || this.#statuses.get(status.inode) !== undefined) return;
-    this.#statuses.set(status.inode, { value: status, index: index - 1, requestedAtMs });
+    this.#setStatus(status, { index: index - 1, requestedAtMs });
   }
 
   putNameResult(parent: InodeId, name: string, inode: InodeId, at: ResponseFreshness): void {
@@ -213,7 +275,7 @@ export class MetadataCache implements ChangeListener {
     const isNews = index > this.#changed.get(key).index;
     this.invalidateName(parent, name, index);
     if (!isNews || this.#names.get(key) !== undefined) return;
-    this.#names.set(key, { value: inode, index: index - 1, requestedAtMs });
+    this.#setName(parent, name, inode, { index: index - 1, requestedAtMs });
   }
 
   /** Caches the updated file attributes that the master attaches to a command's response. */
@@ -222,7 +284,6 @@ export class MetadataCache implements ChangeListener {
     { commands, results, requestedAtMs }: Parameters<PostOpAttributesListener>[1],
   ): void {
     const at = { index, requestedAtMs };
-    for (const status of statuses) this.putStatus(status, at);
     for (const place of named) {
       const command = commands[place];
       const result = results[place];
@@ -231,6 +292,7 @@ export class MetadataCache implements ChangeListener {
         this.putName(command.parent, command.name, result.status.inode, at);
       }
     }
+    for (const status of statuses) this.putStatus(status, at);
   }
 
   /** Records a change committed at `index` by any client. */
@@ -253,7 +315,8 @@ export class MetadataCache implements ChangeListener {
     const key = nameKey(parent, name);
     this.#changed.note(key, this.#countChange(index));
     const entry = this.#names.get(key);
-    if (entry !== undefined && entry.index < index) this.#names.delete(key);
+    if (entry !== undefined && (entry.value === undefined || entry.index < index))
+      this.#names.delete(key);
   }
 
   #fresh<K extends string | number, T>(
@@ -272,11 +335,17 @@ export class MetadataCache implements ChangeListener {
       return undefined;
     }
     const isConfirmed = this.#live && nowMs - this.#confirmedMs < blindLifetimeMs;
-    return isConfirmed || (ageMs < blindLifetimeMs && !isAbsence) ? entry : undefined;
+    const { state, since } = entry.watch;
+    // A watch that was refused starts again from a later index.
+    const isCovered = since <= Math.min(entry.index, entry.linkedAtIndex ?? Infinity);
+    if (isConfirmed && state === "active" && isCovered) return entry;
+    const willBeWatched = isConfirmed && state !== "refused";
+    return ageMs < blindLifetimeMs && (!isAbsence || willBeWatched) ? entry : undefined;
   }
 
   /** Counts a newly seen change and returns its logical time. */
   #countChange(index: number): ChangeTime {
+    this.#latestIndex = Math.max(this.#latestIndex, index);
     return { index, changeCount: ++this.#changeCount };
   }
 }

@@ -1,21 +1,24 @@
 /**
  * Subscribes to a master's stream of metadata changes (the change feed), and tells a listener what
- * changed and how up to date the feed is. After a failure it switches to the next master, and the
- * changes made in between count as missed.
+ * changed and how up to date the feed is. After a failure it continues at the next master, which
+ * replays the changes made in between. It returns to its first master once that has recovered.
  *
  * Invariants
  * 1. The feed is confirmed as up to date at time t only if its master has served a linearizable
  *    read sent at t. A paused or partitioned master cannot do that.
  * 2. The confirmation also waits until the feed has delivered all changes that the read reflects,
  *    because the read's response can overtake queued changes.
- * 3. A feed unconfirmed for `feedSilenceMs` counts as lost, even if it is still connected.
+ * 3. A feed whose confirmation takes `feedSilenceMs` counts as lost, even if it is still connected.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, type Position, rootInodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { idOfTopic, kindOfTopic, type Topic } from "../../rpc/protocol/master/feed.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
+import type { Watches } from "./watches.ts";
 
 export interface ChangeListener {
   /** Called with the changes that were committed at log index `index`. */
@@ -39,177 +42,211 @@ export interface ChangeListener {
   onLive(live: boolean, index: number): void;
   /**
    * Called when the feed is known to be up to date as of monotonic time `atMs`: it has delivered
-   * every change that was acknowledged between its start (`onLive`) and that time.
+   * every change of its active topics that was acknowledged before that time, up to log index `index`.
    */
-  onConfirmed(atMs: number): void;
+  onConfirmed(atMs: number, index: number): void;
 }
 
-/** The subscription counts as lost if it has not been confirmed to be up to date for this long. */
+/** The subscription counts as lost if a confirmation takes this long. */
 export const feedSilenceMs = 1000;
-/**
- * How often to check that the feed is up to date. Several checks fit in `feedSilenceMs`, so a late
- * response does not end the subscription.
- */
-export const confirmIntervalMs = 300;
+/** How often to check that the feed is up to date. Caches trust it for `feedSilenceMs`. */
+const confirmIntervalMs = 300;
+/** The interval after `idleAfterMs` without use of a cache. It still keeps directory leases valid. */
+const idleIntervalMs = 2000;
+export const idleAfterMs = 30_000;
+/** The shortest interval, at which urgent topics are sent. */
+const urgentIntervalMs = 25;
 const retryPauseMs = 200;
-/** Timeout of the first request, which may have to connect. */
+/** Timeout of the first confirmation, which may have to connect. */
 const firstAnswerMs = 3000;
+const returnIntervalMs = 10_000;
+
+type Master = Pick<RpcClient, "address" | "call" | "stream">;
+
+interface FeedOptions {
+  /** The masters, in the order of preference. */
+  readonly masters: readonly Master[];
+  readonly watches: Watches;
+  readonly listener: ChangeListener;
+  readonly clock: Clock;
+  readonly logger: Logger;
+}
+
+let lastSubscription = 0;
 
 export class ChangeFeed {
-  readonly #masters: readonly Pick<RpcClient, "address" | "call" | "stream">[];
-  readonly #listener: ChangeListener;
-  readonly #clock: Clock;
-  readonly #logger: Logger;
-  readonly #stop = new AbortController();
+  readonly #options: FeedOptions;
   readonly #done: Promise<void>;
+  readonly #stop = new AbortController();
+  #current: Subscription | undefined;
 
-  constructor(options: {
-    masters: readonly Pick<RpcClient, "address" | "call" | "stream">[];
-    listener: ChangeListener;
-    clock: Clock;
-    logger: Logger;
-  }) {
-    this.#masters = options.masters;
-    this.#listener = options.listener;
-    this.#clock = options.clock;
-    this.#logger = options.logger;
+  constructor(options: FeedOptions) {
+    this.#options = options;
+    options.watches.onWanted = (isUrgent) => this.#current?.hurry(isUrgent);
     this.#done = this.#follow();
   }
 
   async close(): Promise<void> {
     this.#stop.abort();
+    this.#current?.over.abort();
     await this.#done;
   }
 
   async #follow(): Promise<void> {
+    const { masters, watches, listener, clock, logger } = this.#options;
     const { signal } = this.#stop;
-    for (let turn = 0; !signal.aborted; turn++) {
-      const master = this.#masters[turn % this.#masters.length]!;
-      const over = new AbortController();
-      const end = () => over.abort();
-      signal.addEventListener("abort", end, { once: true });
-      let progress: FeedProgress | undefined;
-      try {
-        const requestedAtMs = this.#clock.monotonicMs();
-        const { appliedIndex } = await fetchIndexes(master, firstAnswerMs, over.signal);
-        const items = master.stream(masterApi.subscribe, { after: appliedIndex }, over);
-        // Report the feed as live: the stream either delivers every change after `appliedIndex` or
-        // fails.
-        this.#listener.onLive(true, appliedIndex);
-        progress = new FeedProgress({
-          index: appliedIndex,
-          confirmedMs: requestedAtMs,
-          clock: this.#clock,
-          onConfirmed: (atMs) => this.#listener.onConfirmed(atMs),
-          onSilence: end,
-        });
-        void this.#confirmLoop(master, progress, over.signal);
-        for await (const item of items) {
-          if (item.kind === "gap") this.#listener.onGap(item.index);
-          else this.#listener.onChange(item);
-          progress.reaches(item.index);
-        }
-      } catch (error) {
-        if (signal.aborted) return;
-        this.#logger.debug({ master: master.address, error: String(error) }, "change feed lost");
-      } finally {
-        over.abort();
-        signal.removeEventListener("abort", end);
-        progress?.end();
-      }
-      if (progress !== undefined) this.#listener.onLive(false, progress.index);
-      await sleepOn(this.#clock, retryPauseMs, signal);
+    for (let place = 0; !signal.aborted; ) {
+      const master = masters[place]!;
+      const subscription = (this.#current = new Subscription(master, this.#options));
+      const returning = place > 0 && this.#untilFirstRecovers(subscription.over);
+      await subscription.run().catch((error: unknown) => {
+        logger.debug({ master: master.address, error: String(error) }, "change feed lost");
+      });
+      if (signal.aborted) return;
+      watches.restart(subscription.confirmedIndex ?? 0);
+      if (subscription.confirmedIndex !== undefined)
+        listener.onLive(false, subscription.confirmedIndex);
+      const returns = await returning;
+      place = returns ? 0 : (place + 1) % masters.length;
+      if (!returns) await sleepOn(clock, retryPauseMs, signal);
     }
   }
 
-  /**
-   * Periodically asks the master for the log index of its latest change. Once the feed has
-   * delivered that index, it is known to be up to date as of the time of the request.
-   */
-  async #confirmLoop(
-    master: Pick<RpcClient, "call">,
-    progress: FeedProgress,
-    signal: AbortSignal,
-  ): Promise<void> {
+  /** Ends a subscription, and returns true, once the first master serves linearizable reads. */
+  async #untilFirstRecovers(over: AbortController): Promise<boolean> {
+    const { masters, clock } = this.#options;
+    const { signal } = over;
+    const request = { inode: rootInodeId, consistency: "linearizable" } as const;
+    const limits = { deadlineMs: feedSilenceMs, signal };
+    for (;;) {
+      await sleepOn(clock, returnIntervalMs, signal);
+      if (signal.aborted) return false;
+      const response = await masters[0]!.call(masterApi.getStatus, request, limits).catch(() => {});
+      if (response === undefined) continue;
+      over.abort();
+      return true;
+    }
+  }
+}
+
+/** One subscription at one master. */
+class Subscription {
+  readonly over = new AbortController();
+  /** All changes of the active topics up to this log index were delivered. */
+  confirmedIndex: number | undefined;
+  readonly #id = ++lastSubscription;
+  readonly #master: Master;
+  readonly #options: FeedOptions;
+  #streamIndex = 0;
+  #onItem: () => void = () => undefined;
+  #isUrgent = false;
+  #isIdle = false;
+  /** Ends the current pause between confirmations. */
+  #wake: () => void = () => undefined;
+
+  constructor(master: Master, options: FeedOptions) {
+    this.#master = master;
+    this.#options = options;
+    this.over.signal.addEventListener("abort", () => {
+      this.#onItem();
+      this.#wake();
+    });
+  }
+
+  /** Runs until the subscription is lost or `over` is aborted. */
+  async run(): Promise<void> {
+    const parts = [this.#receive(), this.#confirmLoop()];
+    await Promise.race(parts).finally(() => this.over.abort());
+  }
+
+  /** Brings the next confirmation forward for an urgent topic, or at the end of an idle period. */
+  hurry(isUrgent: boolean): void {
+    this.#isUrgent ||= isUrgent;
+    if (isUrgent || this.#isIdle) this.#wake();
+  }
+
+  async #receive(): Promise<void> {
+    const { listener, watches } = this.#options;
+    for await (const item of this.#master.stream(
+      masterApi.subscribe,
+      { id: this.#id },
+      this.over,
+    )) {
+      if (this.over.signal.aborted) return;
+      if (item.kind === "gap") listener.onGap(item.index);
+      else {
+        watches.refuse(item.dropped ?? []);
+        listener.onChange(item);
+      }
+      this.#streamIndex = item.index;
+      this.#onItem();
+    }
+  }
+
+  async #confirmLoop(): Promise<void> {
+    const { clock, watches } = this.#options;
+    const { signal } = this.over;
     while (!signal.aborted) {
-      const requestedAtMs = this.#clock.monotonicMs();
+      const limitMs = this.confirmedIndex === undefined ? firstAnswerMs : feedSilenceMs;
+      const cancel = clock.after(limitMs, () => this.over.abort());
       try {
-        const { feedIndex } = await fetchIndexes(master, feedSilenceMs, signal);
-        progress.confirm(feedIndex, requestedAtMs);
-      } catch {
-        // No leader, or the master is unreachable. Retry until the feed times out.
+        while (!(await this.#confirm(limitMs))) await sleepOn(clock, retryPauseMs, signal);
+      } finally {
+        cancel();
       }
-      await sleepOn(this.#clock, confirmIntervalMs, signal);
-    }
-  }
-}
-
-/** Tracks the progress and confirmations of one subscription. */
-class FeedProgress {
-  /** All changes up to this log index were delivered. */
-  index: number;
-  /** Up-to-date checks that are waiting for the feed to deliver log index `index`, oldest first. */
-  readonly #ahead: { readonly index: number; readonly requestedAtMs: number }[] = [];
-  readonly #clock: Clock;
-  readonly #onConfirmed: (atMs: number) => void;
-  readonly #onSilence: () => void;
-  #cancel: () => void = () => undefined;
-  #isOver = false;
-
-  constructor(options: {
-    index: number;
-    confirmedMs: number;
-    clock: Clock;
-    onConfirmed: (atMs: number) => void;
-    /** Called when the feed has not been confirmed for `feedSilenceMs`. */
-    onSilence: () => void;
-  }) {
-    this.index = options.index;
-    this.#clock = options.clock;
-    this.#onConfirmed = options.onConfirmed;
-    this.#onSilence = options.onSilence;
-    this.#confirmed(options.confirmedMs);
-  }
-
-  reaches(index: number): void {
-    this.index = Math.max(this.index, index);
-    while (this.#ahead.length > 0 && this.#ahead[0]!.index <= this.index) {
-      this.#confirmed(this.#ahead.shift()!.requestedAtMs);
+      await sleepOn(clock, urgentIntervalMs, signal);
+      if (this.#isUrgent || signal.aborted) continue;
+      this.#isIdle = !watches.hasUnsent && clock.monotonicMs() - watches.usedMs >= idleAfterMs;
+      const pauseMs = (this.#isIdle ? idleIntervalMs : confirmIntervalMs) - urgentIntervalMs;
+      await new Promise<void>((resolve) => {
+        const cancelPause = clock.after(pauseMs, resolve);
+        this.#wake = () => {
+          cancelPause();
+          resolve();
+        };
+      });
+      this.#isIdle = false;
     }
   }
 
-  /**
-   * Records that the feed is up to date as of `requestedAtMs` once it has delivered log index
-   * `index`.
-   */
-  confirm(index: number, requestedAtMs: number): void {
-    this.#ahead.push({ index, requestedAtMs });
-    this.reaches(this.index);
+  /** Sends the topic changes and confirms the feed. Returns false if that should be tried again. */
+  async #confirm(deadlineMs: number): Promise<boolean> {
+    const { clock, watches, listener } = this.#options;
+    const { signal } = this.over;
+    signal.throwIfAborted();
+    this.#isUrgent = false;
+    const requestedAtMs = clock.monotonicMs();
+    const changes = watches.changes();
+    const response = await this.#master
+      .call(masterApi.confirmFeed, { id: this.#id, ...changes }, { deadlineMs, signal })
+      .catch((error: unknown) => {
+        // Wait out an election, rather than send all topics to another master.
+        if (this.confirmedIndex === undefined) throw error;
+      });
+    if (response === undefined) return false;
+    const { appliedIndex: index, feedIndex, missed, refused } = response;
+    while (this.#streamIndex < feedIndex && !signal.aborted) {
+      await new Promise<void>((resolve) => {
+        this.#onItem = resolve;
+      });
+    }
+    signal.throwIfAborted();
+    if (!watches.confirmed(changes, response))
+      throw new WeirError("PermissionDenied", "Cannot watch the session: the master refused");
+    if (this.confirmedIndex === undefined) listener.onLive(true, index);
+    this.confirmedIndex = index;
+    if (missed === undefined) listener.onGap(index);
+    for (const change of missed ?? []) listener.onChange(change);
+    this.#assumeChanged(refused.concat(watches.sweep(index)), index);
+    listener.onConfirmed(requestedAtMs, index);
+    return true;
   }
 
-  end(): void {
-    this.#isOver = true;
-    this.#cancel();
+  /** Reports the inodes that are not watched as changed, so that open files check for themselves. */
+  #assumeChanged(topics: readonly Topic[], index: number): void {
+    const inodes = topics
+      .filter((topic) => kindOfTopic(topic) === "inode")
+      .map((topic) => idOfTopic(topic) as InodeId);
+    if (inodes.length > 0) this.#options.listener.onChange({ index, inodes });
   }
-
-  #confirmed(atMs: number): void {
-    if (this.#isOver) return;
-    this.#onConfirmed(atMs);
-    this.#cancel();
-    const leftMs = Math.max(0, atMs + feedSilenceMs - this.#clock.monotonicMs());
-    this.#cancel = this.#clock.after(leftMs, this.#onSilence);
-  }
-}
-
-/**
- * Fetches, with a linearizable read, a master's last applied log index and the index of the last
- * change that it published on its feed.
- */
-async function fetchIndexes(
-  master: Pick<RpcClient, "call">,
-  deadlineMs: number,
-  signal: AbortSignal,
-): Promise<{ appliedIndex: number; feedIndex: number }> {
-  const request = { inode: rootInodeId, consistency: "linearizable" } as const;
-  return master.call(masterApi.getStatus, request, { deadlineMs, signal });
 }

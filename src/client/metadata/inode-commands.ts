@@ -1,32 +1,32 @@
 /**
- * Commands that change names and attributes of inodes.
+ * The operations of `InodeClient` that change names and attributes of inodes.
  *
  * Invariant (read-your-writes): a command updates the cache before the call returns.
  */
 import { hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
-import type { InodeId, TreeOpId, WriteId } from "../../lib/ids.ts";
+import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { type FileStatus, maxNameBytes, type WriteType } from "../../rpc/protocol/namespace.ts";
-import type { AttributeChanges, RenameOptions, NodeOptions, XattrMode } from "../file-system.ts";
-import type { InodeMetadata } from "./inode-metadata.ts";
-import type { ResponseFreshness, MetadataCache } from "./cache.ts";
-import type { SharedFile } from "../files/open-file.ts";
+import type { AttributeChanges, RenameOptions, NodeOptions, Ownership } from "../file-system.ts";
+import { InodeMetadata } from "./inode-metadata.ts";
+import { cannotUpdate, type InodeUpdate } from "./inode-updates.ts";
+import type { ResponseFreshness } from "./cache.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
-import type { DeepPlace, PathPlace } from "../path-names.ts";
-import type { Session } from "../session/session.ts";
-import type { InodeClientOptions } from "../shared-parts.ts";
+import type { RelativePath, PathPlace } from "../path-names.ts";
+import type { Executed, Session } from "../session/session.ts";
+import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import { untilRemoved } from "./until-removed.ts";
 import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
-import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { Observation } from "../../rpc/protocol/conflicts.ts";
 import { type RetryLimits, retryWhileBusy } from "../retry-while-busy.ts";
 import { untilApplied } from "../write/until-persisted.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { Done } from "../../rpc/protocol/command-result.ts";
 
 /** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
 const maxRenames = 8;
 
-export interface NewInode extends NodeOptions {
+export interface NewInode extends NodeOptions, Pick<CommandOf<"create">, "partOf" | "joins"> {
   /** Fail with `AlreadyExists` when the name is taken. */
   readonly exclusive: boolean;
   /** Also acquire the write lease. */
@@ -67,32 +67,23 @@ export interface PruneOptions {
   readonly whenEmpty?: boolean | undefined;
 }
 
-export class InodeCommands {
+export abstract class InodeCommands extends InodeMetadata {
   readonly #session: Session;
   readonly #limits: RetryLimits;
-  readonly #cache: MetadataCache;
-  readonly #metadata: InodeMetadata;
-  readonly #files: ReadonlyMap<InodeId, SharedFile>;
   /** Write type for new files when neither the caller nor a path policy sets one. */
   readonly #ownWriteType: WriteType | undefined;
 
-  /** `files` are the files open in this client. */
-  constructor(
-    { masters, session, cache, config, clock }: InodeClientOptions,
-    metadata: InodeMetadata,
-    files: ReadonlyMap<InodeId, SharedFile>,
-  ) {
+  constructor(options: InodeClientOptions, shared: SharedParts) {
+    super(options, shared);
+    const { masters, session, config, clock } = options;
     const { writeType, operationTimeoutMs } = config.client;
     this.#limits = { clock, operationTimeoutMs, outages: masters.outages };
     this.#session = session;
-    this.#cache = cache;
-    this.#metadata = metadata;
-    this.#files = files;
     this.#ownWriteType = writeType === "ASYNC_THROUGH" ? undefined : writeType;
   }
 
   /** Creates an inode. Without `exclusive`, may return the existing one. */
-  async create(
+  async createInode(
     parent: InodeId,
     name: string,
     options: NewInode,
@@ -100,58 +91,95 @@ export class InodeCommands {
     readonly status: FileStatus;
     readonly writeId: WriteId | undefined;
     readonly token: BlockToken | undefined;
+    /** For a part, the inode under which its block files are stored. */
+    readonly blockFileInode?: InodeId | undefined;
   }> {
     const { kind: fileKind, mode, uid, gid, umask, target, rdev, lease, exclusive } = options;
     const own = fileKind === "file" ? this.#ownWriteType : undefined;
-    const { writeType = own, unnamed } = options;
+    const { writeType = own, unnamed, partOf, joins } = options;
     const draft = (lease && unnamed !== true) || undefined;
     const byDefault = options.writeType === undefined && own !== undefined ? true : undefined;
-    const wantsLease = this.#metadata.leases?.wantsNewDirectories === true;
+    const wantsLease = this.leases?.wantsNewDirectories === true;
     const created = this.#session.execute(
       {
-        ...{ kind: "create", parent, name, fileKind, mode, uid, gid, target },
-        ...{ lease, exclusive, writeType, rdev, umask, byDefault, draft, unnamed },
+        kind: "create",
+        parent,
+        name,
+        fileKind,
+        mode,
+        uid,
+        gid,
+        target,
+        lease,
+        exclusive,
+        writeType,
+        rdev,
+        umask,
+        byDefault,
+        draft,
+        unnamed,
+        partOf,
+        joins,
         ...(fileKind === "directory" && wantsLease && { leaseDirectory: true }),
       },
       `Cannot create "${name}" in directory ${parent}`,
     );
-    const { status, writeId, token, ...at } = await created.catch((error: unknown) => {
+    const { status, writeId, token, inode, ...at } = await created.catch((error: unknown) => {
       // Drop any negative cache entry now, because the caller will look the name up next.
-      if (hasCode(error, "AlreadyExists")) this.#cache.forgetName(parent, name);
+      if (hasCode(error, "AlreadyExists")) this.cache.forgetName(parent, name);
       throw error;
     });
-    if (unnamed === true) return { status: status!, writeId, token };
+    if (unnamed === true) return { status, writeId, token, blockFileInode: inode };
     return { status: this.#cacheNewName(parent, name, status, at), writeId, token };
   }
 
-  async publish(inode: InodeId, place: DeepPlace, options: PublishOptions): Promise<Published> {
+  async makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
+    const making = { ...options, lease: false, exclusive: true };
+    return (await this.createInode(parent, name, making)).status;
+  }
+
+  mkdir(parent: InodeId, name: string, options: Ownership): Promise<FileStatus> {
+    return this.makeNode(parent, name, { ...options, kind: "directory" });
+  }
+
+  /**
+   * Links a file that was created without a name (like O_TMPFILE) into a directory. The file must
+   * be flushed and still open.
+   * @throws WeirError `VersionConflict` if the file currently at that name does not match
+   *   `expected`
+   */
+  async publish(inode: InodeId, place: RelativePath, options: PublishOptions): Promise<Published> {
     const { parent, name, below } = place;
     const operation = `Cannot write "${below?.at(-1) ?? name}"`;
-    const { status, id, ...at } = await this.#execute(
+    const { status, replaced, ...at } = await this.#execute(
       { kind: "publish", inode, parent, name, below, ...options },
       operation,
     );
-    if (status?.nlink === 0) {
-      return { status: await this.#untilApplied(inode, place, operation), isNew: id === undefined };
-    }
-    if (id !== undefined) this.#cache.invalidateStatus(id as InodeId, at.index);
+    const isNew = replaced === undefined;
+    if (status.nlink === 0)
+      return { status: await this.#untilApplied(inode, place, operation), isNew };
+    if (!isNew) this.cache.invalidateStatus(replaced, at.index);
     if (below?.[0] !== undefined) {
       this.#invalidateName(parent, name, at.index);
-      this.#cache.putResult(status!, at);
-      return { status: status!, isNew: id === undefined };
+      this.cache.putResult(status, at);
+      return { status, isNew };
     }
-    return { status: this.#cacheNewName(parent, name, status, at), isNew: id === undefined };
+    return { status: this.#cacheNewName(parent, name, status, at), isNew };
   }
 
-  async putMarker(place: Required<DeepPlace>, options: MarkerOptions): Promise<FileStatus> {
+  /**
+   * Gives the directory at `place` an S3 directory marker, creating it and any missing parents.
+   * @throws WeirError `VersionConflict` if `exclusive` is set and the marker exists; `NotDirectory`
+   */
+  async putMarker(place: Required<RelativePath>, options: MarkerOptions): Promise<FileStatus> {
     const { parent, name, below } = place;
     const { status, ...at } = await this.#session.execute(
       { kind: "putMarker", parent, name, below, ...options },
       `Cannot write "${below.at(-1) ?? name}/"`,
     );
     this.#invalidateName(parent, name, at.index);
-    this.#cache.putResult(status!, at);
-    return status!;
+    this.cache.putResult(status, at);
+    return status;
   }
 
   /** See the command `unlinkConditionally`. `receipt` is its unnamed file. */
@@ -171,14 +199,14 @@ export class InodeCommands {
   }
 
   /** Executes a command that may have to wait for another client's write lease. */
-  #execute(command: ClientCommand, operation: string): ReturnType<Session["execute"]> {
+  #execute<C extends ClientCommand>(command: C, operation: string): Promise<Executed<C>> {
     return retryWhileBusy(this.#limits, () => this.#session.execute(command, operation));
   }
 
   async #untilApplied(inode: InodeId, place: PathPlace, operation: string): Promise<FileStatus> {
-    const poll = () => this.#metadata.read(masterApi.awaitConditional, { inode });
+    const poll = () => this.read(masterApi.awaitConditional, { inode });
     const { status, appliedIndex } = await untilApplied(poll, this.#limits, operation);
-    this.#cache.invalidateStatus(inode, appliedIndex);
+    this.cache.invalidateStatus(inode, appliedIndex);
     this.#invalidateName(place.parent, place.name, appliedIndex);
     return status;
   }
@@ -188,18 +216,16 @@ export class InodeCommands {
       { kind: "link", inode, parent, name },
       `Cannot link inode ${inode} as "${name}"`,
     );
-    if (status === undefined) this.#cache.invalidateStatus(inode, at.index);
-    const linked = status ?? (await this.#metadata.freshStatus(inode));
-    return this.#cacheNewName(parent, name, linked, at);
+    return this.#cacheNewName(parent, name, status, at);
   }
 
   async unlink(parent: InodeId, name: string): Promise<void> {
     // The masters must retain the inode if this client has it open. Skip the lookup if no files are
     // open at all.
     const file =
-      this.#files.size === 0
+      this.shared.files.size === 0
         ? undefined
-        : this.#files.get((await this.#metadata.lookup(parent, name)).inode);
+        : this.shared.files.get((await this.lookup(parent, name)).inode);
     const { index, status } = await this.#session.execute(
       { kind: "unlink", parent, name, held: file !== undefined },
       `Cannot remove "${name}" from directory ${parent}`,
@@ -216,13 +242,18 @@ export class InodeCommands {
     this.#invalidateName(parent, name, index);
   }
 
-  async prune(place: PathPlace, found: FileStatus, options: PruneOptions): Promise<void> {
+  /**
+   * Removes the file or empty directory at `place`, whose status is `found`. Also removes implicit
+   * parent directories (S3 key prefixes) that become empty. The cache learns of those
+   * removals only through the masters' change notifications.
+   */
+  async prune(place: PathPlace, found: FileStatus, options: PruneOptions = {}): Promise<void> {
     const { parent, name } = place;
     const { inode, version, kind } = found;
-    const file = this.#files.get(inode);
+    const file = this.shared.files.get(inode);
     // The masters retain an open file, which must not apply to a file that has replaced it.
     const expected = file !== undefined ? { inode, version } : undefined;
-    const { index, status } = await this.#session.execute(
+    const { index, status }: Done & ResponseFreshness = await this.#session.execute(
       kind === "directory"
         ? { kind: "rmdir", parent, name, prune: true, whenEmpty: options.whenEmpty }
         : {
@@ -248,12 +279,12 @@ export class InodeCommands {
   async deleteTree(parent: InodeId, name: string): Promise<void> {
     const operation = `Cannot remove "${name}" from directory ${parent}`;
     const command = { kind: "deleteTree", parent, name, inSteps: true } as const;
-    const { index, id } = await this.#session.execute(command, operation);
+    const { index, treeOp } = await this.#session.execute(command, operation);
     this.#invalidateName(parent, name, index);
-    if (id === undefined) return;
-    const endIndex = await untilRemoved(id as TreeOpId, operation, this.#metadata);
+    if (treeOp === undefined) return;
+    const endIndex = await untilRemoved(treeOp, operation, this);
     if (endIndex !== undefined) this.#invalidateName(parent, name, endIndex);
-    else if (await this.#metadata.lookup(parent, name).catch(undefinedOn("NotFound"))) {
+    else if (await this.lookup(parent, name).catch(undefinedOn("NotFound"))) {
       throw new WeirError(
         "Unavailable",
         `${operation}: it still exists, and the masters no longer have the result of the removal; try again`,
@@ -261,7 +292,7 @@ export class InodeCommands {
     }
   }
 
-  async rename(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
+  async rename(source: PathPlace, target: PathPlace, options: RenameOptions = {}): Promise<void> {
     await this.#publishBeforeRename(source);
     for (let attempt = 1, mayRetry = true; ; attempt++) {
       try {
@@ -284,17 +315,17 @@ export class InodeCommands {
    * must not replace it with incomplete content.
    */
   async #publishBeforeRename({ parent, name }: PathPlace): Promise<void> {
-    if (this.#files.size === 0) return;
-    const source = await this.#metadata.lookup(parent, name).catch(() => undefined);
+    if (this.shared.files.size === 0) return;
+    const source = await this.lookup(parent, name).catch(() => undefined);
     if (source === undefined) return;
-    await this.#files.get(source.inode)?.writer?.flush({ release: false, sync: false });
+    await this.shared.files.get(source.inode)?.writer?.flush({ release: false, sync: false });
   }
 
   /** Recomputes the masters' depth estimate for each tree. Returns whether any was too high. */
   async #wereTooHigh(places: readonly PathPlace[]): Promise<boolean> {
     const lowered = places.map(async ({ parent, name }) => {
-      const { inode } = await this.#metadata.lookup(parent, name);
-      return this.#lowerHeights(await this.#metadata.freshStatus(inode));
+      const { inode } = await this.lookup(parent, name);
+      return this.#lowerHeights(await this.freshStatus(inode));
     });
     return (await Promise.all(lowered)).includes(true);
   }
@@ -310,17 +341,17 @@ export class InodeCommands {
     let isLowered = false;
     try {
       const below: InodeId[] = [];
-      for await (const { status } of this.#metadata.list(directory)) {
+      for await (const { status } of this.entries(directory)) {
         if (status.kind !== "directory") continue;
         if (below.push(status.inode) > maxLoweredDirectories) return isLowered;
         if (await this.#lowerHeights(status)) isLowered = true;
       }
       const operation = `Cannot measure the depth of directory ${directory}`;
-      const { id } = await this.#session.execute(
+      const { isLower } = await this.#session.execute(
         { kind: "lowerHeight", directory, below },
         operation,
       );
-      return isLowered || id === 1;
+      return isLowered || isLower;
     } catch (error) {
       // Only a concurrent change makes a retry worthwhile. Other errors would recur.
       return isLowered || hasCode(error, "Stale", "NotFound");
@@ -328,7 +359,7 @@ export class InodeCommands {
   }
 
   async #renameOnce(source: PathPlace, target: PathPlace, options: RenameOptions): Promise<void> {
-    const { index, status, id } = await this.#session.execute(
+    const { index, status, replaced } = await this.#session.execute(
       {
         kind: "rename",
         sourceParent: source.parent,
@@ -340,13 +371,16 @@ export class InodeCommands {
       },
       `Cannot rename "${source.name}" to "${target.name}"`,
     );
-    this.#invalidateName(source.parent, source.name, index, status?.inode);
-    this.#invalidateName(target.parent, target.name, index, id as InodeId | undefined);
+    this.#invalidateName(source.parent, source.name, index, status.inode);
+    this.#invalidateName(target.parent, target.name, index, replaced);
   }
+
+  /** Does nothing, because this class commits every directory change before it returns. */
+  async syncDirectory(): Promise<void> {}
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     const { mode, uid, gid, atime, mtime, touch } = changes;
-    const writer = this.#files.get(inode)?.writer;
+    const writer = this.shared.files.get(inode)?.writer;
     const send = () =>
       this.#session.execute(
         { kind: "setAttributes", inode, mode, uid, gid, atime, mtime, touch },
@@ -355,37 +389,27 @@ export class InodeCommands {
     const setsMtime = touch === true || mtime !== undefined;
     if (!setsMtime) await writer?.committingAhead;
     const { status, ...at } = await (setsMtime && writer ? writer.setModified(send) : send());
-    if (atime !== undefined) this.#metadata.atimes.forget(inode);
+    if (atime !== undefined) this.shared.atimes.forget(inode);
     return this.#refreshed(inode, status, at);
   }
 
-  async setXattr(
-    inode: InodeId,
-    name: string,
-    value: Uint8Array,
-    how: XattrMode,
-  ): Promise<FileStatus> {
-    const { status, ...at } = await this.#session.execute(
-      { kind: "setXattr", inode, name, value, how },
-      `Cannot set attribute "${name}" of inode ${inode}`,
-    );
+  async update(inode: InodeId, change: InodeUpdate): Promise<FileStatus> {
+    const command = { ...change, inode };
+    const { status, ...at } = await this.#session.execute(command, cannotUpdate(command));
     return this.#refreshed(inode, status, at);
   }
 
-  async setProperties(inode: InodeId, properties: ClientProperties): Promise<FileStatus> {
-    const { status, ...at } = await this.#session.execute(
-      { kind: "setProperties", inode, properties },
-      `Cannot set the properties of inode ${inode}`,
-    );
-    return this.#refreshed(inode, status, at);
+  /**
+   * Evicts a file from the cache. Unlike `free`, returns 0 instead of failing if the file has been
+   * modified or deleted since it was persisted.
+   */
+  async freeIfPersisted(inode: InodeId): Promise<number> {
+    return (await this.free(inode).catch(undefinedOn("InvalidArgument", "NotFound"))) ?? 0;
   }
 
-  async removeXattr(inode: InodeId, name: string): Promise<FileStatus> {
-    const { status, ...at } = await this.#session.execute(
-      { kind: "removeXattr", inode, name },
-      `Cannot remove attribute "${name}" of inode ${inode}`,
-    );
-    return this.#refreshed(inode, status, at);
+  /** Evicts a persisted file. Returns the number of block files to be freed. */
+  async free(inode: InodeId): Promise<number> {
+    return (await this.read(masterApi.free, { inode })).blockFiles;
   }
 
   /**
@@ -394,34 +418,28 @@ export class InodeCommands {
    */
   cacheResult(command: ClientCommand, status: FileStatus | undefined, at: ResponseFreshness): void {
     if (command.kind === "setAttributes" && command.atime !== undefined) {
-      this.#metadata.atimes.forget(command.inode);
+      this.shared.atimes.forget(command.inode);
     }
     if (command.kind === "create" || command.kind === "createFile") {
-      this.#cacheNewName(command.parent, command.name, status, at);
+      this.#cacheNewName(command.parent, command.name, status!, at);
     } else if (command.kind === "unlink" || command.kind === "rmdir") {
       this.#invalidateName(command.parent, command.name, at.index, status?.inode);
     } else if (command.kind === "rename") {
       this.#invalidateName(command.sourceParent, command.sourceName, at.index, status?.inode);
       this.#invalidateName(command.targetParent, command.targetName, at.index);
-    } else if (status !== undefined) this.#cache.putResult(status, at);
+    } else if (status !== undefined) this.cache.putResult(status, at);
   }
 
   /** Updates the cache after a command created `name`. */
   #cacheNewName(
     parent: InodeId,
     name: string,
-    status: FileStatus | undefined,
+    status: FileStatus,
     at: ResponseFreshness,
   ): FileStatus {
-    if (status === undefined) {
-      throw new WeirError(
-        "ProtocolError",
-        `Cannot use the response for "${name}": it has no status`,
-      );
-    }
-    this.#cache.invalidateStatus(parent, at.index);
-    this.#cache.putResult(status, at);
-    this.#cache.putNameResult(parent, name, status.inode, at);
+    this.cache.invalidateStatus(parent, at.index);
+    this.cache.putNameResult(parent, name, status.inode, at);
+    this.cache.putResult(status, at);
     return status;
   }
 
@@ -430,22 +448,16 @@ export class InodeCommands {
    * name. Its status may be cached without the name, and is still in use if it has other links.
    */
   #invalidateName(parent: InodeId, name: string, index: number, former?: InodeId): void {
-    const inode = former ?? this.#cache.name(parent, name);
-    if (inode !== undefined && inode !== "absent") this.#cache.invalidateStatus(inode, index);
-    this.#cache.invalidateStatus(parent, index);
-    this.#cache.invalidateName(parent, name, index);
+    const inode = former ?? this.cache.name(parent, name);
+    if (inode !== undefined && inode !== "absent") this.cache.invalidateStatus(inode, index);
+    this.cache.invalidateStatus(parent, index);
+    this.cache.invalidateName(parent, name, index);
   }
 
   /** Updates the cache and the file's writer after an attribute change. */
-  async #refreshed(
-    inode: InodeId,
-    status: FileStatus | undefined,
-    at: ResponseFreshness,
-  ): Promise<FileStatus> {
-    if (status === undefined) this.#cache.invalidateStatus(inode, at.index);
-    else this.#cache.putResult(status, at);
-    const fresh = status ?? (await this.#metadata.freshStatus(inode));
-    this.#files.get(inode)?.writer?.refresh(fresh);
-    return this.#metadata.overlaid(fresh);
+  #refreshed(inode: InodeId, status: FileStatus, at: ResponseFreshness): FileStatus {
+    this.cache.putResult(status, at);
+    this.shared.files.get(inode)?.writer?.refresh(status);
+    return this.overlaid(status);
   }
 }

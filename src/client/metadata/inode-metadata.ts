@@ -1,56 +1,49 @@
 /**
- * Looks up names and attributes on behalf of one user, in the client's caches or on the masters.
+ * The queries of `InodeClient`. Looks up names and attributes on behalf of one user, in the
+ * client's caches or on the masters.
  *
  * Invariant: a cached name is returned only if the user may search its directory. The check is
  * needed because all users share the cache.
  */
-import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
-import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters } from "../caller.ts";
-import type { DirectoryEntry } from "../file-system.ts";
+import type { Capacity, DirectoryEntry } from "../file-system.ts";
 import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
 import type { MetadataCache } from "./cache.ts";
 import { noSuchName } from "./no-such-name.ts";
-import type { SharedFile } from "../files/open-file.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
-import type { PersistProgress } from "../write/until-persisted.ts";
+import { type PersistProgress, untilPersisted, untilTagged } from "../write/until-persisted.ts";
+import type { Layouts } from "../read/layouts.ts";
+import { directoryPages } from "./directory-pages.ts";
 
 const listPageSize = 500;
 
-export class InodeMetadata {
+export abstract class InodeMetadata {
   /**
-   * The user whose permissions the masters will check: undefined for the superuser, or "unknown" if
+   * The user whose permissions the masters will check, or "unknown" if
    * the client cannot tell. See `callerToMasters`.
    */
-  readonly caller: Caller | undefined | "unknown";
+  readonly identity: Actor | "unknown";
+  /** This client's directory leases, or undefined if it does not use them. */
   readonly leases: DirectoryLeases | undefined;
-  readonly atimes: SharedParts["atimes"];
-  readonly #masters: MasterConnection;
-  readonly #cache: MetadataCache;
-  readonly #holder: InodeClientOptions["leaseHolder"];
-  readonly #config: Config;
-  readonly #files: ReadonlyMap<InodeId, SharedFile>;
+  readonly layouts: Layouts;
+  protected readonly options: InodeClientOptions;
+  protected readonly shared: SharedParts;
+  protected readonly cache: MetadataCache;
 
-  /** `files` are the files open in this client. */
-  constructor(
-    options: InodeClientOptions,
-    { files, atimes }: Pick<SharedParts, "files" | "atimes">,
-  ) {
+  constructor(options: InodeClientOptions, shared: SharedParts) {
     const { masters, cache, config, caller, leaseHolder } = options;
-    this.caller = callerToMasters(caller, config.security, masters.credentials?.user);
-    this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this.caller);
-    this.#masters = masters;
-    this.#cache = cache;
-    this.#holder = leaseHolder;
-    this.#config = config;
-    this.#files = files;
-    this.atimes = atimes;
+    this.identity = callerToMasters(caller, config.security, masters.credentials?.user);
+    this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this.identity);
+    this.layouts = shared.layouts.through(masters);
+    this.options = options;
+    this.shared = shared;
+    this.cache = cache;
   }
 
   /** @throws WeirError `NotFound`, `NotDirectory` */
@@ -64,7 +57,7 @@ export class InodeMetadata {
       leased = leases.child(parent, name);
     }
     const known = leased ?? this.#cachedName(parent, name);
-    const isAllowed = leased !== undefined || this.caller === undefined;
+    const isAllowed = leased !== undefined || this.identity === "superuser";
     if (known !== undefined && (isAllowed || (await this.#maySearch(parent)))) {
       if (known === "absent") throw noSuchName(parent, name);
       const cached = this.#recentStatus(known);
@@ -72,30 +65,36 @@ export class InodeMetadata {
       // invalidation has not arrived yet.
       if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
     }
-    const mark = this.#cache.mark();
+    const mark = this.cache.mark();
     try {
-      const { status, appliedIndex } = await this.read(masterApi.lookup, {
+      const { status, appliedIndex, layout } = await this.read(masterApi.lookup, {
         parent,
         name,
         consistency: "linearizable",
+        // Elsewhere a later open must ask again, since the file may be written in between.
+        withLayout: leases?.isInDataSet(parent) === true || undefined,
       });
       const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
-      this.#holder?.onLookup(parent, name, status, appliedIndex);
+      this.options.leaseHolder?.onLookup(parent, name, status, appliedIndex);
+      if (layout !== undefined) {
+        this.shared.layouts.adopt(layout);
+        this.options.leaseHolder?.onLayout(layout);
+      }
       const isKept =
         leases?.isInDataSet(parent) === true && leases.child(parent, name) === status.inode;
-      if (!isKept) this.#cache.putName(parent, name, status.inode, at);
-      this.#cache.putStatus(status, at);
+      if (!isKept) this.cache.putName(parent, name, status.inode, at);
+      this.cache.putStatus(status, at);
       leases?.onFound(parent, status);
       return this.overlaid(status);
     } catch (error) {
-      if (hasCode(error, "NotFound")) this.#cache.putAbsence(parent, name, mark);
+      if (hasCode(error, "NotFound")) this.cache.putAbsence(parent, name, mark);
       throw error;
     }
   }
 
   /** Looks a name up in the ordinary cache. A name stays missing in a data set until it is loaded. */
   #cachedName(parent: InodeId, name: string): InodeId | "absent" | undefined {
-    return this.#cache.name(parent, name, { keepsAbsence: this.leases?.isInDataSet(parent) });
+    return this.cache.name(parent, name, { keepsAbsence: this.leases?.isInDataSet(parent) });
   }
 
   /**
@@ -115,10 +114,10 @@ export class InodeMetadata {
   #knownChild(parent: InodeId, name: string): InodeId | undefined {
     const leased = this.leases?.child(parent, name);
     if (leased !== undefined) return leased === "absent" ? undefined : leased;
-    const known = this.#cache.name(parent, name);
+    const known = this.cache.name(parent, name);
     if (known === undefined || known === "absent") return undefined;
-    if (this.caller === undefined) return known;
-    const status = this.#cache.status(parent);
+    if (this.identity === "superuser") return known;
+    const status = this.cache.status(parent);
     return status !== undefined && this.#mayPass(status) ? known : undefined;
   }
 
@@ -133,7 +132,7 @@ export class InodeMetadata {
 
   /** Like `knownStatus`, but only from the cache. */
   cachedStatus(inode: InodeId): FileStatus | undefined {
-    return this.leases?.status(inode) ?? this.#cache.status(inode);
+    return this.leases?.status(inode) ?? this.cache.status(inode);
   }
 
   #recentStatus(inode: InodeId): FileStatus | undefined {
@@ -147,31 +146,44 @@ export class InodeMetadata {
 
   /** Evicts an inode that the masters reported missing, so its names are looked up again. */
   forget(inode: InodeId): void {
-    this.#cache.forgetStatus(inode);
+    this.cache.forgetStatus(inode);
   }
 
   /** Fetches the status from the masters. The caller must have the permission bits `access`. */
   async freshStatus(inode: InodeId, access?: number): Promise<FileStatus> {
-    const { requestedAtMs } = this.#cache.mark();
-    const { status, appliedIndex } = await this.read(masterApi.getStatus, {
-      inode,
-      consistency: "linearizable",
-      access,
-    });
-    this.#cache.putStatus(status, { index: appliedIndex, requestedAtMs });
+    const { requestedAtMs } = this.cache.mark();
+    const request = { inode, consistency: "linearizable", access } as const;
+    // Before a write, the leader checks the file against the UFS.
+    const from = ((access ?? 0) & permission.write) === 0 ? undefined : "leader";
+    const { status, appliedIndex } = await this.read(masterApi.getStatus, request, from);
+    this.cache.putStatus(status, { index: appliedIndex, requestedAtMs });
     return status;
   }
 
   /** Fetches a file's write-back progress. */
-  async persistProgress(inode: InodeId): Promise<PersistProgress> {
-    const { requestedAtMs } = this.#cache.mark();
+  async #persistProgress(inode: InodeId): Promise<PersistProgress> {
+    const { requestedAtMs } = this.cache.mark();
     const progress = await this.read(masterApi.persistProgress, { inode });
-    this.#cache.putStatus(progress.status, { index: progress.appliedIndex, requestedAtMs });
+    this.cache.putStatus(progress.status, { index: progress.appliedIndex, requestedAtMs });
     return progress;
   }
 
-  /** Yields a directory's entries in byte order, starting after `from`. */
-  async *list(directory: InodeId, from?: string, namesOnly = true): AsyncGenerator<DirectoryEntry> {
+  async *list(
+    directory: InodeId,
+    after?: string,
+    namesOnly = true,
+  ): AsyncGenerator<DirectoryEntry> {
+    const listed = this.cachedStatus(directory);
+    if (listed !== undefined) this.wasRead(listed);
+    yield* this.entries(directory, after, namesOnly);
+  }
+
+  /** Like `list`, but leaves the directory's access time unchanged. */
+  protected async *entries(
+    directory: InodeId,
+    from?: string,
+    namesOnly = true,
+  ): AsyncGenerator<DirectoryEntry> {
     let after = from;
     const leased = namesOnly ? this.leases?.list(directory, from) : undefined;
     while (leased !== undefined) {
@@ -184,28 +196,31 @@ export class InodeMetadata {
       const status = this.overlaid(present ?? value.status);
       yield { name: after, status, isDated: present === undefined };
     }
-    for (;;) {
-      const { requestedAtMs } = this.#cache.mark();
-      const page = await this.read(masterApi.list, {
-        directory,
-        after,
-        namesOnly,
-        limit: listPageSize,
-        consistency: "linearizable",
+    const request = {
+      directory,
+      namesOnly,
+      limit: listPageSize,
+      consistency: "linearizable",
+    } as const;
+    const pages = directoryPages(async (name = after) => {
+      const { requestedAtMs } = this.cache.mark();
+      const { entries, more, appliedIndex } = await this.read(masterApi.list, {
+        ...request,
+        after: name,
       });
-      const at = { index: page.appliedIndex, requestedAtMs };
+      return { entries, more, at: { index: appliedIndex, requestedAtMs } };
+    });
+    for await (const { entries, at } of pages) {
       // Cache the whole page before yielding, because the consumer may be slow.
-      for (const { name, status } of page.entries) {
-        this.#cache.putName(directory, name, status.inode, at);
-        this.#cache.putStatus(status, at);
+      for (const { name, status } of entries) {
+        this.cache.putName(directory, name, status.inode, at);
+        this.cache.putStatus(status, at);
       }
-      for (const { name, status } of page.entries) {
-        const isNamed = this.#cache.name(directory, name) === status.inode;
-        const present = isNamed ? this.#cache.status(status.inode) : undefined;
+      for (const { name, status } of entries) {
+        const isNamed = this.cache.name(directory, name) === status.inode;
+        const present = isNamed ? this.cache.status(status.inode) : undefined;
         yield { name, status: this.overlaid(present ?? status), isDated: present === undefined };
-        after = name;
       }
-      if (!page.more || page.entries.length === 0) return;
     }
   }
 
@@ -227,28 +242,85 @@ export class InodeMetadata {
     return (await this.read(masterApi.listXattrs, request)).names;
   }
 
-  /** Returns `status` adjusted for this client's uncommitted writes and access times. */
-  overlaid(status: FileStatus): FileStatus {
-    return this.atimes.overlay(this.#files.get(status.inode)?.overlay(status) ?? status);
+  wasRead(status: FileStatus): void {
+    const { atime } = this.options.config.client;
+    if (atime !== "relatime") return;
+    // A handle's status dates from its open, so prefer the cached one.
+    this.shared.atimes.read(this.cachedStatus(status.inode) ?? status);
   }
 
-  /**
-   * Sends a read-only RPC to the leader or to any master, as the `client.reads` setting selects.
-   */
-  read<Q, S>(method: Method<Q, S>, request: Q): Promise<S> {
-    const { operationTimeoutMs: deadlineMs, reads: from } = this.#config.client;
-    return this.#masters.call(method, request, { deadlineMs, idempotent: true, from });
+  keepUnchanged(status: FileStatus, wantedMs: number): number {
+    if (this.shared.files.get(status.inode)?.writer !== undefined) return 0;
+    return this.leases?.keepUnchanged(status, wantedMs) ?? 0;
+  }
+
+  keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
+    return this.leases?.keepAbsent(parent, name, wantedMs) ?? 0;
+  }
+
+  statFs(inode?: InodeId): Promise<Capacity> {
+    const { writeType } = this.options.config.client;
+    return this.read(masterApi.statFs, { inode, writeType });
+  }
+
+  /** Waits until the UFS has at least `version` (default: current). See `untilPersisted`. */
+  waitPersisted(inode: InodeId, version?: number, conflictIndex?: number): Promise<void> {
+    const { clock, config, masters } = this.options;
+    const { outages } = masters;
+    const { operationTimeoutMs: attemptTimeoutMs } = config.client;
+    const progress = (inode: InodeId) => this.#persistProgress(inode);
+    return untilPersisted(inode, {
+      clock,
+      version,
+      conflictIndex,
+      attemptTimeoutMs,
+      outages,
+      progress,
+    });
+  }
+
+  /** Returns whether a directory's path policy, or else this client's default, is write-through. */
+  async writesThrough(directory: InodeId): Promise<boolean> {
+    const { policyWriteType } = await this.#persistProgress(directory);
+    const type = policyWriteType ?? this.options.config.client.writeType;
+    return type === "CACHE_THROUGH" || type === "THROUGH";
+  }
+
+  /** See `untilTagged`. */
+  waitTagged(status: FileStatus): Promise<void> {
+    const { clock, config, masters } = this.options;
+    const { outages } = masters;
+    const { operationTimeoutMs: timeoutMs, writeType: defaultWriteType } = config.client;
+    const progress = (inode: InodeId) => this.#persistProgress(inode);
+    return untilTagged(status, { clock, defaultWriteType, timeoutMs, outages, progress });
+  }
+
+  /** Returns `status` adjusted for this client's uncommitted writes and access times. */
+  overlaid(status: FileStatus): FileStatus {
+    return this.shared.atimes.overlay(
+      this.shared.files.get(status.inode)?.overlay(status) ?? status,
+    );
+  }
+
+  /** Sends a read-only RPC. The `client.reads` setting selects the master for namespace reads. */
+  read<Q, S>(
+    method: Method<Q, S>,
+    request: Q,
+    from = "consistency" in (request as object) ? this.options.config.client.reads : "leader",
+  ): Promise<S> {
+    const { operationTimeoutMs: deadlineMs } = this.options.config.client;
+    return this.options.masters.call(method, request, { deadlineMs, idempotent: true, from });
   }
 
   /** Returns whether the client can confirm the caller's search permission by itself. */
   async #maySearch(directory: InodeId): Promise<boolean> {
-    return this.caller !== "unknown" && this.#mayPass(await this.knownStatus(directory));
+    return this.identity !== "unknown" && this.#mayPass(await this.knownStatus(directory));
   }
 
   #mayPass(status: FileStatus): boolean {
-    if (this.caller === "unknown") return false;
+    if (this.identity === "unknown") return false;
     // Only the masters can evaluate an ACL, so return false for a directory that has one. The
     // lookup then goes to the masters.
-    return status.hasAcl !== true && mayAccess(this.caller, status, permission.execute);
+    return status.hasAcl !== true && mayAccess(this.identity, status, permission.execute);
   }
 }

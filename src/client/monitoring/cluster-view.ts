@@ -10,7 +10,7 @@ import type { Election } from "../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
-import type { MountInfo, WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { type Credentials, loadCredentials } from "../../security/tls/credentials.ts";
 
@@ -55,8 +55,6 @@ export interface ClusterView {
   readonly elections: readonly Election[];
   /** Empty while there is no leader. */
   readonly workers: readonly WorkerInfo[];
-  /** Empty while there is no leader. */
-  readonly mounts: readonly MountInfo[];
   /** Number of files that the leader knows to have too few replicas. */
   readonly underReplicatedPaths: number | undefined;
 }
@@ -227,9 +225,8 @@ export async function viewThrough(
   const asked = leading && answers[leading.index]!.client;
   const ask = <Q, S>(method: Method<Q, S>, request: Q) =>
     asked?.call(method, request, { deadlineMs: limitMs }).catch(() => undefined);
-  const [workers, mounts, underReplicated] = await Promise.all([
+  const [workers, underReplicated] = await Promise.all([
     ask(masterApi.workers, { consistency: "stale" }),
-    ask(masterApi.mounts, {}),
     ask(masterApi.underReplicatedPaths, { limit: 0 }),
   ]);
   return {
@@ -242,7 +239,6 @@ export async function viewThrough(
       responses.flatMap((each) => (each instanceof Error ? [] : (each.elections ?? []))),
     ),
     workers: workers?.workers ?? [],
-    mounts: mounts?.mounts ?? [],
     underReplicatedPaths: underReplicated?.count,
   };
 }

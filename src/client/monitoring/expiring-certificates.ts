@@ -8,7 +8,6 @@ import * as net from "node:net";
 import * as tls from "node:tls";
 import pMap from "p-map";
 import { timeoutSignal } from "../../lib/clock.ts";
-import type { Config } from "../../lib/config/config.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
@@ -25,7 +24,6 @@ interface Server {
  */
 export async function findExpiringCertificates(
   masters: MasterConnection,
-  config: Config,
   deadlineMs: number,
 ): Promise<Problem[]> {
   const { credentials } = masters;
@@ -34,9 +32,10 @@ export async function findExpiringCertificates(
   const { workers } = await masters
     .call(masterApi.workers, { consistency: "stale" }, limits)
     .catch(() => ({ workers: [] }));
+  const natsUrls = new Set(workers.flatMap(({ nats }) => nats?.url ?? []));
   const servers: Server[] = [
     ...masters.each.map(({ address }) => ({ role: "master", address }) as const),
-    ...config.nats.urls.map((url) => {
+    ...[...natsUrls].map((url) => {
       const { hostname, port } = new URL(url);
       return { role: "nats", address: `${hostname}:${port || 4222}` } as const;
     }),
@@ -46,7 +45,9 @@ export async function findExpiringCertificates(
   setMaxListeners(0, signal);
   const check = async (server: Server) => {
     const served = await servedCertificate(server, signal).catch(() => []);
-    return problemsOf(served, `${server.role} ${server.address}`, `issue ${server.role}`);
+    // A NATS server usually has its worker's certificate.
+    const role = served[0]?.subjectAltName?.includes("/worker/") === true ? "worker" : server.role;
+    return problemsOf(served, `${server.role} ${server.address}`, `issue ${role}`);
   };
   const { ca, cert = "" } = credentials.tls().options;
   return [

@@ -1,25 +1,26 @@
 /** Tests the connection to one NATS server. */
-import { connectBlocks } from "../../blocks/nats-connection/connection.ts";
+import type { NatsServer } from "../../blocks/nats-connection/access.ts";
+import { BlockConnection } from "../../blocks/nats-connection/connection.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 
 /**
  * Connects and logs in as any client would. A secure cluster needs one running master for this.
- * @throws WeirError `Unavailable` after `deadlineMs`, with the reason
+ * @throws WeirError `Unavailable` within `deadlineMs`, with the reason
  */
 export async function checkNats(
   masters: MasterConnection,
-  url: string,
+  server: NatsServer,
   deadlineMs: number,
 ): Promise<void> {
   const security = masters.credentials && {
     credentials: masters.credentials,
-    login: (signal: AbortSignal) =>
-      masters.call(masterApi.natsLogin, {}, { deadlineMs, idempotent: true, signal }),
+    login: (name: string, signal: AbortSignal) =>
+      masters.call(masterApi.natsLogin, { server: name }, { deadlineMs, idempotent: true, signal }),
   };
-  const options = { urls: [url], security, name: "weir-doctor", logger: silentLogger };
-  const connection = await connectBlocks(options);
+  const options = { server, security, name: "weir-doctor", logger: silentLogger };
+  const connection = new BlockConnection(options);
   try {
     await connection.ready(deadlineMs);
   } finally {

@@ -9,6 +9,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import {
   deadMaster,
+  degradedMounts,
   isWarning,
   newProblem,
   type Problem,
@@ -39,12 +40,14 @@ export async function checkHealth(
   deadlineMs = 5000,
   { thorough = false } = {},
 ): Promise<Health> {
-  const found = await Promise.all([
+  const [ofLeader, ofMount, ofCertificates] = await Promise.all([
     askLeader(masters, config, { deadlineMs, thorough }),
-    findDeadMount(config),
-    findExpiringCertificates(masters, config, Math.min(deadlineMs, certificateTimeoutMs)),
+    checkOwnMount(config),
+    findExpiringCertificates(masters, Math.min(deadlineMs, certificateTimeoutMs)),
   ]);
-  const all = found.flat();
+  // The leader knows of this machine's mount too, unless that runs with an ordinary user's token.
+  const isNew = ({ kind }: Problem) => ofLeader.every((each) => each.kind !== kind);
+  const all = [...ofLeader, ...ofMount.filter(isNew), ...ofCertificates];
   return { problems: all.filter((each) => !isWarning(each)), warnings: all.filter(isWarning) };
 }
 
@@ -102,10 +105,10 @@ async function explainSilence(masters: MasterConnection, config: Config): Promis
 }
 
 /**
- * Reports a problem if the configured FUSE mount does not respond. Other mount points are not
- * checked, because they may belong to another cluster.
+ * Reports a problem if the configured FUSE mount does not respond or is degraded. Other mount points
+ * are not checked, because they may belong to another cluster.
  */
-async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
+async function checkOwnMount({ fuse: { mountPoint } }: Config): Promise<Problem[]> {
   const mounted = mountAt(mountPoint);
   if (mounted === undefined || !isWeirMount(mounted)) return [];
   const report = (kind: Problem["kind"], state: string, hint: string) => [
@@ -117,12 +120,15 @@ async function findDeadMount({ fuse: { mountPoint } }: Config): Promise<Problem[
   // masters, so a master outage would make a healthy mount look dead.
   const pid = (await servedMounts([mounted])).get(mounted.device);
   if (pid !== undefined) {
-    if ((await askAboutMount(mounted.device, pid, mountTimeoutMs)) !== undefined) return [];
+    const presence = await askAboutMount(mounted.device, pid, mountTimeoutMs);
+    if (presence?.isFallback)
+      return [degradedMounts([{ path: mountPoint, detail: "on this machine" }])];
+    if (presence !== undefined) return [];
     return unresponsive(`If it stays so, end its process, which is then replaced: kill -9 ${pid}`);
   }
   const state = await probeMount(mountPoint);
   if (state === "running") return [];
   if (state === "unresponsive") return unresponsive("It may also be waiting for the masters");
-  const hint = "Run weir fuse umount, then weir fuse mount";
+  const hint = "Run weir fuse unmount, then weir fuse mount";
   return report("deadMount", "is dead: no process serves it", hint);
 }

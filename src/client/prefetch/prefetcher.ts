@@ -15,7 +15,11 @@ import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { isPartitionSize, partitionSamples } from "../../rpc/protocol/bulk-reads.ts";
+import {
+  isPartitionSize,
+  maxPartitionBytes,
+  partitionSamples,
+} from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
 import type { Entry, Listing } from "../directory-leases/listings.ts";
@@ -48,7 +52,7 @@ export class Prefetcher {
   readonly #options: PrefetcherOptions;
   readonly #scans = new DirectoryScans();
   #smallReadMs = Number.NEGATIVE_INFINITY;
-  /** When partitions were read. Their cached layouts may still show them as uncached. */
+  /** When partitions were read. */
   readonly #partitionReadMs = lru<InodeId, number>(maxRemembered);
   /** The latest partitions that were read, oldest first, and how many were read without a pause. */
   #samples: InodeId[] = [];
@@ -97,14 +101,11 @@ export class Prefetcher {
   }
 
   /** Records that half of a file has been read. Reading only headers prefetches no partitions. */
-  onHalfRead({ status: { inode, size }, ufs, cache, segments }: FileLayout): void {
+  onHalfRead({ status: { inode, size }, ufs, cache }: FileLayout): void {
     if (!isPartitionSize(size) || ufs === undefined || cache === false) return;
     if (this.#wasRead(inode)) return;
     this.#partitionReadMs.set(inode, this.#options.clock.monotonicMs());
-    if (!this.scheduler.onUsed(inode)) {
-      if (segments[0]?.locations.length !== 0) return;
-      this.#cursor = inode;
-    }
+    if (!this.scheduler.onUsed(inode)) this.#cursor = inode;
     if (!this.#wasRead(this.#samples.at(-1))) {
       this.#partitionReads = 0;
       this.#neededReads = partitionSamples;
@@ -144,7 +145,9 @@ export class Prefetcher {
     const partitions = { samples: this.#samples, reads: this.#partitionReads, after, maxBytes };
     const wasRead = (inode: InodeId) => this.#wasRead(inode);
     const { loaded, isSparse } = await this.scheduler.load({ partitions }, wasRead);
-    if (isSparse) this.#neededReads = 2 * partitions.reads;
+    // A client cannot tell a hit from a miss, so it backs off while the leader finds nothing to load.
+    const hadBudget = maxBytes >= Math.min(maxPartitionBytes, budgetBytes / 2);
+    if (isSparse || (loaded.length === 0 && hadBudget)) this.#neededReads = 2 * partitions.reads;
     if (this.#cursor === after) this.#cursor = loaded.at(-1)?.inode;
   }
 
@@ -204,8 +207,8 @@ export class Prefetcher {
   }
 
   /**
-   * Prefetches the small files among `entries` that a worker has cached. Returns those that no
-   * worker has, or whose locations are unknown.
+   * Prefetches the small files among `entries` that a worker has cached. Returns those that are
+   * still missing, or whose layouts are unknown.
    */
   async #gather(entries: readonly Entry[]): Promise<Entry[]> {
     const missing: Entry[] = [];
@@ -216,53 +219,57 @@ export class Prefetcher {
       if (file !== undefined) files.set(file, entry);
       else if (!layout && status.kind === "file" && isSmallSize(status.size)) missing.push(entry);
     }
+    await this.#options.owners.ready();
     const left = () => [...files.keys()].filter((file) => !this.#has(file));
-    await this.#locate(left);
-    const lacking = await this.#fetch(left(), (file) => this.#isWanted(files.get(file)!));
-    return [...missing, ...lacking.map((file) => files.get(file)!)];
-  }
-
-  /** Asks all workers on this machine, because the listing's locations may be out of date. */
-  async #locate(left: () => SmallFile[]): Promise<void> {
-    const { sharing, workers, replicas, pages } = this.#options;
-    const holders = new Set(left().flatMap(({ locations }) => locations));
-    for (const { id } of await workers.live()) {
-      if (!this.#isActive || replicas.avoids(id)) continue;
-      const worker = holders.has(id) || sharing.isProven(id) ? await sharing.prove(id) : undefined;
-      const files = worker === undefined ? [] : left();
-      if (files.length > 0) await pages.locate(worker!, files.map(rangeOf));
+    const isWanted = (file: SmallFile) => this.#isWanted(files.get(file)!);
+    const sources = new Map(left().map((file) => [file, this.#sourcesOf(file)]));
+    for (const round of [0, 1]) {
+      const byWorker = new Map<WorkerId, SmallFile[]>();
+      for (const file of left()) {
+        const worker = sources.get(file)?.[round];
+        if (worker !== undefined) byWorker.set(worker, [...(byWorker.get(worker) ?? []), file]);
+      }
+      await Promise.all(Array.from(byWorker, ([id, its]) => this.#getFrom(id, its, isWanted)));
     }
+    return [
+      ...missing,
+      ...left()
+        .filter(isWanted)
+        .map((file) => files.get(file)!),
+    ];
   }
 
-  /** Fetches files from remote workers. Returns those that none of them seems to have. */
-  async #fetch(files: SmallFile[], isWanted: (file: SmallFile) => boolean): Promise<SmallFile[]> {
-    const { replicas } = this.#options;
-    const order = replicas.inOrder([...new Set(files.flatMap(({ locations }) => locations))]);
-    const sourceOf = ({ locations }: SmallFile) => order.find((id) => locations.includes(id));
-    const fetchFrom = (worker: WorkerId) =>
-      pMap(
-        batchesOf(files.filter((file) => sourceOf(file) === worker)),
-        (batch) => this.#fetchBatch(worker, batch.filter(isWanted)),
-        { concurrency: fetchesAtOnce },
-      );
-    const lacking = await Promise.all(order.filter((id) => !replicas.avoids(id)).map(fetchFrom));
-    return [...files.filter(({ locations }) => locations.length === 0), ...lacking.flat(2)];
+  /** Returns the nearest holder, which saves the owner a copy, and then the owner. */
+  #sourcesOf({ locations, placedBy }: SmallFile): WorkerId[] {
+    const { replicas, owners } = this.#options;
+    const holders = replicas.inOrder(locations);
+    const all = placedBy ? [...holders.slice(0, 1), ...owners.of(placedBy).slice(0, 1)] : holders;
+    return [...new Set(all)].filter((id) => !replicas.isDown(id));
   }
 
-  /** Fetches as many files as fit in the budget. Returns those that the worker does not have. */
-  async #fetchBatch(worker: WorkerId, batch: readonly SmallFile[]): Promise<SmallFile[]> {
+  /** Gets the places of files from a co-located worker, or their content from a remote one. */
+  async #getFrom(worker: WorkerId, files: SmallFile[], isWanted: (file: SmallFile) => boolean) {
+    const { owners, pages, logger } = this.#options;
+    const shared = this.#isActive ? await owners.shared(worker) : undefined;
+    if (shared !== undefined) return pages.locate(shared, files.map(rangeOf));
+    const fetch = (batch: SmallFile[]) => this.#fetchBatch(worker, batch.filter(isWanted));
+    await pMap(batchesOf(files), fetch, { concurrency: fetchesAtOnce }).catch((err: unknown) =>
+      logger.debug({ err, worker }, "prefetch failed"),
+    );
+  }
+
+  /** Fetches as many files as fit in the budget. */
+  async #fetchBatch(worker: WorkerId, batch: readonly SmallFile[]): Promise<void> {
     const { unread, budgetBytes } = this.scheduler;
     const contents = batch.flatMap((file) => unread.reserve(file, budgetBytes) ?? []);
-    if (contents.length === 0) return [];
+    if (contents.length === 0) return;
     const files = contents.map(({ file }) => ({ length: file.size, ...file }));
     const request = { files, token: batch[0]!.token };
-    const lacking = () => contents.flatMap(({ file, bytes }) => (bytes ? [] : file));
     try {
       const found = await this.#options.blocks.readBatch?.(worker, request);
       for (const [index, content] of contents.entries()) content.bytes = found?.[index];
-      return lacking();
     } finally {
-      for (const { inode } of lacking()) unread.delete(inode);
+      for (const { file, bytes } of contents) if (bytes === undefined) unread.delete(file.inode);
     }
   }
 }

@@ -2,8 +2,7 @@
  * Runs all of a client's prefetching across files, with one queue and one budget.
  *
  * Invariants
- * 1. Each file is loaded on the worker that a reader would choose, so a read that overtakes the
- *    prefetch shares its fetch.
+ * 1. Each file is loaded on its owner, so a read that overtakes the prefetch shares its fetch.
  * 2. After the workers have declined a batch, nothing is loaded for a while.
  */
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
@@ -13,7 +12,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
+import type { Owners } from "../read/owners.ts";
 import type { Workers } from "../workers.ts";
 import { UnreadFiles } from "./unread-files.ts";
 
@@ -30,7 +29,7 @@ const maxPauseMs = 60_000;
 export interface SchedulerOptions {
   readonly masters: MasterConnection;
   readonly workers: Workers;
-  readonly sharing: ColocatedWorkers;
+  readonly owners: Owners;
   readonly config: Config;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -65,7 +64,9 @@ export class Scheduler {
 
   /** Limit on the total size of `unread`. */
   get budgetBytes(): number {
-    const tiers = this.#targets().flatMap((worker) => worker.tiers);
+    const inZone = this.#inZone();
+    const workers = inZone.length > 0 ? inZone : this.#options.workers.liveNow();
+    const tiers = workers.flatMap((worker) => worker.tiers);
     const tierBytes = tiers.reduce((sum, { quotaBytes }) => sum + quotaBytes, 0);
     return Math.min(this.#options.config.client.prefetchBytes, Math.floor(tierShare * tierBytes));
   }
@@ -107,7 +108,12 @@ export class Scheduler {
   /** Has the leader load files from the UFS (see `masterApi.prefetch`), and tracks them. */
   async load(selection: Selection, wasRead: (inode: InodeId) => boolean) {
     const { masters, config, clock } = this.#options;
-    const request = { ...selection, workers: this.#targets().map(({ id }) => id) };
+    const request = {
+      ...selection,
+      workers: this.#inZone()
+        .slice(0, 1)
+        .map(({ id }) => id),
+    };
     const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
     const { budgetBytes } = this;
     const left = new Set(selection.files?.inodes);
@@ -137,9 +143,10 @@ export class Scheduler {
     this.#queue.shift()!();
   }
 
-  #targets() {
-    const live = this.#options.workers.liveNow();
-    const near = live.filter(({ id }) => this.#options.sharing.isProven(id));
-    return near.length > 0 ? near : live;
+  /** Returns the workers of the client's zone, or none if it reads from all. */
+  #inZone() {
+    const { workers, owners } = this.#options;
+    const { zone } = owners;
+    return zone === undefined ? [] : workers.liveNow().filter((each) => each.cacheZone === zone);
   }
 }

@@ -1,7 +1,9 @@
 /** Decides which files are small and simple enough to be prefetched in batches. */
+import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { maxReadBatchBytes, maxReadBatchFiles } from "../../blocks/read/read-batch.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import type { StripeAt } from "../../rpc/placement.ts";
 import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { PageRange } from "../../rpc/protocol/worker-api.ts";
@@ -11,6 +13,8 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 export interface SmallFile extends BlockFileId {
   readonly size: number;
   readonly locations: readonly WorkerId[];
+  /** Set if the file is in the UFS, and so has an owner. */
+  readonly placedBy: StripeAt | undefined;
   readonly token: BlockToken | undefined;
 }
 
@@ -28,7 +32,12 @@ export function smallFileOf(layout: FileLayout): SmallFile | undefined {
   if (!isSmallSize(size) || segment?.length !== size || layout.promote === true) return undefined;
   const { block, locations } = segment;
   if (block?.blockIndex !== 0 || block.offset !== 0) return undefined;
-  return { inode, writeId: block.writeId, size, locations, token: layout.tokens?.[0] };
+  const placedBy = sourceOf(layout, block) && {
+    inode,
+    offset: 0,
+    blockSizeBytes: layout.blockSizeBytes,
+  };
+  return { inode, writeId: block.writeId, size, locations, placedBy, token: layout.tokens?.[0] };
 }
 
 export function rangeOf({ inode, writeId, size }: SmallFile): PageRange {

@@ -17,9 +17,13 @@ import { type Clock, sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
-import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
+import {
+  type FileLayout,
+  type FileStatus,
+  layoutWindowBytes,
+} from "../../rpc/protocol/namespace.ts";
 import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
-import { firstIn, isMoved, type Layouts, layoutWindowBytes, objectWindow } from "./layouts.ts";
+import { firstIn, isMoved, type Layouts, objectWindow } from "./layouts.ts";
 import { samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import { type Read, ReadAhead, type ReadBudget } from "./read-ahead.ts";
@@ -153,19 +157,25 @@ export class FileReader {
     const { inode, version, size } = this.#status;
     if (size === 0 || size > maxPassthroughBytes) return undefined;
     const { segments, blockSizeBytes, ufs } = this.#known(0) ?? (await this.#locate(0));
-    const [writeId, near] = [segments[0]?.block?.writeId, this.#segments.nearWorkers()];
+    const { owners } = this.#sources;
+    await owners.ready();
+    const isNear = (id: WorkerId) => owners.isNear(id);
+    const writeId = segments[0]?.block?.writeId;
     // This call delays open(2), so it waits for more locations only if the file may be local.
-    if (segments[0]?.locations.some((id) => near.includes(id))) await this.locateAll();
+    if (segments[0]?.locations.some(isNear)) await this.locateAll();
     for (let at = 0; at < size; ) {
-      const layout = this.#described(at);
+      const layout = this.#known(at);
       const { block, fileOffset, length = 0 } = (layout && segmentAt(layout, at)) ?? {};
       if (block === undefined || block.writeId !== writeId) return undefined;
       if (block.blockIndex * blockSizeBytes + block.offset !== fileOffset) return undefined;
       at = fileOffset + length;
     }
     if (writeId === undefined || this.#status.version !== version) return undefined;
-    // Any worker may have cached a file of the UFS after the locations were fetched.
-    const holders = [...segments[0]!.locations, ...(ufs ? near : [])];
+    const { locations } = segments[0]!;
+    const holders =
+      ufs?.writeId === writeId
+        ? [...locations, ...owners.local({ inode, offset: 0, blockSizeBytes })].filter(isNear)
+        : locations;
     const held = await this.#sources.local.hold({ inode, writeId }, holders, size);
     // Count the whole file as read now. With FUSE passthrough, the kernel reads the block file
     // without calling this client again.
@@ -225,7 +235,8 @@ export class FileReader {
     const segment = layout && segmentAt(layout, offset);
     if (layout === undefined || segment?.block === undefined) return false;
     if (end > segment.fileOffset + segment.length) return false;
-    if (!this.#segments.show({ layout, segment, position: offset }, length, take)) return false;
+    if (!this.#segments.readInPlace({ layout, segment, position: offset }, length, take))
+      return false;
     this.#hasRead = true;
     this.#countRead(length);
     this.#sources.readBytes.local += length;
@@ -242,7 +253,7 @@ export class FileReader {
     const { size } = this.#status;
     if (offset >= size) return undefined;
     for (let at = offset; at < size; ) {
-      const layout = this.#described(at);
+      const layout = this.#known(at);
       if (layout === undefined) return this.#sources.layouts.seek(this.#status, at, whence);
       const to = Math.min(size, (Math.floor(at / layoutWindowBytes) + 1) * layoutWindowBytes);
       const found = firstIn(layout.segments, { from: at, to }, whence);
@@ -346,17 +357,14 @@ export class FileReader {
     return layout?.objectHolders === undefined ? undefined : layout;
   }
 
-  /** Like `#known`, but does not need to know where the blocks of a whole object are cached. */
-  #described(position: number): FileLayout | undefined {
-    const whole = this.#wholeObject;
-    return this.#known(position) ?? (whole && objectWindow(whole, position));
-  }
-
   #known(position: number): FileLayout | undefined {
     const window = Math.floor(position / layoutWindowBytes);
     const own = this.#windows.get(window);
     if (own !== undefined) return own;
-    const cached = this.#sources.layouts.cached(this.#status, position);
+    const whole = window > 0 ? this.#wholeObject : undefined;
+    const cached = whole
+      ? objectWindow(whole, position)
+      : this.#sources.layouts.cached(this.#status, position);
     if (cached !== undefined) this.#windows.set(window, cached);
     return cached;
   }
@@ -366,13 +374,9 @@ export class FileReader {
     const { inode, version } = this.#status;
     const window = Math.floor(position / layoutWindowBytes);
     const fetch = async () => {
-      const found = await this.#sources.layouts.fetch(inode, position).catch((error: unknown) => {
-        // A whole object needs the masters only to learn where its blocks are cached.
-        if (this.#wholeObject === undefined) throw error;
-      });
-      if (this.#status.version !== version) return;
-      const layout = found?.status.version === version ? found : this.#described(position);
-      if (layout !== undefined) this.#windows.set(window, layout);
+      const found = await this.#sources.layouts.fetch(inode, position);
+      if (this.#status.version !== version || found.status.version !== version) return;
+      this.#windows.set(window, found);
     };
     const fetching = this.#fetching.get(window) ?? fetch();
     // Keep the result, so that read-ahead does not ask again and again for a version that is gone.
@@ -385,7 +389,6 @@ export class FileReader {
 
   /** Fetches the layout at `position`. Switches to the current version if this one has none. */
   async #locate(position: number): Promise<FileLayout> {
-    if (this.#wholeObject !== undefined) await this.#fetchWindow(position);
     const layout =
       this.#known(position) ?? (await this.#sources.layouts.fetch(this.#status.inode, position));
     if (layout.status.version !== this.#status.version) this.adopt(layout.status);

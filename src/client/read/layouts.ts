@@ -14,14 +14,14 @@ import {
   type FileLayout,
   type FileStatus,
   layoutPageExtents,
+  layoutWindowBytes,
   type Segment,
 } from "../../rpc/protocol/namespace.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
 import type { MetadataCache } from "../metadata/cache.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
 
-/** Bytes of a file whose layout is fetched at once. */
-export const layoutWindowBytes = 256 * 1024 ** 2;
 const capacity = 10_000;
 /**
  * Fetching a layout page by page starts over if the file changes. After this many restarts, the
@@ -57,6 +57,8 @@ interface LayoutsOptions {
   readonly onFetched?: (layout: FileLayout) => void;
   /** Default for files whose path policy sets no read type. */
   readonly readType: ReadType;
+  /** The masters that serve opens. Default: the leader. */
+  readonly reads?: "leader" | "any";
   /** See `masterApi.layout`. */
   readonly version?: number;
 }
@@ -206,7 +208,7 @@ export class Layouts {
     return { status, blockFiles };
   }
 
-  /** Caches a small file's complete layout, which came with a listing or a lookup. */
+  /** Caches the layout of a file's first window, which came with a listing or a lookup. */
   adopt(layout: FileLayout): void {
     this.#keep(layout.status.inode, 0, readAs(layout, this.#options.readType));
   }
@@ -225,10 +227,14 @@ export class Layouts {
     request: Omit<Infer<typeof masterApi.layout.request>, "consistency" | "caller">,
   ): Promise<FileLayout> {
     const { requestedAtMs } = this.#options.cache.mark();
+    const from =
+      request.opened === false && (request.access ?? permission.read) === permission.read
+        ? this.#options.reads
+        : "leader";
     const { layout, appliedIndex, waitsFor } = await this.#options.masters.call(
       masterApi.layout,
       { ...request, version: this.#options.version, consistency: "linearizable" },
-      { deadlineMs: this.#options.operationTimeoutMs, idempotent: true },
+      { deadlineMs: this.#options.operationTimeoutMs, idempotent: true, from },
     );
     if (waitsFor !== undefined) {
       this.#options.onRecoveryWait?.({ inode: request.inode, progress: waitsFor });

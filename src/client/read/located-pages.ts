@@ -150,13 +150,13 @@ export class LocatedPages {
     return undefined;
   }
 
-  /** Offers a range for a zero-copy read, if its file is open; see `VerifiedBlockFile.show`. */
-  show(at: BlockOffset, length: number, take: BytesTaker): boolean {
+  /** Like `VerifiedBlockFile.readInPlace`, if the file that holds the range is open. */
+  readInPlace(at: BlockOffset, length: number, take: BytesTaker): boolean {
     const place = this.#placeAt(at);
     const descriptor = place && this.#descriptors.get(place.file.key);
     if (descriptor?.file === undefined || at.offset + length > place!.end) return false;
     const view = this.#view(descriptor, place!, at);
-    if (!view.show(at.offset - place!.offset, length, take)) return false;
+    if (!view.readInPlace(at.offset - place!.offset, length, take)) return false;
     this.#count(place!, at);
     return true;
   }
@@ -205,8 +205,12 @@ export class LocatedPages {
     const known = descriptor.views.get(place);
     if (known !== undefined) return known;
     const view = new VerifiedBlockFile(descriptor.file!, {
-      ...{ base: place.position, length: place.length, blockSizeBytes: place.length },
-      ...{ firstBlock: place, clock: this.#clock, fetch: () => Promise.resolve(undefined) },
+      base: place.position,
+      length: place.length,
+      blockSizeBytes: place.length,
+      firstBlock: place,
+      clock: this.#clock,
+      fetch: () => Promise.resolve(undefined),
       // Wait for the worker's verdict, so that the next place is of intact data.
       onFailure: async (_, offset) => {
         const request = { blockFile, blockIndex, offset: place.offset + offset };

@@ -36,7 +36,8 @@ export interface ReplicaChoiceOptions {
 export class ReplicaChoice implements Replicas {
   readonly #options: ReplicaChoiceOptions;
   readonly #inFlight = new Map<WorkerId, number>();
-  readonly #avoidedUntilMs = new Map<WorkerId, number>();
+  readonly #slowUntilMs = new Map<WorkerId, number>();
+  readonly #failedUntilMs = new Map<WorkerId, number>();
   /** Recent times to first byte, in milliseconds, oldest first. */
   readonly #samples: number[] = [];
   #sampled = 0;
@@ -48,15 +49,13 @@ export class ReplicaChoice implements Replicas {
     this.#options = options;
   }
 
-  /** Returns whether the worker was recently slow or failed. */
   avoids(worker: WorkerId): boolean {
-    const { clock, distrusts } = this.#options;
-    if (distrusts(worker)) return true;
-    const untilMs = this.#avoidedUntilMs.get(worker);
-    if (untilMs === undefined) return false;
-    if (clock.monotonicMs() < untilMs) return true;
-    this.#avoidedUntilMs.delete(worker);
-    return false;
+    return this.isDown(worker) || this.#isBefore(this.#slowUntilMs.get(worker));
+  }
+
+  /** Returns whether the worker has recently failed or is known to be unhealthy. */
+  isDown(worker: WorkerId): boolean {
+    return this.#options.distrusts(worker) || this.#isBefore(this.#failedUntilMs.get(worker));
   }
 
   inOrder(workers: readonly WorkerId[]): readonly WorkerId[] {
@@ -97,7 +96,8 @@ export class ReplicaChoice implements Replicas {
         // A read that was cancelled for being slow never got its first byte. Record the time waited
         // so far as a lower bound on its latency.
         if (outcome === "late") this.#sample(clock.monotonicMs() - beganMs);
-        this.#avoidedUntilMs.set(worker, clock.monotonicMs() + avoidMs);
+        const untilMs = outcome === "late" ? this.#slowUntilMs : this.#failedUntilMs;
+        untilMs.set(worker, clock.monotonicMs() + avoidMs);
       },
     };
   }
@@ -110,6 +110,10 @@ export class ReplicaChoice implements Replicas {
     if (this.#hedgeTokens < 1) return false;
     this.#hedgeTokens -= 1;
     return true;
+  }
+
+  #isBefore(untilMs: number | undefined): boolean {
+    return untilMs !== undefined && this.#options.clock.monotonicMs() < untilMs;
   }
 
   #sample(ms: number): void {

@@ -4,22 +4,25 @@
  * leased block file. Everything else is streamed.
  */
 import { buffer } from "node:stream/consumers";
-import { byRendezvous } from "../../lib/rendezvous.ts";
+import { allowsRead } from "../../blocks/access.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import type { StripeAt } from "../../rpc/placement.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
+import type { PageRange } from "../../rpc/protocol/worker-api.ts";
 import type { BytesTaker } from "../file-system.ts";
-import type { ColocatedWorker } from "../short-circuit/colocated-workers.ts";
 import type { LocalStorage } from "../short-circuit/local-storage.ts";
 import type { Workers } from "../workers.ts";
 import type { BlockOffset, LocatedPages } from "./located-pages.ts";
-import { distanceTo, type ReplicaChoice } from "./replica-choice.ts";
+import type { Owners } from "./owners.ts";
+import type { ReplicaChoice } from "./replica-choice.ts";
 
 export interface SegmentSources {
   readonly local: LocalStorage;
   readonly pages: LocatedPages;
   readonly workers: Workers;
+  readonly owners: Owners;
   readonly blocks: BlockClient;
   readonly replicas: ReplicaChoice;
 }
@@ -52,9 +55,9 @@ export class SegmentReader {
   }
 
   /** Offers a range for a zero-copy read; see `FileHandle.readInPlace`. */
-  show(cursor: Cursor, length: number, take: BytesTaker): boolean {
-    const shown = this.#leased(cursor, length)?.show(inBlockFile(cursor), length, take);
-    return shown ?? this.#sources.pages.show(blockOffsetOf(cursor), length, take);
+  readInPlace(cursor: Cursor, length: number, take: BytesTaker): boolean {
+    const isRead = this.#leased(cursor, length)?.readInPlace(inBlockFile(cursor), length, take);
+    return isRead ?? this.#sources.pages.readInPlace(blockOffsetOf(cursor), length, take);
   }
 
   #leased(cursor: Cursor, length: number) {
@@ -78,81 +81,55 @@ export class SegmentReader {
    * false if no worker on this machine has it or will cache it.
    */
   async makeLocal(cursor: Cursor, length: number): Promise<boolean> {
-    const { pages } = this.#sources;
+    const { pages, owners } = this.#sources;
     const { layout, segment } = cursor;
     const range = { ...blockOffsetOf(cursor), blockLength: segment.block!.length, length };
     if (this.#trustsPlaces && pages.has(range, length)) return true;
     if ((await this.#lease(cursor, length)) !== undefined) return true;
     const source = sourceOf(layout, segment.block!);
-    const [first, ...others] = source === undefined ? [] : await this.#colocated(cursor);
-    if (first === undefined) return false;
-    // The layout may be older than the replicas, so ask the other workers here before a load.
-    for (const { shared } of segment.locations.includes(first.id) ? [] : others) {
-      await pages.locate(shared, [range], layout);
+    if (source === undefined) return false;
+    await owners.ready();
+    const candidates = owners.local(stripeOf(cursor));
+    const holders = segment.locations;
+    // A holder on this machine saves a copy, but it may have evicted the data.
+    for (const id of holders.filter((each) => each !== candidates[0] && owners.isNear(each))) {
+      const shared = await owners.shared(id);
+      if (shared === undefined) continue;
+      await pages.locate(shared, [range], { promote: layout.promote });
       if (pages.has(range, length)) return true;
     }
-    const partial = segment.partial?.map(({ worker }) => worker) ?? [];
-    const from = [...segment.locations, ...partial].filter((id) => id !== first.id);
-    const ufs = layout.cache === false ? undefined : source;
-    await pages.locate(first.shared, [{ ...range, ufs, from }], layout);
-    return pages.has(range, length);
+    for (const id of candidates) {
+      const shared = await owners.shared(id);
+      if (shared === undefined) continue;
+      const load = { ...range, ufs: layout.cache === false ? undefined : source, holders };
+      const tokens = await this.#tokensFor(layout, load);
+      await pages.locate(shared, [load], { promote: layout.promote, tokens });
+      return pages.has(range, length);
+    }
+    return false;
   }
 
-  /** Yields a range over the network, from a replica or else through any worker from the UFS. */
+  async #tokensFor({ tokens, blockSizeBytes }: FileLayout, range: PageRange) {
+    const token = tokens?.find((each) =>
+      allowsRead(each, { ...range, cache: true }, blockSizeBytes),
+    );
+    return token && [(await this.#sources.blocks.currentToken?.(token)) ?? token];
+  }
+
+  /** Yields a range within one stripe over the network, from its holders or its owner. */
   async *stream(cursor: Cursor, length: number, signal: AbortSignal): AsyncGenerator<Uint8Array> {
-    const { blocks: client, replicas, local } = this.#sources;
+    const { blocks: client, replicas, owners } = this.#sources;
     const { layout, segment, position: offset } = cursor;
-    const rankOf = (id: WorkerId) => (replicas.avoids(id) ? 2 : local.sharesNow(id) ? 0 : 1);
-    const order = await this.#candidates(cursor);
-    const anyWorker = () => order.sort((a, b) => rankOf(a) - rankOf(b));
+    await owners.ready();
+    const anyWorker = () => owners.of(stripeOf(cursor));
+    const isNear = (id: WorkerId) => owners.isNear(id);
     const { cache = true, promote } = layout;
-    const sources = { client, replicas, anyWorker, signal, cache, promote };
+    const sources = { client, replicas, anyWorker, isNear, signal, cache, promote };
     yield* readLayout({ ...layout, segments: [segment] }, { offset, length }, sources);
   }
 
   async readRemotely(cursor: Cursor, target: Uint8Array): Promise<void> {
     target.set(await buffer(this.stream(cursor, target.length, new AbortController().signal)));
-  }
-
-  /** Returns the workers that are co-located, or that have an address of this machine. */
-  nearWorkers(): WorkerId[] {
-    const { local, workers } = this.#sources;
-    const near = workers
-      .liveNow()
-      .filter(({ id, address }) => distanceTo(address, local.sharesNow(id)) < 2);
-    return near.map(({ id }) => id);
-  }
-
-  /** Returns the workers that have some of the block, and then the other live ones. */
-  async #candidates({ layout, segment }: Cursor): Promise<WorkerId[]> {
-    const { workers } = this.#sources;
-    // Use an outdated list while it is refreshed, so that reads continue without the masters.
-    const refreshed = workers.live();
-    refreshed.catch(() => undefined);
-    if (workers.liveNow().length === 0) await refreshed;
-    const live = workers.liveNow().map(({ id }) => id);
-    const hashed = byRendezvous(live, layout.status.inode, segment.block!.blockIndex);
-    const partial = hashed.filter((id) => segment.partial?.some(({ worker }) => worker === id));
-    return [...new Set([...segment.locations, ...partial, ...hashed])];
-  }
-
-  /**
-   * Returns the healthy candidates whose storage this process can read. Waits for that check only
-   * until it has found one, and only if the worker has the block or an address of this machine.
-   */
-  async #colocated(cursor: Cursor): Promise<{ id: WorkerId; shared: ColocatedWorker }[]> {
-    const { local, replicas } = this.#sources;
-    const found: { id: WorkerId; shared: ColocatedWorker }[] = [];
-    const candidates = await this.#candidates(cursor);
-    const likely = [...cursor.segment.locations, ...this.nearWorkers()];
-    for (const id of candidates) {
-      if (replicas.avoids(id)) continue;
-      const proof = local.sharing.prove(id);
-      const isAwaited = local.sharesNow(id) || (found.length === 0 && likely.includes(id));
-      const shared = isAwaited ? await proof : undefined;
-      if (shared !== undefined) found.push({ id, shared });
-    }
-    return found;
   }
 }
 
@@ -160,6 +137,11 @@ export function blockOffsetOf({ layout, segment, position }: Cursor): BlockOffse
   const { writeId, blockIndex, offset } = segment.block!;
   const blockFile = { inode: layout.status.inode, writeId };
   return { blockFile, blockIndex, offset: offset + position - segment.fileOffset };
+}
+
+function stripeOf(cursor: Cursor): StripeAt {
+  const { status, blockSizeBytes } = cursor.layout;
+  return { inode: status.inode, offset: inBlockFile(cursor), blockSizeBytes };
 }
 
 function inBlockFile({ layout, segment: { block, fileOffset }, position }: Cursor): number {

@@ -13,12 +13,13 @@ import { hasCode, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import { type InodeId, indexOfPosition, type Position, type SessionId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
-import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
+import { type CommandResult, type Done, unwrap } from "../../rpc/protocol/command-result.ts";
 import type { LeaseGrant } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { ResponseFreshness, PostOpAttributesListener } from "../metadata/cache.ts";
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
+import type { ResultOf } from "../../rpc/protocol/commands.ts";
 
 /**
  * How far a new sequence number may be ahead of the oldest unanswered one. This must stay below the
@@ -63,6 +64,11 @@ export interface Mutated extends ResponseFreshness {
   readonly results: readonly CommandResult[];
   readonly leases?: readonly LeaseGrant[] | undefined;
 }
+
+/** The result of a command that succeeded. */
+export type Executed<C extends ClientCommand> = ResultOf<C["kind"]> &
+  Pick<Done, "ok" | "token"> &
+  ResponseFreshness;
 
 export interface SentRequest {
   readonly session: SessionId;
@@ -157,9 +163,7 @@ export class Session {
     this.#shared.resumed = session;
     const command = { kind: "resumeSession", keptDrafts } as const;
     try {
-      for (let isDone = false; !isDone; ) {
-        isDone = (await this.execute(command, "Cannot resume the session", { session })).id === 0;
-      }
+      while ((await this.execute(command, "Cannot resume the session", { session })).hasMore);
     } catch (error) {
       if (!hasCode(error, "SessionExpired")) throw error;
     }
@@ -214,13 +218,14 @@ export class Session {
   }
 
   /** Executes one command and returns its result. `operation` is the prefix of error messages. */
-  async execute(
-    command: ClientCommand,
+  async execute<C extends ClientCommand>(
+    command: C,
     operation: string,
     options: { session?: SessionId | undefined } = {},
-  ): Promise<Extract<CommandResult, { ok: true }> & ResponseFreshness> {
+  ): Promise<Executed<C>> {
     const { results, index, requestedAtMs } = await this.mutate([command], options);
-    return { index, requestedAtMs, ...unwrap(results[0]!, operation) };
+    const done = unwrap(results[0]!, operation) as Done & ResultOf<C["kind"]>;
+    return { index, requestedAtMs, ...done };
   }
 
   /** Returns the session id, opening a session if necessary. */

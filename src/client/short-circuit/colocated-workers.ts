@@ -24,8 +24,11 @@ import type { SharedDirectory } from "./shared-directory.ts";
 export const callTimeoutMs = 3000;
 /** Delay before retrying a lost worker or a missing block file. */
 export const refusalMs = 1000;
-/** Delay before checking again a worker whose tier directories this process could not access. */
-const foreignMs = 30_000;
+/**
+ * Delay before checking again a worker whose tier directories this process could not access. It
+ * doubles with each such answer, because a client may read from hundreds of remote workers.
+ */
+const foreignMs = { first: 30_000, max: 3_600_000 };
 /** Maximum lease renewal interval. Renewals also detect a lost worker. */
 const renewEveryMs = 2000;
 /** The statfs(2) f_type of tmpfs. Reads from it never block, so they are synchronous. */
@@ -75,11 +78,15 @@ export class ColocatedWorker {
 interface Proof {
   readonly proof: Promise<ColocatedWorker | undefined>;
   untilMs: number;
+  /** The delay that follows if this proof fails. */
+  retryMs: number;
   /**
    * The connection on which the worker accepted this client as co-located. After a reconnect the
    * check must be repeated.
    */
   link: object | undefined;
+  /** The worker's machine at the time. A pod keeps its address when it moves to another one. */
+  readonly host?: string;
 }
 
 export interface ColocatedWorkersOptions {
@@ -107,6 +114,7 @@ export class ColocatedWorkers {
    * reconnects, so that calls stuck on a hung disk still count toward the limit.
    */
   readonly #disks = new Map<string, DiskCalls>();
+  readonly #everProven = new Set<WorkerId>();
   #closed = false;
 
   constructor(options: ColocatedWorkersOptions) {
@@ -124,21 +132,33 @@ export class ColocatedWorkers {
     const worker = workers.get(id);
     if (worker === undefined) return undefined;
     const connection = workers.connection(worker);
-    const known = this.#proofs.get(worker.address);
+    const { address, host } = worker;
+    const last = this.#proofs.get(address);
+    const hasMoved = last?.link === undefined && (last?.host ?? host) !== host;
+    const known = hasMoved ? undefined : last;
     const isLost = known?.link !== undefined && known.link !== connection.link;
     if (known !== undefined && !isLost && clock.monotonicMs() < known.untilMs) return known.proof;
     if (isLost) this.#options.onLost(connection);
     const proof = this.#proveAt(connection).catch((error: unknown) => {
+      state.retryMs = foreignMs.first;
       logger.debug({ worker: id, error: String(error) }, "short-circuit access is unavailable");
       return undefined;
     });
-    const state: Proof = { proof, untilMs: Number.POSITIVE_INFINITY, link: undefined };
-    this.#proofs.set(worker.address, state);
+    const retryMs = known?.retryMs ?? foreignMs.first;
+    const state: Proof = { proof, untilMs: Infinity, retryMs, link: undefined, host };
+    this.#proofs.set(address, state);
     void proof.then((shared) => {
       if (shared !== undefined) state.link = connection.link;
-      if (state.link === undefined) state.untilMs = clock.monotonicMs() + foreignMs;
+      if (state.link !== undefined) this.#everProven.add(id);
+      else state.untilMs = clock.monotonicMs() + state.retryMs;
+      state.retryMs = shared ? foreignMs.first : Math.min(2 * state.retryMs, foreignMs.max);
     });
     return proof;
+  }
+
+  /** The workers for which `isProven` is true. */
+  get proven(): WorkerId[] {
+    return [...this.#everProven].filter((id) => this.isProven(id));
   }
 
   /** Returns whether an earlier `prove` call found the worker's tier directories accessible. */
@@ -183,6 +203,7 @@ export class ColocatedWorkers {
     this.#proofs.set(connection.address, {
       proof: Promise.resolve(undefined),
       untilMs: this.#options.clock.monotonicMs() + refusalMs,
+      retryMs: foreignMs.first,
       link: undefined,
     });
     this.#options.onLost(connection);

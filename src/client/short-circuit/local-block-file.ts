@@ -66,7 +66,7 @@ export class LocalBlockFile {
    * Offers a range for a zero-copy read by passing its descriptor and offset to `take`. Returns
    * false if the range is not available in a memory tier, or if `take` fails.
    */
-  show(position: number, length: number, take: BytesTaker): boolean {
+  readInPlace(position: number, length: number, take: BytesTaker): boolean {
     if (this.#retired || !this.#inMemory || position + length > this.length) return false;
     return take({ descriptor: this.#file.fd, position: this.#base + position, length });
   }

@@ -11,7 +11,12 @@
  *    the same one over NATS, so that the worker sees any disk error itself.
  */
 import { GrowingBlocks } from "../../blocks/block-checksums.ts";
-import { type BlockFileId, blockFileName, type BlockFileWriter } from "../../blocks/types.ts";
+import {
+  type BlockFileId,
+  blockFileName,
+  type BlockFileWriter,
+  writeChunks,
+} from "../../blocks/types.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
@@ -61,6 +66,7 @@ export class LocalWriter implements BlockFileWriter {
   #inFlight: Promise<unknown> = Promise.resolve();
   #failure: WeirError | undefined;
   #isOver = false;
+  #prefersDisk = false;
 
   constructor(parts: LocalWriterParts, file: WritableTierFile) {
     this.#parts = parts;
@@ -78,6 +84,14 @@ export class LocalWriter implements BlockFileWriter {
     return this.#length;
   }
 
+  preferDisk(): void {
+    if (this.#prefersDisk) return;
+    this.#prefersDisk = true;
+    // The request travels with the next reservation, during which the worker may move the file.
+    this.#reservedBytes = this.#length;
+    this.#next?.preferDisk?.();
+  }
+
   write(chunk: Uint8Array): Promise<void> {
     return this.writeAll([chunk]);
   }
@@ -92,7 +106,7 @@ export class LocalWriter implements BlockFileWriter {
         if (end > this.#reservedBytes) await this.#reserveSpace(end);
         this.#check();
         const written = this.#file.write(chunks, this.#length);
-        // Compute checksums while the write runs. If it fails, they are never used.
+        // If the write fails, these checksums are never used.
         let at = this.#length;
         for (const chunk of chunks) {
           this.#blocks.add(at, chunk);
@@ -101,9 +115,7 @@ export class LocalWriter implements BlockFileWriter {
         await written;
         this.#length = end;
       },
-      async (next) => {
-        for (const chunk of chunks) await next.write(chunk);
-      },
+      (next) => writeChunks(next, chunks),
     );
   }
 
@@ -172,14 +184,14 @@ export class LocalWriter implements BlockFileWriter {
     const { shared, begun } = this.#parts;
     const max = min + Math.min(this.#length, maxAheadBytes);
     for (;;) {
-      const request = { writer: begun.writer, min, max };
+      const request = { writer: begun.writer, min, max, toDisk: this.#prefersDisk };
       const { end, ...place } = await this.#call(workerApi.growBlockFile, request);
       if (this.#file.isAt(place)) {
         this.#reservedBytes = end;
         return;
       }
       this.#check();
-      // The worker moved the file because its tier was full, so reopen it at the new path.
+      // The worker moved the file to another tier, so reopen it at the new path.
       const former = this.#file;
       this.#file = await WritableTierFile.open(shared, place);
       await former.close();
@@ -189,7 +201,8 @@ export class LocalWriter implements BlockFileWriter {
   async #flush({ sync }: { sync: boolean }): Promise<void> {
     if (this.#length === this.#flushedLength && !sync) return;
     const blocks = [...this.#blocks.infos()].map(([index, { length, crcs }]) => ({
-      ...{ index, length },
+      index,
+      length,
       crcs: new Uint8Array(crcs.buffer, crcs.byteOffset, crcs.byteLength),
     }));
     const { writer } = this.#parts.begun;

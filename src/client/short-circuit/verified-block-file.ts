@@ -77,10 +77,10 @@ export class VerifiedBlockFile {
   }
 
   /**
-   * Verifies a range of one block, and offers it for a zero-copy read like `LocalBlockFile.show`.
+   * Verifies a range of one block, and then acts like `LocalBlockFile.readInPlace`.
    * On false the caller must use `read`, which fetches checksums and reports corruption.
    */
-  show(position: number, length: number, take: BytesTaker): boolean {
+  readInPlace(position: number, length: number, take: BytesTaker): boolean {
     const { base, blockSizeBytes } = this.#source;
     const block = this.#blocks.get(Math.floor(position / blockSizeBytes));
     const offset = position % blockSizeBytes;
@@ -91,7 +91,7 @@ export class VerifiedBlockFile {
       const isRead = this.file.readNow(unit, base + position - offset + at);
       if (!isRead || !this.#verify(block, at, unit)) return false;
     }
-    return this.file.show(base + position, length, take);
+    return this.file.readInPlace(base + position, length, take);
   }
 
   /**

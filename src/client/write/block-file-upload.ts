@@ -8,9 +8,11 @@
  *    the commit proceeds and the leader adds the rest later; with `isStrict`, it fails instead.
  * 3. Data on workers is discarded only if its commit is certain never to be applied.
  */
+import { assert } from "../../lib/assert.ts";
 import { backoffMs } from "../../lib/backoff.ts";
-import type { BlockFileWriter } from "../../blocks/types.ts";
+import { type BlockFileWriter, writeChunks } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
+import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
@@ -21,6 +23,7 @@ import type { WriteLog } from "./log.ts";
 import { maxUnsentBytes, WriteFlowControl } from "./flow-control.ts";
 import type { WriteTargets } from "./targets.ts";
 import { SpaceWait } from "./space-wait.ts";
+import { NeverReached } from "../../blocks/nats-connection/pool.ts";
 import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
 /**
@@ -82,6 +85,8 @@ interface Retry {
 
 interface UploadParts {
   readonly inode: InodeId;
+  /** The inode in the names of the block files. */
+  readonly blockFileInode: InodeId;
   readonly targets: WriteTargets;
   readonly log: WriteLog;
   readonly lease: WriteLease;
@@ -91,16 +96,20 @@ interface UploadParts {
   readonly isStrict: () => boolean;
   /** Whether a sync may leave the data in a memory tier. */
   readonly isMemoryOnly: () => boolean;
+  /** Whether the data should bypass memory tiers. */
+  readonly prefersDisk: () => boolean;
 }
 
 export class BlockFileUpload {
   readonly #inode: InodeId;
+  readonly #blockFileInode: InodeId;
   readonly #targets: WriteTargets;
   readonly #log: WriteLog;
   readonly #lease: WriteLease;
   readonly #writeReplicas: () => number;
   readonly #isStrict: () => boolean;
   readonly #isMemoryOnly: () => boolean;
+  readonly #prefersDisk: () => boolean;
   readonly #flowControl: WriteFlowControl;
   #blockFile: BlockFile | undefined;
   /** Log positions [0, #sent) were sent to workers; [0, #published) are committed. */
@@ -120,14 +129,17 @@ export class BlockFileUpload {
    */
   #isFirst = true;
 
-  constructor({ inode, targets, log, lease, writeReplicas, isStrict, isMemoryOnly }: UploadParts) {
+  constructor(parts: UploadParts) {
+    const { inode, targets, log, lease, writeReplicas, isStrict, isMemoryOnly } = parts;
     this.#inode = inode;
+    this.#blockFileInode = parts.blockFileInode;
     this.#targets = targets;
     this.#log = log;
     this.#lease = lease;
     this.#writeReplicas = writeReplicas;
     this.#isStrict = isStrict;
     this.#isMemoryOnly = isMemoryOnly;
+    this.#prefersDisk = parts.prefersDisk;
     this.#flowControl = new WriteFlowControl(targets.clock);
   }
 
@@ -226,6 +238,7 @@ export class BlockFileUpload {
             { attempt, endMs, wait },
             whole,
           ));
+          if (this.#prefersDisk()) writer.preferDisk?.();
           if (writer.length < end - base) await writeChunks(writer, chunks);
           this.#flowControl.taken(end - this.#sent);
           this.#sent = end;
@@ -250,14 +263,18 @@ export class BlockFileUpload {
     }
   }
 
-  /** Returns the next batch of unsent chunks that start before log position `to`, and its end. */
+  /**
+   * Returns the next batch of unsent chunks that start before log position `to`, and its end. Their
+   * checksums are computed here, once for all replicas.
+   */
   #unsent(to: number, { sealing }: { sealing: boolean }): { chunks: Uint8Array[]; end: number } {
     const chunks: Uint8Array[] = [];
+    const base = this.#blockFile?.base ?? this.#sent;
     let end = this.#sent;
     while (end < Math.min(to, this.#sent + batchBytes)) {
       const chunk = this.#log.chunkAt(end, sealing);
       if (chunk === undefined) break;
-      chunks.push(chunk);
+      chunks.push(checksummed(chunk, end - base));
       end += chunk.length;
     }
     return { chunks, end };
@@ -298,12 +315,20 @@ export class BlockFileUpload {
   /** Converts ranges of the write log to extents of the current block file. */
   async #extentsOf(pieces: readonly Piece[]): Promise<Extent[]> {
     const blockSizeBytes = await this.#targets.blockSizeBytes(this.#inode);
-    const { base } = this.#blockFile!;
-    return extentsOf(pieces, { writeId: this.#lease.held!.writeId, base, blockSizeBytes });
+    const lease = this.#lease.held;
+    // The writer may have failed during the upload, which empties the log.
+    if (lease === undefined)
+      throw new WeirError("LeaseLost", `Cannot write inode ${this.#inode}: the lease has ended`);
+    const { base, writer } = this.#blockFile!;
+    const isSent = ({ logOffset, length }: Piece) =>
+      logOffset >= base && logOffset + length <= base + writer.length;
+    assert(pieces.every(isSent), "a commit names bytes that are not in its block file");
+    return extentsOf(pieces, { writeId: lease.writeId, base, blockSizeBytes });
   }
 
   /** Records that the write log is committed up to position `to`, and frees that part of it. */
   published(to: number): void {
+    assert(this.#published <= to && to <= this.#sent, "the write log drops unsent bytes");
     this.#published = to;
     this.#log.dropBefore(to);
   }
@@ -357,7 +382,7 @@ export class BlockFileUpload {
     const { writer, onDisk = [] } = blockFile;
     if (this.#isMemoryOnly() || writer.workers.some((each) => onDisk.includes(each))) return true;
     const { writeId, token } = this.#lease.held!;
-    const id = { inode: this.#inode, writeId };
+    const id = { inode: this.#blockFileInode, writeId };
     blockFile.onDisk = await this.#targets.moveToDisk(id, writer.length, writer.workers, token);
     return blockFile.onDisk.length > 0;
   }
@@ -448,7 +473,7 @@ export class BlockFileUpload {
     try {
       return await blockFiles.openBlockFile(
         chain,
-        { inode: this.#inode, writeId },
+        { inode: this.#blockFileInode, writeId },
         { resumeAt, token, signal: abort.signal, whole },
       );
     } catch (error) {
@@ -457,7 +482,8 @@ export class BlockFileUpload {
       await this.#targets.examine(chain);
       // Avoid the chain's first worker even if it passed the RPC probe: it may be cut off from
       // NATS.
-      if (isLate || isSilence(error)) this.#targets.avoid(chain.slice(0, 1));
+      if (isLate || isSilence(error) || error instanceof NeverReached)
+        this.#targets.avoid(chain.slice(0, 1));
       throw isLate ? deadlineExceeded(this.#inode) : error;
     } finally {
       cancelTimer();
@@ -549,11 +575,6 @@ export class BlockFileUpload {
       return false;
     }
   }
-}
-
-async function writeChunks(writer: BlockFileWriter, chunks: readonly Uint8Array[]): Promise<void> {
-  if (writer.writeAll !== undefined) await writer.writeAll(chunks);
-  else for (const chunk of chunks) await writer.write(chunk);
 }
 
 /**

@@ -10,10 +10,11 @@
  * 3. After a failure, all uncommitted data is dropped, writes are rejected and handles get the
  *    error.
  */
+import { assert } from "../../lib/assert.ts";
 import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
-import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
+import { isMemoryOnly, prefersDisk } from "../../rpc/protocol/durability.ts";
 import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
 import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { laterOf, timestampAt } from "../../rpc/inode-rules/relatime.ts";
@@ -54,12 +55,20 @@ export interface TruncateOptions {
   readonly holder?: object | undefined;
 }
 
+interface WriterOptions {
+  readonly writeReplicas?: number | undefined;
+  readonly lease?: Lease | undefined;
+  /** Set for a part of a multipart upload, whose block files belong to the upload's file. */
+  readonly blockFileInode?: InodeId | undefined;
+}
+
 export class InodeWriter {
   readonly draft: Draft;
   readonly #targets: WriteTargets;
   readonly #inode: InodeId;
   /** The caller's replica count; undefined to use the path policy or the configuration. */
   readonly #requestedReplicas: number | undefined;
+  readonly #isPart: boolean;
   readonly #log = new WriteLog();
   readonly #lease: WriteLease;
   readonly #upload: BlockFileUpload;
@@ -107,11 +116,7 @@ export class InodeWriter {
   /** Monotonic time at which another client last asked, or may have asked, for the write lease. */
   #recalledMs = Number.NEGATIVE_INFINITY;
 
-  constructor(
-    targets: WriteTargets,
-    status: FileStatus,
-    options: { writeReplicas?: number | undefined; lease?: Lease | undefined } = {},
-  ) {
+  constructor(targets: WriteTargets, status: FileStatus, options: WriterOptions = {}) {
     const { inode } = status;
     this.#targets = targets;
     this.#inode = inode;
@@ -120,6 +125,7 @@ export class InodeWriter {
     this.#policy = status;
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
     this.#requestedReplicas = options.writeReplicas;
+    this.#isPart = options.blockFileInode !== undefined;
     this.draft = new Draft(inode, targets.session);
     const lease = new WriteLease(inode, targets, {
       requiredSession: () => this.draft.requiredSession,
@@ -141,10 +147,18 @@ export class InodeWriter {
     const isStrict = () => this.#policy.strictWriteReplicas ?? targets.strictWriteReplicas;
     this.#lease = lease;
     this.#upload = new BlockFileUpload({
-      ...{ inode, targets, log: this.#log, lease },
+      inode,
+      targets,
+      log: this.#log,
+      lease,
+      blockFileInode: options.blockFileInode ?? inode,
       writeReplicas,
       isStrict,
       isMemoryOnly: () => isMemoryOnly(this.#status),
+      prefersDisk: () =>
+        prefersDisk(this.#status, lease.writtenBytes, {
+          willSync: this.#syncsEveryCommit || targets.synced.has(inode),
+        }),
     });
   }
 
@@ -152,7 +166,7 @@ export class InodeWriter {
    * Returns the status including uncommitted writes. The commit preserves the times reported here,
    * because programs treat a changed timestamp as a modification by another process.
    */
-  show(): FileStatus {
+  pendingStatus(): FileStatus {
     if (!this.dirty) return this.#status;
     const mtime = this.#mtime ?? this.#writtenAt;
     const ctime = laterOf(this.#status.ctime, this.#writtenAt);
@@ -321,7 +335,10 @@ export class InodeWriter {
     if (this.#throttled !== undefined) await this.#throttled.catch(() => undefined);
     await this.#exclusively(async () => {
       this.draft.check();
+      const { end } = this.#log;
       await this.#commit(options);
+      const laterBytes = this.#log.end - end;
+      assert(this.#upload.unpublishedBytes <= laterBytes, "a flush leaves a write uncommitted");
       if (options.endDraft !== undefined) await this.#endDraft(options.endDraft);
     });
     this.#throwFailure();
@@ -451,11 +468,6 @@ export class InodeWriter {
     });
   }
 
-  /** Fails the writer and discards its uncommitted data. */
-  lose(error: WeirError): void {
-    if (this.#failure === undefined) this.#fail(error);
-  }
-
   /** Releases timers and streams without committing. */
   abandon(): void {
     this.#lease.unwatch();
@@ -508,7 +520,7 @@ export class InodeWriter {
       try {
         await task();
       } catch (error) {
-        this.#fail(toWeirError(error, `Cannot write inode ${this.#inode}`));
+        this.lose(toWeirError(error, `Cannot write inode ${this.#inode}`));
         // When out of space, wait for the failed overwrite to be rolled back, so that the file has
         // its old content again by the time the caller sees the error.
         if (isOutOfSpace(error)) await this.#abortingDraft;
@@ -516,7 +528,9 @@ export class InodeWriter {
     });
   }
 
-  #fail(cause: WeirError): void {
+  /** Fails the writer and discards its uncommitted data. Only the first error is kept. */
+  lose(cause: WeirError): void {
+    if (this.#failure !== undefined) return;
     const error = this.#hasSplitWrite ? withOutcomeUnknown(cause) : cause;
     this.#failure = error;
     this.#pending.clear();
@@ -600,8 +614,7 @@ export class InodeWriter {
     try {
       const { release } = options;
       const sync = options.sync || this.#staysDurable(options);
-      // An unnamed file spills later, as a whole.
-      const spills = sync && this.#spills && this.#status.nlink > 0;
+      const spills = sync && this.#spills && !this.#syncsLater;
       const { status, ...at } = nothing
         ? await this.#sendCommit({ size, mtime, release, extents: [], holders: [] })
         : await this.#upload.publish(
@@ -621,6 +634,8 @@ export class InodeWriter {
           );
       this.#committing = undefined;
       if (this.#mtime === mtime && !this.dirty) this.#mtime = undefined;
+      const isTrimmed = this.#pending.pieces.some(({ logOffset }) => logOffset < target);
+      assert(!isTrimmed, "the write log drops uncommitted bytes");
       this.#upload.published(target);
       if (this.#upload.unpublishedBytes === 0) this.#targets.budget.release(this);
       const fresh = status ?? (await this.#targets.getStatus(this.#inode));
@@ -648,7 +663,12 @@ export class InodeWriter {
     if (this.#targets.synced.has(this.#inode)) return true;
     // The only commit of an unnamed file endangers nothing. Its data is synced later, when the
     // block file is closed and can share an fsync with others.
-    return this.#syncsEveryCommit && !(release && this.#status.nlink === 0);
+    return this.#syncsEveryCommit && !(release && this.#syncsLater);
+  }
+
+  /** Whether the file will be synced or spilled as a whole. A part has no layout for that. */
+  get #syncsLater(): boolean {
+    return this.#status.nlink === 0 && !this.#isPart;
   }
 
   async #sendCommit(
@@ -656,7 +676,9 @@ export class InodeWriter {
   ): Promise<Changed> {
     const { session, writeId } = this.#lease.held!;
     const command: Commit = {
-      ...{ kind: "commit", inode: this.#inode, writeId },
+      kind: "commit",
+      inode: this.#inode,
+      writeId,
       baseVersion: this.#status.version,
       ...changes,
     };

@@ -9,13 +9,14 @@
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId, WriteId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
-import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
+import { type Done, unwrap } from "../../rpc/protocol/command-result.ts";
 import { bulkWriteBytes } from "../../rpc/protocol/bulk-writes.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
 import type { WriteTargets } from "./targets.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
+import type { ResultOf } from "../../rpc/protocol/commands.ts";
 
 /** After this much idle time, a writer commits and releases the lease. */
 const idleMs = 5000;
@@ -37,7 +38,7 @@ export interface Lease {
 /** The result of a command that changed the file. */
 export type Changed = ResponseFreshness & { readonly status?: FileStatus | undefined };
 
-type Done = Extract<CommandResult, { ok: true }>;
+type Leased = ResultOf<"lease"> & Pick<Done, "token">;
 
 interface LeaseOptions {
   /** A lease acquired when the file was created. */
@@ -79,6 +80,10 @@ export class WriteLease {
     return this.#held;
   }
 
+  get writtenBytes(): number {
+    return this.#writtenBytes;
+  }
+
   /** Whether the writer may be copying a file. On a starved machine, a copy starts slowly too. */
   get isBulk(): boolean {
     return this.#writtenBytes >= bulkWriteBytes || this.#targets.isStarved();
@@ -94,26 +99,19 @@ export class WriteLease {
       const id = this.#options.requiredSession() ?? (await session.ensure());
       const operation = `Cannot write inode ${this.#inode}`;
       const options = { session: id };
-      let taken: Done = await session.execute(
+      let taken: Leased = await session.execute(
         { kind: "lease", inode: this.#inode, append },
         operation,
         options,
       );
-      if (taken.writeId !== undefined && spent.has(taken.writeId)) {
+      if (spent.has(taken.writeId)) {
         taken = await this.#exchange({ session: id, writeId: taken.writeId }, operation);
       }
       const { writeId, token, status } = taken;
-      if (writeId === undefined) {
-        throw new WeirError(
-          "ProtocolError",
-          "Cannot write: the masters granted a write lease without an id",
-        );
-      }
-      const fresh = status ?? (await this.#targets.getStatus(this.#inode));
       // Do not await between the next two statements. Otherwise a concurrent append could find the
       // lease acquired but still use the old file size.
       this.#held = { session: id, writeId, token };
-      this.#options.onTaken(fresh);
+      this.#options.onTaken(status);
     });
     this.#watch();
   }
@@ -140,14 +138,19 @@ export class WriteLease {
     return { leased, changed: { status, index, requestedAtMs } };
   }
 
-  /** Switches to a new write id while keeping the lease. */
+  /**
+   * Switches to a new write id while keeping the lease.
+   * @throws WeirError `LeaseLost` if `abort` is called meanwhile
+   */
   async renew(): Promise<void> {
     const { session } = this.#held!;
     const operation = `Cannot continue writing inode ${this.#inode}`;
     const { writeId, token } = await this.#exchange(this.#held!, operation);
-    if (writeId === undefined)
-      throw new WeirError("ProtocolError", `${operation}: the masters' response has no write id`);
+    const isAborted = this.#held === undefined;
     this.#held = { session, writeId, token };
+    if (!isAborted) return;
+    this.abort();
+    throw new WeirError("LeaseLost", `${operation}: the lease has ended`);
   }
 
   /** Resets the idle timer. */
@@ -191,7 +194,7 @@ export class WriteLease {
     this.#stopWatching = undefined;
   }
 
-  async #exchange({ session, writeId }: Lease, operation: string): Promise<Done> {
+  async #exchange({ session, writeId }: Lease, operation: string): Promise<Leased> {
     const { results } = await this.#targets.session.mutate(
       [
         { kind: "releaseLease", inode: this.#inode, writeId, continues: true },
@@ -200,7 +203,7 @@ export class WriteLease {
       { atomic: true, session },
     );
     unwrap(results[0]!, operation);
-    return unwrap(results[1]!, operation);
+    return unwrap(results[1]!, operation) as Leased;
   }
 
   #watch(): void {

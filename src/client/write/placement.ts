@@ -1,6 +1,7 @@
 /** Placement policies, which order the workers for new writes. Pure. */
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import { spread } from "../../rpc/failure-domains.ts";
 import { WeirError } from "../../lib/errors.ts";
 
 /**
@@ -75,7 +76,7 @@ export interface ChainRequest extends PlacementRequest {
 }
 
 /**
- * Picks up to `writeReplicas` workers for a replication chain, on distinct hosts if possible. Skips
+ * Picks up to `writeReplicas` workers for a replication chain, spread over zones and hosts. Skips
  * recently failed workers unless all have failed. A write fails only if the chain's first worker
  * does, so from the third attempt on, each attempt starts with a different worker.
  * @throws WeirError `Unavailable` if no worker is live
@@ -89,12 +90,6 @@ export function chooseChain(candidates: readonly Candidate[], request: ChainRequ
   }
   const trusted = candidates.filter((candidate) => !candidate.distrusted);
   const ranked = inOrder(trusted.length > 0 ? trusted : candidates, request);
-  const left = [...rotateLeft(ranked, Math.max(0, request.attempt - 1))];
-  const chain: Candidate[] = [];
-  while (chain.length < request.writeReplicas && left.length > 0) {
-    const hosts = chain.map(({ worker }) => worker.host);
-    const elsewhere = left.findIndex(({ worker }) => !hosts.includes(worker.host));
-    chain.push(...left.splice(Math.max(0, elsewhere), 1));
-  }
-  return chain.map(({ worker }) => worker.id);
+  const workers = rotateLeft(ranked, Math.max(0, request.attempt - 1)).map(({ worker }) => worker);
+  return spread(workers, request.writeReplicas).map(({ id }) => id);
 }

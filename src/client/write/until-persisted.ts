@@ -53,7 +53,7 @@ export async function untilPersisted(
     const operation = `Cannot persist inode ${inode}`;
     if ((status.conflictIndex ?? 0) > (options.conflictIndex ?? Infinity)) {
       const reason = "it was also changed in the UFS, so this version is kept as a conflict copy";
-      throw new WeirError("Conflict", `${operation}: ${reason}. Hint: weir fs conflicts`);
+      throw new WeirError("Conflict", `${operation}: ${reason}. Hint: weir writeback conflicts`);
     }
     if (status.persistence === "persisted") return;
     if (status.kind === "file" && storedVersion >= target) return;

@@ -53,7 +53,7 @@ export class KernelLocks {
 
   /** Handles F_GETLK: reports a lock that would conflict with the requested one, if any. */
   async test(node: InodeId, body: LockBody): Promise<KernelResponse> {
-    return { reply: lockReply(await this.#operations.testLock(node, lockRequestOf(body))) };
+    return { reply: lockReply(await this.#operations.files.testLock(node, lockRequestOf(body))) };
   }
 
   async set(
@@ -63,17 +63,17 @@ export class KernelLocks {
   ): Promise<KernelResponse> {
     const request = lockRequestOf(body);
     if (body.type === "unlock") {
-      await this.#operations.unlock(node, request);
+      await this.#operations.files.unlock(node, request);
       return { reply: emptyReply };
     }
     if (request.family === "fcntl") this.#enter(node, body);
     const { waits } = body;
     const follow = (status: FileStatus) => this.#onLocked(body.handle, status);
-    await this.#operations.lock(node, request, { waits, signal, follow });
+    await this.#operations.files.lock(node, request, { waits, signal, follow });
     // Record the lock owner again. While this request waited, another thread may have closed the
     // file, which removes that record.
     if (request.family === "fcntl") this.#enter(node, body);
-    const giveBack = () => this.#operations.unlock(node, request).catch(() => undefined);
+    const giveBack = () => this.#operations.files.unlock(node, request).catch(() => undefined);
     return { reply: emptyReply, onLost: () => void giveBack() };
   }
 
@@ -91,7 +91,7 @@ export class KernelLocks {
     const closing = { node, owner, handles };
     this.#closing.add(closing);
     try {
-      await this.#operations.unlock(node, allOf("fcntl", owner));
+      await this.#operations.files.unlock(node, allOf("fcntl", owner));
     } finally {
       this.#closing.delete(closing);
       this.#save(node);
@@ -102,7 +102,8 @@ export class KernelLocks {
   async released(node: InodeId, handle: number, flockOwner: string | undefined): Promise<void> {
     const owners = this.#owners.get(node)?.get(handle) ?? [];
     for (const owner of [...owners]) await this.closed(node, owner);
-    if (flockOwner !== undefined) await this.#operations.unlock(node, allOf("flock", flockOwner));
+    if (flockOwner !== undefined)
+      await this.#operations.files.unlock(node, allOf("flock", flockOwner));
   }
 
   #enter(node: InodeId, body: LockBody): void {

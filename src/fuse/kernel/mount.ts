@@ -5,7 +5,8 @@ import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Activity } from "../activity.ts";
-import { mountedAt, unmount } from "../mount-point.ts";
+import { mountedAt } from "../mount-point.ts";
+import { unmount } from "../../lib/os/unmount.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
 import { backingCallsOf } from "./backing-calls.ts";
@@ -112,7 +113,13 @@ export async function mountKernel(
   let onGone = () =>
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));
   const server = new KernelServer({
-    ...{ device, service, activity, clock, logger, state, areLocksShared },
+    device,
+    service,
+    activity,
+    clock,
+    logger,
+    state,
+    areLocksShared,
     skipsPermissions: options.allSquash,
     usesPassthrough: passing !== undefined,
     onReady: (error, agreed) => onReady(error, agreed),

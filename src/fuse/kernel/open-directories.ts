@@ -62,7 +62,7 @@ export class OpenDirectories {
 
   #enter(handle: number, by: PosixOperations, saved: SavedDirectory): void {
     const { inode, status, cursor } = saved;
-    const stream = new DirectoryStream((after) => by.entries(inode, after), cursor);
+    const stream = new DirectoryStream((after) => by.files.list(inode, after), cursor);
     const opened = this.#byInode.get(inode) ?? { inode, handles: 0 };
     opened.handles++;
     this.#byInode.set(inode, opened);

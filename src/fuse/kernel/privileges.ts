@@ -38,7 +38,7 @@ export class Privileges {
 
   /** Clears a file's privileges. Returns whether its attributes may have changed. */
   async drop(inode: InodeId): Promise<boolean> {
-    const status = await this.#own.getStatus(inode);
+    const status = await this.#own.files.getStatus(inode);
     const hadSetId = await this.#dropSetId(status);
     await this.#dropCapabilities(status);
     return hadSetId || status.hasXattrs === true;
@@ -86,7 +86,7 @@ export class Privileges {
     if (hasXattrs !== true) return;
     try {
       // Reading first avoids a journal write if the attribute is absent.
-      await this.#own.getXattr(inode, capabilities);
+      await this.#own.files.getXattr(inode, capabilities);
       await this.#own.removeXattr(inode, capabilities);
     } catch (error) {
       if (!hasCode(error, "NoData")) throw error;

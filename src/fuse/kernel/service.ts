@@ -138,7 +138,7 @@ export class Service {
     this.#openRetries = new OpenRetries(clock);
     this.#privileges = new Privileges(operations);
     this.#callers = new Callers(operations, clock);
-    this.#pages = new PageCache((inode, from, to) => operations.isOwn(inode, from, to));
+    this.#pages = new PageCache((inode, from, to) => operations.files.isOwn(inode, from, to));
     this.#dropper = dropper;
     const onNewNode = (inode: InodeId) => this.#pages.forget(inode);
     const passthrough =
@@ -234,7 +234,7 @@ export class Service {
         this.#directories.close(body.handle);
         return done;
       case "fsyncdir":
-        await this.#asCaller(header).syncDirectory(node);
+        await this.#asCaller(header).files.syncDirectory(node);
         return done;
       case "access":
         await this.#checkAccess(node, body.mask);
@@ -256,7 +256,7 @@ export class Service {
         return this.#entry(await this.#asCaller(header).link(body.inode, place));
       }
       case "readlink": {
-        const target = this.#own.readlink(await this.#own.getStatus(node));
+        const target = this.#own.readlink(await this.#own.files.getStatus(node));
         return { reply: bytesReply(Buffer.from(target, "latin1")) };
       }
       case "unlink":
@@ -281,7 +281,7 @@ export class Service {
       case "getxattr":
         return this.#getXattr(header, body);
       case "listxattr": {
-        const names = await this.#asCaller(header).listXattrs(node);
+        const names = await this.#asCaller(header).files.listXattrs(node);
         return sized(Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1"), body.size);
       }
       case "removexattr":
@@ -394,10 +394,12 @@ export class Service {
     const inode = this.#dropper.inodeAt(pid, name);
     if (inode !== undefined) {
       const { generationOf } = this.#lifetimes;
-      return { reply: entryReply(await this.#own.getStatus(inode), { ...uncached, generationOf }) };
+      return {
+        reply: entryReply(await this.#own.files.getStatus(inode), { ...uncached, generationOf }),
+      };
     }
     try {
-      const status = await this.#asCaller(header).lookup({ parent: node, name });
+      const status = await this.#asCaller(header).files.lookup(node, name);
       const isRetry = status.kind === "file" && this.#openRetries.found(pid, status.inode);
       if (isRetry) this.#passthrough?.retireBackedNode(status.inode);
       return this.#entry(status);
@@ -608,10 +610,11 @@ export class Service {
     // The kernel itself reads capabilities and ACLs during writes and permission checks. Few files
     // have them, so use the cached status to answer without a request where possible.
     const isForKernel = name === capabilities || name.startsWith(accessLists);
-    if (!isForKernel) return sized(await this.#asCaller(header).getXattr(header.node, name), size);
-    const { hasXattrs, hasAcl } = await this.#own.getStatus(header.node);
+    if (!isForKernel)
+      return sized(await this.#asCaller(header).files.getXattr(header.node, name), size);
+    const { hasXattrs, hasAcl } = await this.#own.files.getStatus(header.node);
     if (hasXattrs !== true && hasAcl !== true) return { ...done, errno: errnoOf.NoData };
-    return sized(await this.#own.getXattr(header.node, name), size);
+    return sized(await this.#own.files.getXattr(header.node, name), size);
   }
 
   async #checkAccess(node: InodeId, requested: number): Promise<void> {
@@ -620,7 +623,7 @@ export class Service {
 
   async #openDirectory(header: Header): Promise<KernelResponse> {
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
-    const status = await this.#own.getStatus(header.node).catch(undefinedOn("NotFound"));
+    const status = await this.#own.files.getStatus(header.node).catch(undefinedOn("NotFound"));
     if (status !== undefined) await this.#checkAccess(header.node, permission.read);
     const handle = this.#directories.open(header.node, this.#asCaller(header), status);
     return { reply: openReply(handle, 0), onLost: () => this.#directories.close(handle) };
@@ -656,7 +659,7 @@ export class Service {
   /** Returns an inode's attributes, or the last known ones if it was removed while open. */
   async #statusOf(node: InodeId, handle: number | undefined): Promise<FileStatus> {
     try {
-      return await this.#own.getStatus(node);
+      return await this.#own.files.getStatus(node);
     } catch (error) {
       if (!hasCode(error, "NotFound")) throw error;
       const last = handle === undefined ? this.#directories.lastOf(node) : this.#own.opened(handle);

@@ -9,7 +9,6 @@
  * 1. Every callback gets exactly one reply, after all writes to its buffer have finished.
  * 2. This process never accesses the mount, because that would deadlock.
  */
-import { readdirSync, readlinkSync } from "node:fs";
 import { createRequire } from "node:module";
 import { hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import { untilFree } from "../../lib/os/guarded-file.ts";
@@ -124,20 +123,6 @@ export async function mountNative(
   });
 }
 
-/** Returns whether libfuse still has /dev/fuse open. It closes the device after an unmount. */
-export function isConnected(): boolean {
-  const open = "/proc/self/fd";
-  return readdirSync(open).some((name) => {
-    try {
-      return readlinkSync(`${open}/${name}`) === "/dev/fuse";
-    } catch {
-      // The descriptor was closed after the directory was listed. That always happens to the one
-      // that `readdirSync` itself used.
-      return false;
-    }
-  });
-}
-
 function libfuseOptions({ kernelCacheMs, readOnly, noExec }: NativeMountOptions): string[] {
   return [
     // Without `big_writes`, the kernel splits every write into 4 KiB requests.
@@ -167,7 +152,7 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
   const statusAt = (path: string): Promise<FileStatus> => {
     const names = namesOf(path);
     const inode = hidden.inodeOf(names.at(-1));
-    return inode === undefined ? operations.walk(names) : operations.statusOfOpen(inode);
+    return inode === undefined ? operations.files.walk(names) : operations.statusOfOpen(inode);
   };
   const placeAt = async (path: string): Promise<PathPlace> => {
     const names = namesOf(path);
@@ -175,7 +160,7 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     if (name === undefined) {
       throw new WeirError("InvalidArgument", `Cannot change "${path}": it is the root`);
     }
-    return { parent: (await operations.walk(names)).inode, name };
+    return { parent: (await operations.files.walk(names)).inode, name };
   };
 
   const inodeAt = async (path: string) => (await statusAt(path)).inode;
@@ -193,7 +178,7 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
       const parent = { ...directory, inode: directory.parent ?? directory.inode };
       const names = [".", ".."];
       const attributes = [attributesOf(directory), attributesOf(parent)];
-      for await (const { name, status } of operations.entries(directory.inode)) {
+      for await (const { name, status } of operations.files.list(directory.inode)) {
         names.push(textOf(name));
         attributes.push(attributesOf(status));
       }
@@ -231,7 +216,7 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     flush: async (_path: string, handle: number) => operations.flush(handle),
     // The binding's documentation has these arguments in the wrong order.
     fsync: async (_path: string, _dataOnly: number, handle: number) => operations.sync(handle),
-    fsyncdir: async (path: string) => operations.syncDirectory(await inodeAt(path)),
+    fsyncdir: async (path: string) => operations.files.syncDirectory(await inodeAt(path)),
     release: async (_path: string, handle: number) => {
       hidden.closed(handle);
       await operations.release(handle);
@@ -249,10 +234,10 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     },
     getxattr: async (path: string, name: string) => [
       0,
-      await operations.getXattr(await inodeAt(path), nameOf(name)),
+      await operations.files.getXattr(await inodeAt(path), nameOf(name)),
     ],
     listxattr: async (path: string) => {
-      const names = await operations.listXattrs(await inodeAt(path));
+      const names = await operations.files.listXattrs(await inodeAt(path));
       return [0, Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1")];
     },
     removexattr: async (path: string, name: string) =>
@@ -267,7 +252,7 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     rename: async (from: string, to: string) => {
       const [source, target] = await Promise.all([placeAt(from), placeAt(to)]);
       if (hidden.isHiding(target.name)) {
-        const { inode } = await operations.lookup(source);
+        const { inode } = await operations.files.lookup(source.parent, source.name);
         if (operations.isOpen(inode)) {
           await operations.unlink(source);
           hidden.hide(target, inode);
@@ -275,7 +260,9 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
         }
       }
       if (!hidden.isEmpty) {
-        const replaced = await operations.lookup(target).catch(undefinedOn("NotFound"));
+        const replaced = await operations.files
+          .lookup(target.parent, target.name)
+          .catch(undefinedOn("NotFound"));
         if (replaced !== undefined) hidden.requireNoneIn(replaced.inode);
       }
       await operations.rename(source, target);

@@ -229,7 +229,7 @@ export class Supervisor {
    * the directory under the mount point to running programs.
    */
   #awaitUnmount({ mountPoint, device }: Serving): void {
-    const hint = "run `weir fuse umount`, then mount again";
+    const hint = "run `weir fuse unmount`, then mount again";
     this.#options.logger.error({ mountPoint, hint }, "the mount is dead; calls on it fail");
     setInterval(() => {
       const isMounted = mountTable().some((each) => isWeirMount(each) && each.device === device);

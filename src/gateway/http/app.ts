@@ -11,7 +11,7 @@ import { securityHeaders } from "./browser-policy.ts";
 import { serveDashboard } from "./dashboard.ts";
 import { serveMonitoring } from "./monitoring.ts";
 import { serveOpenApi } from "./openapi.ts";
-import { decodeQueryValue } from "./paths.ts";
+import { decodeQueryValue } from "../../api/paths.ts";
 import { sendProblem, sendThrown } from "./problem.ts";
 import { processRoutes } from "./routes/processes.ts";
 import { statsRoutes } from "./routes/stats.ts";

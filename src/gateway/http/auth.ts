@@ -72,10 +72,8 @@ async function admit(
     );
   } else {
     request.token = token;
-    // The route's own call detects a revoked token only if it goes to the leader. A follower may
-    // not have applied the revocation yet.
-    const asksLeader =
-      request.routeOptions.config.asksMasters === true && config.client.reads === "leader";
+    // The route's own call to a master detects a revoked token.
+    const asksLeader = request.routeOptions.config.asksMasters === true;
     request.user = await tokens
       .verify(token, { asksLeader, needsQuorum })
       .catch((error: unknown) => {

@@ -1,16 +1,9 @@
 /** Entity tags, conditional requests and byte ranges (RFC 9110, sections 8.8, 13 and 14). */
 import type { IncomingHttpHeaders } from "node:http";
 import parseRange from "range-parser";
+import { etagOf } from "../../api/files.ts";
 import type { ReadRange } from "../../client/file-system.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-
-/**
- * Returns a strong entity tag that all gateways agree on. Inode and version identify the content.
- * The mtime keeps tags distinct when a restored or recreated cluster reuses those numbers.
- */
-export function etagOf({ inode, version, mtime }: FileStatus): string {
-  return `"${[inode, version, mtime.sec, mtime.nsec].map((part) => part.toString(36)).join("-")}"`;
-}
 
 /** The properties of a file that conditions refer to. `etag` includes its quotes. */
 export interface Validators extends Pick<FileStatus, "mtime"> {

@@ -9,8 +9,8 @@ import {
   type JobCode,
 } from "../../rpc/protocol/lineage/job-code.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
-import type { CodeUpload, NewLineageJob } from "./schemas/lineage.ts";
-import type { ReproRequest } from "./schemas/repro.ts";
+import type { CodeUpload, NewLineageJob } from "../../api/schemas/lineage.ts";
+import type { ReproRequest } from "../../api/schemas/repro.ts";
 
 /** The size in bytes of a request body that fits the largest snapshot in Base64. */
 export const codeBodyLimit = 1.5 * codeLimits.bytes;
@@ -26,14 +26,6 @@ export function uploadedCode({
 }: Pick<NewLineageJob, "code" | "workingDirectory" | "declaredCode">): JobCode | undefined {
   if (code.length === 0 && workingDirectory === undefined) return undefined;
   return { directory: workingDirectory ?? "/", declared: declaredCode, files: code.map(fileOf) };
-}
-
-export function describeCode(code: JobCode | undefined) {
-  return {
-    code: code?.files.map(({ path, hash }) => ({ path, sha256: hash })) ?? [],
-    workingDirectory: code?.directory,
-    declaredCode: [...(code?.declared ?? [])],
-  };
 }
 
 /**

@@ -4,7 +4,7 @@ import type { FastifyInstance } from "fastify";
 import { jsonSchemaTransform, jsonSchemaTransformObject } from "fastify-type-provider-zod";
 import { packageVersion } from "../../lib/package.ts";
 import { problemType } from "./problem.ts";
-import { problemDetails } from "./schemas/common.ts";
+import { problemDetails } from "../../api/schemas/common.ts";
 
 const content = { [problemType]: { schema: problemDetails } };
 const failures = {

@@ -5,8 +5,8 @@ import { httpStatusOf, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { TooManyRequests } from "../admission.ts";
 import { securityHeaders } from "./browser-policy.ts";
-import { toApiMessage } from "./paths.ts";
-import type { ProblemDetails } from "./schemas/common.ts";
+import { toApiMessage } from "../../api/paths.ts";
+import type { ProblemDetails } from "../../api/schemas/common.ts";
 
 export const problemType = "application/problem+json";
 

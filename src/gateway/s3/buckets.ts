@@ -127,8 +127,10 @@ async function createBucket(request: S3Request): Promise<S3Reply> {
     checkName(bucket);
     const created = await client.mkdir(path, { mode: 0o700 }).catch(undefinedOn("AlreadyExists"));
     if (created !== undefined) {
-      if (region !== "")
-        await client.inodes.setXattr(created.inode, regionXattr, Buffer.from(region));
+      if (region !== "") {
+        const xattr = { name: regionXattr, value: Buffer.from(region) };
+        await client.inodes.update(created.inode, { kind: "setXattr", ...xattr, how: "set" });
+      }
       return reply;
     }
   }

@@ -1,7 +1,7 @@
 /** The checksums that S3 clients send in `x-amz-checksum-` headers and trailers. */
 import { createHash } from "node:crypto";
+import { Crc64Nvme } from "@aws-sdk/checksums/crc";
 import { crc32, crc32c } from "@node-rs/crc32";
-import { Crc64Nvme } from "./crc64.ts";
 import { S3Error } from "./errors.ts";
 
 export const checksumAlgorithms = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"] as const;
@@ -15,7 +15,7 @@ export interface Checksum {
 
 export interface Hasher {
   update(bytes: Uint8Array): unknown;
-  digest(): Buffer;
+  digest(): Uint8Array | Promise<Uint8Array>;
 }
 
 export function checksumHeader(algorithm: ChecksumAlgorithm): `x-amz-checksum-${string}` {
@@ -41,4 +41,9 @@ export function createHasher(algorithm: ChecksumAlgorithm): Hasher {
     update: (bytes) => state.writeUInt32BE(extend(bytes, state.readUInt32BE())),
     digest: () => state,
   };
+}
+
+/** Finishes `hasher`, and returns its digest in base64. */
+export async function digestText(hasher: Hasher): Promise<string> {
+  return Buffer.from(await hasher.digest()).toString("base64");
 }

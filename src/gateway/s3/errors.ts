@@ -1,7 +1,7 @@
 /** S3's error codes, and their relation to Weir's. Source: S3 API reference, "Error responses". */
 import type { OutgoingHttpHeaders } from "node:http";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
-import { toApiMessage } from "../http/paths.ts";
+import { toApiMessage } from "../../api/paths.ts";
 
 const statusOf = {
   AccessDenied: 403,

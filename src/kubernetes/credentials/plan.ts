@@ -18,14 +18,16 @@ import {
   isSignedBy,
   remainingMs,
 } from "../../security/tls/certificates.ts";
-import { natsConfigText } from "../../security/nats-logins/config.ts";
 import { type CertificateRole, certificateRoles } from "../../security/principal.ts";
 
 /** The keys and values of one Secret. */
 export type Files = Readonly<Record<string, string>>;
 
+/** A worker's NATS server uses the worker's certificate. */
+const issuedRoles = certificateRoles.filter((role) => role !== "nats");
+
 /** The Secrets besides the CA's, by the suffix of their names. */
-export const secretRoles = [...certificateRoles, "metrics"] as const;
+export const secretRoles = [...issuedRoles, "metrics"] as const;
 export type SecretRole = (typeof secretRoles)[number];
 export type RoleSecrets = ReadonlyMap<SecretRole, Files>;
 
@@ -36,11 +38,8 @@ export interface CredentialSettings {
   readonly lifetimeMs: number;
   /** Names and addresses that a role's certificate must have. */
   readonly hosts: Partial<Record<CertificateRole, readonly string[]>>;
-  /** `HOST:PORT` of every NATS server's route port. */
-  readonly natsRoutes: readonly string[];
 }
 
-const certsDir = "/etc/weir/certs";
 const randomText = () => randomBytes(32).toString("hex");
 
 /**
@@ -51,7 +50,7 @@ export async function newAuthority(
   { clusterName, caSecret }: CredentialSettings,
   existing: RoleSecrets,
 ): Promise<Files> {
-  if (certificateRoles.some((role) => existing.has(role))) {
+  if (issuedRoles.some((role) => existing.has(role))) {
     throw new WeirError(
       "NotFound",
       `Cannot find the CA in the Secret "${caSecret}", but certificates have been issued. ` +
@@ -71,18 +70,14 @@ export async function planSecrets(
   authority: Files,
   existing: RoleSecrets,
 ): Promise<RoleSecrets> {
-  const { clusterName, lifetimeMs, hosts, natsRoutes: routes } = settings;
+  const { clusterName, lifetimeMs, hosts } = settings;
   const { "ca.crt": ca = "", "ca.key": signer = "", secret = "" } = authority;
   const operation = `Cannot use the Secret "${settings.caSecret}"`;
   const problem = authorityProblem({ ca, signer, secret }, existing);
   if (problem !== undefined) throw new WeirError("ConfigInvalid", `${operation}: ${problem}`);
-  const natsConfig = await natsConfigText(
-    clusterName,
-    parseClusterSecret(secret, `${operation}, key "secret"`),
-    { certsDir, cluster: { listen: "0.0.0.0:6222", routes } },
-  );
+  parseClusterSecret(secret, `${operation}, key "secret"`);
   const changes = new Map<SecretRole, Files>();
-  for (const role of certificateRoles) {
+  for (const role of issuedRoles) {
     const old = existing.get(role) ?? {};
     const pem = old[`${role}.pem`] ?? "";
     const files = {
@@ -91,7 +86,6 @@ export async function planSecrets(
         ? pem
         : await issueCertificate(signer, { clusterName, role, hosts: hosts[role], lifetimeMs }),
       ...(role === "master" || role === "worker" ? { secret } : {}),
-      ...(role === "nats" ? { "nats.conf": natsConfig } : {}),
     };
     if (Object.entries(files).some(([key, text]) => old[key] !== text)) changes.set(role, files);
   }

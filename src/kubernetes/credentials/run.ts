@@ -10,7 +10,7 @@ import { parseArgs } from "node:util";
 import type { V1Secret } from "@kubernetes/client-node";
 import { WeirError } from "../../lib/errors.ts";
 import { createLogger } from "../../lib/logger.ts";
-import { dayMs } from "../../security/tls/certificates.ts";
+import { duration } from "../../lib/units.ts";
 import {
   connectKubernetes,
   hasStatus,
@@ -51,20 +51,18 @@ function settingsOf(args: string[]): ReleaseSettings {
       release: { type: "string" },
       "cluster-name": { type: "string" },
       "ca-secret": { type: "string" },
-      "lifetime-days": { type: "string", default: "365" },
+      lifetime: { type: "string", default: "365d" },
       "gateway-host": { type: "string", multiple: true, default: [] },
       "master-host": { type: "string", multiple: true, default: [] },
       "worker-host": { type: "string", multiple: true, default: [] },
-      "nats-host": { type: "string", multiple: true, default: [] },
-      "nats-route": { type: "string", multiple: true, default: [] },
     },
   });
   const { release, "cluster-name": clusterName, "ca-secret": supplied } = values;
-  const lifetimeMs = Number(values["lifetime-days"]) * dayMs;
-  if (release === undefined || clusterName === undefined || !(lifetimeMs > 0)) {
+  const lifetimeMs = duration.parse(values.lifetime);
+  if (release === undefined || clusterName === undefined || !lifetimeMs) {
     throw new WeirError(
       "InvalidArgument",
-      `${operation}: expected --release, --cluster-name and a positive --lifetime-days`,
+      `${operation}: expected --release, --cluster-name and a --lifetime such as 365d`,
     );
   }
   return {
@@ -77,9 +75,7 @@ function settingsOf(args: string[]): ReleaseSettings {
       gateway: values["gateway-host"],
       master: values["master-host"],
       worker: values["worker-host"],
-      nats: values["nats-host"],
     },
-    natsRoutes: values["nats-route"],
   };
 }
 

@@ -10,6 +10,7 @@ import { type MountState, sharedDirectories } from "./mount-state.ts";
 import type { Volume } from "./volume.ts";
 
 const driverLabel = "weir.io/csi-driver";
+const zoneLabel = "topology.kubernetes.io/zone";
 const pollMs = 500;
 /**
  * How long to wait for a mount pod. This must be below kubelet's own timeout of two minutes, or the
@@ -128,7 +129,12 @@ export class MountPods {
     const { driverName, nodeName, template } = this.#options;
     const { metadata, spec } = template;
     const { id, namespace, path } = mount.volume();
-    const uid = (await this.#kubernetes.core.readNode({ name: nodeName })).metadata!.uid!;
+    const node = (await this.#kubernetes.core.readNode({ name: nodeName })).metadata!;
+    const zone = node.labels?.[zoneLabel];
+    const env = zone ? [{ name: "WEIR_CLIENT_ZONE", value: zone }] : [];
+    const containers = spec!.containers.map((each) =>
+      Object.assign({}, each, { env: [...env, ...(each.env ?? [])] }),
+    );
     const volumes = sharedDirectories.map((name) => ({
       name,
       hostPath: { path: join(mount.directory, name), type: "Directory" },
@@ -141,10 +147,10 @@ export class MountPods {
         // `kubectl drain` refuses a pod without a controller. The DaemonSet cannot be the owner,
         // because uninstalling the driver would then delete the mounts.
         ownerReferences: [
-          { apiVersion: "v1", kind: "Node", name: nodeName, uid, controller: true },
+          { apiVersion: "v1", kind: "Node", name: nodeName, uid: node.uid!, controller: true },
         ],
       },
-      spec: Object.assign({}, spec!, { nodeName, volumes }),
+      spec: Object.assign({}, spec!, { nodeName, containers, volumes }),
     };
   }
 }

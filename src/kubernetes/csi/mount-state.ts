@@ -152,8 +152,8 @@ export class MountState {
 }
 
 function clusterOf(config: string): { name: string; addresses: string } {
-  const { clusterName, masters, nats } = JSON.parse(config) as Config;
-  return { name: clusterName, addresses: JSON.stringify([masters, nats.urls]) };
+  const { clusterName, masters } = JSON.parse(config) as Config;
+  return { name: clusterName, addresses: JSON.stringify(masters) };
 }
 
 function certificatesIn(pem: string): string[] {

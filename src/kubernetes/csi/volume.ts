@@ -25,7 +25,7 @@ export interface Volume {
   readonly ca: string;
 }
 
-const allowedFlags = ["ro", "noexec", "writeback", "noleases"];
+const allowedFlags = ["ro", "noexec", "defer_commits", "noleases"];
 const allowedValues = ["uid", "gid", "cache", "locks", "read_type", "write_type", "outage_timeout"];
 /** Limits each value, because the driver stores them in the node's memory. */
 const maxValueLength = 32 * 1024;
@@ -53,7 +53,6 @@ export function parseVolume(request: PublishRequest): Volume {
     "client.outageTimeoutMs": loadConfig({}).client.outageTimeoutMs,
     ...settingsOfOptions(options.join()),
     ...settingsOfMasters(commaSeparated(secret.masters).join()),
-    "nats.urls": commaSeparated(secret.nats),
     clusterName: secret.clusterName,
     "fuse.subdirectory": path,
     "fuse.readOnly": isReadOnly,

@@ -69,12 +69,11 @@ export async function withAdmin<T>(
  * and a setting such as `security.tokenFile` would send the operator's own files to the tenant.
  */
 export function adminConfig(text: string, certsDir: string): Config {
-  const { clusterName, masters, nats } = (parse(text) ?? {}) as Partial<Config>;
+  const { clusterName, masters } = (parse(text) ?? {}) as Partial<Config>;
   return loadConfig({
     flags: {
       clusterName,
       masters,
-      "nats.urls": nats?.urls,
       "security.certsDir": certsDir,
       "client.shortCircuit": false,
       "client.operationTimeoutMs": 15_000,

@@ -81,7 +81,10 @@ export class Pass<Spec, Status> {
     const old = all.find((each) => each.type === type);
     const status = holds ? "True" : "False";
     const next: Condition = {
-      ...{ type, status, reason, message: message.slice(0, maxMessageLength) },
+      type,
+      status,
+      reason,
+      message: message.slice(0, maxMessageLength),
       observedGeneration: this.resource.metadata.generation,
       lastTransitionTime:
         old?.status === status ? old.lastTransitionTime : new Date().toISOString(),
@@ -101,8 +104,12 @@ export class Pass<Spec, Status> {
       metadata: { generateName: `${name}-` },
       involvedObject: { apiVersion, kind, name, namespace, uid },
       source: { component: "weir-operator" },
-      ...{ type, reason, message: message.slice(0, maxMessageLength) },
-      ...{ count: 1, firstTimestamp: now, lastTimestamp: now },
+      type,
+      reason,
+      message: message.slice(0, maxMessageLength),
+      count: 1,
+      firstTimestamp: now,
+      lastTimestamp: now,
     };
     await kubernetes.core
       .createNamespacedEvent({ namespace, body })

@@ -304,7 +304,7 @@ const textPairs = list(pair(text, text));
 type Fields = Readonly<Record<string, Schema<unknown>>>;
 type AppendedKeys<F> = { [K in keyof F]: F[K] extends Appended<unknown> ? K : never }[keyof F];
 type StructOf<F extends Fields> = {
-  readonly [K in Exclude<keyof F, AppendedKeys<F>>]: Infer<F[K]>;
+  readonly [K in Exclude<keyof F, AppendedKeys<F> | symbol>]: Infer<F[K]>;
 } & { readonly [K in AppendedKeys<F>]?: Infer<F[K]> };
 
 /** A fixed list of fields, in this order on the wire. */

@@ -2,19 +2,22 @@
  * Loads and validates the configuration. Flags override `WEIR_*` environment variables, which
  * override `weir.yaml`. The docstrings in the schema are written for operators.
  *
- * A variable's name is the key's path in upper snake case: `WEIR_WORKER_BLOCK_SIZE_BYTES=1048576`
+ * A variable's name is the key's path in upper snake case: `WEIR_WORKER_BLOCK_SIZE_BYTES=1MiB`
  * sets `worker.blockSizeBytes`. Lists and objects are given as JSON.
  */
 import { parseDocument, YAMLError } from "yaml";
 import * as z from "zod";
 import { engineSchema } from "./engine-config.ts";
+import { measure } from "./measure.ts";
+import { natsSchema } from "./nats-config.ts";
 import { WeirError } from "../errors.ts";
 import { compileGlob } from "../glob.ts";
 import { redactUri } from "../redact-uri.ts";
+import { duration, interval, size } from "../units.ts";
 
 const port = z.number().int().min(0).max(65535);
-const milliseconds = z.number().int().min(1).max(86_400_000);
-const bytes = z.number().int().min(1).max(Number.MAX_SAFE_INTEGER);
+const milliseconds = measure(duration, 1, 86_400_000);
+const bytes = measure(size, 1);
 const part = z.number().gt(0).max(1);
 const host = z.string().min(1);
 /** A uid or gid. The kernel reserves the largest 32-bit value. */
@@ -41,13 +44,9 @@ const tier = z.strictObject({
    * Capacity of the tier. For `MEM`, use at most half the size of its file system.
    * Deleted small files take additional space until they are compacted; allow a quarter more.
    */
-  quotaBytes: bytes.default(1024 ** 3),
+  quotaBytes: bytes.prefault("1GiB"),
 });
 export type TierConfig = z.infer<typeof tier>;
-
-function isNatsUrl(text: string): boolean {
-  return /^nats:\/\/[^/?#@]+\/?$/.test(text) && URL.canParse(text);
-}
 
 function isPattern(text: string): boolean {
   try {
@@ -76,23 +75,13 @@ export const configSchema = z
       .min(1)
       .max(8)
       .default([masterAddress.parse({ name: "master-1" })]),
-    /** Connection to NATS, which carries block data between clients and workers. */
-    nats: z
-      .strictObject({
-        /** Servers of one NATS cluster, configured with `weir cert nats-config`. */
-        urls: z
-          .array(z.string().refine(isNatsUrl, "expected nats://HOST:PORT"))
-          .min(1)
-          .default(["nats://127.0.0.1:4222"]),
-      })
-      .prefault({}),
     /** Settings for masters, which store and replicate the metadata. */
     master: z
       .strictObject({
         /** Directory for the journal and metastore. Each master needs its own. */
         dataDir: z.string().startsWith("/").default("/var/lib/weir/master"),
         /** Duration of one Raft tick. */
-        tickMs: milliseconds.default(20),
+        tickMs: milliseconds.prefault("20ms"),
         /** Interval between the leader's heartbeats, in ticks. */
         heartbeatTicks: z.number().int().min(1).default(3),
         /**
@@ -108,51 +97,52 @@ export const configSchema = z
         /** Maximum number of applied log entries retained for slow followers. */
         retainedEntries: z.number().int().min(1).default(50_000),
         /** Maximum size of the retained log entries, which use both memory and disk. */
-        retainedBytes: bytes.default(128 * 1024 ** 2),
+        retainedBytes: bytes.prefault("128MiB"),
         /** Size of one journal segment file. */
-        segmentBytes: bytes.default(64 * 1024 ** 2),
+        segmentBytes: bytes.prefault("64MiB"),
         /** Metadata writes fail with `DiskFull` when free disk space is below this. */
-        reservedDiskBytes: bytes.default(64 * 1024 ** 2),
+        reservedDiskBytes: bytes.prefault("64MiB"),
         /** Time after which an unresponsive client loses its leases and locks. */
-        sessionTimeoutMs: milliseconds.default(30_000),
+        sessionTimeoutMs: milliseconds.prefault("30s"),
         /**
          * Time without heartbeats after which a worker is suspect: others take over its uploads and
          * copy its unpersisted data, but its jobs go on. Must be at least 2 × `worker.heartbeatMs`.
          */
-        workerSuspectMs: milliseconds.default(30_000),
+        workerSuspectMs: milliseconds.prefault("30s"),
         /** Time that a worker whose process has exited gets to return before it counts as lost. */
-        workerRestartMs: milliseconds.default(10_000),
+        workerRestartMs: milliseconds.prefault("10s"),
         /**
          * Time without heartbeats after which a worker, its jobs and its replicas count as lost,
-         * even if it may still be running. Must be at least 2 × `worker.heartbeatMs`.
+         * even if it may still be running. Only then do others take over its share of the cache.
+         * Must be at least 2 × `worker.heartbeatMs`.
          */
-        workerTimeoutMs: milliseconds.default(600_000),
+        workerTimeoutMs: milliseconds.prefault("10min"),
         /**
          * How long deleted or overwritten content stays readable through open files. Limited to 2 ×
          * `sessionTimeoutMs` while tiers are nearly full.
          */
-        retiredGraceMs: milliseconds.default(600_000),
+        retiredGraceMs: milliseconds.prefault("10min"),
         /** A multipart upload of the S3 API is aborted if it receives no part for this long. */
-        multipartExpiryMs: milliseconds.default(604_800_000),
+        multipartExpiryMs: measure(duration, 1).prefault("7d"),
         /** Maximum time that a read waits for a lost file to be recomputed. */
-        recoveryWaitMs: milliseconds.default(120_000),
+        recoveryWaitMs: milliseconds.prefault("2min"),
         /**
-         * Maximum age of cached UFS metadata. -1 never refreshes it, and 0 refreshes it on every
-         * access. `weir fs sync-interval` and the mount option `syncIntervalMs` override this.
+         * Maximum age of cached UFS metadata: a duration, `never` (-1) or `always` (0). The path
+         * policy `sync-interval` and the mount option `syncIntervalMs` override this.
          */
-        syncIntervalMs: z.number().int().min(-1).max(3_155_760_000_000).default(60_000),
+        syncIntervalMs: measure(interval, -1, 3_155_760_000_000).prefault("1min"),
         /** Maximum wait for a UFS metadata refresh before cached metadata is used. */
-        syncWaitMs: z.number().int().min(0).max(3_600_000).default(5000),
+        syncWaitMs: measure(duration, 0, 3_600_000).prefault("5s"),
         /**
          * Age at which Weir deletes unused hidden files in a UFS. It must exceed the longest pause
          * in the write-back of any other cluster or overlapping mount that writes there.
          */
-        leftoverAgeMs: z.number().int().min(1000).max(3_000_000_000).default(604_800_000),
+        leftoverAgeMs: measure(duration, 1000, 3_000_000_000).prefault("7d"),
         /**
          * Delays write-back of a file that keeps changing until it has been idle this long, but by
          * at most six times this value. 0 writes every change back at once.
          */
-        writebackDelayMs: z.number().int().min(0).max(600_000).default(5000),
+        writebackDelayMs: measure(duration, 0, 600_000).prefault("5s"),
         /** UFS that a new cluster mounts at "/". All workers must be able to reach it. */
         rootUri: z
           .string()
@@ -176,9 +166,9 @@ export const configSchema = z
          * Target for the time to recompute a lost job output, estimated from past runs. Files are
          * checkpointed to the UFS to meet it. Keep it at or below `recoveryWaitMs`.
          */
-        recoveryTimeMaxMs: milliseconds.default(120_000),
+        recoveryTimeMaxMs: milliseconds.prefault("2min"),
         /** Rate limit for automatic checkpoints of job outputs to the UFS. */
-        checkpointBytesPerSecond: bytes.default(64 * 1024 ** 2),
+        checkpointBytesPerSecond: bytes.prefault("64MiB"),
       })
       .prefault({}),
     /** Settings for workers, which cache blocks, access the UFS and run lineage jobs. */
@@ -191,15 +181,30 @@ export const configSchema = z
          * different hosts if possible, so in a container, set it to the name of the machine.
          */
         machine: host.optional(),
+        /**
+         * The worker's failure domain, such as an availability zone or a rack. Replicas of
+         * unpersisted data go to different zones if possible. Empty means none.
+         */
+        zone: z
+          .string()
+          .regex(/^\P{C}{0,255}$/u, "expected up to 255 printable characters")
+          .optional(),
+        /**
+         * Gives each zone its own copy of cached data, so that reads stay in the reader's zone. Set
+         * it on all workers.
+         */
+        cachePerZone: z.boolean().default(false),
         /** TCP port for control requests. 0 selects a free port. */
         port: port.default(0),
+        /** The NATS server that carries block data to and from this worker. */
+        nats: natsSchema.prefault({}),
         /** Cache tiers, fastest first. */
         tiers: z
           .array(tier)
           .min(1)
-          .default([
-            { medium: "MEM", directories: ["/dev/shm/weir"], quotaBytes: 1024 ** 3 },
-            { medium: "SSD", directories: ["/var/lib/weir/blocks"], quotaBytes: 10 * 1024 ** 3 },
+          .prefault([
+            { medium: "MEM", directories: ["/dev/shm/weir"], quotaBytes: "1GiB" },
+            { medium: "SSD", directories: ["/var/lib/weir/blocks"], quotaBytes: "10GiB" },
           ]),
         /**
          * Directory in which a worker without a disk tier keeps its identity, its audit log and,
@@ -214,12 +219,12 @@ export const configSchema = z
          */
         hiddenPaths: z.array(z.string().startsWith("/")).default([]),
         /** Block size. It cannot be changed after the cluster's first start. */
-        blockSizeBytes: bytes.default(64 * 1024 ** 2),
+        blockSizeBytes: bytes.prefault("64MiB"),
         /** Controls when and in which order cached data is evicted from a tier. */
         eviction: z
           .strictObject({
             /** How much longer reused data stays cached than data that was used once. */
-            protectMs: milliseconds.default(3_600_000),
+            protectMs: milliseconds.prefault("1h"),
             /** Fraction of a tier's quota at which background eviction starts. */
             highWatermark: part.default(0.95),
             /** Fraction of a tier's quota down to which data moves to slower tiers with room. */
@@ -227,24 +232,20 @@ export const configSchema = z
           })
           .prefault({}),
         /** Interval between the worker's heartbeats. The masters shorten it to at most 2 s. */
-        heartbeatMs: milliseconds.default(1000),
+        heartbeatMs: milliseconds.prefault("1s"),
         /** How long a stopping worker waits for write-back. Remaining dirty data moves to disk. */
-        shutdownTimeoutMs: milliseconds.default(60_000),
+        shutdownTimeoutMs: milliseconds.prefault("1min"),
         /** Lets mounts with `client.containerReads` read the tiers, with any user's token. */
         containerReads: z.boolean().default(false),
         /** Duration of a client's lease on a block file for short-circuit access. */
-        blockLeaseMs: milliseconds.default(30_000),
+        blockLeaseMs: milliseconds.prefault("30s"),
         /**
          * A tier directory is out of service while a disk call takes longer than this. An fsync may
          * take ten times as long.
          */
-        diskTimeoutMs: milliseconds.default(30_000),
+        diskTimeoutMs: milliseconds.prefault("30s"),
         /** Rate limit for the daily checksum scan of all replicas. 0 disables it. */
-        scrubBytesPerSecond: z
-          .number()
-          .int()
-          .min(0)
-          .default(8 * 1024 ** 2),
+        scrubBytesPerSecond: measure(size, 0).prefault("8MiB"),
         /** Whether this worker runs lineage jobs. */
         jobs: z.boolean().default(true),
         /** Maximum number of concurrent jobs on this worker. */
@@ -332,9 +333,9 @@ export const configSchema = z
          */
         maxRequestsPerUser: z.int().min(1).max(2048).default(512),
         /** Time without progress after which an upload or download is aborted. */
-        idleTimeoutMs: milliseconds.default(300_000),
+        idleTimeoutMs: milliseconds.prefault("5min"),
         /** How long a stopping gateway waits for running requests. */
-        shutdownTimeoutMs: milliseconds.default(5000),
+        shutdownTimeoutMs: milliseconds.prefault("5s"),
       })
       .prefault({}),
     /**
@@ -361,12 +362,12 @@ export const configSchema = z
     client: z
       .strictObject({
         /** Timeout of one operation, including retries. An outage extends it. */
-        operationTimeoutMs: milliseconds.default(30_000),
+        operationTimeoutMs: milliseconds.prefault("30s"),
         /**
          * How long a call waits while the leader, NATS or a worker that it needs does not respond.
          * If only `operationTimeoutMs` is set, that value applies here too.
          */
-        outageTimeoutMs: milliseconds.default(300_000),
+        outageTimeoutMs: milliseconds.prefault("5min"),
         /**
          * Write type for new files, unless the caller or a path policy sets one. `MUST_CACHE` only
          * caches, `ASYNC_THROUGH` persists in the background, `CACHE_THROUGH` persists before close
@@ -393,6 +394,10 @@ export const configSchema = z
          * replicas go to other machines if possible.
          */
         placement: z.enum(["local", "space", "hash", "round-robin"]).default("local"),
+        /** The zone to read in, with `worker.cachePerZone`. Default: that of a local worker. */
+        zone: z.string().optional(),
+        /** In a container, the `worker.machine` of the worker on this machine. Default: the host name. */
+        machine: host.optional(),
         /** Reads and writes a co-located worker's block files directly. */
         shortCircuit: z.boolean().default(true),
         /**
@@ -402,7 +407,7 @@ export const configSchema = z
          */
         containerReads: z.boolean().default(false),
         /** Masters that serve metadata reads. `any` spreads load and is equally consistent. */
-        reads: z.enum(["leader", "any"]).default("leader"),
+        reads: z.enum(["leader", "any"]).default("any"),
         /** Whether reads update access times, as with the mount(8) options of these names. */
         atime: z.enum(["relatime", "noatime"]).default("relatime"),
         /**
@@ -411,16 +416,12 @@ export const configSchema = z
          */
         cacheEntries: z.number().int().min(1000).max(5_000_000).default(100_000),
         /** Total read-ahead memory for all open files. */
-        readAheadBytes: bytes.default(128 * 1024 ** 2),
+        readAheadBytes: measure(size, 64 * 1024).prefault("128MiB"),
         /**
          * Total size of the files that a client has prefetched and not yet read; 0 turns
          * prefetching off. At most `readAheadBytes` of them are in the mount's own memory.
          */
-        prefetchBytes: z
-          .number()
-          .int()
-          .min(0)
-          .default(1024 ** 3),
+        prefetchBytes: measure(size, 0).prefault("1GiB"),
       })
       .prefault({}),
     /** Authentication and access control. */
@@ -455,13 +456,13 @@ export const configSchema = z
             /** Also records every file operation that reaches a master. */
             fileOperations: z.boolean().default(false),
             /** Size at which a log file is rotated. */
-            fileBytes: bytes.default(16 * 1024 ** 2),
+            fileBytes: bytes.prefault("16MiB"),
             /** Number of rotated files to keep for each kind of record. */
             rotatedFiles: z.number().int().min(1).max(1000).default(4),
           })
           .prefault({}),
         /** Lifetime of block access tokens. Server clocks must differ by less than half of it. */
-        blockTokenLifetimeMs: z.int().min(1000).default(300_000),
+        blockTokenLifetimeMs: measure(duration, 1000).prefault("5min"),
         /**
          * Uids that bypass file permissions on trusted mounts, that is, mounts that authenticate
          * with a certificate and report each caller's uid. They get no admin rights.
@@ -475,7 +476,7 @@ export const configSchema = z
          */
         groupMapping: z.enum(["client", "system", "static"]).default("client"),
         /** How long a master caches /etc/passwd and /etc/group. */
-        groupCacheMs: milliseconds.default(60_000),
+        groupCacheMs: milliseconds.prefault("1min"),
         /** Maps each uid to its gids, with the primary group first. */
         staticGroups: z.record(z.string().regex(/^\d{1,10}$/), z.array(userId).min(1)).default({}),
         /**
@@ -507,7 +508,7 @@ export const configSchema = z
          * How long the kernel caches names and directory attributes. It caches file attributes
          * only under a lease, and for at most a second.
          */
-        kernelCacheMs: z.number().int().min(0).max(3_600_000).default(1000),
+        kernelCacheMs: measure(duration, 0, 3_600_000).prefault("1s"),
         /**
          * Scope of flock and fcntl locks: all mounts (`cluster`), or only this one (`mount`), which
          * is faster. The native transport always uses `mount`.
@@ -536,7 +537,7 @@ export const configSchema = z
          * Lets close, mkdir, rename and unlink return before they are committed. A crash of the
          * mount loses the newest changes that were not synced.
          */
-        writeback: z.boolean().default(false),
+        deferCommits: z.boolean().default(false),
         /**
          * Lets the mount cache directories under leases from the masters, so that most calls on
          * small files need no request to a master.
@@ -620,8 +621,9 @@ export function loadConfig(sources: ConfigSources): Config {
   if (parsed.success) {
     const { client } = raw as { client?: Partial<Config["client"]> };
     // A user who has chosen a timeout for operations expects it to hold during an outage too.
-    const timeoutMs = client?.outageTimeoutMs ?? client?.operationTimeoutMs;
-    if (timeoutMs !== undefined) parsed.data.client.outageTimeoutMs = timeoutMs;
+    if (client?.outageTimeoutMs === undefined && client?.operationTimeoutMs !== undefined) {
+      parsed.data.client.outageTimeoutMs = parsed.data.client.operationTimeoutMs;
+    }
     return parsed.data;
   }
   const lines = parsed.error.issues.map((issue) => {
@@ -641,7 +643,7 @@ export function loadConfig(sources: ConfigSources): Config {
 /** Formats an invalid value for a message, unless it may be or contain a secret. */
 function shownInput(issue: z.core.$ZodIssue): string {
   const { input, path } = issue;
-  const isSecret = path.some((key) => /^(token|password|rootOptions|urls)$/.test(String(key)));
+  const isSecret = path.some((key) => /^(token|password|rootOptions|url)$/.test(String(key)));
   const isSection = issue.code === "invalid_type" && /object|array|record/.test(issue.expected);
   if (isSecret || isSection || (typeof input === "object" && input !== null)) return "invalid";
   return JSON.stringify(typeof input === "string" ? redactUri(input) : input);

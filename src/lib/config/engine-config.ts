@@ -1,5 +1,7 @@
 /** Schema of `worker.engine`, the external scheduler that runs a worker's lineage jobs. */
 import * as z from "zod";
+import { duration } from "../units.ts";
+import { measure } from "./measure.ts";
 
 const path = z.string().startsWith("/");
 const dayMs = 86_400_000;
@@ -12,9 +14,9 @@ const objectName = z
 
 const common = {
   /** Maximum time that a job waits for a node before the attempt is cancelled. */
-  queueTimeoutMs: z.number().int().min(1000).max(dayMs).default(3_600_000),
+  queueTimeoutMs: measure(duration, 1000, dayMs).prefault("1h"),
   /** Time without heartbeats between worker and node after which both abort the job. */
-  heartbeatTimeoutMs: z.number().int().min(5000).max(dayMs).default(120_000),
+  heartbeatTimeoutMs: measure(duration, 5000, dayMs).prefault("2min"),
 };
 
 const slurm = z.strictObject({

@@ -1,10 +1,14 @@
 /**
- * Finds the configuration file. The order is: --config, $WEIR_CONFIG, the file of a running `weir
- * start`, ./weir.yaml, and the generated ./.weir/weir.yaml. If ./weir.yaml lists no masters, it is
- * only input for `weir start`, so the generated file takes precedence.
+ * Finds the configuration file. The order is: --config, $WEIR_CONFIG, then in the nearest cluster
+ * directory the file of a running `weir start`, weir.yaml, and the generated .weir/weir.yaml. If
+ * weir.yaml lists no masters, it is only input for `weir start`, so the generated file comes first.
+ *
+ * A configuration decides where data and tokens go, so one that the user has not named must pass
+ * git's ownership check. The Python and R clients follow the same rules.
  */
-import { existsSync, readFileSync, statSync } from "node:fs";
+import { existsSync, lstatSync, readFileSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
+import { pathToFileURL } from "node:url";
 import { type Config, type ConfigSources, loadConfig, parseConfigFile } from "./config.ts";
 import { toWeirError, WeirError } from "../errors.ts";
 import { layoutOf } from "./local-layout.ts";
@@ -16,51 +20,89 @@ export interface ConfigPlace {
   readonly environment: Readonly<Record<string, string | undefined>>;
 }
 
-/** Returns the configuration file's path. @throws WeirError `ConfigInvalid` if there is none */
+const hint = "Hint: run as its owner, or ask them for WEIR_CONFIG (or --config) and WEIR_TOKEN";
+
+/**
+ * Returns the configuration file's path.
+ * @throws WeirError `ConfigInvalid` if there is none, or if it belongs to another user
+ */
 export function findConfig(place: ConfigPlace, flag: string | undefined): string {
   const named = flag ?? place.environment["WEIR_CONFIG"];
   if (named !== undefined && named !== "") return resolve(place.cwd, named);
-  const home = homeOf(place.cwd);
-  const own = join(home, "weir.yaml");
-  const { config: saved, lock, state } = layoutOf(home);
-  const running =
-    lockHolder(lock) === undefined ? [] : [layoutOf(home, { ephemeral: true }).config, saved];
-  const candidates = existsSync(saved) && !listsMasters(own) ? [saved] : [own, saved];
-  const found = [...running, ...candidates].find((file) => existsSync(file));
+  const home = findHome(place.cwd);
+  const found = home === undefined ? undefined : configIn(home);
   if (found !== undefined) return found;
-  // Detect a state directory that exists but that this user cannot enter: "DIR/." resolves only
-  // with search permission.
-  if (existsSync(state) && !existsSync(`${state}/.`)) {
-    throw new WeirError(
-      "ConfigInvalid",
-      `Cannot use "${state}": it belongs to another user. Hint: ask its owner for WEIR_CONFIG ` +
-        "(weir cert issue client) and WEIR_TOKEN (weir token create)",
-    );
-  }
   throw new WeirError(
     "ConfigInvalid",
-    `Cannot find a cluster: neither "${candidates.join('" nor "')}" exists. ` +
+    `Cannot find a cluster: no weir.yaml or .weir/weir.yaml applies to "${place.cwd}". ` +
       "Hint: start one here (weir start), or name its file: $WEIR_CONFIG or --config FILE",
   );
 }
 
+function configIn(home: string): string | undefined {
+  const { config: saved, lock, state } = layoutOf(home);
+  const own = existsTrusted(join(home, "weir.yaml")) ? join(home, "weir.yaml") : undefined;
+  if (!existsTrusted(state)) return own;
+  // Root's state directory is trusted but closed. "DIR/." resolves only with search permission.
+  if (own === undefined && !existsSync(`${state}/.`)) {
+    throw new WeirError("ConfigInvalid", `Cannot use "${state}": it is private. ${hint}`);
+  }
+  const running =
+    lockHolder(lock) === undefined ? [] : [layoutOf(home, { ephemeral: true }).config, saved];
+  const stopped = own !== undefined && listsMasters(own) ? [] : [saved];
+  return [...running, ...stopped].find((file) => existsSync(file)) ?? own;
+}
+
 /**
- * Returns the directory in which to look for the configuration. That is `cwd`, unless `cwd` is
- * inside the FUSE mount of this user's local cluster; then it is where `weir start` was run.
+ * Returns the nearest directory at or above `cwd`, on the same mount, that has .weir or weir.yaml.
+ * A Weir mount is never accessed, because it may hang and other users may write to it. Inside
+ * DIR/mnt the result is DIR, and inside any other Weir mount there is none.
+ * @throws WeirError `ConfigInvalid` for a directory of another user, who could swap its entries
  */
-function homeOf(cwd: string): string {
-  const mounts = process.platform === "linux" ? mountTable().filter(isWeirMount) : [];
-  const mount = mounts.findLast(({ mountPoint }) => `${cwd}/`.startsWith(`${mountPoint}/`));
-  if (mount === undefined) return cwd;
-  const { home, mountPoint, state } = layoutOf(dirname(mount.mountPoint));
-  const isOwn = existsSync(state) && statSync(state).uid === process.getuid?.();
-  return isOwn && mountPoint === mount.mountPoint ? home : cwd;
+export function findHome(cwd: string): string | undefined {
+  const table = process.platform === "linux" ? mountTable() : [];
+  const above = table.filter(({ mountPoint }) => `${cwd}/`.startsWith(`${mountPoint}/`));
+  const mount = above.find(isWeirMount);
+  if (mount !== undefined) {
+    const { home, mountPoint } = layoutOf(dirname(mount.mountPoint));
+    return mountPoint === mount.mountPoint && isTrustedHome(home) ? home : undefined;
+  }
+  for (let home = cwd; ; home = dirname(home)) {
+    const isHome = [".weir", "weir.yaml"].some((name) => ownerOf(join(home, name)) !== undefined);
+    if (isHome && isTrustedHome(home)) return home;
+    if (home === dirname(home) || above.some((each) => each.mountPoint === home)) return undefined;
+  }
+}
+
+/** The owner of a directory that contains this program is trusted already. */
+function isTrustedHome(home: string): boolean {
+  return import.meta.url.startsWith(`${pathToFileURL(home).href}/`) || existsTrusted(home);
+}
+
+/**
+ * Returns whether `path` exists. It must belong to this user, to root, or to the user who became
+ * root through sudo. A symbolic link is judged by its own owner, who chose the target.
+ * @throws WeirError `ConfigInvalid` if it belongs to anyone else
+ */
+export function existsTrusted(path: string): boolean {
+  const owner = ownerOf(path);
+  if (owner === undefined) return false;
+  const uid = process.geteuid?.() ?? 0;
+  if ([0, uid === 0 ? Number(process.env["SUDO_UID"]) : uid].includes(owner)) return true;
+  const reason = `it belongs to another user (uid ${owner})`;
+  throw new WeirError("ConfigInvalid", `Cannot use "${path}": ${reason}. ${hint}`);
+}
+
+function ownerOf(path: string): number | undefined {
+  try {
+    return lstatSync(path).uid;
+  } catch {
+    return undefined;
+  }
 }
 
 function listsMasters(path: string): boolean {
-  return (
-    existsSync(path) && "masters" in parseConfigFile({ path, text: readFileSync(path, "utf8") })
-  );
+  return "masters" in parseConfigFile({ path, text: readFileSync(path, "utf8") });
 }
 
 /** Reads a configuration file and applies overrides from the environment, then `flags`. */

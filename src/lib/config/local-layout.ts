@@ -15,16 +15,11 @@ export interface Layout {
   readonly config: string;
   /** The directory with the CA, all certificates and the cluster secret. */
   readonly certs: string;
-  readonly natsConfig: string;
   readonly logs: string;
   readonly run: string;
   readonly lock: string;
   /** The UFS directory mounted at "/". */
   readonly root: string;
-  /** Scratch directory for the guided tour of Weir's features. */
-  readonly tour: string;
-  /** State of the S3 server, with --s3. */
-  readonly s3: string;
   /** The memory tiers' directory on tmpfs, made unique by a hash of the state path. */
   readonly memory: string;
   readonly mountPoint: string;
@@ -41,13 +36,10 @@ export function layoutOf(home: string, { ephemeral = false } = {}): Layout {
     state,
     config: join(state, "weir.yaml"),
     certs: join(state, "certs"),
-    natsConfig: join(state, "nats.conf"),
     logs: join(state, "logs"),
     run,
     lock: join(run, "supervisor.pid"),
     root: join(state, "root"),
-    tour: join(state, "tour"),
-    s3: join(state, "s3"),
     memory: join("/dev/shm", `weir-${hash}`),
     mountPoint: join(absolute, "mnt"),
   };

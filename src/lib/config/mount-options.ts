@@ -10,7 +10,7 @@ const flags: Readonly<Record<string, Settings>> = {
   allow_other: { "fuse.allowOther": true },
   root_squash: { "fuse.rootSquash": true },
   all_squash: { "fuse.allSquash": true },
-  writeback: { "fuse.writeback": true },
+  defer_commits: { "fuse.deferCommits": true },
   noleases: { "fuse.leases": false },
   noexec: { "fuse.noExec": true },
   exec: { "fuse.noExec": false },
@@ -21,16 +21,15 @@ const values: Readonly<Record<string, (text: string) => Settings>> = {
   subdir: (text) => ({ "fuse.subdirectory": text }),
   uid: (text) => ({ "fuse.uid": numberIn(text) }),
   gid: (text) => ({ "fuse.gid": numberIn(text) }),
-  cache: (text) => ({ "fuse.kernelCacheMs": numberIn(text, 1000) }),
-  outage_timeout: (text) => ({ "client.outageTimeoutMs": numberIn(text, 1000) }),
+  cache: (text) => ({ "fuse.kernelCacheMs": text }),
+  outage_timeout: (text) => ({ "client.outageTimeoutMs": text }),
   cache_entries: (text) => ({ "client.cacheEntries": numberIn(text) }),
-  read_ahead: (text) => ({ "client.readAheadBytes": numberIn(text, 1024 ** 2) }),
+  read_ahead: (text) => ({ "client.readAheadBytes": text }),
   transport: (text) => ({ "fuse.transport": text }),
   passthrough: (text) => ({ "fuse.passthrough": text }),
   locks: (text) => ({ "fuse.locks": text }),
   write_type: (text) => ({ "client.writeType": text }),
   read_type: (text) => ({ "client.readType": text }),
-  nats: (text) => ({ "nats.urls": [text] }),
   cluster: (text) => ({ clusterName: text }),
   certs: (text) => ({ "security.certsDir": text }),
   token_file: (text) => ({ "security.tokenFile": text }),
@@ -76,13 +75,13 @@ function ownOf<T>(table: Readonly<Record<string, T>>, name: string): T | undefin
   return Object.hasOwn(table, name) ? table[name] : undefined;
 }
 
-/** Parses a number and scales it. Other text is returned as is, for validation to reject later. */
-function numberIn(text: string, scale = 1): number | string {
-  return /^\d+(\.\d+)?$/.test(text) ? Math.round(Number(text) * scale) : text;
+/** Parses a number. Other text is returned as is, for validation to reject later. */
+function numberIn(text: string): number | string {
+  return /^\d+$/.test(text) ? Number(text) : text;
 }
 
 /**
- * Converts a master list (`HOST[:PORT],…`) to settings, assuming a NATS server on each host.
+ * Converts a master list (`HOST[:PORT],…`) to settings.
  * @throws WeirError `InvalidArgument`
  */
 export function settingsOfMasters(text: string): Settings {
@@ -99,6 +98,5 @@ export function settingsOfMasters(text: string): Settings {
   });
   return {
     masters: masters.map((master) => ({ ...master, host: master.host.replace(/^\[|\]$/g, "") })),
-    "nats.urls": masters.map(({ host }) => `nats://${host}:4222`),
   };
 }

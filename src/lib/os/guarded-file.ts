@@ -29,6 +29,26 @@ export interface TierFile {
 
 export type ReadableFile = Pick<TierFile, "fd" | "read" | "close">;
 
+/** Returns a view of `file` that reports the size of each completed write. */
+export function countWrites(file: TierFile, onWrite: (bytes: number) => void): TierFile {
+  const count = (result: { readonly bytesWritten: number }) => {
+    onWrite(result.bytesWritten);
+    return result;
+  };
+  return {
+    get fd() {
+      return file.fd;
+    },
+    read: (...args) => file.read(...args),
+    write: (...args) => file.write(...args).then(count),
+    writev: (...args) => file.writev(...args).then(count),
+    stat: () => file.stat(),
+    truncate: (length) => file.truncate(length),
+    datasync: () => file.datasync(),
+    close: () => file.close(),
+  };
+}
+
 /**
  * Opens a file whose I/O calls time out if the disk hangs.
  * @throws WeirError `Unavailable` if the disk hangs; otherwise the system error

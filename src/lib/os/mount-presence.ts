@@ -14,6 +14,8 @@ export interface MountPresence {
   /** The mounted directory. */
   readonly rootInode: number;
   readonly transport: string;
+  /** Whether it uses libfuse because the kernel transport is unavailable. */
+  readonly isFallback: boolean;
   /** Mount time in ISO 8601 format. */
   readonly since: string;
 }
@@ -42,7 +44,7 @@ export function announceMount(device: string, presence: MountPresence): Promise<
   server.unref();
   return new Promise((resolve, reject) => {
     server.on("error", (cause) => {
-      const text = `Cannot register the mount for weir fuse list: ${cause.message}`;
+      const text = `Cannot register the mount for weir fuse ls: ${cause.message}`;
       reject(new WeirError("Unavailable", text, { cause }));
     });
     server.listen(socketName(device, process.pid), resolve);
@@ -117,6 +119,7 @@ function presenceIn(text: string): MountPresence | undefined {
       clusterId: word("clusterId"),
       rootInode: Number(fields["rootInode"]),
       transport: word("transport"),
+      isFallback: fields["isFallback"] === true,
       since: word("since"),
     };
   } catch {

@@ -1,5 +1,7 @@
 /** Reads the kernel's mount table. Unlike accessing a mount, this never hangs. */
 import { readFileSync } from "node:fs";
+import { realpath } from "node:fs/promises";
+import { basename, dirname, join, resolve } from "node:path";
 
 /** A line of /proc/self/mountinfo. */
 export interface Mounted {
@@ -22,6 +24,15 @@ export function mountTable(): Mounted[] {
 /** Returns the topmost mount whose mount point is exactly `path`. */
 export function mountAt(path: string): Mounted | undefined {
   return mountTable().findLast((each) => each.mountPoint === path);
+}
+
+/**
+ * Returns a directory's path in the mount table. Resolves symbolic links only in its parent,
+ * because accessing the mount could hang.
+ */
+export async function pathInTable(...segments: string[]): Promise<string> {
+  const path = resolve(...segments);
+  return join(await realpath(dirname(path)).catch(() => dirname(path)), basename(path));
 }
 
 /** Returns the mount that an open file is on, or undefined if it has been detached. */

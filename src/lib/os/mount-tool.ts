@@ -37,7 +37,8 @@ function coveringDevices(): StdioOptions {
   return Array.from({ length }, (_, fd) => (devices.includes(fd) ? "pipe" : "ignore"));
 }
 
-function descriptorsOfDevice(): number[] {
+/** Returns the descriptors with which this process has /dev/fuse open. */
+export function descriptorsOfDevice(): number[] {
   const isDevice = (fd: string) => {
     try {
       return readlinkSync(`${ownDescriptors}/${fd}`) === "/dev/fuse";

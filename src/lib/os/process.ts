@@ -1,5 +1,6 @@
 /** Start-up and shutdown code shared by the long-running processes. */
 import { readFile } from "node:fs/promises";
+import { setAssertionHandler } from "../assert.ts";
 import { type Config, loadConfig } from "../config/config.ts";
 import { exitCodeOf, toWeirError, WeirError } from "../errors.ts";
 import type { Logger } from "../logger.ts";
@@ -34,6 +35,13 @@ export function die(thrown: unknown, operation: string): never {
   const error = toWeirError(thrown, operation);
   printErrorLine(error.message);
   process.exit(exitCodeOf[error.code]);
+}
+
+/** Calls `end`, which must not return, on an uncaught error or a failed assertion. */
+export function endOnBugs(end: (thrown: unknown) => void): void {
+  process.on("uncaughtException", end);
+  process.on("unhandledRejection", end);
+  setAssertionHandler(end);
 }
 
 /** Writes one line to standard error, ignoring failures. */

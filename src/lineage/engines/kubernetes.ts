@@ -138,7 +138,9 @@ function manifestOf(job: EngineJob, settings: KubernetesSettings, owner: EngineO
       },
     },
     securityContext: {
-      ...{ runAsUser: user.uid, runAsGroup: user.gid, runAsNonRoot: user.uid !== 0 },
+      runAsUser: user.uid,
+      runAsGroup: user.gid,
+      runAsNonRoot: user.uid !== 0,
       allowPrivilegeEscalation: false,
       capabilities: { drop: ["ALL"] },
       seccompProfile: { type: "RuntimeDefault" },

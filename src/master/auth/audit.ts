@@ -9,13 +9,14 @@ import type { InodeId } from "../../lib/ids.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import { type Actor, type FileStatus, uidOf } from "../../rpc/protocol/namespace.ts";
 import type { CallOutcome } from "../../rpc/tcp/server.ts";
 import { type AuditCategory, type AuditLog, isDenial } from "../../security/audit-log.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { pathOf } from "../state/core/queries.ts";
-import { type Roles, rolesOfCommand, rolesOfMethod } from "./roles.ts";
+import { type Roles, rolesOfMethod } from "./roles.ts";
 import { hasRole, ordinaryUserOf } from "../../security/principal.ts";
+import { rolesOfCommand } from "../state/command-table.ts";
 
 type Fields = Readonly<Record<string, unknown>>;
 
@@ -49,7 +50,7 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
   const error = response instanceof WeirError ? response : undefined;
   // Do not record a redirect: the client repeats the call on the leader, which records it.
   if (error?.code === "NotLeader" && error.outcome !== "unknown") return;
-  const request = (call.request ?? {}) as { caller?: Caller; commands?: ClientCommand[] };
+  const request = (call.request ?? {}) as { caller?: Actor; commands?: ClientCommand[] };
   const isAdmin = principal !== undefined && hasRole(principal, "admin");
   const record = (operation: string, fields: Fields, roles: Roles, result: string) => {
     let category: AuditCategory;
@@ -61,10 +62,11 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     else return;
     const user = principal && ordinaryUserOf(principal);
     const details = () => ({
-      uid: (user ?? request.caller)?.uid,
+      uid: user?.uid ?? (request.caller && uidOf(request.caller)),
       target: {
         ...targetOf(reader, fields),
-        ...(fields["forReading"] === true && openedFileOf(reader, response)),
+        ...((fields["forReading"] === true || fields["withLayout"] === true) &&
+          openedFileOf(reader, response)),
         id: tokenIdOf(operation, fields, response, result),
       },
       uncertain: error?.outcome === "unknown" || undefined,

@@ -3,21 +3,24 @@
  * and groups used for file permission checks.
  *
  * Invariants
- * 1. After authorization, a request without a caller bypasses file permissions. It comes from an
- *    admin, a worker, or root on a trusted mount. Bypassing file permissions does not imply the
- *    right to administer the cluster.
+ * 1. After authorization, no `caller` field is empty. The superuser, who bypasses file permissions,
+ *    is an admin, a server, or root on a trusted mount. Bypassing file permissions does not imply
+ *    the right to administer the cluster. A mount or gateway that names no user is anonymous.
  * 2. A request with a non-admin token always runs as the token's user, whichever caller it claims.
  * 3. An S3 access key allows only the calls that both its user and a gateway may make.
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { isAccessKey, ordinaryUserOf, type Principal } from "../../security/principal.ts";
 import type { Identities } from "./identities.ts";
-import { type Roles, rolesOfCommand, rolesOfMethod } from "./roles.ts";
+import { type Roles, rolesOfMethod } from "./roles.ts";
+import { rolesOfCommand } from "../state/command-table.ts";
+
+const superusers: Roles = ["admin", "master", "worker"];
 
 interface GatedFields {
-  readonly caller?: Caller;
+  readonly caller: Actor;
   readonly commands?: readonly ClientCommand[];
 }
 
@@ -34,7 +37,7 @@ export function authorize<Q>(
   const request = withCaller(identities, principal, received);
   if (principal.kind === "insecure") return request;
   const { caller, commands = [] } = request as GatedFields;
-  const role = principal.role === "admin" && caller !== undefined ? "user" : principal.role;
+  const role = principal.role === "admin" && caller !== "superuser" ? "user" : principal.role;
   requireAllowed(role, method, commands);
   if (isAccessKey(principal)) requireAllowed("gateway", method, commands);
   for (const each of commands) if (each.kind === "addUser") identities.checkNewUser(each.user);
@@ -51,14 +54,17 @@ function requireAllowed(
 }
 
 function withCaller<Q>(identities: Identities, principal: Principal, request: Q): Q {
-  const user = ordinaryUserOf(principal);
-  if (user === undefined) return identities.identified(request);
-  const { uid, gid, groups } = user;
   // Modify the request in place, which is safe because nothing else refers to it yet. Copying the
   // object would make later field accesses slower in V8.
-  const fields = request as { caller?: Caller; isUntrusted?: boolean };
-  fields.caller = { uid, gid, groups };
-  fields.isUntrusted = true;
+  const fields = request as { caller?: Actor; isUntrusted?: boolean };
+  const user = ordinaryUserOf(principal);
+  if (user !== undefined) {
+    fields.caller = { uid: user.uid, gid: user.gid, groups: user.groups };
+    fields.isUntrusted = true;
+  } else if (typeof fields.caller === "object") {
+    return identities.identified(request, fields.caller);
+  } else if (superusers.includes(principal.role)) fields.caller = "superuser";
+  else if ("caller" in fields) fields.caller = identities.anonymous;
   return request;
 }
 

@@ -5,8 +5,6 @@
  *
  * This concerns only mounts, gateways and admins. An ordinary user's identity comes from the token
  * instead (gate.ts).
- *
- * Invariant: a mapped request has no caller if and only if it comes from the superuser.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { SecurityConfig } from "../../lib/config/config.ts";
@@ -15,7 +13,7 @@ import type { Logger } from "../../lib/logger.ts";
 import type { UserFiles, UserGroups } from "../../lib/os/user-files.ts";
 import { isMember } from "../../rpc/inode-rules/access.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
-import { type Caller, maxGroups } from "../../rpc/protocol/namespace.ts";
+import { type Actor, type Caller, maxGroups } from "../../rpc/protocol/namespace.ts";
 import { SystemGroups } from "./system-groups.ts";
 import { maxId, type User } from "../../rpc/protocol/users.ts";
 
@@ -26,6 +24,7 @@ interface OwnIds {
 }
 
 export class Identities {
+  readonly anonymous: Caller;
   readonly #security: SecurityConfig;
   readonly #own: OwnIds;
   readonly #superusers: ReadonlySet<number>;
@@ -65,6 +64,7 @@ export class Identities {
     { ownUid, ownGid }: OwnIds,
     groupsOf: ((uid: number) => UserGroups | undefined) | undefined,
   ) {
+    this.anonymous = { uid: security.anonymousUid, gid: security.anonymousGid, groups: [] };
     this.#security = security;
     this.#own = { ownUid, ownGid };
     this.#superusers = new Set([...security.superusers, ...(security.insecure ? [ownUid] : [])]);
@@ -72,30 +72,28 @@ export class Identities {
   }
 
   /**
-   * Returns the identity to use for permission checks, or undefined for the superuser.
+   * Returns the identity to use for permission checks.
    * @throws WeirError `InvalidArgument`
    */
-  of(sent: Caller | undefined): Caller | undefined {
-    if (sent === undefined) return undefined;
-    const { squash, supergroup, anonymousUid: uid, anonymousGid: gid } = this.#security;
-    if (squash === "root" && sent.uid === 0) return { uid, gid, groups: [] };
-    if (this.#superusers.has(sent.uid)) return undefined;
+  of(sent: Caller): Actor {
+    const { squash, supergroup } = this.#security;
+    if (squash === "root" && sent.uid === 0) return this.anonymous;
+    if (this.#superusers.has(sent.uid)) return "superuser";
     check(sent);
     const caller = this.#withGroups(sent);
-    if (supergroup !== undefined && isMember(caller, supergroup)) return undefined;
-    return squash === "all" ? { uid, gid, groups: [] } : caller;
+    if (supergroup !== undefined && isMember(caller, supergroup)) return "superuser";
+    return squash === "all" ? this.anonymous : caller;
   }
 
   /**
    * Returns the request with the caller that the client claimed replaced by its effective identity.
    * Files that the request creates get that identity as their owner too.
    */
-  identified<Q>(request: Q): Q {
-    const { caller: sent, commands } = request as Partial<Request>;
-    if (sent === undefined) return request;
+  identified<Q>(request: Q, sent: Caller): Q {
+    const { commands } = request as Partial<Request>;
     const caller = this.of(sent);
     if (caller === sent) return request;
-    if (caller === undefined || commands === undefined) return { ...request, caller };
+    if (caller === "superuser" || commands === undefined) return { ...request, caller };
     return {
       ...request,
       caller,

@@ -5,11 +5,12 @@
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { immutableHint, isMarkedImmutable } from "../state/policies/immutable.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, linksOf, may, mayReach, mountOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
+import { describeCaller } from "../state/access/permissions.ts";
 
 const names = [
   [permission.read, "read"],
@@ -20,7 +21,7 @@ const names = [
 /** Throws `PermissionDenied` unless the caller has every `permission` bit in `wanted`. */
 export function requireAccess(
   reader: PointReader,
-  caller: Caller | undefined,
+  caller: Actor,
   inode: Inode,
   wanted: number,
   operation: string,
@@ -32,13 +33,16 @@ export function requireAccess(
   const what = (lacking.length > 0 ? lacking : names.filter(([bit]) => (wanted & bit) !== 0))
     .map(([, name]) => name)
     .join(" and ");
-  throw new WeirError("PermissionDenied", `${operation}: ${nameOf(caller)} may not ${what} it`);
+  throw new WeirError(
+    "PermissionDenied",
+    `${operation}: ${describeCaller(caller)} may not ${what} it`,
+  );
 }
 
 /** Like `requireAccess`, but also rejects writes to read-only mounts and immutable files. */
 export function requireOpenable(
   reader: PointReader,
-  caller: Caller | undefined,
+  caller: Actor,
   inode: Inode,
   wanted: number,
 ): void {
@@ -59,11 +63,11 @@ export function requireOpenable(
  */
 export function requireReadable(
   reader: PointReader,
-  caller: Caller | undefined,
+  caller: Actor,
   inode: InodeId,
   opened: boolean,
 ): void {
-  if (caller === undefined) return;
+  if (caller === "superuser") return;
   const node = inodeOf(reader, inode);
   if (node === undefined || (opened && isOwner(caller, node))) return;
   requireAccess(reader, caller, node, permission.read, `Cannot read inode ${inode}`);
@@ -76,26 +80,24 @@ export function requireReadable(
  */
 export function requireReachable(
   reader: PointReader,
-  caller: Caller | undefined,
+  caller: Actor,
   inode: InodeId,
   by: "first" | "any",
 ): void {
-  if (caller === undefined || inode === rootInodeId) return;
+  if (caller === "superuser" || inode === rootInodeId) return;
   const links = linksOf(reader, inode).slice(0, by === "first" ? 1 : undefined);
   if (links.length === 0 || links.some((link) => mayReach(reader, link, caller))) return;
   throw new WeirError(
     "PermissionDenied",
-    `Cannot reach inode ${inode}: ${nameOf(caller)} may not search a directory on its path`,
+    `Cannot reach inode ${inode}: ${describeCaller(caller)} may not search a directory on its path`,
   );
 }
 
 /** Throws `NotPermitted` unless the caller is the superuser. */
-export function requireSuperuser(caller: Caller | undefined, operation: string): void {
-  if (caller === undefined) return;
-  throw new WeirError("NotPermitted", `${operation}: ${nameOf(caller)} is not the superuser`);
-}
-
-/** Describes the caller for error messages. */
-export function nameOf(caller: Caller | undefined): string {
-  return caller === undefined ? "the superuser" : `user ${caller.uid}`;
+export function requireSuperuser(caller: Actor, operation: string): void {
+  if (caller === "superuser") return;
+  throw new WeirError(
+    "NotPermitted",
+    `${operation}: ${describeCaller(caller)} is not the superuser`,
+  );
 }

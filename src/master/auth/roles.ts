@@ -1,25 +1,24 @@
 /**
- * Lists the roles that may use each RPC method and command of a master. Adding a method or command
- * without listing it here is a compile error. Handlers and the state machine check file permissions
- * after this role check.
+ * Lists the roles that may use each RPC method of a master. Adding a method without listing it here
+ * is a compile error. The roles of commands are in state/command-table.ts. Handlers and the state
+ * machine check file permissions after this role check.
  */
-import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Principal } from "../../security/principal.ts";
 
 export type Roles = readonly Principal["role"][];
 
-const admins: Roles = ["admin"];
+export const admins: Roles = ["admin"];
 const workers: Roles = ["worker"];
 const adminsAndWorkers: Roles = ["admin", "worker"];
 /**
  * Roles for policy and job operations. Mounts and gateways are excluded: they may claim any uid, so
  * root on such a host could otherwise set quotas or run jobs as any user.
  */
-const users: Roles = ["admin", "user"];
+export const users: Roles = ["admin", "user"];
 const viewers: Roles = [...users, "read-only"];
-const writers: Roles = [...users, "mount", "gateway"];
-const readers: Roles = [...writers, "read-only"];
+export const writers: Roles = [...users, "mount", "gateway"];
+export const readers: Roles = [...writers, "read-only"];
 const readersAndWorkers: Roles = [...readers, "worker"];
 const members: Roles = [...readersAndWorkers, "master"];
 
@@ -32,6 +31,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
 
   resolve: readersAndWorkers,
   layout: readersAndWorkers,
+  workerChanges: readersAndWorkers,
 
   openSession: readers,
   keepSession: readers,
@@ -52,6 +52,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   workers: readers,
   mounts: readers,
   pendingWritebackOps: readers,
+  pendingChanges: readers,
   persistProgress: readers,
   syncDirectory: readers,
   syncName: readers,
@@ -65,6 +66,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   policyOf: readers,
   recover: readers,
   subscribe: readers,
+  confirmFeed: readers,
 
   free: writers,
   checkName: writers,
@@ -134,6 +136,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   heartbeat: workers,
   taskResults: workers,
   stageOutput: workers,
+  checkCached: workers,
   stagedObject: workers,
   jobInputs: workers,
   beginOutputs: workers,
@@ -144,85 +147,14 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   mountTargets: workers,
   jobCode: workers,
 
+  freshness: ["master"],
   verifyToken: ["worker", "gateway"],
   tokenKey: ["gateway"],
   findS3Key: ["gateway"],
-};
-
-const commandRoles: Record<ClientCommand["kind"], Roles> = {
-  touchAtimes: readers,
-  retain: readers,
-  release: readers,
-  lock: readers,
-  unlock: readers,
-  endLockWait: readers,
-  resumeSession: readers,
-  acquireDirectories: readers,
-  releaseDirectories: readers,
-
-  create: writers,
-  createFile: writers,
-  reserveInodes: writers,
-  releaseInodes: writers,
-  publish: writers,
-  putMarker: writers,
-  startUpload: writers,
-  putPart: writers,
-  abortUpload: writers,
-  link: writers,
-  unlink: writers,
-  unlinkConditionally: writers,
-  rmdir: writers,
-  deleteTree: writers,
-  rename: writers,
-  lowerHeight: writers,
-  setAttributes: writers,
-  setXattr: writers,
-  removeXattr: writers,
-  setProperties: writers,
-  truncate: writers,
-  punch: writers,
-  lease: writers,
-  commit: writers,
-  releaseLease: writers,
-  endDraft: writers,
-  persist: writers,
-
-  startTreeOp: users,
-  startDataJob: users,
-  cancelTreeOp: users,
-  setPathPolicy: users,
-  clearPathPolicy: users,
-  recordLineage: users,
-  configureLineage: users,
-  deleteLineage: users,
-  invalidateLineage: users,
-
-  setTtlClock: admins,
-  retryWriteback: admins,
-  discardWriteback: admins,
-  dismissConflicts: admins,
-  revert: admins,
-  drainWorker: admins,
-  forgetWorker: admins,
-  mount: admins,
-  unmount: admins,
-  updateMount: admins,
-  setDataPolicy: admins,
-  deleteDataPolicy: admins,
-  runDataPolicy: admins,
-  addUser: admins,
-  removeUser: admins,
-  revokeToken: admins,
 };
 
 const rolesByMethod = new Map(Object.entries(methodRoles));
 
 export function rolesOfMethod(method: string): Roles {
   return rolesByMethod.get(method) ?? [];
-}
-
-export function rolesOfCommand(command: ClientCommand): Roles {
-  if (command.kind === "acquireDirectories" && command.mode === "exclusive") return writers;
-  return command.kind === "lock" && command.isExclusive ? writers : commandRoles[command.kind];
 }

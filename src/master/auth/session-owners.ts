@@ -17,7 +17,7 @@ import { userOwnerPrefix } from "../state/sessions/commands.ts";
  */
 export function sessionOwnerOf(principal: Principal): string {
   if (principal.kind !== "token") return principal.role;
-  // The uid must come last: `isVisible` and `visibleChanges` recognize a user's sessions by it.
+  // The uid must come last: `isVisible` recognizes a user's sessions by it.
   const scope = isAccessKey(principal) ? ":s3" : "";
   return `${userOwnerPrefix}${principal.name}${scope}:${principal.uid}`;
 }

@@ -11,6 +11,7 @@ import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { accountOf } from "../state/access/users.ts";
 import { hashOf, type TokenKeys } from "./token-keys.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 
 /**
  * Verifies a token and returns the user that it authenticates.
@@ -57,6 +58,23 @@ export async function findS3Key(
 
 export function isRevoked(reader: PointReader, { name, tokenId }: TokenPrincipal): boolean {
   return accountOf(reader, name)?.tokens.some(({ id }) => id === tokenId) !== true;
+}
+
+/**
+ * Runs a handler. After a read on a follower, checks the token again, because the follower may have
+ * applied its revocation only while the read waited for the read index.
+ */
+export function unlessRevoked(
+  parts: MasterParts,
+  request: object,
+  { principal }: CallContext,
+  run: () => unknown,
+): unknown {
+  const isFollowerRead = "consistency" in request && parts.leading() === undefined;
+  if (principal.kind !== "token" || !isFollowerRead) return run();
+  return (async () => run())().finally(() => {
+    if (isRevoked(parts.metastore, principal)) throw refusedToken("was revoked");
+  });
 }
 
 export function requireTokenKeys({ tokenKeys }: MasterParts): TokenKeys {

@@ -28,7 +28,7 @@ import { openJournal } from "../../journal/journal.ts";
 import { syncPath, syncParents } from "../../lib/os/file-io.ts";
 import { encodeConfiguration } from "../../raft/membership/configuration-codec.ts";
 import type { Entry, Index, Member, Term } from "../../raft/types.ts";
-import { type Command, entryPayload } from "../../rpc/protocol/commands.ts";
+import { type Command, entryPayload, ownRequest } from "../../rpc/protocol/commands.ts";
 import { MachineHost } from "../runtime/machine-host.ts";
 import { sessionsPage } from "../reads/listings.ts";
 import { clockOf, mountsOf } from "../state/core/queries.ts";
@@ -39,7 +39,7 @@ import { type OnRead, rowsOfBackup, type VerifiedBackup, verifyBackup } from "./
 import { isSealed } from "../../lib/encrypted-text.ts";
 import { decryptedOptions } from "../../rpc/protocol/credentials.ts";
 import { certsLayout, loadSecret } from "../../security/tls/credentials.ts";
-import { leaseSummaryOf } from "../state/directory-leases/table.ts";
+import { leaseHolders } from "../directory-leases/holders.ts";
 
 /**
  * Number of log indexes skipped by a restore. Ids derive from log indexes, so the gap prevents
@@ -227,7 +227,7 @@ async function endSessions(
 ): Promise<number> {
   // End the directory leases first. They could block the commands below, and there is no leader to
   // revoke them during a restore.
-  for (const session of leaseSummaryOf(metastore).sessions) {
+  for (const session of await leaseHolders(metastore)) {
     await machine.apply([commandEntry(metastore, term, [{ kind: "endDirectoryLeases", session }])]);
   }
   const ended = new Set<SessionId>();
@@ -242,9 +242,11 @@ async function endSessions(
 
 function commandEntry(metastore: Metastore, term: number, commands: readonly Command[]): Entry {
   const { clusterTimeMs, wallTime } = clockOf(metastore);
-  const session = 0 as SessionId;
-  const request = { session, sequence: 0, acknowledgedBelow: 0, atomic: false, commands };
-  const payload = encode(entryPayload, { clusterTimeMs, wallTime, requests: [request] });
+  const payload = encode(entryPayload, {
+    clusterTimeMs,
+    wallTime,
+    requests: [ownRequest(commands)],
+  });
   return nextEntry(metastore, term, "command", payload);
 }
 

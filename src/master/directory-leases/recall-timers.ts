@@ -37,7 +37,10 @@ export class RecallTimers {
   /** Starts a timer for each of these committed lease recalls that does not have one yet. */
   seen(recalls: readonly LeaseRecall[] = []): void {
     for (const recall of recalls) {
-      const key = `${recall.session} ${recall.directory} ${recall.id} ${recall.keepsShared}`;
+      const { session, directory, id, keepsShared, user } = recall;
+      // The sessions of a user recall share one timer.
+      const key =
+        user === undefined ? `${session} ${directory} ${id} ${keepsShared}` : `${user} ${id}`;
       if (!this.#open.has(key))
         this.#open.set(key, { recall, seenAtMs: this.#clock.monotonicMs() });
     }
@@ -59,7 +62,8 @@ export class RecallTimers {
 
   /** Returns the sessions that have ignored a lease recall for at least `unresponsiveAfterMs`. */
   unresponsive(): SessionId[] {
-    return [...new Set(this.#olderThan(unresponsiveAfterMs).map(({ session }) => session))];
+    const ignored = this.#olderThan(unresponsiveAfterMs).filter(({ user }) => user === undefined);
+    return [...new Set(ignored.map(({ session }) => session))];
   }
 
   #olderThan(ageMs: number): LeaseRecall[] {

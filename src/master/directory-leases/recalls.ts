@@ -3,22 +3,23 @@
  * Waits for the holders, and revokes the leases that are not returned in time.
  */
 import { batchesOf } from "../../lib/collections/batches.ts";
-import { unwrap } from "../../rpc/protocol/command-result.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
+import type { Command, ResultOf } from "../../rpc/protocol/commands.ts";
 import { type LeaseRecall, maxLeaseBatch } from "../../rpc/protocol/directory-leases.ts";
-import { decode } from "../../lib/codec/schema.ts";
-import { keysOf } from "../reads/listings.ts";
-import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { directoryLeasesRange } from "../state/core/keys.ts";
+import { execute, type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import {
-  directoryLeases,
+  hasRecallBacklog,
+  holdingsOf,
   isAnswered,
   leaseOf,
   leasesHeldBy,
   openRecalls,
   recallOf,
+  unrecalledLeasesOf,
+  userRecallOf,
 } from "../state/directory-leases/table.ts";
 import type { RecallTimers } from "./recall-timers.ts";
+import { leaseHolders } from "./holders.ts";
+import { maxRecallsPerEntry } from "../state/directory-leases/claims.ts";
 
 const checkIntervalMs = 100;
 
@@ -62,6 +63,9 @@ export class LeaseRecalls {
   untilAnswered(recalls: readonly LeaseRecall[]): Promise<void> {
     const open = [...recalls];
     if (this.#isOver(open)) return Promise.resolve();
+    // The takeover can miss a user recall, if the user's sessions change while they are listed.
+    this.#timers.seen(open);
+    this.#run();
     return new Promise((resolve) => this.#waiting.add({ open, resolve }));
   }
 
@@ -87,21 +91,21 @@ export class LeaseRecalls {
 
   async #record(all: readonly LeaseRecall[], isContended: boolean): Promise<void> {
     for (const recalls of batchesOf(all, maxLeaseBatch)) {
-      for (let isDone = false; !isDone; ) {
-        isDone = (await this.#propose({ kind: "recallDirectories", recalls, isContended })) === 0;
-      }
+      const command = { kind: "recallDirectories", recalls, isContended } as const;
+      while ((await this.#propose(command)).count > 0);
     }
   }
 
-  async #propose(command: Command): Promise<number | undefined> {
-    const { propose, leaderTerm } = this.#context;
-    const [result] = await propose([command], leaderTerm.signal).catch((error: unknown) => {
-      // If leadership was lost, throw that error. `propose` reports it as a timeout, which the
-      // client would not retry on the new leader.
-      leaderTerm.signal.throwIfAborted();
-      throw error;
-    });
-    return unwrap(result!, "Cannot recall a directory lease").id;
+  #propose<C extends Command>(command: C): Promise<ResultOf<C["kind"]>> {
+    const { signal } = this.#context.leaderTerm;
+    return execute(this.#context, command, "Cannot recall a directory lease", signal).catch(
+      (error: unknown) => {
+        // If leadership was lost, throw that error. `propose` reports it as a timeout, which the
+        // client would not retry on the new leader.
+        signal.throwIfAborted();
+        throw error;
+      },
+    );
   }
 
   #wake(): void {
@@ -143,20 +147,21 @@ export class LeaseRecalls {
     if (!this.#hasTakenOver) {
       // On the first run, start timeouts for all outstanding recalls in the metastore. Those loaded
       // from a snapshot or recorded before a restart have none yet.
-      for await (const [key, value] of keysOf(reader, directoryLeasesRange)) {
-        this.#timers.seen(openRecalls(decode(directoryLeases, value, key)));
+      for (const session of await leaseHolders(reader)) {
+        if (holdingsOf(reader, session).recalled > 0)
+          this.#timers.seen(openRecalls(leasesHeldBy(reader, session)));
+        const ofUser = userRecallOf(reader, session);
+        if (ofUser !== undefined) this.#timers.seen([ofUser]);
       }
       this.#hasTakenOver = true;
     }
     this.#timers.prune();
-    const others = this.#timers
-      .unresponsive()
-      .flatMap((session) => leasesHeldBy(reader, session))
-      .filter(({ recall }) => recall !== "release");
-    await this.#record(
-      others.map((lease) => recallOf(lease, false)),
-      false,
-    );
+    const others: LeaseRecall[] = [];
+    for (const session of hasRecallBacklog(reader) ? [] : this.#timers.unresponsive()) {
+      if (others.length >= maxRecallsPerEntry) break;
+      others.push(...unrecalledLeasesOf(reader, session).map((lease) => recallOf(lease, false)));
+    }
+    await this.#record(others, false);
     for (const recalls of batchesOf(this.#timers.due(), maxLeaseBatch)) {
       const sessions = [...new Set(recalls.map(({ session }) => session))];
       logger.info(

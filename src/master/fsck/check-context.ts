@@ -26,6 +26,8 @@ export interface SmallTables {
   /** Number of queued file migrations per tree operation. */
   readonly filesInTransit: Map<TreeOpId, number>;
   tree: Tree | undefined;
+  /** The keys of the open multipart uploads, and of the leases on their parts. */
+  readonly uploadKeys: Set<string>;
 }
 
 export interface CheckContext {
@@ -98,8 +100,8 @@ export const facts = {
    */
   name: (child: InodeId, parent: InodeId, kind: string, mount: MountId | 0, name: string) =>
     `name\0${child}\0${parent}\0${kind}\0${mount}\0${name}`,
-  kept: (worker: WorkerId, inode: InodeId, writeId: WriteId) =>
-    `kept\0${inode}\0${worker}\0${writeId}`,
+  dirty: (worker: WorkerId, inode: InodeId, writeId: WriteId) =>
+    `dirty\0${inode}\0${worker}\0${writeId}`,
   /** States that a block file is under-replicated: only `writeReplicas` workers retain it. */
   short: (writeReplicas: number, inode: InodeId, writeId: WriteId) =>
     `short\0${inode}\0${writeReplicas}\0${writeId}`,

@@ -41,7 +41,7 @@ function describe(
       `has ${what}, but directory ${parent} has no matching entry`,
     );
   }
-  if (kind === "kept") {
+  if (kind === "dirty") {
     const [worker, writeId] = rest as [string, string];
     const who = `worker ${worker}`;
     return mismatch(

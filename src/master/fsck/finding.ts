@@ -11,7 +11,7 @@ export const localCorruptionHint =
   "this master's on-disk state is corrupt: replace it (weir cluster replace NAME)";
 
 const replicated =
-  "compare the masters (weir status --exact); if one has a different state hash, replace it " +
+  "compare the masters (weir status --json); if one has another stateHash at the same hashIndex, replace it " +
   "(weir cluster replace NAME); if all agree, the replicated state is inconsistent: save a " +
   "backup for a bug report, then restore an earlier backup or continue with this inconsistency";
 
@@ -37,6 +37,6 @@ export const hints: Readonly<Record<CheckName, string>> = {
   mounts: replicated,
   lineages: replicated,
   counters: replicated,
-  lost: "start the workers that held the data, recompute the file (weir lineage run), restore it or remove it",
+  lost: "start the workers that held the data, recompute the file (weir lineage recover), restore it or remove it",
   orphan: "no action needed: the leader will ask the worker to remove it",
 };

@@ -22,6 +22,7 @@ import {
   nameOfEdge,
   wholeInode,
   writeIdOfBlockFile,
+  uploadLeaseKey,
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { referencedSourceId } from "../state/core/queries.ts";
@@ -31,6 +32,7 @@ import { XattrRows } from "./xattr-rows.ts";
 import type { DirectoryTree } from "./directory-tree.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { isInodeUnused } from "../state/content/block-files.ts";
+import { addPartReferences, checkPartLease } from "./multipart-rows.ts";
 
 /**
  * Key prefixes of the tables keyed by inode id, in the order in which fsck reads an inode's rows.
@@ -290,7 +292,7 @@ export class InodeRows {
         use.reach = Math.max(use.reach, reach);
         use.counts ||= counts;
       }
-    } else if (begin !== fileOffset || end > inode.source.size) {
+    } else if (counts && (begin !== fileOffset || end > inode.source.size)) {
       const is = `references bytes ${begin} to ${begin + length} of a UFS object of size ${inode.source.size}`;
       this.#report(
         "content",
@@ -309,12 +311,19 @@ export class InodeRows {
     const subject = `block file ${inode.id}.${writeId}`;
     const use = this.#uses.get(writeId);
     this.#uses.delete(writeId);
-    const isUnused = blockFile.references === 0 && inode.lease?.writeId !== writeId;
+    const { upload, id: file } = inode;
+    const hasPartLease =
+      upload !== undefined && tables.uploadKeys.has(uploadLeaseKey(file, writeId));
+    const isUnused =
+      blockFile.references === 0 && inode.lease?.writeId !== writeId && !hasPartLease;
     if (isUnused && this.#leaks(writeId)) {
       this.#report("garbage", subject, "is unreferenced and leaks", "a garbage row");
     }
     if (mode === "garbage") return;
-    if (blockFile.references !== (use?.count ?? 0)) {
+    const surplus = blockFile.references - (use?.count ?? 0);
+    if (upload !== undefined && surplus > 0) {
+      addPartReferences(this.#context, { upload, file }, { writeId, count: -surplus });
+    } else if (surplus !== 0) {
       const is = `has reference count ${blockFile.references}`;
       this.#report("content", subject, is, `${use?.count ?? 0}`);
     }
@@ -335,7 +344,7 @@ export class InodeRows {
       );
     }
     for (const worker of blockFile.holders) {
-      relation.add(facts.kept(worker, inode.id, writeId), -1);
+      relation.add(facts.dirty(worker, inode.id, writeId), -1);
       if (tables.workers.has(worker)) continue;
       this.#report(
         "holders",
@@ -353,7 +362,7 @@ export class InodeRows {
     if (count < (blockFile.wanted ?? 1)) relation.add(facts.short(count, inode.id, writeId), -1);
     const live = blockFile.holders.filter((holder) => tables.live.has(holder));
     // Nobody misses the data of an unacknowledged upload, or of a file that awaits deletion.
-    if (inode.unpublished !== undefined || isInodeUnused(inode)) return;
+    if (inode.unpublished !== undefined || hasPartLease || isInodeUnused(inode)) return;
     if (blockFile.references > 0 && !this.#holders({ inode: inode.id, writeId }, live)) {
       const is = "is referenced by the file, but no live worker has it";
       this.#report("lost", subject, is, "a replica on one of its holders");
@@ -438,10 +447,12 @@ export class InodeRows {
   #content(inode: model.Inode): void {
     if (this.#context.mode === "garbage") return;
     const subject = `inode ${inode.id}`;
-    for (const [writeId, { counts }] of this.#uses) {
+    const { partOf } = inode;
+    for (const [writeId, { count, counts }] of this.#uses) {
+      if (partOf !== undefined) addPartReferences(this.#context, partOf, { writeId, count });
       // Do not report a missing block file if all of its extents await deletion. Such extents may
       // legitimately refer to a UFS object that no longer exists.
-      if (!counts) continue;
+      if (!counts || partOf !== undefined) continue;
       this.#report(
         "content",
         subject,
@@ -550,6 +561,7 @@ export class InodeRows {
     }
     if (inode.draft !== undefined) relation.add(facts.draft(inode.draft.session, inode.id), -1);
     if (inode.lease !== undefined) relation.add(facts.lease(inode.lease.session, inode.id), -1);
+    checkPartLease(this.#context, inode);
     if (inode.holds > 0) relation.add(facts.hold(inode.id), -inode.holds);
     if (inode.readers !== undefined) relation.add(facts.reader(inode.id), -inode.readers);
     if (inode.part !== undefined) {

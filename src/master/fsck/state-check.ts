@@ -18,7 +18,7 @@ import { type Holders, InodeRows, inodeTables } from "./inode-rows.ts";
 import { InputRows, inputTables } from "./input-rows.ts";
 import { checkCodeRow, codeTables } from "./code-rows.ts";
 import { describeDifferences } from "./differences.ts";
-import { checkMultipartRow, multipartTables } from "./multipart-rows.ts";
+import { checkMultipartRow, multipartTables, noteUploadRow } from "./multipart-rows.ts";
 import { OutputRows, outputTables } from "./output-rows.ts";
 import { Relation } from "./relation.ts";
 import { SessionRows, sessionTables } from "./session-rows.ts";
@@ -55,6 +55,8 @@ export interface StateCheckOptions {
 const keyPrefixes = [
   "answers/",
   "arrival/",
+  "ban/",
+  "banned/",
   "base/",
   "blockFile/",
   "clearing/",
@@ -62,8 +64,15 @@ const keyPrefixes = [
   "compact/",
   "conflict/",
   "datapolicy/",
+  "dirbelow/",
+  "dirheld/",
   "dirholder/",
   "dirlease/",
+  "dirmark/",
+  "dirnode/",
+  "dirsessions/",
+  "dirty/",
+  "diruser/",
   "draft/",
   "edge/",
   "extent/",
@@ -74,7 +83,6 @@ const keyPrefixes = [
   "inputpage/",
   "jobName/",
   "jobVersions/",
-  "kept/",
   "lease/",
   "lineage/",
   "lock/",
@@ -134,6 +142,7 @@ export class StateCheck {
         treeOps: [],
         filesInTransit: new Map(),
         tree: undefined,
+        uploadKeys: new Set(),
       },
       relation: new Relation(options.buckets),
       known: new FactSet(),
@@ -185,6 +194,7 @@ export class StateCheck {
     yield passOver(directoryLeaseTables, (table, key, value) => leases.row(table, key, value));
     leases.end();
     yield* this.#outputs();
+    yield passOver(["upload/", "uploadLease/"], (...row) => noteUploadRow(this.#context, ...row));
     yield* this.#inodePasses();
     yield* this.#others();
     this.#sessions.checkCounts();
@@ -255,8 +265,8 @@ export class StateCheck {
     yield passOver(multipartTables, (...row) => checkMultipartRow(this.#context, ...row));
     yield passOver(sessionTables, (table, key, value) => this.#sessions.row(table, key, value));
     this.#sessions.end();
-    yield passOver(["kept/", "short/"], (table, key) => {
-      this.#tables.holderIndexRow(table === 0 ? "kept" : "short", key);
+    yield passOver(["dirty/", "short/"], (table, key) => {
+      this.#tables.holderIndexRow(table === 0 ? "dirty" : "short", key);
     });
   }
 
@@ -290,8 +300,11 @@ export class StateCheck {
       const { id, height, wanted } = found;
       const is = `records a subtree height of ${height} path bytes`;
       this.#context.report({
-        ...{ check: "tree", inode: id, subject: `directory ${id}` },
-        ...{ is, wanted: `${wanted} or more` },
+        check: "tree",
+        inode: id,
+        subject: `directory ${id}`,
+        is,
+        wanted: `${wanted} or more`,
       });
     }
   }

@@ -36,7 +36,7 @@ import { baseVersion } from "../../rpc/protocol/conflicts.ts";
 import { type CheckContext, facts, recordOf, formatKey } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { isMove } from "../state/core/queries.ts";
-import { contention } from "../state/directory-leases/claims.ts";
+import { contention } from "../state/directory-leases/bans.ts";
 import { leaseSummary } from "../state/directory-leases/table.ts";
 import { conditionalWrites, type ConditionalWrite } from "../state/writeback/reserved-entries.ts";
 
@@ -149,7 +149,12 @@ export class TableRows {
     this.#policies.push(id);
     recordOf(this.#context, model.dataPolicy, key, value);
     if (dataPolicyKey(id) === key) return;
-    this.#report("row", `row ${formatKey(key)}`, "has a malformed data policy key", "a single id");
+    this.#report(
+      "row",
+      `row ${formatKey(key)}`,
+      "has a malformed migration policy key",
+      "a single id",
+    );
   }
 
   /** Checks that a record is stored under the key that its id implies. */
@@ -162,7 +167,9 @@ export class TableRows {
     this.#uuids.set(key, (this.#uuids.get(key) ?? 0) + id);
   }
 
-  /** Checks the stored mount, data policy and worker ids against the rows seen by `small()`. */
+  /**
+   * Checks the stored mount, migration policy and worker ids against the rows seen by `small()`.
+   */
   endSmall(): void {
     const { mounts, workers } = this.#context.tables;
     const listed = (this.#meta.get(mountIdsKey) ?? []) as readonly MountId[];
@@ -174,7 +181,12 @@ export class TableRows {
     const policies = (this.#meta.get(dataPolicyIdsKey) ?? []) as readonly DataPolicyId[];
     if (policies.join() !== this.#policies.join()) {
       const wanted = this.#policies.join(", ");
-      this.#report("operations", "the list of data policies", `is ${policies.join(", ")}`, wanted);
+      this.#report(
+        "operations",
+        "the list of migration policies",
+        `is ${policies.join(", ")}`,
+        wanted,
+      );
     }
     const last = this.#next("Worker");
     for (let id = 1; id < last; id++) {
@@ -334,10 +346,10 @@ export class TableRows {
   }
 
   /**
-   * Remembers an index row for cross-checking. kept/ lists the block files that each worker must
+   * Remembers an index row for cross-checking. dirty/ lists the block files that each worker must
    * retain, and short/ lists those with too few replicas.
    */
-  holderIndexRow(kind: "kept" | "short", key: string): void {
+  holderIndexRow(kind: "dirty" | "short", key: string): void {
     const { inode, writeId } = blockFileOfKey(key);
     this.#context.relation.add(facts[kind](firstIdOf(key) as WorkerId, inode, writeId), 1);
   }

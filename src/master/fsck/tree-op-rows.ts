@@ -78,7 +78,7 @@ export class TreeOpRows {
     this.end();
     const { treeOps, filesInTransit } = this.#context.tables;
     if (treeOps.join() !== this.#known.join()) {
-      const subject = "the list of tree operations";
+      const subject = "the list of data jobs";
       const is = `is ${treeOps.join(", ")}`;
       const wanted = this.#known.join(", ");
       this.#context.report({ check: "operations", inode: undefined, subject, is, wanted });
@@ -91,7 +91,7 @@ export class TreeOpRows {
   }
 
   #report(is: string, wanted: string): void {
-    const subject = `tree operation ${this.#id}`;
+    const subject = `data job ${this.#id}`;
     this.#context.report({ check: "operations", inode: undefined, subject, is, wanted });
   }
 }

@@ -20,12 +20,12 @@ import {
   type BlockFileRewriter,
   rewriteToBlockFile,
   backOff,
-  commit,
   type Retry,
   rewriteQueued,
 } from "./rewriter.ts";
 import { inodesNeedingGc } from "../reads/listings.ts";
 import { extentsToMove, sparseBlockFiles } from "./sparse-block-files.ts";
+import { execute } from "../runtime/leader-loop.ts";
 
 /** Number of block files to write for one file before moving on to the next file. */
 const blockFilesPerTurn = 20;
@@ -158,13 +158,14 @@ export class BlockFileCollector {
 
   async #move(inode: InodeId, extents: readonly Extent[]): Promise<void> {
     const { packedLayoutOf, leaderTerm, logger } = this.#options;
-    const writeId = (await this.#propose({ kind: "startBlockFileGc", inode })).writeId!;
+    const { writeId } = await this.#propose({ kind: "startBlockFileGc", inode });
     try {
       const layout = packedLayoutOf(inode, extents);
       const target = { writeId, layout, from: 0, to: layout.status.size };
       const holders = await rewriteToBlockFile(this.#options, target, operation(inode));
-      const { id } = await this.#propose({ kind: "moveExtents", inode, writeId, holders, extents });
-      logger.debug({ inode, copied: extents.length, moved: id }, "extents were moved");
+      const move = { kind: "moveExtents", inode, writeId, holders, extents } as const;
+      const { count } = await this.#propose(move);
+      logger.debug({ inode, copied: extents.length, moved: count }, "extents were moved");
     } catch (error) {
       const end = { kind: "endBlockFileGc", inode, deadBytes: 0 } as const;
       if (!leaderTerm.signal.aborted) await this.#propose(end);
@@ -172,8 +173,9 @@ export class BlockFileCollector {
     }
   }
 
-  #propose(command: Extract<Command, { inode: InodeId }>) {
-    return commit(this.#options, command, operation(command.inode));
+  #propose<C extends Extract<Command, { inode: InodeId }>>(command: C) {
+    const { signal } = this.#options.leaderTerm;
+    return execute(this.#options, command, operation(command.inode), signal);
   }
 }
 

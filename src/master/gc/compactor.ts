@@ -18,11 +18,11 @@ import {
   type BlockFileRewriter,
   rewriteToBlockFile,
   backOff,
-  commit,
   type Retry,
   rewriteQueued,
 } from "./rewriter.ts";
 import { inodesToCompact } from "../reads/listings.ts";
+import { execute } from "../runtime/leader-loop.ts";
 
 /** Number of ranges to compact in one file before moving on to the next file. */
 const rangesPerTurn = 20;
@@ -152,12 +152,8 @@ export class Compactor {
     const { reader, layoutOf, leaderTerm, logger } = this.#options;
     const operation = `Cannot compact inode ${inode}`;
     const { from, to } = range;
-    const started = await commit(
-      this.#options,
-      { kind: "startCompaction", inode, from, to },
-      operation,
-    );
-    const writeId = started.writeId!;
+    const start = { kind: "startCompaction", inode, from, to } as const;
+    const { writeId } = await execute(this.#options, start, operation, leaderTerm.signal);
     try {
       const layout = await layoutOf(inode, from, to - from);
       const holders = await rewriteToBlockFile(
@@ -168,7 +164,8 @@ export class Compactor {
       if (inodeOf(reader, inode)?.persistOp !== undefined) {
         throw new WeirError("Unavailable", `${operation}: it is being persisted`);
       }
-      await commit(this.#options, { kind: "compactContent", inode, writeId, holders }, operation);
+      const finish = { kind: "compactContent", inode, writeId, holders } as const;
+      await execute(this.#options, finish, operation, leaderTerm.signal);
       logger.debug({ inode, from, to, extents: range.extentCount }, "extents compacted");
       return true;
     } catch (error) {

@@ -37,7 +37,7 @@ async function nextExpirySteps(reader: StateReader, cutoffMs: number): Promise<C
   let limit = batchSize;
   for (const [key, value] of await reader.iterate(due, batchSize)) {
     const upload = decode(storedId, value, key);
-    const idleSinceMs = uploadOf(reader, upload)?.idleSinceMs;
+    const idleSinceMs = uploadOf(reader, upload, "superuser")?.idleSinceMs;
     // Check the idle time again, because a part may have been uploaded since the scan.
     if (idleSinceMs === undefined || idleSinceMs >= beforeMs) continue;
     const parts = await partsPage(reader, { upload, after: 0, limit });

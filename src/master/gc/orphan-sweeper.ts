@@ -1,13 +1,15 @@
 /**
- * Deletes orphaned block files: those that a worker stores but the metadata does not reference.
+ * Deletes orphaned block files: those that a worker reports but the metadata does not reference.
+ * Workers remove orphaned cached data themselves (worker/heartbeat/orphaned-data.ts).
  * A block file counts as orphaned only after the log entry that issued its write id was applied.
  */
+import { assert } from "../../lib/assert.ts";
 import { withTimeout } from "../../lib/abort.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
-import { blockFileKey, inodeKey } from "../state/core/keys.ts";
-import { blockFileUse, workerOf } from "../state/core/queries.ts";
+import { blockFileKey, holderIndexKey, inodeKey } from "../state/core/keys.ts";
+import { blockFileUse, isHolder, workerOf } from "../state/core/queries.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
@@ -80,7 +82,7 @@ export class OrphanSweeper {
       if (this.#dropping.has(worker) || workerOf(reader, worker)?.state !== "live") continue;
       this.#dropping.add(worker);
       logger.debug({ worker, blockFiles: blockFiles.length }, "dropping orphans");
-      const task = { kind: "dropBlockFiles", blockFiles, kept: true } as const;
+      const task = { kind: "dropBlockFiles", blockFiles, includesDirty: true } as const;
       withTimeout(30_000, leaderTerm.signal, (signal) =>
         dispatcher.run(task, { only: worker, urgent: true }, signal),
       )
@@ -93,17 +95,19 @@ export class OrphanSweeper {
   /** Returns the unreferenced replicas. Prefetches their rows, which are rarely cached. */
   async #orphansAmong(replicas: readonly Replica[]): Promise<readonly Replica[]> {
     const { reader } = this.#options;
-    const rows = replicas.flatMap(({ inode, writeId }) => [
+    const rows = replicas.flatMap(({ worker, inode, writeId }) => [
       blockFileKey(inode, writeId),
+      holderIndexKey(worker, inode, writeId),
       inodeKey(inode),
     ]);
     await reader.readAhead([...new Set(rows)]);
     const appliedIndex = this.#options.appliedIndex();
-    return replicas.filter((each) => {
-      return (
-        indexOfPosition(each.writeId) <= appliedIndex && blockFileUse(reader, each) === "unknown"
-      );
-    });
+    const orphans = replicas.filter(
+      (each) =>
+        indexOfPosition(each.writeId) <= appliedIndex && blockFileUse(reader, each) === "unknown",
+    );
+    assert(!orphans.some((each) => isHolder(reader, each)), "a held replica counts as an orphan");
+    return orphans;
   }
 }
 

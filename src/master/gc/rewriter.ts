@@ -5,15 +5,14 @@
  */
 import { withTimeout } from "../../lib/abort.ts";
 import { backoffMs } from "../../lib/backoff.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
-import { unwrap } from "../../rpc/protocol/command-result.ts";
-import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
+import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { spread } from "../../rpc/failure-domains.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { ByteRange } from "../state/content/extents.ts";
-import { blockFileOf } from "../state/core/queries.ts";
+import { blockFileOf, workerOf } from "../state/core/queries.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { diskNeed, hasDiskTier } from "../replication/disk-replicas.ts";
 
@@ -55,12 +54,6 @@ export function backOff({ clock }: BlockFileRewriter, retry: Retry): void {
   retry.notBeforeMs = clock.monotonicMs() + backoffMs(retry.failures++, 1000, 60_000);
 }
 
-/** Proposes one command and returns its result. Throws if the command is refused. */
-export async function commit(rewriter: BlockFileRewriter, command: Command, operation: string) {
-  const [result] = await rewriter.propose([command], rewriter.leaderTerm.signal);
-  return unwrap(result!, operation);
-}
-
 /**
  * Copies bytes [from, to) of a file into the new block file `writeId`. Returns the workers that
  * store it.
@@ -90,8 +83,8 @@ export async function rewriteToBlockFile(
 }
 
 /**
- * Picks the workers for the new block file, enough to keep the replica count. Prefers workers with
- * a disk tier, then those that already hold most of the data.
+ * Picks the workers for the new block file, enough to keep the replica count. Spreads them over
+ * zones, and otherwise prefers workers with a disk tier, then those that hold most of the data.
  */
 function chainOf(
   { reader, workers }: BlockFileRewriter,
@@ -111,16 +104,15 @@ function chainOf(
     for (const holder of holders) bytes.set(holder, (bytes.get(holder) ?? 0) + length);
   }
   const heldBytes = (id: WorkerId) => bytes.get(id) ?? 0;
-  const disk = (id: WorkerId) => Number(hasDiskTier(reader, id));
-  const candidates = [...workers()].sort(
-    (a, b) => disk(b) - disk(a) || heldBytes(b) - heldBytes(a) || a - b,
-  );
-  const [first, ...others] = candidates;
-  if (first === undefined || candidates.length < replicas) {
+  const candidates = [...workers()]
+    .sort((a, b) => heldBytes(b) - heldBytes(a) || a - b)
+    .map((id) => workerOf(reader, id)!);
+  if (candidates.length < replicas) {
     throw new WeirError(
       "Unavailable",
       `${operation}: only ${candidates.length} workers are reachable`,
     );
   }
-  return [first, ...others.slice(0, replicas - 1)];
+  const rank = ({ id }: { readonly id: WorkerId }) => (hasDiskTier(reader, id) ? 0 : 1);
+  return spread(candidates, replicas, { rank }).map(({ id }) => id);
 }

@@ -7,6 +7,7 @@ import type { BlockFile } from "../state/core/model.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { blockFilesOf, extentsOf } from "../reads/listings.ts";
+import { pagesUntilShort } from "../../lib/collections/pages.ts";
 
 const pageExtents = 1000;
 
@@ -60,11 +61,8 @@ export async function* extentsToMove(
 
 /** Yields all extents of a file. Reads page by page so that no cursor stays open. */
 async function* everyExtent(reader: StateReader, inode: InodeId): AsyncGenerator<Extent, void> {
-  for (let from = 0; ; ) {
-    const range = { from, to: Number.MAX_SAFE_INTEGER, limit: pageExtents };
-    const page = await extentsOf(reader, inode, range);
-    yield* page;
-    if (page.length < pageExtents) return;
-    from = endOf(page.at(-1)!);
-  }
+  const range = { to: Number.MAX_SAFE_INTEGER, limit: pageExtents };
+  const fetch = (last?: Extent) =>
+    extentsOf(reader, inode, { ...range, from: last ? endOf(last) : 0 });
+  for await (const page of pagesUntilShort(pageExtents, fetch)) yield* page;
 }

@@ -28,10 +28,10 @@ import {
 import { bitOf, nearestValue, type Ttl } from "../state/policies/path-policies.ts";
 import { primaryLinkOf, inodeOf, isReachable, treeOf } from "../state/core/queries.ts";
 import { clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
-import { type CachedReplica, replicasToFree } from "../replication/cached-replicas.ts";
+import type { CachedReplica } from "../replication/cache-plan.ts";
+import { type Caches, replicasToFree } from "../replication/cached-replicas.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import { policiesPage } from "../reads/listings.ts";
-import type { Locations } from "../workers/locations.ts";
 import { type BacklogOptions, isUfsBehind } from "../writeback/backlog.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 
@@ -54,7 +54,8 @@ const maxIntervalMs = 600_000;
 const clockEveryMs = 600_000;
 
 export interface TtlExpiryOptions extends LeaderContext, Omit<BacklogOptions, "reader"> {
-  readonly locations: Locations;
+  readonly lookup: Caches["lookup"];
+  readonly plan: Caches["plan"];
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /**
@@ -131,7 +132,7 @@ export class TtlExpiry {
     if (before !== undefined && !this.#isTrusted) {
       logger.warn(
         { toleranceHours: clockToleranceMs / 3_600_000 },
-        "the wall clock jumped: TTL deletion is paused until the new time is accepted (weir path clock --accept)",
+        "the wall clock jumped: TTL deletion is paused until the new time is accepted (weir cluster clock --accept)",
       );
       return;
     }
@@ -212,7 +213,7 @@ export class TtlExpiry {
       return;
     }
     const expired: string[] = [];
-    const replicas: CachedReplica[] = [];
+    const toFree: Inode[] = [];
     const { reader } = this.#options;
     const parent = inodeOf(reader, page.directory);
     const lifetime = lifetimeIn(reader, page.directory);
@@ -222,9 +223,9 @@ export class TtlExpiry {
       if (lifetime.ttl.action === "delete") {
         const isOver = isEmpty(node) && expiresWhenEmpty(node, parent, lifetime);
         if (node.kind !== "directory" || isOver) expired.push(name);
-      } else replicas.push(...this.#replicasOf(node));
+      } else toFree.push(node);
     }
-    await this.#expire(page.directory, expired, replicas);
+    await this.#expire(page.directory, expired, toFree);
   }
 
   get #wallTime(): StateClock["wallTime"] {
@@ -238,23 +239,22 @@ export class TtlExpiry {
     const link = primaryLinkOf(reader, inode.id);
     if (link === undefined) return;
     if (ttl.action === "delete") await this.#expire(link.parent, [link.name], []);
-    else await this.#expire(link.parent, [], this.#replicasOf(inode));
+    else await this.#expire(link.parent, [], [inode]);
   }
 
-  #replicasOf(inode: Inode): readonly CachedReplica[] {
-    const { reader, locations } = this.#options;
-    const replicas = replicasToFree(reader, locations, inode);
-    if (replicas.length === 0 || (treeOf(reader)?.pins ?? 0) === 0) return replicas;
-    const isPinned = nearestValue(reader, inode.id, "pin") !== undefined;
-    return isPinned ? [] : replicas;
+  async #replicasOf(inode: Inode): Promise<readonly CachedReplica[]> {
+    const { reader } = this.#options;
+    const isPinned = (treeOf(reader)?.pins ?? 0) > 0 && nearestValue(reader, inode.id, "pin");
+    return isPinned ? [] : await replicasToFree(this.#options, inode);
   }
 
   async #expire(
     directory: InodeId,
     names: readonly string[],
-    replicas: readonly CachedReplica[],
+    toFree: readonly Inode[],
   ): Promise<void> {
     const { propose, drop, leaderTerm } = this.#options;
+    const replicas = (await Promise.all(toFree.map((file) => this.#replicasOf(file)))).flat();
     if (replicas.length > 0) await drop(replicas, leaderTerm.signal);
     if (names.length === 0 || !this.#isTrusted) return;
     // Skip the deletion while write-back has a backlog. The next scan finds these names again.

@@ -4,14 +4,13 @@
  */
 import type { BackupItem } from "../../rpc/protocol/backup-items.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { maxMessageBytes } from "../../rpc/tcp/wire.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { isInodeKey } from "../state/core/keys.ts";
 import { clusterOf } from "../state/core/queries.ts";
 import { encodeChunk } from "../metastore/snapshot/chunk-codec.ts";
 import type { KeyValue } from "../metastore/types.ts";
-import type { MasterParts } from "./context.ts";
+import type { MasterParts, MasterServer } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { treeBarrier } from "./lease-barrier.ts";
@@ -27,7 +26,7 @@ const maxPieceBytes = 2 * itemBytes;
 /** The largest row that fits in one RPC message, leaving space for the message's other fields. */
 const longestRowBytes = maxMessageBytes - 1024;
 
-export function serveBackup(server: RpcServer, parts: MasterParts): void {
+export function serveBackup(server: MasterServer, parts: MasterParts): void {
   server.handleStream(masterApi.backup, ({ caller }, { signal }) => {
     requireSuperuser(caller, "Cannot back up");
     return backupOf(parts, signal);

@@ -9,8 +9,13 @@ import { permission } from "../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Caller, FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
+import {
+  type Actor,
+  type FileLayout,
+  type FileStatus,
+  layoutWindowBytes,
+} from "../../rpc/protocol/namespace.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import { type BlockToken, type Grant, locationDigest } from "../../security/block-tokens.ts";
 import type { Principal } from "../../security/principal.ts";
 import {
@@ -20,8 +25,16 @@ import {
   may,
   isReserved,
   reservationOf,
+  writerLeaseOf,
+  blockFileInodeOf,
 } from "../state/core/queries.ts";
-import { type MasterParts, readBarrier } from "./context.ts";
+import {
+  type Consistency,
+  layoutsOf,
+  type MasterParts,
+  type MasterServer,
+  readBarrier,
+} from "./context.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import { ownsSession } from "../auth/session-owners.ts";
 import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
@@ -38,7 +51,12 @@ const grantsPerToken = 32;
 const grantsPerListing = 768;
 const extentsPerListedFile = 16;
 
-export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
+interface Read {
+  readonly consistency: Consistency;
+  readonly caller: Actor;
+}
+
+export function serveBlockTokens(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.renewBlockToken, async ({ token }, call) => {
     const { blockTokens, metastore } = parts;
     const operation = "Cannot renew the block token";
@@ -47,7 +65,7 @@ export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
     }
     if (
       blockTokens?.isAuthentic(token) !== true ||
-      token.owner.split(":")[0] !== ownerOf(parts, call.principal)
+      token.owner.split(":")[0] !== ownerOf(parts, call.principal, "superuser")
     ) {
       throw new WeirError("Unauthenticated", `${operation}: it was not issued to this client`);
     }
@@ -74,7 +92,7 @@ export function serveBlockTokens(server: RpcServer, parts: MasterParts): void {
       throw new WeirError("LeaseLost", `Cannot issue a block token: ${reason}`);
     }
     const grants = unusedRanges(parts, { inode: found.first, writeId });
-    const owner = ownerOf(parts, call.principal);
+    const owner = ownerOf(parts, call.principal, "superuser");
     return { token: parts.blockTokens?.issue({ mode: "create", owner, grants }) };
   });
 
@@ -107,7 +125,7 @@ export function withReadTokens(
   parts: MasterParts,
   layout: FileLayout,
   principal: Principal,
-  caller: Caller | undefined,
+  caller: Actor,
 ): FileLayout {
   // A worker needs no tokens in the layout, because it can sign its own.
   if (parts.blockTokens === undefined || principal.role === "worker") return layout;
@@ -122,22 +140,27 @@ export function withReadTokens(
 }
 
 /**
- * Returns the complete layout of this version of a file, if it has few extents, none is lost, and
- * this master leads. The caller must have checked read permission.
+ * Adds the layout of the file's first window to the result of a lookup, if the caller may read that
+ * version, it has few extents and none is lost.
  */
-export async function shortLayout(
+export async function withLayout<T extends { readonly status: FileStatus }>(
   parts: MasterParts,
-  { kind, inode, version }: FileStatus,
-  principal: Principal,
-  caller: Caller | undefined,
-): Promise<FileLayout | undefined> {
-  const layouts = parts.leading()?.layouts;
-  if (kind !== "file" || layouts === undefined) return undefined;
+  finding: T | Promise<T>,
+  { consistency, caller }: Read,
+  { principal, signal }: Pick<CallContext, "principal" | "signal">,
+): Promise<T & { layout?: FileLayout }> {
+  const found = await finding;
+  const { kind, inode, version } = found.status;
+  if (kind !== "file") return found;
+  const layouts = await layoutsOf(parts, consistency, signal);
   const layout = await layouts
-    .layoutOf(inode, 0, undefined, extentsPerListedFile)
+    .layoutOf(inode, 0, layoutWindowBytes, extentsPerListedFile)
     .catch(undefinedOn("NotFound"));
-  if (layout?.status.version !== version || layout.end !== undefined) return undefined;
-  return layouts.isLost(layout) ? undefined : withReadTokens(parts, layout, principal, caller);
+  const file = inodeOf(parts.metastore, inode);
+  if (file === undefined || layout?.status.version !== version || layout.end !== undefined)
+    return found;
+  if (!may(parts.metastore, caller, file, permission.read) || layouts.isLost(layout)) return found;
+  return { ...found, layout: withReadTokens(parts, layout, principal, caller) };
 }
 
 /**
@@ -147,22 +170,22 @@ export async function shortLayout(
 export async function listedLayouts(
   parts: MasterParts,
   entries: readonly { readonly status: FileStatus }[],
-  caller: Caller | undefined,
+  { consistency, caller }: Read,
   { principal, signal }: Pick<CallContext, "principal" | "signal">,
 ): Promise<{ layouts: FileLayout[]; token: BlockToken | undefined }> {
   const { metastore, blockTokens } = parts;
-  const leader = await parts.leader(signal);
+  const source = await layoutsOf(parts, consistency, signal);
   const layouts: FileLayout[] = [];
   const grants: Grant[] = [];
   for (const { status } of entries) {
     if (grants.length + extentsPerListedFile > grantsPerListing) break;
     if (status.kind !== "file") continue;
-    const layout = await leader.layouts
+    const layout = await source
       .layoutOf(status.inode, 0, undefined, extentsPerListedFile)
       .catch(undefinedOn("NotFound"));
     const file = inodeOf(metastore, status.inode);
     if (layout === undefined || file === undefined || file.attributesPending === true) continue;
-    if (!may(metastore, caller, file, permission.read) || leader.layouts.isLost(layout)) continue;
+    if (!may(metastore, caller, file, permission.read) || source.isLost(layout)) continue;
     layouts.push(layout);
     grants.push(...grantsOf(layout));
   }
@@ -186,8 +209,9 @@ export function writeTokensOf(
   if (!results.some((result) => result.ok && result.writeId !== undefined)) return undefined;
   return results.map((result) => {
     if (!result.ok || result.status === undefined || result.writeId === undefined) return undefined;
-    const { inode } = result.status;
-    if (inodeOf(parts.metastore, inode)?.lease?.session !== session) return undefined;
+    const file = inodeOf(parts.metastore, result.status.inode);
+    if (file?.lease?.session !== session) return undefined;
+    const inode = blockFileInodeOf(file);
     return writeToken(parts, { inode, writeId: result.writeId }, ownerOf(parts, principal, caller));
   });
 }
@@ -206,7 +230,7 @@ function writeToken(
 
 function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileName) {
   return {
-    isLeased: inodeOf(metastore, inode)?.lease?.writeId === writeId,
+    isLeased: writerLeaseOf(metastore, { inode, writeId }) !== undefined,
     committedBytes: blockFileOf(metastore, inode, writeId)?.size ?? 0,
   };
 }
@@ -240,8 +264,8 @@ function grantsOf(layout: FileLayout): Grant[] {
  * secret would reuse inode numbers. A role is followed by the uid that the client acts for, if any,
  * so that workers can tell the users of a mount apart.
  */
-function ownerOf({ metastore }: MasterParts, principal: Principal, caller?: Caller): string {
+function ownerOf({ metastore }: MasterParts, principal: Principal, caller: Actor): string {
   const { clusterId } = clusterOf(metastore)!;
   if (principal.kind === "token") return `${clusterId}/${principal.uid}`;
-  return `${clusterId}/${principal.role}${caller === undefined ? "" : `:${caller.uid}`}`;
+  return `${clusterId}/${principal.role}${caller === "superuser" ? "" : `:${caller.uid}`}`;
 }

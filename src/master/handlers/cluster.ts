@@ -1,15 +1,12 @@
-/** RPC handlers for cluster status, membership and the change feed. */
+/** RPC handlers for cluster status and membership. */
 import { hasCode } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { clusterOf, inodeCount } from "../state/core/queries.ts";
-import type { MasterParts } from "./context.ts";
+import type { MasterParts, MasterServer } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
-import { visibleChanges } from "../auth/visible-reads.ts";
-import { ordinaryUserOf } from "../../security/principal.ts";
 
-export function serveCluster(server: RpcServer, parts: MasterParts): void {
+export function serveCluster(server: MasterServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
 
   server.handle(masterApi.status, async ({ exact, withPauses }) => {
@@ -39,7 +36,6 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
         name,
         address: `${host}:${rpcPort}`,
       })),
-      natsUrl: config.nats.urls[0]!,
       version: parts.version,
       hashIndex: metastore.flushedIndex,
       longestPauseMs: withPauses ? parts.pauses.longestMs : undefined,
@@ -63,11 +59,7 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
   };
 
   /** Like `asLeader`, but also requires the superuser. */
-  const asAdmin = <T>(
-    caller: Caller | undefined,
-    signal: AbortSignal,
-    act: () => Promise<T>,
-  ): Promise<T> => {
+  const asAdmin = <T>(caller: Actor, signal: AbortSignal, act: () => Promise<T>): Promise<T> => {
     requireSuperuser(caller, "Cannot change the masters");
     return asLeader(signal, act);
   };
@@ -118,10 +110,4 @@ export function serveCluster(server: RpcServer, parts: MasterParts): void {
       return { from: parts.name };
     }),
   );
-
-  server.handleStream(masterApi.subscribe, ({ after }, { signal, principal }) => {
-    const feed = parts.feed.subscribe(after, signal);
-    const user = ordinaryUserOf(principal);
-    return user === undefined ? feed : visibleChanges(parts.metastore, user, feed);
-  });
 }

@@ -7,9 +7,9 @@ import type { RaftNode } from "../../raft/host/node.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { syncIntervalsKey } from "../state/core/keys.ts";
-import { clockOf, clusterOf, inodeOf } from "../state/core/queries.ts";
+import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
-import { isFreshSince } from "../ufs-sync/freshness.ts";
+import { type Freshness, isFreshSince } from "../ufs-sync/freshness.ts";
 import type { Metastore } from "../metastore/types.ts";
 import type { ChangeFeed } from "../reads/change-feed.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
@@ -18,15 +18,40 @@ import type { Locations } from "../workers/locations.ts";
 import type { MachineHost } from "../runtime/machine-host.ts";
 import type { PauseMonitor } from "../runtime/pause-monitor.ts";
 import type { MasterChecks } from "../problems/master-checks.ts";
+import type { Relay } from "../monitoring/relay.ts";
 import type { Proposer } from "../runtime/proposer.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
+import type { Method, StreamMethod } from "../../rpc/tcp/method.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { TokenKeys } from "../auth/token-keys.ts";
 import type { BlockTokens } from "../../security/block-tokens.ts";
+import type { Layouts } from "../reads/layouts.ts";
+import type { FreshnessCopy } from "../ufs-sync/freshness-copy.ts";
 
-type Consistency = "linearizable" | "stale";
+/** A request whose claimed caller has been replaced with the effective one (auth/gate.ts). */
+export type Authorized<Q> = "caller" extends keyof Q
+  ? Omit<Q, "caller"> & { readonly caller: Actor }
+  : Q;
+
+/** An RPC server that passes each request through `authorize`. */
+export interface MasterServer {
+  handle<Q, S extends object>(
+    method: Method<Q, S>,
+    handler: (request: Authorized<Q>, call: CallContext) => S | Promise<S>,
+  ): void;
+  handleStream<Q, I>(
+    method: StreamMethod<Q, I>,
+    handler: (request: Authorized<Q>, call: CallContext) => AsyncIterable<I>,
+  ): void;
+}
+
+export type Consistency = "linearizable" | "stale";
+
+/** How long a read waits for a follower to catch up before it is redirected to the leader. */
+const maxLagMs = 1000;
 
 export interface MasterParts {
   /** This master's name in the configuration. */
@@ -43,6 +68,7 @@ export interface MasterParts {
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly masterChecks: MasterChecks;
+  readonly relay: Relay;
   readonly pauses: PauseMonitor;
   /** The secret shared by masters and workers, if configured. */
   readonly secret: ClusterSecret | undefined;
@@ -59,6 +85,11 @@ export interface MasterParts {
   leader(signal: AbortSignal): Promise<LeaderServices>;
   /** Returns the leader-only services if this master is the active leader right now. */
   leading(): LeaderServices | undefined;
+  /** What this master uses for reads in place of the leader-only services. */
+  readonly follower: {
+    readonly freshness: FreshnessCopy;
+    layouts(): Promise<Layouts>;
+  };
 }
 
 /**
@@ -73,14 +104,23 @@ export async function readBarrier(
 ): Promise<void> {
   if (consistency === "stale") return;
   const { signal } = call;
-  const { leadership, raft, machine } = parts;
+  const { leadership, raft } = parts;
   if (leadership.status?.role === "leader") await leadership.whenLeading(signal);
   const confirmed = raft.readIndex().catch(() => Promise.reject(leadership.error()));
-  await machine.waitApplied(
-    await abortable(confirmed, signal, "Cannot confirm leadership"),
-    signal,
-  );
+  await catchUp(parts, await abortable(confirmed, signal, "Cannot confirm leadership"), signal);
   requireCluster(parts);
+}
+
+/** Waits until `index` is applied. @throws WeirError `NotLeader` on a follower that lags */
+async function catchUp(parts: MasterParts, index: number, signal: AbortSignal): Promise<void> {
+  const { machine, leadership } = parts;
+  if (machine.appliedIndex >= index) return;
+  if (leadership.status?.role === "leader") return machine.waitApplied(index, signal);
+  const late = new AbortController();
+  const cancel = parts.clock.after(maxLagMs, () => late.abort(leadership.error()));
+  const applied = machine.waitApplied(index, late.signal);
+  await abortable(applied, signal, "Stopped waiting for the log to be applied");
+  cancel();
 }
 
 /**
@@ -101,7 +141,7 @@ export function withReadBarrier<T>(
   return raft.readIndex().then(
     (index) => {
       if (machine.appliedIndex < index) {
-        return machine.waitApplied(index, call.signal).then(() => {
+        return catchUp(parts, index, call.signal).then(() => {
           requireCluster(parts);
           return read();
         });
@@ -135,7 +175,7 @@ export function isNeverSynced({ metastore, config }: MasterParts): boolean {
 
 /**
  * Syncs a directory, or one entry, with the UFS if its sync interval has elapsed. The wait is
- * bounded. Only the leader can sync, so followers throw `NotLeader` when a sync is due.
+ * bounded. Only the leader can sync, so followers throw `NotLeader` if it has not done so.
  */
 export async function freshen(
   parts: MasterParts,
@@ -143,9 +183,10 @@ export async function freshen(
   name: string | undefined,
   signal: AbortSignal,
 ): Promise<void> {
+  if (parts.leading() === undefined && (await isFreshAtLeader(parts, directory, name))) return;
+  const { loader } = await parts.leader(signal);
   const sinceMs = syncNeededSinceMs(parts, directory, name);
   if (sinceMs === undefined) return;
-  const { loader } = await parts.leader(signal);
   const maxAgeMs = parts.leadership.clusterTimeMs() - sinceMs;
   await loader.freshen(directory, { name, maxAgeMs }, signal);
 }
@@ -153,6 +194,37 @@ export async function freshen(
 /** Returns true if a directory, or its entry `name`, needs no UFS sync, which is the common case. */
 export function isFresh(parts: MasterParts, directory: InodeId, name?: string): boolean {
   return syncNeededSinceMs(parts, directory, name) === undefined;
+}
+
+/** Like `isFresh`, but a follower asks the leader before it returns false. */
+export async function isFreshAtLeader(
+  parts: MasterParts,
+  directory: InodeId,
+  name?: string,
+): Promise<boolean> {
+  if (isFresh(parts, directory, name)) return true;
+  if (parts.leading() === undefined) await parts.follower.freshness.fetch(directory, name);
+  return isFresh(parts, directory, name);
+}
+
+/** Returns when cached metadata was compared with the UFS, as far as this master knows. */
+export function freshnessOf(parts: MasterParts): Freshness | undefined {
+  const leader = parts.leading();
+  return leader === undefined ? parts.follower.freshness.freshness : leader.loader.freshness;
+}
+
+/**
+ * Returns the leader's layouts, which know more about caches, or else the follower's.
+ * @throws WeirError `NotLeader` for a stale read on a follower. Layouts come with block tokens, and
+ *   a follower that is cut off would issue them by rights that have been revoked since.
+ */
+export async function layoutsOf(
+  parts: MasterParts,
+  consistency: Consistency,
+  signal: AbortSignal,
+): Promise<Layouts> {
+  if (parts.leading() === undefined && consistency !== "stale") return parts.follower.layouts();
+  return (await parts.leader(signal)).layouts;
 }
 
 function syncNeededSinceMs(
@@ -163,8 +235,7 @@ function syncNeededSinceMs(
   const inode = inodeOf(parts.metastore, directory);
   if (inode?.kind !== "directory" || name === "." || name === "..") return undefined;
   const sinceMs = freshSinceOf(parts, inode);
-  const freshness = parts.leading()?.loader.freshness;
-  return isFreshSince(inode, { name, sinceMs }, freshness) ? undefined : sinceMs;
+  return isFreshSince(inode, { name, sinceMs }, freshnessOf(parts)) ? undefined : sinceMs;
 }
 
 /** Returns `freshSinceMs` as of now. */
@@ -173,11 +244,10 @@ export function freshSinceOf(parts: MasterParts, directory: Inode): number {
   return freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMsOf(parts));
 }
 
-/** Returns cluster time. A follower estimates it, because its own stops at the last log entry. */
-function nowMsOf({ leadership, metastore, clock }: MasterParts): number {
+/** Returns cluster time. A follower returns an upper bound, which may be infinite. */
+export function nowMsOf({ leadership, follower }: MasterParts): number {
   if (leadership.leaderTerm !== undefined) return leadership.clusterTimeMs();
-  const { clusterTimeMs, wallTime } = clockOf(metastore);
-  return clusterTimeMs + Math.max(0, clock.wallMs() - wallTime.sec * 1000 - wallTime.nsec / 1e6);
+  return Math.max(leadership.clusterTimeMs(), follower.freshness.clusterTimeMs());
 }
 
 export function noInode(inode: InodeId): WeirError {

@@ -5,18 +5,17 @@
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, Position, SessionId } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Request } from "../../rpc/protocol/commands.ts";
+import { ownRequest, type Request } from "../../rpc/protocol/commands.ts";
 import {
   type LeaseGrant,
   type LeaseMode,
   maxLeasesPerSession,
 } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
-import { ownRequest } from "../runtime/proposer.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, inodeStatus } from "../state/core/queries.ts";
 import { grantableMode, leasesLeft } from "../state/directory-leases/eligibility.ts";
@@ -26,14 +25,21 @@ import {
   leasesHeldBy,
   openRecalls,
   recallOf,
+  userRecallOf,
 } from "../state/directory-leases/table.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { deferralTermsOf } from "./deferral-terms.ts";
-import { type MasterParts, confirmedLeader } from "./context.ts";
+import {
+  confirmedLeader,
+  freshnessOf,
+  type MasterParts,
+  type MasterServer,
+  nowMsOf,
+} from "./context.ts";
 
-export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): void {
+export function serveDirectoryLeases(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
   server.handle(masterApi.directoryLeases, async ({ session }, call) => {
     // Only the leader may respond. A follower's cluster time lags, so it would let the client cache
@@ -45,6 +51,8 @@ export function serveDirectoryLeases(server: RpcServer, parts: MasterParts): voi
     const leases = held.flatMap((lease) => grantOf(parts, lease) ?? []);
     const removed = held.filter(({ directory }) => inodeOf(metastore, directory) === undefined);
     const recalls = [...openRecalls(held), ...removed.map((lease) => recallOf(lease, false))];
+    const ofUser = held.length === 0 ? undefined : userRecallOf(metastore, session);
+    if (ofUser !== undefined) recalls.push(ofUser);
     return { appliedIndex: metastore.appliedIndex, leases, recalls };
   });
 
@@ -123,7 +131,7 @@ export function grantsOfRequest(
 
 interface Listing {
   readonly directory: InodeId;
-  readonly caller?: Caller | undefined;
+  readonly caller: Actor;
   readonly holder?: SessionId | undefined;
   readonly lease?: LeaseMode | undefined;
   readonly renews?: Position | undefined;
@@ -138,22 +146,24 @@ export async function acquireForListing(
   { directory, caller, holder: session, lease, renews }: Listing,
   { principal, signal }: Pick<CallContext, "principal" | "signal">,
 ): Promise<Position | undefined> {
-  const { metastore, leadership, proposer } = parts;
+  const { metastore, proposer } = parts;
   if (lease === undefined || session === undefined || !isKnownOwner(parts, principal, session))
     return undefined;
   if (isAudited(parts)) return undefined;
   const mode = principal.role === "read-only" ? "shared" : lease;
   const isUntrusted = ordinaryUserOf(principal) !== undefined;
-  const applicant = { session, caller, isUntrusted, clusterTimeMs: leadership.clusterTimeMs() };
+  const applicant = { session, caller, isUntrusted, clusterTimeMs: nowMsOf(parts) };
   // Avoid a Raft proposal if the lease would be refused, or if the listing could not be cached.
-  if (grantableMode(metastore, applicant, directory, mode) === undefined) return undefined;
-  if (lifetimesOf(parts, inodeOf(metastore, directory)!).freshForMs === 0) return undefined;
+  const isPossible =
+    grantableMode(metastore, applicant, directory, mode) !== undefined &&
+    lifetimesOf(parts, inodeOf(metastore, directory)!).freshForMs !== 0;
   const held = leaseOf(metastore, { directory, session });
   // Without `renews`, the client may be releasing this lease, and needs one with a higher id.
-  if (held !== undefined && held.id === renews && (held.isExclusive || mode === "shared")) {
-    await parts.leader(signal);
-    return held.id;
-  }
+  const isRenewal = held !== undefined && held.id === renews;
+  if (isPossible && isRenewal && (held.isExclusive || mode === "shared")) return held.id;
+  // A follower only renews leases.
+  if (parts.leading() === undefined) throw parts.leadership.error();
+  if (!isPossible) return undefined;
   if (held === undefined && leasesLeft(metastore, applicant) <= 0) return undefined;
   const request = ownRequest([{ kind: "grantDirectory", session, directory, mode }]);
   const outcome = await proposer
@@ -178,10 +188,11 @@ export function listedLease(
 
 function grantOf(
   parts: MasterParts,
-  { directory, id, isExclusive, recall }: DirectoryLease,
+  { directory, session, id, isExclusive, recall }: DirectoryLease,
 ): LeaseGrant | undefined {
   const inode = inodeOf(parts.metastore, directory);
   if (recall !== undefined || inode === undefined) return undefined;
+  if (id <= (userRecallOf(parts.metastore, session)?.id ?? 0)) return undefined;
   const mode = isExclusive ? "exclusive" : "shared";
   const terms = isExclusive ? deferralTermsOf(parts, inode) : undefined;
   return {
@@ -198,16 +209,17 @@ function lifetimesOf(
   parts: MasterParts,
   directory: Inode,
 ): Pick<LeaseGrant, "freshForMs" | "createsForMs"> {
-  const { metastore, config, leadership } = parts;
-  const nowMs = leadership.clusterTimeMs();
+  const { metastore, config } = parts;
+  const nowMs = nowMsOf(parts);
   const { intervalMs } = syncIntervalOf(metastore, directory.id, config.master.syncIntervalMs);
   const sinceMs = freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMs);
   const leftAfter = (atMs: number | undefined) => {
     if (atMs === undefined || atMs < sinceMs) return 0;
-    return intervalMs < 0 ? undefined : Math.floor(intervalMs - Math.max(0, nowMs - atMs));
+    if (intervalMs < 0) return undefined;
+    return nowMs === Infinity ? 0 : Math.floor(intervalMs - Math.max(0, nowMs - atMs));
   };
   const { mountPoint, persistence, createdAtMs } = directory;
-  const syncedAtMs = listedAtMs(directory, parts.leading()?.loader.freshness);
+  const syncedAtMs = listedAtMs(directory, freshnessOf(parts));
   const isInUfs = mountPoint || persistence === "persisted";
   return {
     freshForMs: leftAfter(isInUfs ? (syncedAtMs ?? createdAtMs ?? -1) : nowMs),

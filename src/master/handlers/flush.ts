@@ -3,7 +3,7 @@
  */
 import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
-import { type InodeId, type SessionId, type WorkerId, rootInodeId } from "../../lib/ids.ts";
+import { type InodeId, type WorkerId, rootInodeId } from "../../lib/ids.ts";
 import {
   type DirtyFiles,
   type FlushProgress,
@@ -28,7 +28,7 @@ import {
   countObsoleteStaging,
   filesHeldBy,
   pendingWritebackOpsPage,
-  sessionsPage,
+  sessionPages,
   stagedFiles,
 } from "../reads/listings.ts";
 import { type MasterParts, confirmedLeader } from "./context.ts";
@@ -89,7 +89,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
     const result = { copied: 0, failed: 0 };
     const handOff = async ({ id }: Inode) => {
       for (const part of await partsOf(metastore, locations, id)) {
-        if (part.isStored || part.holders.some((holder) => holder !== worker)) continue;
+        if (part.holders.some((holder) => holder !== worker)) continue;
         // Wait for any copy of this block file that the replicator has already started, for example
         // to a worker that just restarted.
         await replicas.copier.settled(id, part.writeId);
@@ -114,12 +114,9 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
  * steps, and each step may queue more write-back operations.
  */
 async function untilSessionsClosed(reader: StateReader, signal: AbortSignal): Promise<void> {
-  for (let after: SessionId | undefined; ; ) {
-    const page = await sessionsPage(reader, { after, limit: sessionsPerPage });
+  for await (const page of sessionPages(reader, sessionsPerPage)) {
     for (const { id } of page)
       while (sessionOf(reader, id)?.closing === true) await sleep(20, signal);
-    if (page.length < sessionsPerPage) return;
-    after = page.at(-1)!.id;
   }
 }
 

@@ -7,12 +7,11 @@ import { sleep } from "../../lib/clock.ts";
 import { type InodeId, indexOfPosition, type WorkerId, type WriteId } from "../../lib/ids.ts";
 import type { Finding, FsckItem } from "../../rpc/protocol/fsck-items.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { hints } from "../fsck/finding.ts";
 import { runCheck } from "../fsck/run-check.ts";
 import { blockFileUse, workersOf } from "../state/core/queries.ts";
 import { MissingReplicas } from "./missing-replicas.ts";
-import type { MasterParts } from "./context.ts";
+import type { MasterParts, MasterServer } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
 
 /** Inodes whose replicas are checked before yielding to the event loop. */
@@ -26,7 +25,7 @@ interface FindingSample {
   readonly count: number;
 }
 
-export function serveFsck(server: RpcServer, parts: MasterParts): void {
+export function serveFsck(server: MasterServer, parts: MasterParts): void {
   server.handleStream(masterApi.fsck, ({ caller, ...request }, { signal }) => {
     requireSuperuser(caller, "Cannot check the metadata");
     return checkLive(parts, request, signal);

@@ -7,7 +7,7 @@ import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import { abortable } from "../runtime/signals.ts";
-import { readClaims, recallsFor } from "../state/directory-leases/claims.ts";
+import { maxRecallsPerEntry, readClaims, recallsFor } from "../state/directory-leases/claims.ts";
 import { hasOtherHolders } from "../state/directory-leases/table.ts";
 import { type MasterParts, withReadBarrier } from "./context.ts";
 import { undefinedOn } from "../../lib/errors.ts";
@@ -77,6 +77,7 @@ export async function treeBarrier(
   const claim = { directory, isTree: true, against: "exclusive" } as const;
   const recalls = recallsFor(parts.metastore, [claim], undefined);
   if (recalls.length > 0) await recall(parts, recalls, false, signal);
+  if (recalls.length === maxRecallsPerEntry) await treeBarrier(parts, directory, signal);
 }
 
 async function recall(

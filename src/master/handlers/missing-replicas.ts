@@ -7,7 +7,7 @@ import { sleep } from "../../lib/clock.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Finding } from "../../rpc/protocol/fsck-items.ts";
 import { hints } from "../fsck/finding.ts";
-import { blockFileOf, inodeOf, liveHoldersOf, pathOf } from "../state/core/queries.ts";
+import { blockFileOf, liveHoldersOf, pathOf, writerLeaseOf } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 
@@ -40,19 +40,13 @@ export class MissingReplicas {
   readonly holders = ({ inode, writeId }: BlockFileName, live: readonly WorkerId[]): boolean => {
     if (this.#isHeld(inode, writeId)) return true;
     const { registry } = this.#parts;
-    const reports = live.map((worker) => ({
-      worker,
-      report: registry.reportProgressOf(worker),
-    }));
     // A worker that has not finished its full report may still have the data.
-    if (reports.some(({ report }) => report === undefined)) return true;
+    if (live.some((worker) => registry.reportProgressOf(worker) === undefined)) return true;
     if (live.length === 0) return false;
     if (this.#suspects.length >= this.#limit) return true;
-    const decidedBy = reports.map(({ worker, report }) => ({
+    const decidedBy = live.map((worker) => ({
       worker,
-      // The worker's next report may have been created before the replica was written, so only the
-      // report after that can confirm the loss.
-      sequence: report!.nextSequence + 1,
+      sequence: registry.askFor(worker, { inode, writeId }),
     }));
     this.#suspects.push({ inode, writeId, decidedBy });
     return true;
@@ -84,7 +78,7 @@ export class MissingReplicas {
     const { metastore } = this.#parts;
     const now = blockFileOf(metastore, inode, writeId);
     const isNeeded = now !== undefined && now.references > 0 && now.staged === undefined;
-    const isWritten = inodeOf(metastore, inode)?.lease?.writeId === writeId;
+    const isWritten = writerLeaseOf(metastore, { inode, writeId }) !== undefined;
     if (!isNeeded || isWritten || this.#isHeld(inode, writeId)) return [];
     const holders = liveHoldersOf(metastore, now).join(", ");
     return [

@@ -2,13 +2,13 @@
 import { decode } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { multipartPageSize, uploadSummary } from "../../rpc/protocol/multipart.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { partsPage } from "../reads/multipart.ts";
 import { uploadNameKey, uploadNameRange } from "../state/core/keys.ts";
 import { roomIn, uploadOf } from "../state/multipart/rows.ts";
-import { type MasterParts, readBarrier } from "./context.ts";
+import { type MasterParts, type MasterServer, readBarrier } from "./context.ts";
+import { uidOf } from "../../rpc/protocol/namespace.ts";
 
-export function serveMultipart(server: RpcServer, master: MasterParts): void {
+export function serveMultipart(server: MasterServer, master: MasterParts): void {
   const { metastore } = master;
 
   server.handle(masterApi.getUpload, async (request, { signal }) => {
@@ -32,8 +32,8 @@ export function serveMultipart(server: RpcServer, master: MasterParts): void {
 
   server.handle(masterApi.listUploads, async ({ directory, from, caller }, { signal }) => {
     await readBarrier(master, "linearizable", { signal });
-    const { to } = uploadNameRange(directory, caller?.uid);
-    const range = { from: uploadNameKey(directory, caller?.uid, from), to };
+    const { to } = uploadNameRange(directory, uidOf(caller));
+    const range = { from: uploadNameKey(directory, uidOf(caller), from), to };
     const rows = await metastore.iterate(range, multipartPageSize);
     return { uploads: rows.map(([key, value]) => decode(uploadSummary, value, key)) };
   });

@@ -8,12 +8,13 @@ import { isHeld, firstConflictingLock } from "../../rpc/inode-rules/locks.ts";
 import { viewerOf } from "../lineage/visibility.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
-  type Caller,
+  type Actor,
   type FileKind,
   maxNameBytes,
+  uidOf,
   type WriteType,
 } from "../../rpc/protocol/namespace.ts";
-import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
 import { locksOf } from "../state/locks/locks.ts";
 import {
@@ -57,19 +58,21 @@ import {
 } from "../reads/listings.ts";
 import { readableXattrs, withUfsEtag, withXattr } from "../reads/xattrs.ts";
 import {
-  withReadBarrier,
+  existingInode,
   freshen,
   freshSinceOf,
   isFresh,
+  isFreshAtLeader,
   isNeverSynced,
+  layoutsOf,
   type MasterParts,
-  readBarrier,
+  type MasterServer,
   noInode,
-  existingInode,
+  readBarrier,
+  withReadBarrier,
 } from "./context.ts";
 import { dropReplicas, dropUnlessSilent } from "../replication/cached-replicas.ts";
 import {
-  nameOf,
   requireOpenable,
   requireReachable,
   requireReadable,
@@ -79,7 +82,7 @@ import {
 import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
-import { listedLayouts, shortLayout, withReadTokens } from "./block-tokens.ts";
+import { listedLayouts, withLayout, withReadTokens } from "./block-tokens.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { acquireForListing, listedLease } from "./directory-leases.ts";
@@ -90,6 +93,7 @@ import { propertyFault } from "../../lib/object-properties.ts";
 import { asObjects, untilClosed } from "./overwritten-files.ts";
 import { beforeOverwrite, hidesPrevious, previousOf } from "../state/content/previous-content.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
+import { describeCaller } from "../state/access/permissions.ts";
 
 /** Maximum entries per listing page. A page's inodes are read in one event loop iteration. */
 const maxPageSize = 500;
@@ -100,11 +104,12 @@ const lostAgainMs = 5;
 /** Larger than Linux's PATH_MAX, because programs can build deeper trees with relative paths. */
 const maxPathBytes = 65_536;
 
-export function serveNamespace(server: RpcServer, parts: MasterParts): void {
+export function serveNamespace(server: MasterServer, parts: MasterParts): void {
   const { metastore, config, clock } = parts;
   const appliedIndex = () => metastore.appliedIndex;
 
-  server.handle(masterApi.lookup, ({ parent, name, consistency, caller, holder }, call) => {
+  server.handle(masterApi.lookup, (request, call) => {
+    const { parent, name, consistency, caller, holder } = request;
     const respond = (found: Found) => {
       if (!found.found) throw missing(found.code, `Cannot look up ${quoted(name)}`, caller);
       return {
@@ -115,11 +120,12 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     checkLength(name);
     const find = () => lookup(metastore, parent, name, caller);
     const read = () => whenLoaded(parts, find, call, respond);
-    return withBarriers(parts, { consistency, holder, target: parent }, call, () =>
+    const found = withBarriers(parts, { consistency, holder, target: parent }, call, () =>
       consistency === "stale" || isFresh(parts, parent, name)
         ? read()
         : freshen(parts, parent, name, call.signal).then(read),
     );
+    return request.withLayout === true ? withLayout(parts, found, request, call) : found;
   });
 
   server.handle(masterApi.resolve, (request, call) => {
@@ -162,10 +168,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const needsProperties = forReading === true && request.withProperties === true;
     const resolved = needsProperties ? withProperties(parts, resolve, call.signal) : resolve();
     if (forReading !== true || request.withLayout !== true) return resolved;
-    return Promise.resolve(resolved).then(async (response) => ({
-      ...response,
-      layout: await shortLayout(parts, response.status, call.principal, caller),
-    }));
+    return withLayout(parts, resolved, request, call);
   });
 
   server.handle(masterApi.getStatus, ({ inode, consistency, caller, access, holder }, call) => {
@@ -177,7 +180,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       const node = existingInode(metastore, inode);
       if (access !== undefined) requireOpenable(metastore, caller, node, access);
       const status = statusForOpen(metastore, node);
-      return { appliedIndex: appliedIndex(), status, feedIndex: parts.feed.lastPublished };
+      return { appliedIndex: appliedIndex(), status };
     };
     return withBarriers(parts, { consistency, holder, target: inode }, call, () => {
       if (isForWriting(access)) return revalidateOpened(parts, inode, call.signal).then(read);
@@ -208,8 +211,10 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       const node = existingInode(metastore, inode);
       const { held, waiting } = locksOf(metastore, inode);
       return {
-        ...{ appliedIndex: appliedIndex(), status: statusOf(node) },
-        ...{ obstacle: firstConflictingLock(lock, held), isHeld: isHeld(lock, held) },
+        appliedIndex: appliedIndex(),
+        status: statusOf(node),
+        obstacle: firstConflictingLock(lock, held),
+        isHeld: isHeld(lock, held),
         isWaiting: waiting.some(({ position }) => position === wait),
       };
     }),
@@ -239,9 +244,11 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.list, async (request, { signal, principal }) => {
     const { directory, after, consistency, caller } = request;
+    if (request.lease !== undefined && request.renews === undefined) await parts.leader(signal);
     await readBarrier(parts, consistency, { signal });
     await leaseBarrier(parts, request, directory, { signal });
-    if ((caller ?? request.lease) !== undefined) await loadAttributes(parts, [directory], signal);
+    if (caller !== "superuser" || request.lease !== undefined)
+      await loadAttributes(parts, [directory], signal);
     const found = existingInode(metastore, directory);
     if (found.kind !== "directory") {
       throw new WeirError("NotDirectory", `Cannot list inode ${directory}: it is a ${found.kind}`);
@@ -250,7 +257,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     // each entry's attributes and not only its name.
     const needed = permission.read | permission.execute;
     requireAccess(metastore, caller, found, needed, `Cannot list inode ${directory}`);
-    if (request.ifCached === true && !(found.loaded && isFresh(parts, directory))) {
+    if (request.ifCached === true && !(found.loaded && (await isFreshAtLeader(parts, directory)))) {
       return { appliedIndex: appliedIndex(), entries: [], more: true };
     }
     // Only the first page of a listing can trigger a UFS sync.
@@ -285,7 +292,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       const pending = entries.filter(({ status }) => status.attributesPending === true);
       // An ordinary user sees a file's ETag only if its mode allows reading.
       const needsModes =
-        request.namesOnly !== true || (request.xattr !== undefined && caller !== undefined);
+        request.namesOnly !== true || (request.xattr !== undefined && caller !== "superuser");
       if (pending.length > 0 && needsModes) {
         await loadAttributes(
           parts,
@@ -308,7 +315,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         ...listedLease(parts, request, leaseId),
       });
       if (request.withLayouts !== true) return page;
-      return { ...page, ...(await listedLayouts(parts, entries, caller, { signal, principal })) };
+      return { ...page, ...(await listedLayouts(parts, entries, request, { signal, principal })) };
     }
   });
 
@@ -320,6 +327,9 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
         ? request.max
         : Math.max(1, Math.min(request.max ?? maxUserExtents, maxUserExtents));
     await readBarrier(parts, consistency, { signal });
+    // A worker's block reports may not reach a follower, so leave the retries of a read, and
+    // questions about locations, to the leader.
+    if (opened !== false || request.verified === true) await parts.leader(signal);
     // Only an open waits for another client's exclusive directory lease to be recalled. Other
     // layout requests may come from a worker that is serving that very client.
     const isOpening = access !== undefined || opened === false;
@@ -331,20 +341,24 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     if (length > 0) requireReadable(metastore, caller, inode, opened ?? false);
     // The permission checks above are skipped for a missing inode. Fail now, or an inode created
     // while this call waits would be returned unchecked.
-    if (caller !== undefined) existingInode(metastore, inode);
-    const leader = await parts.leader(signal);
+    if (caller !== "superuser") existingInode(metastore, inode);
     if (changed !== undefined) await syncChangedFile(parts, inode, changed, signal);
     const longestMs = config.master.recoveryWaitMs;
     const untilMs = clock.monotonicMs() + Math.min(attemptTimeoutMs ?? longestMs, longestMs);
     for (let isRetry = false; ; isRetry = true) {
       if (isRetry) await sleepOn(clock, lostAgainMs, signal);
+      const layouts = await layoutsOf(parts, consistency, signal);
       const readAtIndex = appliedIndex();
       const previous = previousOf(inodeOf(metastore, inode));
       const isHidden = previous?.isReadable === false && previous.version === request.version;
-      if (isHidden && (request.isForWorker !== true || caller !== undefined)) {
+      if (isHidden && (request.isForWorker !== true || caller !== "superuser")) {
         throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
       }
-      const layout = await leader.layouts.layoutOf(inode, offset, length, max, request.version);
+      const found = await layouts.layoutOf(inode, offset, length, max, request.version);
+      // A worker that salvages a file writes zeros for the bytes that have no location.
+      const anyChance = request.isForWorker === true;
+      const layout =
+        request.verified === true ? await layouts.verified(found, { anyChance }) : found;
       // Read permission was not checked for an empty range, so return no block access token. Also
       // hide the UFS fingerprint from callers without read permission: on S3 it is a hash of the
       // content.
@@ -355,12 +369,15 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
       }
       // A sync may have brought other rights along with new content.
       requireReadable(metastore, caller, inode, opened ?? false);
-      if (!leader.layouts.isLost(layout)) {
+      if (!layouts.isLost(layout)) {
         return {
           appliedIndex: readAtIndex,
           layout: withReadTokens(parts, layout, principal, caller),
         };
       }
+      // Only the leader decides that data is lost.
+      const leader = await parts.leader(signal);
+      if (layouts !== leader.layouts) continue;
       if (
         layout.status.draft !== undefined &&
         layout.status.version !== inodeOf(metastore, inode)?.version
@@ -427,7 +444,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.free, async ({ inode, caller }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
-    if (caller !== undefined) await loadAttributes(parts, [inode], signal);
+    if (caller !== "superuser") await loadAttributes(parts, [inode], signal);
     const node = existingInode(metastore, inode);
     requireAccess(metastore, caller, node, permission.write, `Cannot free inode ${inode}`);
     const blockFiles = await dropCached(parts, inode, signal);
@@ -452,14 +469,14 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
     const readAtIndex = appliedIndex();
     const page = await treeOpsPage(metastore);
     const shown =
-      caller === undefined ? page : page.filter(({ op }) => op.caller?.uid === caller.uid);
+      caller === "superuser" ? page : page.filter(({ op }) => uidOf(op.caller) === caller.uid);
     return {
       appliedIndex: readAtIndex,
       treeOps: shown.map(({ id, op }) => {
         const info = treeOpInfoOf(metastore, id, op);
         // Omit the path if the tree has since been moved into a directory that the caller cannot
         // access.
-        return caller !== undefined && isHidden(metastore, caller, op.root)
+        return caller !== "superuser" && isHidden(metastore, caller, op.root)
           ? { ...info, path: undefined }
           : info;
       }),
@@ -467,7 +484,7 @@ export function serveNamespace(server: RpcServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.dataPolicies, async ({ caller }, { signal }) => {
-    requireSuperuser(caller, "Cannot show data policies");
+    requireSuperuser(caller, "Cannot show migration policies");
     await readBarrier(parts, "linearizable", { signal });
     return { appliedIndex: appliedIndex(), policies: dataPoliciesOf(metastore) };
   });
@@ -608,7 +625,7 @@ async function dropCached(
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<number> {
-  const { metastore, locations } = parts;
+  const { metastore } = parts;
   const file = existingInode(metastore, inode);
   if (file.kind !== "file") return 0;
   if (file.persistence !== "persisted") {
@@ -619,9 +636,9 @@ async function dropCached(
   }
   const leader = await parts.leader(signal);
   return await dropUnlessSilent(
-    (replicas) => dropReplicas(leader.dispatcher, locations, replicas, signal),
+    (replicas) => dropReplicas(leader.dispatcher, replicas, signal),
     parts.registry,
-    surplusReplicas(metastore, locations, file),
+    await surplusReplicas(leader.caches, file),
   );
 }
 
@@ -651,11 +668,11 @@ function checkTrailingSlash(path: string, { kind }: { readonly kind: FileKind })
 
 type Missing = Extract<Found, { found: false }>["code"];
 
-function missing(code: Missing, operation: string, caller: Caller | undefined): WeirError {
+function missing(code: Missing, operation: string, caller: Actor): WeirError {
   const reasons = {
     NotFound: "no such file or directory",
     NotDirectory: "a path component is not a directory",
-    PermissionDenied: `${nameOf(caller)} may not search a directory of the path, or follow a link in it`,
+    PermissionDenied: `${describeCaller(caller)} may not search a directory of the path, or follow a link in it`,
     InvalidArgument: "it leads through too many symbolic links",
   };
   return new WeirError(code, `${operation}: ${reasons[code]}`);

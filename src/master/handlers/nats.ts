@@ -1,4 +1,5 @@
 /** The RPC handler that issues NATS logins to clients. It needs no leader. */
+import { natsNamePattern } from "../../lib/config/nats-config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
@@ -12,12 +13,15 @@ import type { MasterParts } from "./context.ts";
 const tokenLoginMs = 86_400_000;
 
 export function serveNatsLogins(server: RpcServer, { secret, config }: MasterParts): void {
-  const account = secret && new NatsAccount(secret, config.clusterName);
-
-  server.handle(masterApi.natsLogin, async (_, { principal }) => {
-    if (account === undefined || principal.kind === "insecure") {
+  const { clusterName } = config;
+  server.handle(masterApi.natsLogin, async ({ server: name }, { principal }) => {
+    if (secret === undefined || principal.kind === "insecure") {
       throw new WeirError("NotSupported", "Cannot issue a NATS login: security is turned off");
     }
+    if (!natsNamePattern.test(name)) {
+      throw new WeirError("InvalidArgument", "Cannot issue a NATS login: invalid server name");
+    }
+    const account = new NatsAccount(secret, { clusterName, server: name });
     const limitMs = principal.kind === "token" ? Date.now() + tokenLoginMs : Infinity;
     return account.clientLogin(principal.name, Math.min(principal.expiresAtMs, limitMs));
   });

@@ -1,11 +1,9 @@
 /** RPC handlers for subtree usage and path policies. */
 import { WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { FileReplicas } from "../../rpc/protocol/namespace.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { ttlClockKey } from "../state/core/keys.ts";
-import { stateClock } from "../state/core/model.ts";
+import { type Inode, stateClock } from "../state/core/model.ts";
 import { effectiveOf, ownPolicy } from "../state/policies/path-policies.ts";
 import { clockDriftMs, clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
 import {
@@ -18,15 +16,27 @@ import {
 } from "../state/core/queries.ts";
 import { cacheStatesOf, cacheUsageOf } from "../reads/cache-states.ts";
 import { policiesPage } from "../reads/listings.ts";
-import { withReadBarrier, type MasterParts, readBarrier, existingInode } from "./context.ts";
+import {
+  existingInode,
+  type MasterParts,
+  type MasterServer,
+  readBarrier,
+  withReadBarrier,
+} from "./context.ts";
 import { requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
+import { CachePlan } from "../replication/cache-plan.ts";
 import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
 
 /** Maximum inodes per request, and policies per page. */
 const maxPageSize = 1000;
 
-export function servePaths(server: RpcServer, parts: MasterParts): void {
+export function servePaths(server: MasterServer, parts: MasterParts): void {
   const { metastore, locations } = parts;
+  const replicasOf = async (node: Inode, signal: AbortSignal) => {
+    if (node.kind !== "file") return undefined;
+    const { caches } = await parts.leader(signal);
+    return await fileReplicas({ ...caches, reader: metastore, locations }, node);
+  };
 
   server.handle(masterApi.usageOf, ({ inodes, consistency, caller }, call) =>
     withReadBarrier(parts, consistency, call, () => {
@@ -47,21 +57,22 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
         effective: effectiveOf(metastore, inode),
       };
       const refusal = writebackErrorOf(metastore, node);
-      return { ...response, replicas: await fileReplicas(metastore, locations, node), refusal };
+      return { ...response, replicas: await replicasOf(node, call.signal), refusal };
     }),
   );
 
   server.handle(masterApi.underReplicatedPaths, async ({ limit, caller }, { signal }) => {
     const { underReplicated } = (await parts.leader(signal)).replicas;
-    const files: { path: string; replicas: FileReplicas; reason: string }[] = [];
-    if (caller !== undefined) return { count: underReplicated.length, files };
-    for (const { inode, reason } of underReplicated.slice(0, Math.min(limit, maxPageSize))) {
-      const node = inodeOf(metastore, inode);
-      const path = pathOf(metastore, inode);
-      const replicas = node && (await fileReplicas(metastore, locations, node));
-      if (path !== undefined && replicas !== undefined) files.push({ path, replicas, reason });
-    }
-    return { count: underReplicated.length, files };
+    if (caller !== "superuser") return { count: underReplicated.length, files: [] };
+    const found = underReplicated
+      .slice(0, Math.min(limit, maxPageSize))
+      .map(async ({ inode, reason }) => {
+        const node = inodeOf(metastore, inode);
+        const path = pathOf(metastore, inode);
+        const replicas = node && (await replicasOf(node, signal));
+        return path !== undefined && replicas !== undefined ? [{ path, replicas, reason }] : [];
+      });
+    return { count: underReplicated.length, files: (await Promise.all(found)).flat() };
   });
 
   server.handle(masterApi.ttlClock, async (_request, { signal }) => {
@@ -83,12 +94,14 @@ export function servePaths(server: RpcServer, parts: MasterParts): void {
     cacheUsageOf(metastore, (await parts.leader(signal)).layouts, page),
   );
 
-  server.handle(masterApi.pinned, ({ inodes }) => {
+  server.handle(masterApi.pinned, ({ inodes, worker }) => {
     checkBatchSize(inodes.length);
     const { pins = 0, replications = 0 } = treeOf(metastore) ?? {};
     const any = pins + replications > 0;
+    let known: CachePlan | undefined;
+    const plan = () => (known ??= new CachePlan(metastore));
     const found = (any ? inodes : []).flatMap((inode) => {
-      const pin = pinOf(metastore, locations, inode);
+      const pin = pinOf({ reader: metastore, plan }, inode, worker);
       return pin === undefined ? [] : [{ inode, medium: pin.medium }];
     });
     const pinned = found.map(({ inode }) => inode);

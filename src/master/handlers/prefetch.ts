@@ -1,8 +1,7 @@
 /** The RPC handler that loads files into worker caches before a client reads them. */
-import { byRendezvous } from "../../lib/rendezvous.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import {
   filesPerRead,
@@ -13,51 +12,50 @@ import {
   partitionSamples,
 } from "../../rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { requireAccess, requireReachable } from "../auth/read-permissions.ts";
 import { hasAtMost, partitionsAfter } from "../reads/partition-walk.ts";
-import { inodeOf, may, mountOf, primaryLinkOf } from "../state/core/queries.ts";
-import { existingInode, type MasterParts } from "./context.ts";
+import type { Inode } from "../state/core/model.ts";
+import { inodeOf, may, mountOf, primaryLinkOf, workerOf } from "../state/core/queries.ts";
+import { type Authorized, existingInode, type MasterParts, type MasterServer } from "./context.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 
 const partitionsPerCall = 32;
 const partitionBytesPerCall = 128 * 1024 * 1024;
 
-type Request = Infer<typeof masterApi.prefetch.request>;
+type Request = Authorized<Infer<typeof masterApi.prefetch.request>>;
 
-export function servePrefetch(server: RpcServer, parts: MasterParts): void {
+export function servePrefetch(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
 
   server.handle(masterApi.prefetch, async (request, { signal }) => {
     const { files, workers, caller } = request;
     const { bulkLoader, layouts } = await parts.leader(signal);
     const maxFileBytes = files === undefined ? maxPartitionBytes : maxBulkFileBytes;
-    const isWanted = (inode: InodeId) => {
+    const zone = workers[0] && workerOf(metastore, workers[0])?.cacheZone;
+    const load = { caller, signal, maxFileBytes, isPrefetch: true, zone };
+    const isAllowed = (inode: InodeId) => {
       const file = inodeOf(metastore, inode);
-      if (file === undefined || !bulkLoader.isLoadable(file, maxFileBytes)) return false;
+      if (file === undefined) return false;
       const mayRead =
         file.attributesPending === true || may(metastore, caller, file, permission.read);
       return mayRead && layouts.cacheFlagsOf(inode).cache !== false;
     };
+    const wantedOf = (inodes: readonly InodeId[]) =>
+      bulkLoader.uncached(inodes.filter(isAllowed), load);
     const chosen = files
-      ? smallFilesOf(parts, files, caller).filter(isWanted)
-      : await partitionsOf(parts, request, isWanted, signal);
+      ? await wantedOf(smallFilesOf(parts, files, caller))
+      : await partitionsOf(parts, request, wantedOf, signal);
     if (chosen === undefined) return { loaded: [], isDeclined: false, isSparse: true };
-    const batches = new Map<WorkerId | undefined, InodeId[]>();
-    for (const inode of chosen) {
-      const [worker] = byRendezvous(workers, inode, 0);
-      batches.set(worker, [...(batches.get(worker) ?? []), inode]);
-    }
-    const load = { caller, signal, maxFileBytes, isPrefetch: true };
-    const results = await Promise.all(
-      Array.from(batches, ([id, inodes]) => bulkLoader.load(inodes, id ? [id] : [], load)),
-    );
-    const sizes = new Map(results.flat().map(({ id, size }) => [id, size]));
+    const done = new Set((await bulkLoader.load(chosen, load)).map(({ id }) => id));
     const loaded = chosen
-      .filter((id) => sizes.has(id))
-      .map((inode) => ({ inode, size: sizes.get(inode)! }));
+      .filter(({ id }) => done.has(id))
+      .map(({ id, size }) => ({ inode: id, size }));
+    // Readers may have loaded the others meanwhile.
+    const others = chosen.flatMap(({ id }) => (done.has(id) ? [] : id));
+    const isMost = ({ length }: readonly unknown[]) => length > chosen.length / 2;
     return {
       loaded,
-      isDeclined: chosen.filter(isWanted).length > chosen.length / 2,
+      isDeclined: isMost(others) && isMost(await wantedOf(others)),
       isSparse: false,
     };
   });
@@ -66,7 +64,7 @@ export function servePrefetch(server: RpcServer, parts: MasterParts): void {
 function smallFilesOf(
   { metastore }: MasterParts,
   { directory, inodes }: NonNullable<Request["files"]>,
-  caller: Request["caller"],
+  caller: Actor,
 ): InodeId[] {
   const operation = `Cannot prefetch files of directory ${directory}`;
   if (inodes.length > maxBulkLoadFiles) {
@@ -83,9 +81,9 @@ function smallFilesOf(
 async function partitionsOf(
   parts: MasterParts,
   { partitions, caller }: Request,
-  isWanted: (inode: InodeId) => boolean,
+  wantedOf: (inodes: readonly InodeId[]) => Promise<Inode[]>,
   signal: AbortSignal,
-): Promise<InodeId[] | undefined> {
+): Promise<Inode[] | undefined> {
   if (partitions?.samples.length !== partitionSamples) {
     const reason = `expected files or ${partitionSamples} samples`;
     throw new WeirError("InvalidArgument", `Cannot prefetch: ${reason}`);
@@ -101,11 +99,25 @@ async function partitionsOf(
     Promise.all([attributes.load([directory], signal), loader.loadFirstPage(directory, signal)]);
   const walk = { reader: metastore, caller, load };
   if (!(await hasAtMost(walk, samples, reads * filesPerRead))) return undefined;
-  const chosen: InodeId[] = [];
+  const chosen: Inode[] = [];
   let leftBytes = Math.min(maxBytes, partitionBytesPerCall);
+  const candidates: InodeId[] = [];
+  let candidateBytes = 0;
+  /** Returns false once the call's limits are reached. */
+  const choose = async () => {
+    candidateBytes = 0;
+    for (const file of await wantedOf(candidates.splice(0))) {
+      if ((leftBytes -= file.size) < 0 || chosen.push(file) === partitionsPerCall) return false;
+    }
+    return true;
+  };
   for await (const { id, size } of partitionsAfter(walk, after, samples)) {
-    if (!isPartitionSize(size) || samples.includes(id) || !isWanted(id)) continue;
-    if ((leftBytes -= size) < 0 || chosen.push(id) === partitionsPerCall) break;
+    if (!isPartitionSize(size) || samples.includes(id)) continue;
+    // Walk no further than necessary, because the walk lists directories in the UFS.
+    candidateBytes += size;
+    const isEnough = chosen.length + candidates.push(id) >= partitionsPerCall;
+    if ((isEnough || candidateBytes > leftBytes) && !(await choose())) return chosen;
   }
+  await choose();
   return chosen;
 }

@@ -4,7 +4,6 @@
  * so they are loaded first, and get a marker if they would be more open after a remount.
  */
 import { timeoutSignal } from "../../lib/clock.ts";
-import { accessAclName, defaultAclName } from "../../rpc/inode-rules/acl.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
@@ -13,6 +12,7 @@ import type { Inode } from "../state/core/model.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
 import { storesRightsInMarkers } from "../state/mounts/object-stores.ts";
 import type { MasterParts } from "./context.ts";
+import { descriptorOf } from "../state/command-table.ts";
 
 const pageLength = 500;
 
@@ -28,18 +28,16 @@ export function inheritedChanges(
   { commands, caller }: Request,
 ): RightsChange[] {
   return commands.flatMap((command) => {
-    const isAcl =
-      (command.kind === "setXattr" || command.kind === "removeXattr") &&
-      (command.name === accessAclName || command.name === defaultAclName);
-    if (!isAcl && command.kind !== "setAttributes") return [];
-    const before = inodeOf(reader, command.inode);
+    const change = descriptorOf(command).attributes?.(command);
+    if (change === undefined) return [];
+    const before = inodeOf(reader, change.inode);
     if (before?.kind !== "directory" || (before.loaded && before.childCount === 0)) return [];
     const mount = mountOf(reader, before.mountId);
     if (mount?.readOnly !== false || !storesRightsInMarkers(mount)) return [];
-    if (caller !== undefined && caller.uid !== before.uid) return [];
-    if (command.kind !== "setAttributes")
+    if (caller !== "superuser" && caller.uid !== before.uid) return [];
+    if (change.isAcl === true)
       return [{ after: { ...before, mode: before.mode | 0o055 }, mayOpen: true }];
-    const { mode = before.mode, uid = before.uid, gid = before.gid } = command;
+    const { mode = before.mode, uid = before.uid, gid = before.gid } = change;
     const isGiven = uid !== before.uid || gid !== before.gid;
     if (!isGiven && ((mode ^ before.mode) & 0o755) === 0) return [];
     const mayOpen = isGiven || (mode & ~before.mode & 0o755) !== 0;

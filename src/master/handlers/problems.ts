@@ -5,7 +5,6 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Mount } from "../state/core/model.ts";
 import {
   canBeRecomputed,
@@ -24,7 +23,7 @@ import { lostFiles } from "../reads/listings.ts";
 import { findFrequentElections, starvedWorkers } from "../problems/starvation.ts";
 import { stuckCopies, stuckJobs, stuckTreeOps, stuckWriteback } from "../problems/stuck-work.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
-import { type MasterParts, readBarrier, confirmedLeader } from "./context.ts";
+import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 import type { StagingObjects } from "../writeback/staging-objects.ts";
@@ -59,6 +58,7 @@ type Finder = (sources: ProblemSources) => Problem[] | Promise<Problem[]>;
 const finders: readonly Finder[] = [
   findMissingWorkers,
   findWorkerDisks,
+  findNatsOutages,
   findLostFiles,
   findDeniedUfs,
   findUnreachableUfs,
@@ -69,7 +69,7 @@ const finders: readonly Finder[] = [
   findStarvedWorkers,
 ];
 
-export function serveProblems(server: RpcServer, parts: MasterParts): void {
+export function serveProblems(server: MasterServer, parts: MasterParts): void {
   const { metastore: reader } = parts;
   server.handle(masterApi.conflicts, async ({ caller, after }, { signal }) => {
     requireSuperuser(caller, "Cannot list conflicts");
@@ -79,15 +79,15 @@ export function serveProblems(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.ownProblems, async () => ({ problems: await parts.masterChecks.own() }));
   server.handle(masterApi.problems, async ({ caller, thorough }, { signal }) => {
     const leader = await confirmedLeader(parts, signal);
-    const problems = await leaderProblems(parts, leader, caller === undefined && thorough);
-    if (caller === undefined) return { problems };
+    const problems = await leaderProblems(parts, leader, caller === "superuser" && thorough);
+    if (caller === "superuser") return { problems };
     return { problems: problems.flatMap((problem) => redacted(reader, caller, problem) ?? []) };
   });
 }
 
 /** Returns the problems and warnings for `weir status` and the metric `weir_cluster_problems`. */
 export async function leaderProblems(
-  { metastore: reader, registry, config, masterChecks, leadership, clock }: MasterParts,
+  { metastore: reader, registry, config, masterChecks, relay, leadership, clock }: MasterParts,
   { writeback, staging, ufsChecks, recovery, replicas, stepFailures }: LeaderServices,
   thorough = false,
 ): Promise<Problem[]> {
@@ -99,10 +99,21 @@ export async function leaderProblems(
     masterChecks.all(),
     ufsChecks.refresh(mounts.map(mountTargetOf), workers, thorough, dataSets),
   ]);
-  problems.push(...findFrequentElections(leadership.elections, clock.wallMs()));
+  problems.push(
+    ...findFrequentElections(leadership.elections, clock.wallMs()),
+    ...relay.problems(),
+  );
   const sources = {
-    ...{ reader, registry, writeback, staging, ufsChecks, recovery, replicas, stepFailures },
-    ...{ workerSuspectMs, clusterTimeMs: leadership.clusterTimeMs() },
+    reader,
+    registry,
+    writeback,
+    staging,
+    ufsChecks,
+    recovery,
+    replicas,
+    stepFailures,
+    workerSuspectMs,
+    clusterTimeMs: leadership.clusterTimeMs(),
   };
   for (const find of finders) problems.push(...(await find(sources)));
   return config.security.insecure ? [...problems, insecure] : problems;
@@ -131,6 +142,19 @@ function liveWorkers(reader: StateReader) {
 
 function findWorkerDisks({ reader, registry }: ProblemSources): Problem[] {
   return liveWorkers(reader).flatMap((each) => workerDiskProblems(each, registry.disks(each.id)));
+}
+
+function findNatsOutages({ reader, registry }: ProblemSources): Problem[] {
+  return liveWorkers(reader).flatMap(({ id, address }) => {
+    const reason = registry.natsProblem(id);
+    if (reason === undefined) return [];
+    return newProblem({
+      kind: "natsDown",
+      worker: id,
+      message: `Worker ${id} at ${address} serves no remote reads or writes: ${reason}`,
+      hint: "Read the worker's log or, with worker.nats.externalName, start that NATS server",
+    });
+  });
 }
 
 function findMissingWorkers({ reader }: ProblemSources): Problem[] {
@@ -181,7 +205,7 @@ async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
       message: `${count} ${files} data that is neither on a live worker nor in the UFS`,
       hint:
         "Start the workers that hold the data; weir fsck lists the files. Otherwise return a " +
-        "file to its version in the UFS with weir fs revert PATH, then remove PATH.partial-N. " +
+        "file to its version in the UFS with weir writeback revert PATH, then remove PATH.partial-N. " +
         "Overwriting or removing PATH itself deletes that version",
       examples: [...examples.values()].slice(0, maxExamples),
     }),

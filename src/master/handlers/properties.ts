@@ -7,7 +7,7 @@ import { inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { knownProperties } from "../ufs-sync/property-loader.ts";
-import type { MasterParts } from "./context.ts";
+import { type MasterParts, nowMsOf } from "./context.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
 
 const maxAttempts = 10;
@@ -22,21 +22,27 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
   resolve: () => T | Promise<T>,
   signal: AbortSignal,
 ): Promise<T & { properties: ClientProperties }> {
-  const { metastore, config, leadership } = parts;
+  const { metastore, config } = parts;
   for (let attempt = 1; attempt <= maxAttempts; attempt++) {
     const found = await resolve();
     const current = inodeOf(metastore, found.status.inode);
     if (current === undefined) continue;
     const inode = beforeOverwrite(current);
     const directory = inodeOf(metastore, found.parent ?? inode.id) ?? inode;
-    const nowMs = leadership.clusterTimeMs();
+    const nowMs = nowMsOf(parts);
     const dueMs = freshSinceMs(metastore, directory, config.master.syncIntervalMs, nowMs);
     // Syncing a directory expires the properties of its entries.
-    const syncedAtMs = listedAtMs(directory, parts.leading()?.loader.freshness);
+    // A follower may not know of the latest sync, so it serves only properties that never expire.
+    const leader = parts.leading();
+    const syncedAtMs = leader ? listedAtMs(directory, leader.loader.freshness) : Infinity;
     const freshness = { nowMs, sinceMs: Math.max(dueMs, syncedAtMs ?? -Infinity) };
     const known = knownProperties(metastore, inode, freshness);
     if (known !== undefined) return { ...found, properties: known };
-    const properties = await (await parts.leader(signal)).properties.load(inode, freshness, signal);
+    if (leader === undefined) {
+      await parts.leader(signal);
+      continue;
+    }
+    const properties = await leader.properties.load(inode, freshness, signal);
     const now = inodeOf(metastore, inode.id);
     const isSame = now?.persistedVersion === inode.persistedVersion && now.nlink > 0;
     if (isSame && now.link?.name === inode.link?.name) return { ...found, properties };

@@ -16,7 +16,7 @@ import { maxKeyBytes } from "../../lib/s3-limits.ts";
 import { longestExchangeName } from "../../lib/reserved-names.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, may, mountOf } from "../state/core/queries.ts";
 import { extraKeyBytes, keyBytesOf, keyBytesOfName } from "../state/writeback/ufs-limits.ts";
@@ -25,7 +25,7 @@ import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
 import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
-import { namesBelow } from "../reads/listings.ts";
+import { namePages } from "../reads/listings.ts";
 
 const walkTimeoutMs = 3000;
 const pageLength = 1000;
@@ -41,7 +41,7 @@ interface MovedDirectory {
 export function lengthenedDirectories(
   reader: StateReader,
   command: Command,
-  caller: Caller | undefined,
+  caller: Actor,
 ): MovedDirectory[] {
   if (command.kind !== "rename") return [];
   const move = (from: Link, to: Link): MovedDirectory[] => {
@@ -96,17 +96,15 @@ export async function checkDescendantKeys(
     const { directory, isUnion } = next;
     // If the UFS is unreachable, check only the entries already loaded instead of failing.
     await loader.load(directory, timeout).catch(() => undefined);
-    let after: string | undefined;
-    do {
-      const page = await namesBelow(reader, directory, pageLength, after);
+    for await (const page of namePages(reader, directory, pageLength)) {
       for (const { name, child, kind } of page) {
         const keyBytes = next.keyBytes + 1 + keyBytesOfName(name);
         checkKeyLength(keyBytes + extraKeyBytes(name, kind, isUnion));
         if (kind !== "directory" || inodeOf(reader, child)?.mountPoint !== false) continue;
         stack.push({ directory: child, keyBytes, isUnion });
       }
-      after = page[pageLength - 1]?.name;
-    } while (after !== undefined && !timeout.aborted);
+      if (timeout.aborted) return;
+    }
   }
 }
 

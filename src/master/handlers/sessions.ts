@@ -7,22 +7,21 @@
 import { sleepOn } from "../../lib/clock.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId } from "../../lib/ids.ts";
-import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
 import { rejectInlineCredentials, withSealedCredentials } from "../../rpc/protocol/credentials.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
-import { pendingAttributesOf } from "../state/mounts/pending-attributes.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import {
   directoriesToLoad,
   directoriesWorthListing,
+  pendingAttributesOf,
   unknownNames,
 } from "../state/mounts/preload.ts";
 import { primaryLinkOf, sessionOf, writebackOpOf, edgeOf, inodeOf } from "../state/core/queries.ts";
 import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
 import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
-import { isFresh, type MasterParts, readBarrier } from "./context.ts";
+import { isFresh, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
 import { costOfRows } from "../runtime/fair-calls.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { inheritedChanges, preservePrefixRights } from "./prefix-rights.ts";
@@ -37,6 +36,8 @@ import { writeTokensOf } from "./block-tokens.ts";
 import { checkLeaseCount, withPermittedLeases, grantsOfRequest } from "./directory-leases.ts";
 import { holdingsOf } from "../state/directory-leases/table.ts";
 import type { Link } from "../state/core/model.ts";
+import { execute } from "../runtime/leader-loop.ts";
+import { descriptorOf } from "../state/command-table.ts";
 
 /**
  * Loading the directories that a request needs from the UFS can reveal more to load. After this
@@ -49,7 +50,7 @@ const uploadPollMs = 20;
 /** Upper bound on request sequence numbers, so that adding `sequenceWindow` never exceeds 2^53. */
 const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
 
-export function serveSessions(server: RpcServer, parts: MasterParts): void {
+export function serveSessions(server: MasterServer, parts: MasterParts): void {
   const { proposer, config, metastore } = parts;
 
   server.handle(masterApi.openSession, async ({ clientName }, { signal, principal }) => {
@@ -58,20 +59,17 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
       throw new WeirError("InvalidArgument", `Cannot open a session: ${expected}`);
     }
     const timeoutMs = config.master.sessionTimeoutMs;
-    const [result] = await proposer.propose(
-      [{ kind: "openSession", clientName, timeoutMs, owner: sessionOwnerOf(principal) }],
-      signal,
-    );
-    return { session: unwrap(result!, "Cannot open a session").id as SessionId, timeoutMs };
+    const owner = sessionOwnerOf(principal);
+    const command = { kind: "openSession", clientName, timeoutMs, owner } as const;
+    const { session } = await execute(proposer, command, "Cannot open a session", signal);
+    return { session, timeoutMs };
   });
 
   server.handle(masterApi.keepSession, async ({ session }, call) => {
     if (!(await ownsSession(parts, call, session))) throw expired(session);
-    const [result] = await proposer.propose(
-      [{ kind: "touchSessions", sessions: [session] }],
-      call.signal,
-    );
-    if (unwrap(result!, "Cannot renew a session").id === 0) throw expired(session);
+    const command = { kind: "touchSessions", sessions: [session] } as const;
+    const { count } = await execute(proposer, command, "Cannot renew a session", call.signal);
+    if (count === 0) throw expired(session);
     return {};
   });
 
@@ -86,13 +84,12 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     // client closes its own session, or if the caller passes `clientName` to clean up after an
     // exited process.
     const hasStopped = clientName !== undefined || isKnownOwner(parts, principal, session);
-    if (hasStopped && holdingsOf(metastore, session).all.length > 0) {
+    if (hasStopped && holdingsOf(metastore, session).all > 0) {
       await proposer.propose([{ kind: "endDirectoryLeases", session }], signal);
     }
-    for (;;) {
-      const [result] = await proposer.propose([{ kind: "closeSession", session }], signal);
-      if (unwrap(result!, "Cannot close a session").id === 0) return {};
-    }
+    const command = { kind: "closeSession", session } as const;
+    while ((await execute(proposer, command, "Cannot close a session", signal)).hasMore);
+    return {};
   });
 
   server.handle(masterApi.mutate, (received, call) => {
@@ -121,9 +118,11 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
     const outcome = isReady
       ? proposer.enqueue(request, call)
       : mutateWhenReady(parts, request, call);
-    return outcome.then(({ position, results, rows }) => {
+    return outcome.then(({ position, results, rows, isReplay }) => {
       call.charge(costOfRows(rows));
-      const postOpAttributes = postOpAttributesOf(metastore, request.commands, results);
+      // A repeated request may carry other commands, whose inodes nothing has checked.
+      const checked = isReplay ? [] : request.commands;
+      const postOpAttributes = postOpAttributesOf(metastore, checked, results);
       // Return the updated attributes only if none of the inodes is due for a UFS sync. Otherwise
       // the client would cache them and skip the lookup that triggers the sync.
       const isCacheable = postOpAttributes?.statuses.every(({ inode }) => {
@@ -147,7 +146,7 @@ export function serveSessions(server: RpcServer, parts: MasterParts): void {
  */
 function queriesUfs(parts: MasterParts, { caller, commands }: Request): boolean {
   const { metastore } = parts;
-  if (caller === undefined && commands.some(changesUfs)) return true;
+  if (caller === "superuser" && commands.some(changesUfs)) return true;
   return commands.some(
     (command) =>
       lengthenedDirectories(metastore, command, caller).length > 0 ||
@@ -216,11 +215,10 @@ async function mutateWhenReady(
   // gone, a recently deleted job still counts as a reader of other jobs' outputs.
   if (deletesJob(received)) await inputs.sweep();
   const names = revalidation.namesFor(received.commands);
-  const hasName = (command: Command) =>
-    (command.kind === "setAttributes" ||
-      command.kind === "setXattr" ||
-      command.kind === "removeXattr") &&
-    primaryLinkOf(metastore, command.inode) !== undefined;
+  const hasName = (command: Command) => {
+    const change = descriptorOf(command).attributes?.(command);
+    return change !== undefined && primaryLinkOf(metastore, change.inode) !== undefined;
+  };
   const hadName = received.commands.map(hasName);
   await Promise.all(names.map((name) => revalidation.check(name, signal)));
   // A chmod by path must not succeed on a file that has just turned out to be replaced.
@@ -326,7 +324,7 @@ async function checkAgainstUfs(
   const { caller } = request;
   const commands = [...request.commands];
   for (const [place, command] of commands.entries()) {
-    const ufs = caller === undefined ? ufsToCheck(parts.metastore, command) : undefined;
+    const ufs = caller === "superuser" ? ufsToCheck(parts.metastore, command) : undefined;
     const moved = lengthenedDirectories(parts.metastore, command, caller);
     const { dispatcher, loader, writeback } = await parts.leader(signal);
     if (movesBlockedDirectory(parts.metastore, writeback, command)) {

@@ -7,10 +7,9 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type FileLayout, layoutPageExtents } from "../../rpc/protocol/namespace.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Layouts } from "../reads/layouts.ts";
-import { blockFileOf, inodeOf, liveHoldersOf } from "../state/core/queries.ts";
+import { blockFileOf, inodeOf, liveHoldersOf, blockFileInodeOf } from "../state/core/queries.ts";
 import { confirmedLeader, type MasterParts } from "./context.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 
@@ -45,23 +44,26 @@ export function serveStaging(server: RpcServer, parts: MasterParts): void {
       throw new WeirError("LeaseLost", `${operation}: this client's write lease has ended`);
     }
     const { writeId } = file.lease;
-    const record = blockFileOf(metastore, inode, writeId);
+    const owner = blockFileInodeOf(file);
+    const record = blockFileOf(metastore, owner, writeId);
     if (record?.staged === undefined) {
       if (record === undefined || liveHoldersOf(metastore, record).length === 0) {
         throw new WeirError("Stale", `${operation}: its workers are lost; write it again`);
       }
-      await Promise.race([staging.upload({ inode, writeId }), sleep(maxWaitMs)]);
+      await Promise.race([staging.upload({ inode: owner, writeId }), sleep(maxWaitMs)]);
     }
-    const isDone = blockFileOf(metastore, inode, writeId)?.staged !== undefined;
+    const isDone = blockFileOf(metastore, owner, writeId)?.staged !== undefined;
     return { isDone, error: staging.errorOf(file.mountId) };
   });
 }
 
-/** Returns the first few block files of a file that only workers store. */
-async function nextUnstaged(layouts: Layouts, inode: InodeId): Promise<WriteId[]> {
+/**
+ * Returns the first few block files of a file that only workers store.
+ * @throws WeirError `Stale` if any of the file's data is lost, which makes spilling the rest useless
+ */
+export async function nextUnstaged(layouts: Layouts, inode: InodeId): Promise<WriteId[]> {
   const found = new Set<WriteId>();
-  for (let from: number | undefined = 0; from !== undefined && found.size === 0; ) {
-    const layout: FileLayout = await layouts.layoutOf(inode, from, undefined, layoutPageExtents);
+  for await (const layout of layouts.pages(inode)) {
     if (layouts.isLost(layout)) {
       throw new WeirError(
         "Stale",
@@ -71,7 +73,6 @@ async function nextUnstaged(layouts: Layouts, inode: InodeId): Promise<WriteId[]
     for (const { block } of layout.segments) {
       if (block !== undefined && block.staged === undefined) found.add(block.writeId);
     }
-    from = layout.end;
   }
   return [...found].slice(0, uploadsAtOnce);
 }

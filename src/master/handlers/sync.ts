@@ -6,14 +6,19 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { noCounts } from "../ufs-sync/directory-sync.ts";
 import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { directoriesBelow } from "../reads/listings.ts";
-import { type MasterParts, readBarrier, existingInode, confirmedLeader } from "./context.ts";
+import {
+  confirmedLeader,
+  existingInode,
+  type MasterParts,
+  type MasterServer,
+  readBarrier,
+} from "./context.ts";
 import { requireAccess } from "../auth/read-permissions.ts";
 import { edgeOf } from "../state/core/queries.ts";
 import { isValidName } from "../state/namespace/links.ts";
@@ -24,8 +29,23 @@ const maxScanned = 10_000;
 const maxObserved = 1000;
 const maxWaitMs = 10_000;
 
-export function serveSync(server: RpcServer, parts: MasterParts): void {
+export function serveSync(server: MasterServer, parts: MasterParts): void {
   const { metastore, config, leadership } = parts;
+
+  server.handle(masterApi.freshness, async ({ queries }, { signal }) => {
+    const { loader, leaderTerm } = await parts.leader(signal);
+    const { freshness } = loader;
+    return {
+      term: leaderTerm.term,
+      clusterTimeMs: parts.leadership.clusterTimeMs(),
+      appliedIndex: parts.metastore.appliedIndex,
+      times: queries.map(({ directory, name }) => ({
+        listedAtMs: freshness.listings.get(directory),
+        rightsAtMs: freshness.rights.get(directory),
+        nameAtMs: name === undefined ? undefined : freshness.checkedAtMs(directory, name),
+      })),
+    };
+  });
 
   server.handle(masterApi.syncDirectory, async (request, { signal }) => {
     const { directory, caller } = request;
@@ -102,7 +122,7 @@ export function serveSync(server: RpcServer, parts: MasterParts): void {
 }
 
 /** Returns the directory after checking that the caller may list it. */
-function directoryFor({ metastore }: MasterParts, caller: Caller | undefined, id: InodeId): Inode {
+function directoryFor({ metastore }: MasterParts, caller: Actor, id: InodeId): Inode {
   const found = existingInode(metastore, id);
   if (found.kind !== "directory") {
     throw new WeirError("NotDirectory", `Cannot use inode ${id}: it is a ${found.kind}`);

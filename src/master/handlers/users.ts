@@ -1,7 +1,6 @@
 /** RPC handlers for users, tokens and S3 access keys. */
 import { decode } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { isAccessKeyId } from "../../security/principal.ts";
@@ -11,6 +10,7 @@ import { accountOf } from "../state/access/users.ts";
 import { userRange } from "../state/core/keys.ts";
 import { account } from "../state/core/model.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
+import { execute } from "../runtime/leader-loop.ts";
 
 /** Small enough that a page fits in one message, even if each user has the most tokens allowed. */
 const usersPerPage = 32;
@@ -76,7 +76,6 @@ async function issue(
   const nowMs = Math.floor(clock.wallMs());
   const { token, stored } = await requireTokenKeys(parts).sign(user, nowMs + ttlMs, id);
   const command = { kind: "addToken", name, token: stored, nowMs } as const;
-  const [result] = await proposer.propose([command], call.signal);
-  unwrap(result!, operation);
+  await execute(proposer, command, operation, call.signal);
   return { id, token, expiresAtMs: stored.expiresAtMs };
 }

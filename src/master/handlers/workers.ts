@@ -1,5 +1,6 @@
 /** RPC handlers for worker registration, heartbeats and tasks. */
-import { waitAtMost } from "../../lib/clock.ts";
+import { assert } from "../../lib/assert.ts";
+import { sleepOn, waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
@@ -12,9 +13,9 @@ import {
   clusterOf,
   blockFileOf,
   blockFileUse,
-  inodeOf,
   workerOf,
   workersOf,
+  writerLeaseOf,
 } from "../state/core/queries.ts";
 import { unpersistedOn } from "../reads/listings.ts";
 import { type MasterParts, readBarrier } from "./context.ts";
@@ -25,7 +26,11 @@ import { prepareLeaseGrant } from "../writeback/lease-grant.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import { hasRole } from "../../security/principal.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
+import { RateLimiter } from "../runtime/rate-limit.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
+import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
+import { VersionedList } from "../workers/versioned-list.ts";
+import { execute } from "../runtime/leader-loop.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a silent one. */
 const maxWaitMs = silentAfterMs - 1000;
@@ -41,6 +46,9 @@ const releaseWaitMs = 10;
  * heartbeat, which lists the dirty replicas again anyway.
  */
 const readAheadMs = 1000;
+/** Limits for workers' sweeps of their caches. All workers sweep at once after a failover. */
+const maxCheckedAtOnce = 1000;
+const checkedPerSecond = 10_000;
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config } = parts;
@@ -63,8 +71,9 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         `Cannot register worker "${request.uuid}": "worker.blockSizeBytes" is ${own}, but the cluster's block size is fixed at ${blockSizeBytes} bytes`,
       );
     }
-    const [result] = await proposer.propose([{ kind: "registerWorker", ...command }], signal);
-    const worker = unwrap(result!, `Cannot register worker "${request.uuid}"`).id as WorkerId;
+    const operation = `Cannot register worker "${request.uuid}"`;
+    const register = { kind: "registerWorker", ...command } as const;
+    const { worker } = await execute(proposer, register, operation, signal);
     // Return the Raft term, so that the worker can ignore deposed leaders. They may not know which
     // of its replicas hold unpersisted data.
     const term = leadership.leaderTerm?.term;
@@ -78,7 +87,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.heartbeat, async (beat, { signal, connection }) => {
     registry.watch(beat.worker, connection);
     const resync = !registry.report(beat);
-    const reading = leadership.leaderTerm && metastore.readAhead(dirtyReplicaKeys(beat));
+    const reading = leadership.leaderTerm && metastore.readAhead(keysOf(beat.changed));
     const isRead =
       reading === undefined ||
       (await waitAtMost(
@@ -108,6 +117,15 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         ? []
         : await registry.poll({ ...beat, waitMs }, connection.id, signal);
     const grantedMs = await grantLease();
+    const evictable = [
+      ...released.filter((each) => isReleased(parts, beat.worker, each)),
+      ...newlyReleased(parts, beat.worker),
+    ];
+    for (const { inode, writeId } of evictable) {
+      const { holders = [] } = blockFileOf(metastore, inode, writeId) ?? {};
+      assert(!holders.includes(beat.worker), "a holder is told to release its replica");
+    }
+    const clean = leaderTerm && isRead ? beat.changed.filter(({ dirty }) => dirty !== true) : [];
     return {
       term: leadership.status?.term ?? 0,
       leader: leadership.leaderTerm !== undefined,
@@ -115,10 +133,12 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       tasks,
       resync,
       register,
-      released: [
-        ...released.filter((each) => isReleased(parts, beat.worker, each)),
-        ...newlyReleased(parts, beat.worker),
-      ],
+      released: evictable,
+      untracked: [...evictable, ...clean]
+        .filter((each) => isInUfs(metastore, each))
+        .map(({ inode, writeId }) => ({ inode, writeId })),
+      wanted: registry.wantedAfter(beat),
+      obsolete: parts.leading()?.obsolete.since(beat.obsoleteAfter),
       // Whether the worker may send its full block report now; only a few may do so at once. Check
       // again here, because another worker may have finished during the long poll.
       slot: hasSlot || registry.takeSlot(beat),
@@ -133,6 +153,31 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const leader = await parts.leader(signal);
     leader.dispatcher.results(worker, results);
     return {};
+  });
+
+  const sweeps = new RateLimiter(parts.clock);
+  server.handle(masterApi.checkCached, async ({ blockFiles }, { signal }) => {
+    if (blockFiles.length > maxCheckedAtOnce) {
+      const reason = `expected at most ${maxCheckedAtOnce}`;
+      throw new WeirError(
+        "InvalidArgument",
+        `Cannot check ${blockFiles.length} block files: ${reason}`,
+      );
+    }
+    await sleepOn(parts.clock, sweeps.take(blockFiles.length, checkedPerSecond), signal);
+    await readBarrier(parts, "linearizable", { signal });
+    const keys = keysOf(blockFiles);
+    await metastore.readAhead(keys);
+    const others = blockFiles.filter(
+      (each) =>
+        indexOfPosition(each.writeId) <= metastore.appliedIndex && !isInUfs(metastore, each),
+    );
+    const isOrphaned = (each: BlockFileName) => blockFileUse(metastore, each) === "unknown";
+    const orphaned = others.filter(isOrphaned);
+    const unpersisted = others.filter((each) => !isOrphaned(each));
+    // Sweeps visit every cached file, which would displace the rows that clients use.
+    metastore.evictReadAhead(keys);
+    return { orphaned, unpersisted };
   });
 
   server.handle(masterApi.stagedObject, async ({ inode, writeId }, { signal }) => {
@@ -153,10 +198,9 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     return leader.spiller.outlook(inode);
   });
 
-  server.handle(masterApi.workers, async ({ consistency }, { signal, principal }) => {
-    await readBarrier(parts, consistency, { signal });
+  const describe = (isForAdmin: boolean): WorkerInfo[] => {
     const known = workersOf(metastore).filter(({ state }) => state !== "gone");
-    const workers = known.map(({ id, uuid, host, address, state, tiers, ...drain }) => {
+    return known.map(({ id, uuid, host, address, state, tiers, ...drain }) => {
       const used = registry.usedBytes(id);
       return {
         id,
@@ -167,14 +211,27 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         tiers: tiers.map((tier, place) => ({ ...tier, usedBytes: used[place] ?? 0 })),
         silentMs: registry.silentMs(id),
         // Only admins see disk problems, because the messages reveal paths on the worker's host.
-        disks: hasRole(principal, "admin") ? registry.disks(id) : undefined,
+        disks: isForAdmin ? registry.disks(id) : undefined,
+        natsProblem: registry.natsProblem(id),
         misplaced: registry.misplaced(id),
         dirtyBytes: registry.dirtyBytes(id),
         ...drain,
       };
     });
-    return { appliedIndex: metastore.appliedIndex, workers };
+  };
+
+  server.handle(masterApi.workers, async ({ consistency }, { signal, principal }) => {
+    await readBarrier(parts, consistency, { signal });
+    return { appliedIndex: metastore.appliedIndex, workers: describe(hasRole(principal, "admin")) };
   });
+
+  const list = new VersionedList({
+    records: () => workersOf(metastore),
+    silentMs: (worker) => registry.silentMs(worker),
+    describe: () => describe(false),
+    clock: parts.clock,
+  });
+  server.handle(masterApi.workerChanges, ({ since }) => list.changesSince(since));
 
   server.handle(masterApi.unpersistedOn, async ({ worker }, { signal }) => {
     await readBarrier(parts, "linearizable", { signal });
@@ -193,17 +250,23 @@ function mastersOf(raft: MasterParts["raft"]): {
   return { masters: placed.map(addressOf), ownAddress: own && addressOf(own) };
 }
 
-/** Returns the metastore keys to prefetch for the dirty replicas in a heartbeat. */
-function dirtyReplicaKeys({ changed }: Heartbeat): string[] {
-  return changed
-    .filter(({ kept }) => kept === true)
-    .flatMap(({ inode, writeId }) => [blockFileKey(inode, writeId), inodeKey(inode)]);
+/** Returns the metastore keys to prefetch for these block files. */
+function keysOf(blockFiles: readonly BlockFileName[]): string[] {
+  return blockFiles.flatMap(({ inode, writeId }) => [
+    blockFileKey(inode, writeId),
+    inodeKey(inode),
+  ]);
+}
+
+function isInUfs(metastore: MasterParts["metastore"], { inode, writeId }: BlockFileName): boolean {
+  if (blockFileUse(metastore, { inode, writeId }) === "source") return true;
+  return blockFileOf(metastore, inode, writeId)?.staged !== undefined;
 }
 
 /** Returns the replicas reported as dirty that the worker no longer has to retain. */
 function releasedOf(parts: MasterParts, { worker, changed }: Heartbeat): BlockFileName[] {
   return changed
-    .filter((each) => each.kept === true && isReleased(parts, worker, each))
+    .filter((each) => each.dirty === true && isReleased(parts, worker, each))
     .map(({ inode, writeId }) => ({ inode, writeId }));
 }
 
@@ -226,8 +289,8 @@ function isReleased(
   if (indexOfPosition(writeId) > metastore.appliedIndex) return false;
   const blockFile = { inode, writeId };
   const use = blockFileUse(metastore, blockFile);
-  if (use !== "kept") return use !== "writing";
-  if (inodeOf(metastore, inode)?.lease?.writeId === writeId) return false;
+  if (use !== "dirty") return use !== "writing";
+  if (writerLeaseOf(metastore, { inode, writeId }) !== undefined) return false;
   const usage = blockFileOf(metastore, inode, writeId);
   if (usage === undefined || usage.holders.includes(worker)) return false;
   if (usage.staged !== undefined) return true;

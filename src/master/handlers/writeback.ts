@@ -2,14 +2,21 @@
 import type { WritebackOpId } from "../../lib/ids.ts";
 import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.ts";
-import { inodeOf, mountsOf, pathOf, statusOf, writebackOpOf } from "../state/core/queries.ts";
+import {
+  inodeOf,
+  mountsOf,
+  nextId,
+  pathOf,
+  statusOf,
+  writebackOpOf,
+} from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
-import { pendingWritebackOpsPage } from "../reads/listings.ts";
+import { countWritebackOpsAt, pendingWritebackOpsPage } from "../reads/listings.ts";
 import type { WritebackProgress } from "../writeback/queue.ts";
-import { type MasterParts, noInode, confirmedLeader } from "./context.ts";
+import { confirmedLeader, type MasterParts, type MasterServer, noInode } from "./context.ts";
+import { treeBarrier } from "./lease-barrier.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
 import { sleep } from "../../lib/clock.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
@@ -24,7 +31,7 @@ const maxScanned = 20_000;
 const conditionalPollMs = 5;
 const conditionalPolls = 200;
 
-export function serveWriteback(server: RpcServer, parts: MasterParts): void {
+export function serveWriteback(server: MasterServer, parts: MasterParts): void {
   const { metastore, leadership } = parts;
 
   server.handle(masterApi.writeback, async (request, { signal }) => {
@@ -74,6 +81,22 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
     }
   });
 
+  server.handle(masterApi.pendingChanges, async (request, { signal }) => {
+    const leader = await confirmedLeader(parts, signal);
+    if (request.lastOp === undefined) await treeBarrier(parts, request.inode, signal);
+    leader.hurryWriteback();
+    const { lastOp = nextId(metastore, "WritebackOp") - 1 } = request;
+    let failing = 0;
+    const counts = ({ id, mountId, action, failed }: WritebackOp) => {
+      if (id > lastOp || action.kind === "persist" || action.kind === "migrate") return false;
+      if (failed ?? leader.writeback.progressOf(mountId, id)?.error) failing++;
+      return true;
+    };
+    const node = inodeOf(metastore, request.inode);
+    const count = node === undefined ? 0 : await countWritebackOpsAt(metastore, node, counts);
+    return { count, failing, lastOp };
+  });
+
   server.handle(masterApi.persistProgress, async ({ inode }, { signal }) => {
     const leader = await confirmedLeader(parts, signal);
     leader.hurryWriteback(inode);
@@ -87,7 +110,9 @@ export function serveWriteback(server: RpcServer, parts: MasterParts): void {
     const ageMs = Math.max(0, leadership.clusterTimeMs() - (op?.queuedMs ?? 0));
     const tagging = node.properties?.op && writebackOpOf(metastore, node.properties.op);
     return {
-      ...{ appliedIndex: metastore.appliedIndex, status: statusOf(node), storedVersion },
+      appliedIndex: metastore.appliedIndex,
+      status: statusOf(node),
+      storedVersion,
       error: op?.failed?.error ?? (progress?.isInFlight === true ? undefined : progress?.error),
       refusal: op?.failed?.code ?? (progress?.isInFlight === true ? undefined : progress?.refusal),
       quietMs: op === undefined ? 0 : Math.min(ageMs, queue.quietMs(mountId)),

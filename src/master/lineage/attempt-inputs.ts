@@ -1,4 +1,5 @@
 /** Locates the recorded versions of a job's input files for an attempt. */
+import { batchesOf } from "../../lib/collections/batches.ts";
 import { cachedByWorker } from "../../rpc/protocol/cached-bytes.ts";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -18,6 +19,8 @@ export interface AttemptInputsOptions {
   /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
 }
+
+const inputsAtOnce = 250;
 
 export class AttemptInputs {
   readonly #options: AttemptInputsOptions;
@@ -50,7 +53,8 @@ export class AttemptInputs {
     const max = extentsPerInput(record);
     const inputs = await Promise.all(
       record.inputs.map(async ({ kind, ...file }, input) => ({
-        ...{ path: file.path, kind },
+        path: file.path,
+        kind,
         layout: kind ? undefined : await this.layoutOf(record, { ...file, input }, max),
       })),
     );
@@ -63,11 +67,16 @@ export class AttemptInputs {
    */
   async holders(record: Lineage): Promise<WorkerId[] | undefined> {
     const held = new Map<WorkerId, number>();
-    for (const input of inputFilesOf(this.#options.reader, record)) {
-      const layout = await this.layoutOf(record, input, extentsPerInput(record));
-      if (layout === undefined) return undefined;
-      for (const [worker, bytes] of layout.segments.flatMap(cachedByWorker)) {
-        held.set(worker, (held.get(worker) ?? 0) + bytes);
+    // Concurrent layouts share their requests to the workers.
+    for (const batch of batchesOf([...inputFilesOf(this.#options.reader, record)], inputsAtOnce)) {
+      const max = extentsPerInput(record);
+      for (const layout of await Promise.all(
+        batch.map((each) => this.layoutOf(record, each, max)),
+      )) {
+        if (layout === undefined) return undefined;
+        for (const [worker, bytes] of layout.segments.flatMap(cachedByWorker)) {
+          held.set(worker, (held.get(worker) ?? 0) + bytes);
+        }
       }
     }
     return [...held.keys()].sort((a, b) => held.get(b)! - held.get(a)! || a - b);

@@ -133,7 +133,7 @@ export function failureOf(id: LineageId, record: Lineage): string {
   const differing = shownOutputs({ outputs: record.diverged.outputs.map(({ output }) => output) });
   const result = `${operation}: its job created ${differing} with different content than the original run`;
   if (record.isSuperseded === true) {
-    return `${result}. Hint: the job has a newer version; to use it, run weir lineage repro`;
+    return `${result}. Hint: the job has a newer version; to use it, run weir repro`;
   }
   return `${result}. The new result was kept aside. Hint: to use it, run weir lineage accept ${id}`;
 }

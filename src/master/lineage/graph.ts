@@ -7,13 +7,14 @@ import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, type LineageId, rootInodeId } from "../../lib/ids.ts";
 import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
 import type { LineageInput, LineageNode } from "../../rpc/protocol/namespace.ts";
-import type { PointReader, StateReader } from "../metastore/types.ts";
+import type { KeyValue, PointReader, StateReader } from "../metastore/types.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import { type Lineage, lineage as lineageSchema } from "../state/core/model.ts";
 import { edgeOf, inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
 import { inputPageCount, inputPageOf, producersOf } from "../state/lineage/inputs.ts";
 import { pathBelow, versionsOf } from "../state/lineage/outputs.ts";
 import { maySee, type Viewer } from "./visibility.ts";
+import { pagesUntilShort } from "../../lib/collections/pages.ts";
 
 /** Maximum number of jobs in a graph, which limits a response to a few megabytes. */
 export const maxNodes = 10_000;
@@ -100,20 +101,21 @@ export function nodeOf(
   const { state, outputs, attempts, name } = record;
   const last = attempts.findLast(({ exitCode, error }) => exitCode === 0 && error === undefined);
   return {
-    ...{ id, name, state, path: outputs[0]!.path, outputs: outputs.length },
+    id,
+    name,
+    state,
+    path: outputs[0]!.path,
+    outputs: outputs.length,
     parents: parents.filter((parent) => maySee(viewer, lineageOf(reader, parent))),
     durationMs: last?.durationMs,
   };
 }
 
 async function* recordsOf(reader: StateReader): AsyncGenerator<[LineageId, Lineage]> {
-  for (let after: LineageId | undefined; ; ) {
-    const rows = await reader.iterate(lineageRange(after), pageLimit);
-    for (const [key, value] of rows) {
-      after = lineageOfKey(key);
-      yield [after, decode(lineageSchema, value, key)];
-    }
-    if (rows.length < pageLimit) return;
+  const fetch = (last?: KeyValue) =>
+    reader.iterate(lineageRange(last && lineageOfKey(last[0])), pageLimit);
+  for await (const rows of pagesUntilShort(pageLimit, fetch)) {
+    for (const [key, value] of rows) yield [lineageOfKey(key), decode(lineageSchema, value, key)];
   }
 }
 

@@ -11,7 +11,7 @@ import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { StateReader } from "../metastore/types.ts";
-import { namesBelow } from "../reads/listings.ts";
+import { namePages } from "../reads/listings.ts";
 import { inodeKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
@@ -87,10 +87,8 @@ async function search(
   const directories = [{ directory: root, newDirectory: newRoot }];
   for (const { directory, newDirectory } of directories) {
     if (ufsMayHold(directory)) await sync(directory.id);
-    let after: string | undefined;
-    do {
-      await ownLoopIteration();
-      const page = await namesBelow(reader, directory.id, pageSize, after);
+    await ownLoopIteration();
+    for await (const page of namePages(reader, directory.id, pageSize)) {
       await reader.readAhead(page.map(({ child }) => inodeKey(child)));
       for (const { name, child } of page) {
         const node = inodeOf(reader, child);
@@ -106,8 +104,8 @@ async function search(
         }
         if (node.kind === "directory") directories.push({ directory: node, newDirectory: next });
       }
-      after = page[pageSize - 1]?.name;
-    } while (after !== undefined);
+      if (page.length === pageSize) await ownLoopIteration();
+    }
   }
   return outdated;
 }

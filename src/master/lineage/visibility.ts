@@ -4,7 +4,7 @@
  */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../lib/ids.ts";
-import { type Caller, type JobOwner, ownsJob } from "../../rpc/protocol/namespace.ts";
+import { type Actor, type Caller, type JobOwner, ownsJob } from "../../rpc/protocol/namespace.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { inodeOf, lineageOf, mayReach, pathOf, primaryLinkOf } from "../state/core/queries.ts";
@@ -23,8 +23,9 @@ export type Viewer = "admin" | "nobody" | Caller;
  */
 const maxUpstreamFiles = 10_000;
 
-export function viewerOf(principal: Principal, caller: Caller | undefined): Viewer {
-  return caller ?? (hasRole(principal, "admin") ? "admin" : "nobody");
+export function viewerOf(principal: Principal, caller: Actor): Viewer {
+  if (caller !== "superuser") return caller;
+  return hasRole(principal, "admin") ? "admin" : "nobody";
 }
 
 export function maySee(viewer: Viewer, job: { readonly owner: JobOwner } | undefined): boolean {

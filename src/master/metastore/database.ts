@@ -6,7 +6,6 @@
  * 2. `close` waits for cursors and snapshots, because closing LevelDB under a cursor crashes.
  * 3. Every write, and every read that pins a LevelDB snapshot, goes through `WriteOrder`.
  */
-import assert from "node:assert/strict";
 import { Level } from "level";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -40,7 +39,6 @@ import { rowWithChecksum } from "./row-checksum.ts";
 import { TableScrub } from "./leveldb/table-scrub.ts";
 import { everything, type KeyRange, type MetastoreSnapshot } from "./types.ts";
 import { currentBoot, VerifiedTables } from "./leveldb/verified-tables.ts";
-import { WriteBatches } from "./leveldb/write-batches.ts";
 import { WriteOrder } from "./leveldb/write-order.ts";
 
 /** A set of changes that is written atomically. */
@@ -68,7 +66,6 @@ export class Database {
   readonly place: StatePosition;
   readonly #level: Ldb;
   readonly #rows: StoredRows;
-  readonly #batches: WriteBatches;
   readonly #order = new WriteOrder();
   /** Whether snapshots are read on worker threads. */
   readonly #hasThreads: boolean;
@@ -83,7 +80,6 @@ export class Database {
     this.path = path;
     this.#level = level;
     this.#rows = new StoredRows(path, level);
-    this.#batches = new WriteBatches(level);
     this.#hasThreads = hasThreads;
     this.place = this.#rows.place();
     this.#written = this.place;
@@ -161,21 +157,22 @@ export class Database {
 
   /** Starts a batch. An abandoned batch needs no cleanup. */
   batch(): Batch {
-    const batch = this.#batches.take();
+    // A chained batch copies each key and value at once, so `keyBytes` can reuse its buffer.
+    const batch = this.#level.batch();
     const putInternal = (key: string, value: Uint8Array) => {
       hashRow(key, value, scratchHash);
       batch.put(keyBytes(key), rowWithChecksum(value, scratchHash));
     };
     return {
-      put: (key, value, hash) => batch.put(keyBytes(key), rowWithChecksum(value, hash)),
-      delete: (key) => batch.delete(keyBytes(key)),
+      put: (key, value, hash) => void batch.put(keyBytes(key), rowWithChecksum(value, hash)),
+      delete: (key) => void batch.del(keyBytes(key)),
       write: async (place) => {
         putInternal(appliedKey, appliedValue(place));
         putInternal(hashKey, bytesOf(place.hash));
         this.#enter();
         try {
           await this.#order.write(async () => {
-            await batch.write();
+            await batch.write({ sync: true });
             this.#written = place;
           });
           this.#files?.wake();
@@ -271,7 +268,9 @@ export class Database {
   }
 
   #enter(): void {
-    assert(this.#onIdle === undefined || this.#users > 0, "the database is closed");
+    // A request can still arrive while the master stops.
+    if (this.#onIdle !== undefined && this.#users === 0)
+      throw new WeirError("Unavailable", `Cannot use "${this.path}": it is closed`);
     this.#users++;
   }
 

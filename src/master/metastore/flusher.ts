@@ -10,6 +10,7 @@
  *    remembers what it contributed, so the hash can be updated without reading old rows from disk.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -153,6 +154,7 @@ export class Flusher {
 
   /** Writes one batch of changes to LevelDB and returns the resulting state hash. */
   async #write({ generation, index, term }: Sealed): Promise<string> {
+    assert(index >= this.#index, "a flush overwrites a newer state");
     const batch = this.#database.batch();
     let bytes = 0;
     for (const cell of generation.cells) {

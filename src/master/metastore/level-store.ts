@@ -10,10 +10,10 @@
  * Invariant: reads try the row cache, then LevelDB. The cache has at most one entry per key, with
  * the latest contents, and includes every dirty row.
  */
-import assert from "node:assert/strict";
 import { rm } from "node:fs/promises";
 import { resolve as resolvePath } from "node:path";
 import pMap from "p-map";
+import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -486,6 +486,6 @@ function checkKey(key: string): void {
   const first = key.charCodeAt(0);
   // Fast path: reserved keys start with "meta/", so accept any valid first byte but "m" (0x6d).
   if (first > 0 && first < 0xff && first !== 0x6d) return;
-  if (isInternalKey(key) || key < "\x01" || key >= everything.to)
-    assert.fail(`"${key}" is not a valid key`);
+  const isValid = !isInternalKey(key) && key >= "\x01" && key < everything.to;
+  assert(isValid, `"${key}" is not a valid key`);
 }

@@ -7,7 +7,7 @@
  *    since then, so a scan never misses a flushed change.
  * 2. A range loaded with `since` or `limit` is incomplete, and serves only that exact query.
  */
-import assert from "node:assert/strict";
+import { assert } from "../../lib/assert.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import { bytesOf } from "./cache/cell.ts";
 import type { Generation } from "./cache/generation.ts";
@@ -161,7 +161,7 @@ export class PinnedRanges {
     for (const { rows, flushedSince } of this.#pins.get(nameOf(range)) ?? []) {
       if (rows !== undefined) return { rows, flushedSince };
     }
-    assert.fail("scan of a range that was not loaded");
+    assert(false, "scan of a range that was not loaded");
   }
 }
 

@@ -29,8 +29,11 @@ export function monitorMaster(monitor: Monitor, parts: MasterParts, statistics: 
   metrics.collect("weir_raft_is_leader", () => raft.status.role === "leader");
   metrics.collect("weir_raft_has_leader", () => raft.status.leaderName !== undefined);
   metrics.collect("weir_raft_term", () => raft.status.term);
+  metrics.collect("weir_feed_subscriptions", () => parts.feed.subscriptionCount);
+  metrics.collect("weir_feed_topics", () => parts.feed.topicCount);
   metrics.collect("weir_raft_commit_index", () => raft.status.commitIndex);
   metrics.collect("weir_raft_applied_index", () => metastore.appliedIndex);
+  metrics.collect("weir_master_replica_locations", () => parts.locations.size);
   metrics.collect("weir_master_disk_reserved_bytes", () => config.master.reservedDiskBytes);
   metrics.collect("weir_master_disk_available_bytes", async () => {
     const { bavail, bsize } = await statfs(config.master.dataDir);

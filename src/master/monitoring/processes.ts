@@ -9,7 +9,6 @@ import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { hasRole } from "../../security/principal.ts";
 import type { MasterParts } from "../handlers/context.ts";
 import { workersOf } from "../state/core/queries.ts";
-import { Relay } from "./relay.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
 export function serveProcesses(
@@ -17,7 +16,7 @@ export function serveProcesses(
   parts: MasterParts,
   own: Omit<DiagnosticsOptions, "kind" | "config">,
 ): void {
-  const relay = new Relay(parts.clock);
+  const { relay } = parts;
 
   serveDiagnostics(
     {
@@ -25,7 +24,7 @@ export function serveProcesses(
         server.handle(method, (request, call) =>
           request.process === undefined
             ? answer(request)
-            : relay.call(request.process, method, request, call.signal),
+            : relay.call(request.process, method, { ...request, caller: undefined }, call.signal),
         ),
     },
     { kind: "master", config: parts.config, ...own },

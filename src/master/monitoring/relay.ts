@@ -18,6 +18,7 @@ import {
   type RelayedResult,
   relayPollMs,
 } from "../../rpc/protocol/process-api.ts";
+import { degradedMounts, type Problem } from "../../rpc/protocol/problems.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import { hasRole } from "../../security/principal.ts";
@@ -33,6 +34,7 @@ const maxAddressLength = 4096;
 
 interface Registered {
   readonly entry: Omit<ProcessEntry, "isUp">;
+  readonly isFallback: boolean;
   readonly unsent: Set<RelayedCall>;
   readonly waiting: Map<number, (result: Omit<RelayedResult, "id">) => void>;
   polledAtMs: number;
@@ -54,6 +56,18 @@ export class Relay {
       const silentMs = this.#clock.monotonicMs() - polledAtMs;
       return silentMs > unlistAfterMs ? [] : [{ ...entry, isUp: silentMs < downAfterMs }];
     });
+  }
+
+  /** Reports the running mounts that fell back to libfuse. */
+  problems(): Problem[] {
+    const nowMs = this.#clock.monotonicMs();
+    const mounts = [...this.#byId().values()]
+      .filter(({ isFallback, polledAtMs }) => isFallback && nowMs - polledAtMs < downAfterMs)
+      .map(({ entry }) => ({
+        path: Buffer.from(entry.address).toString("latin1"),
+        detail: `on ${entry.host}`,
+      }));
+    return mounts.length === 0 ? [] : [degradedMounts(mounts)];
   }
 
   /**
@@ -127,6 +141,7 @@ export class Relay {
     const hash = createHash("sha256").update(`${host}\n${address}`).digest("hex").slice(0, 8);
     const process: Registered = {
       entry: { id: `${kind}-${hash}`, kind, host, address, metricsUrl, s3Url },
+      isFallback: kind === "mount" && registration.isFallback === true,
       unsent: new Set(),
       waiting: new Map(),
       polledAtMs: this.#clock.monotonicMs(),

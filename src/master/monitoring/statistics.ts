@@ -4,13 +4,12 @@
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { rootInodeId } from "../../lib/ids.ts";
-import { silentLogger } from "../../lib/logger.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type Traffic, trafficOf, type TrafficReport } from "../../rpc/protocol/traffic.ts";
 import { reportDeadlineMs, TrafficReporter } from "../../rpc/traffic-reporter.ts";
-import { RpcClient } from "../../rpc/tcp/client.ts";
+import type { RpcClient } from "../../rpc/tcp/client.ts";
 import type { CallOutcome, RpcServer } from "../../rpc/tcp/server.ts";
-import type { Credentials } from "../../security/tls/credentials.ts";
+import type { LeaderLink } from "../runtime/leader-link.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
 import type { MasterParts } from "../handlers/context.ts";
 import { inodeUsageOf } from "../state/core/queries.ts";
@@ -50,8 +49,7 @@ export function metadataOpsOf({ method, request, result, principal }: CallOutcom
   if (request === undefined || principal?.role === "worker") return 0;
   if (hasCode(result, "NotLeader")) return 0;
   if (method === "mutate") return (request as { commands: unknown[] }).commands.length;
-  // Do not count a stat of the root. Idle clients send one periodically, only to check that they
-  // are not missing change notifications.
+  // Do not count a stat of the root, with which clients check that a master has recovered.
   if (method === "getStatus" && (request as { inode: number }).inode === rootInodeId) return 0;
   return namespaceReads.has(method) ? 1 : 0;
 }
@@ -60,19 +58,18 @@ export class Statistics {
   /** The sum of the reports that this process has received as the leader. */
   totals: Traffic = trafficOf(() => 0);
   readonly #parts: MasterParts;
-  readonly #credentials: Credentials | undefined;
+  readonly #link: LeaderLink;
   readonly #history = new TrafficHistory();
   readonly #reporter: TrafficReporter;
   #leader: RpcClient | undefined;
   #copiedUntilMs = 0;
   #awakeAtMs: number;
   #resumedAtMs = Number.NEGATIVE_INFINITY;
-  #isClosed = false;
 
   /** `metadataOps` returns the number of operations that this master has served. */
-  constructor(parts: MasterParts, credentials: Credentials | undefined, metadataOps: () => number) {
+  constructor(parts: MasterParts, link: LeaderLink, metadataOps: () => number) {
     this.#parts = parts;
-    this.#credentials = credentials;
+    this.#link = link;
     this.#awakeAtMs = parts.clock.monotonicMs();
     this.#reporter = new TrafficReporter(
       () => ({ metadataOps: metadataOps() }),
@@ -98,9 +95,7 @@ export class Statistics {
   }
 
   async close(): Promise<void> {
-    this.#isClosed = true;
     await this.#reporter.close();
-    this.#leader?.close();
   }
 
   async #everySecond(own: TrafficReport): Promise<void> {
@@ -140,16 +135,9 @@ export class Statistics {
    * @throws WeirError `NotLeader` if the leader is unknown or is this master
    */
   #connectLeader(): RpcClient {
-    const { leadership } = this.#parts;
-    const address = leadership.leaderAddress;
-    if (address === undefined || leadership.status?.role === "leader" || this.#isClosed) {
-      throw leadership.error();
-    }
-    if (this.#leader?.address === address) return this.#leader;
-    this.#leader?.close();
-    this.#copiedUntilMs = 0;
-    const options = { credentials: this.#credentials, logger: silentLogger };
-    return (this.#leader = RpcClient.at(address, options));
+    const leader = this.#link.client();
+    if (leader !== this.#leader) this.#copiedUntilMs = 0;
+    return (this.#leader = leader);
   }
 }
 

@@ -111,7 +111,7 @@ export function failuresOfJob(
 }
 
 export function stuckTreeOps(reader: StateReader, failing: readonly Repetition[]): Problem[] {
-  const nouns = ["load or tree operation", "loads or tree operations"] as const;
+  const nouns = ["load or data job", "loads or data jobs"] as const;
   return report(withPaths(reader, failing), nouns, "The leader's log has each error");
 }
 
@@ -124,7 +124,11 @@ export function stuckCopies(
   const short = new Set(underReplicated.map(({ inode }) => inode));
   const needed = failing.filter(({ inode }) => short.has(inode));
   const nouns = ["replica copy", "replica copies"] as const;
-  return report(withPaths(reader, needed), nouns, "weir path replicas lists the files");
+  return report(
+    withPaths(reader, needed),
+    nouns,
+    "weir policy ls --under-replicated lists the files",
+  );
 }
 
 function withPaths(reader: StateReader, failing: readonly Repetition[]) {

@@ -28,7 +28,7 @@ export async function cacheStatesOf(
   layouts: Layouts,
   inodes: readonly InodeId[],
 ): Promise<CacheState[]> {
-  const states: CacheState[] = [];
+  const found: { inode: InodeId; pinned: boolean; layout: FileLayout | undefined }[] = [];
   let extentsLeft = extentsPerRequest;
   for (const [index, inode] of inodes.entries()) {
     const node = inodeOf(reader, inode);
@@ -40,9 +40,14 @@ export async function cacheStatesOf(
         ? await layouts.layoutOf(inode, 0, undefined, max).catch(undefinedOn("NotFound"))
         : undefined;
     extentsLeft -= layout?.segments.length ?? 0;
-    states.push({ inode, pinned, cachedBytes: layout && cachedBytesOf(layout) });
+    found.push({ inode, pinned, layout });
   }
-  return states;
+  return await Promise.all(
+    found.map(async ({ layout, ...state }) => ({
+      ...state,
+      cachedBytes: layout && cachedBytesOf(await layouts.verified(layout)),
+    })),
+  );
 }
 
 /**
@@ -60,6 +65,7 @@ export async function cacheUsageOf(
   const sum = { bytes: 0, cachedBytes: 0 };
   const byWorker = new Map<WorkerId, number>();
   const subdirectories: InodeId[] = [];
+  const found: FileLayout[] = [];
   let next = page[namesPerPage - 1]?.name;
   let extentsLeft = extentsPerRequest;
   for (const { name, child, kind } of page) {
@@ -69,17 +75,20 @@ export async function cacheUsageOf(
       .layoutOf(child, 0, undefined, extentsPerRequest)
       .catch(undefinedOn("NotFound"));
     if (layout === undefined) continue;
-    sum.bytes = saturatingAdd(sum.bytes, layout.status.size);
-    sum.cachedBytes = saturatingAdd(sum.cachedBytes, cachedBytesOf(layout));
-    for (const [worker, bytes] of layout.segments.flatMap(cachedByWorker)) {
-      byWorker.set(worker, (byWorker.get(worker) ?? 0) + bytes);
-    }
+    found.push(layout);
     extentsLeft -= layout.segments.length;
     if (extentsLeft > 0) continue;
     next = name;
     break;
   }
   reader.evictReadAhead(keys);
+  for (const layout of await Promise.all(found.map((each) => layouts.verified(each)))) {
+    sum.bytes = saturatingAdd(sum.bytes, layout.status.size);
+    sum.cachedBytes = saturatingAdd(sum.cachedBytes, cachedBytesOf(layout));
+    for (const [worker, bytes] of layout.segments.flatMap(cachedByWorker)) {
+      byWorker.set(worker, (byWorker.get(worker) ?? 0) + bytes);
+    }
+  }
   const workers = [...byWorker].map(([worker, bytes]) => ({ worker, bytes }));
   const loaded = inodeOf(reader, directory)?.loaded ?? true;
   return { ...sum, workers, subdirectories, loaded, next };

@@ -1,4 +1,4 @@
-/** Builds file layouts by joining extents with the replica locations that workers reported. */
+/** Builds file layouts by joining extents with the locations of their replicas. */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
@@ -30,8 +30,11 @@ import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
+import type { CacheLookup } from "../replication/cache-lookup.ts";
+import { withCachedLocations } from "./cached-locations.ts";
 import { beforeOverwrite, previousOf } from "../state/content/previous-content.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
@@ -41,6 +44,7 @@ export class Layouts {
   readonly #locations: Locations;
   readonly #pendingRenames: (inode: Inode) => readonly WritebackOp[];
   readonly #silentMs: (worker: WorkerId) => number;
+  readonly #lookup: Pick<CacheLookup, "find"> | undefined;
 
   constructor(options: {
     reader: StateReader;
@@ -48,7 +52,10 @@ export class Layouts {
     /** Returns the renames in the inode's mount that are not written back yet, in order. */
     pendingRenames: (inode: Inode) => readonly WritebackOp[];
     silentMs: (worker: WorkerId) => number;
+    /** Only the leader can ask the workers. */
+    lookup?: Pick<CacheLookup, "find">;
   }) {
+    this.#lookup = options.lookup;
     this.#reader = options.reader;
     this.#locations = options.locations;
     this.#pendingRenames = options.pendingRenames;
@@ -90,15 +97,30 @@ export class Layouts {
     }
     const isPart = from < to && to - from < file.size;
     const isObject = ufs !== undefined && file.form === "source" && file.source?.size === file.size;
-    return {
+    const layout = {
       status: statusForOpen(this.#reader, file),
       blockSizeBytes,
-      segments: this.#segmentsOf(file, extents, { from, to }),
+      segments: this.#segmentsOf(file, extents, { from, to }, ufs && file.source),
       ufs,
       ...this.cacheFlagsOf(inode),
       end: to < asked ? to : undefined,
-      ...(isPart && isObject && { objectHolders: this.#locations.workersOf({ inode, ...ufs }) }),
+      ...(isPart && isObject && { objectHolders: this.#inOrder(file.source?.lastHolders ?? []) }),
     };
+    // If the object is gone, the caches decide whether the data is lost.
+    return file.source !== undefined && ufs === undefined ? await this.verified(layout) : layout;
+  }
+
+  /**
+   * Replaces the last holders of the data in the UFS with what the workers say they cache. With
+   * `anyChance`, a worker is also listed if it has only part of a segment, or does not answer.
+   */
+  async verified(layout: FileLayout, { anyChance = false } = {}): Promise<FileLayout> {
+    const isInUfs = (writeId: WriteId) => {
+      const record = blockFileOf(this.#reader, layout.status.inode, writeId);
+      return record === undefined || record.staged !== undefined;
+    };
+    const lookup = this.#lookup;
+    return lookup ? await withCachedLocations(layout, { lookup, isInUfs, anyChance }) : layout;
   }
 
   /**
@@ -116,7 +138,9 @@ export class Layouts {
       status: { ...statusOf(file), size },
       blockSizeBytes: clusterOf(this.#reader)!.blockSizeBytes,
       segments: this.#segmentsOf(file, packed, { from: 0, to: size }),
-      ...{ ufs: undefined, cache: undefined, end: undefined },
+      ufs: undefined,
+      cache: undefined,
+      end: undefined,
     };
   }
 
@@ -141,7 +165,7 @@ export class Layouts {
       blockSizeBytes,
       segments: wholeBlocks({ writeId, size, blockSizeBytes }).map((extent) => {
         const { fileOffset, length, blockIndex } = extent;
-        const locations = this.#workersWith(inode, extent, fileOffset);
+        const locations = this.#workersWith(inode, extent, fileOffset, file.source);
         return { fileOffset, length, block: { writeId, blockIndex, offset: 0, length }, locations };
       }),
       ufs: { mountId: file.mountId, path, fingerprint, writeId },
@@ -163,7 +187,9 @@ export class Layouts {
     // being replaced. A new hard link has no object yet, so the bytes come from the path in
     // `action.reads`.
     const reads = arrival === undefined ? action.path : action.reads;
-    const layout = await this.#layoutToCopy(action, reads);
+    // The upload needs the caches if the object has been replaced outside Weir.
+    const anyChance = action.salvage === true;
+    const layout = await this.verified(await this.#layoutToCopy(action, reads), { anyChance });
     const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
     const hasMore = isDerived && layout.end !== undefined;
     if (this.isLost(layout) || (hasMore && (await this.isMissing(action.inode)))) {
@@ -217,12 +243,14 @@ export class Layouts {
     if (isUncomputed(this.#reader, file)) return true;
     const isLost = (worker: WorkerId) => worker === without;
     if (first !== undefined && first.end === undefined) return hasLostBytes(first, isLost);
-    for (let from: number | undefined = 0; from !== undefined; ) {
-      const layout: FileLayout = await this.layoutOf(inode, from, undefined, layoutPageExtents);
-      if (hasLostBytes(layout, isLost)) return true;
-      from = layout.end;
-    }
+    for await (const layout of this.pages(inode)) if (hasLostBytes(layout, isLost)) return true;
     return false;
+  }
+
+  /** Yields a file's whole layout, page by page. */
+  pages(inode: InodeId): AsyncGenerator<FileLayout, void> {
+    const fetch = (from = 0) => this.layoutOf(inode, from, undefined, layoutPageExtents);
+    return pagesOf(fetch, ({ end }) => end);
   }
 
   /** Returns true if a segment is unreadable, or the file is a job output not yet produced. */
@@ -255,7 +283,12 @@ export class Layouts {
   }
 
   /** Builds the segments for bytes [from, to), filling the gaps between extents with holes. */
-  #segmentsOf(file: Inode, extents: readonly Extent[], { from, to }: ByteRange): Segment[] {
+  #segmentsOf(
+    file: Inode,
+    extents: readonly Extent[],
+    { from, to }: ByteRange,
+    source?: Inode["source"],
+  ): Segment[] {
     const { blockSizeBytes } = clusterOf(this.#reader)!;
     const blockFileSizes = new Map<WriteId, number>();
     const segments: Segment[] = [];
@@ -267,9 +300,7 @@ export class Layouts {
       blockFileSizes.set(writeId, size);
       const blockStart = blockIndex * blockSizeBytes;
       const staged = blockFileOf(this.#reader, file.id, writeId)?.staged;
-      const locations = this.#workersWith(file.id, extent, blockStart);
-      const isInUfs = staged !== undefined || file.source?.writeId === writeId;
-      const partial = isInUfs ? this.#workersWithPart(file.id, extent, locations) : [];
+      const locations = this.#workersWith(file.id, extent, blockStart, source);
       segments.push({
         fileOffset: extent.fileOffset,
         length: extent.length,
@@ -284,7 +315,6 @@ export class Layouts {
           ...(staged === undefined ? {} : { staged }),
         },
         locations,
-        ...(partial.length > 0 && { partial }),
       });
       at = extent.fileOffset + extent.length;
     }
@@ -341,29 +371,27 @@ export class Layouts {
     return blockFileOf(this.#reader, file.id, writeId)?.size ?? 0;
   }
 
-  #workersWithPart(inode: InodeId, { writeId, blockIndex }: Extent, whole: readonly WorkerId[]) {
-    const isUseful = (worker: WorkerId) =>
-      !whole.includes(worker) &&
-      workerOf(this.#reader, worker)?.state === "live" &&
-      this.#silentMs(worker) <= silentAfterMs;
-    return this.#locations
-      .workersWithPart({ inode, writeId }, blockIndex)
-      .filter(({ worker }) => isUseful(worker))
-      .sort((a, b) => b.bytes - a.bytes);
-  }
-
   /**
-   * Returns the live workers that have the extent's data. Those with a dirty replica come first,
-   * then those with a cached one. Unresponsive workers come last.
+   * Returns the workers that have the extent's data: first its holders, then those with a released
+   * replica. For data of `source`, returns the last holders, which may have evicted it.
    */
-  #workersWith(inode: InodeId, extent: Extent, blockStart: number): WorkerId[] {
+  #workersWith(
+    inode: InodeId,
+    extent: Extent,
+    blockStart: number,
+    source: Inode["source"],
+  ): WorkerId[] {
     const { writeId, blockIndex, offset, length } = extent;
     const reach = blockStart + offset + length;
-    const holders = blockFileOf(this.#reader, inode, writeId)?.holders ?? [];
-    const cached = this.#locations.workersWith(inode, writeId, blockIndex, reach);
-    const live = [...new Set([...holders, ...cached])].filter(
-      (worker) => workerOf(this.#reader, worker)?.state === "live",
-    );
+    const record = blockFileOf(this.#reader, inode, writeId);
+    const holders = record?.holders ?? (source?.writeId === writeId ? source.lastHolders : []);
+    const reported = this.#locations.workersWith(inode, writeId, blockIndex, reach);
+    return this.#inOrder([...new Set([...(holders ?? []), ...reported])]);
+  }
+
+  /** Returns the live ones of `workers`, those that are unresponsive last. */
+  #inOrder(workers: readonly WorkerId[]): WorkerId[] {
+    const live = workers.filter((worker) => workerOf(this.#reader, worker)?.state === "live");
     const isSilent = (worker: WorkerId) => this.#silentMs(worker) > silentAfterMs;
     return [...live.filter((worker) => !isSilent(worker)), ...live.filter(isSilent)];
   }

@@ -10,6 +10,7 @@ import type {
   WriteId,
 } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
+import { pagesUntilShort } from "../../lib/collections/pages.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import {
   hasLabels,
@@ -113,13 +114,10 @@ export async function* keysOf(
   range: ReachingRange,
   rowsFor?: (key: string) => readonly string[],
 ): AsyncGenerator<KeyValue, void> {
-  let last: string | undefined;
-  for (;;) {
-    const page = await reader.iterate(after(range, last), pageSize);
+  const rowsAfter = (last?: KeyValue) => reader.iterate(after(range, last?.[0]), pageSize);
+  for await (const page of pagesUntilShort(pageSize, rowsAfter)) {
     if (rowsFor !== undefined) await reader.readAhead(page.flatMap(([key]) => rowsFor(key)));
     yield* page;
-    if (page.length < pageSize) return;
-    last = page[page.length - 1]![0];
   }
 }
 
@@ -139,6 +137,13 @@ export async function namesBelow(
   const last = name === undefined ? undefined : edgeKey(directory, name);
   const page = await reader.iterate(after(edgeRange(directory), last), limit);
   return page.map(([key, value]) => ({ name: nameOfEdge(key), ...decode(edge, value, key) }));
+}
+
+/** Yields a directory's entries after `name` in byte order, in pages of up to `limit`. */
+export function namePages(reader: StateReader, directory: InodeId, limit: number, name?: string) {
+  return pagesUntilShort<NameBelow>(limit, (last) =>
+    namesBelow(reader, directory, limit, last?.name ?? name),
+  );
 }
 
 /**
@@ -466,6 +471,13 @@ export async function sessionsPage(
   }));
 }
 
+/** Yields all sessions in id order, in pages of up to `limit`. */
+export function sessionPages(reader: StateReader, limit: number) {
+  return pagesUntilShort<{ id: SessionId; session: Session }>(limit, (last) =>
+    sessionsPage(reader, { after: last?.id, limit }),
+  );
+}
+
 /** Returns a page of a mount's queued write-back operations, in id order. */
 export async function pendingWritebackOpsPage(
   reader: StateReader,
@@ -487,25 +499,33 @@ export async function* pendingWritebackOps(
 }
 
 /**
- * Counts the queued write-back operations for a subtree, including nested mounts. A queued rename
- * of an ancestor also counts, because operations on the subtree may still be queued ahead of it
- * under the old path.
+ * Counts the queued write-back operations for a subtree, including nested mounts, for which `counts`
+ * is true. A queued rename of an ancestor also counts, because operations on the subtree may still
+ * be queued ahead of it under the old path.
  */
-export async function countWritebackOpsAt(reader: StateReader, inode: Inode): Promise<number> {
+export async function countWritebackOpsAt(
+  reader: StateReader,
+  inode: Inode,
+  counts?: (op: WritebackOp) => boolean,
+): Promise<number> {
   const [path, shown] = [ufsPathOf(reader, inode), pathOf(reader, inode.id)];
   if (path === undefined || shown === undefined) return 0;
   const isBelow = (one: string, other: string) => one.startsWith(`${other}/`);
   let count = 0;
   for (const { id, root, pendingOps } of mountsOf(reader)) {
     if (pendingOps === 0) continue;
-    if (id !== inode.mountId) {
-      if (shown === "/" || isBelow(pathOf(reader, root) ?? "", shown)) count += pendingOps;
+    const isNested = id !== inode.mountId;
+    if (isNested && shown !== "/" && !isBelow(pathOf(reader, root) ?? "", shown)) continue;
+    if (isNested && counts === undefined) {
+      count += pendingOps;
       continue;
     }
-    for await (const { action } of pendingWritebackOps(reader, id)) {
+    for await (const op of pendingWritebackOps(reader, id)) {
+      const { action } = op;
       const at = action.kind === "rename" ? action.to : action.path;
       const movesAncestor = action.kind === "rename" && isBelow(path, at);
-      if (path === "" || at === path || isBelow(at, path) || movesAncestor) count++;
+      const isAffected = isNested || path === "" || at === path || isBelow(at, path);
+      if ((isAffected || movesAncestor) && counts?.(op) !== false) count++;
     }
   }
   return count;

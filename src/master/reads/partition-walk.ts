@@ -7,11 +7,11 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { nearNames } from "../../rpc/protocol/bulk-reads.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, may, primaryLinkOf } from "../state/core/queries.ts";
-import { namesBelow } from "./listings.ts";
+import { namePages, namesBelow } from "./listings.ts";
 
 const maxDepth = 5;
 /** Maximum number of directory entries that one walk visits. */
@@ -25,7 +25,7 @@ const pageNames = 16;
 export interface PartitionWalk {
   readonly reader: StateReader;
   /** Directories that this user may not list are skipped. */
-  readonly caller: Caller | undefined;
+  readonly caller: Actor;
   /** Loads a directory's attributes and first entries from the UFS. */
   readonly load: (directory: InodeId) => Promise<unknown>;
 }
@@ -75,8 +75,8 @@ export async function* partitionsAfter(
   };
 
   async function* below(directory: InodeId, depth: number, from?: string): AsyncGenerator<Inode> {
-    for (let name = from; namesLeft > 0 && mayList(directory); ) {
-      const page = await namesBelow(reader, directory, pageNames, name);
+    if (namesLeft <= 0 || !mayList(directory)) return;
+    for await (const page of namePages(reader, directory, pageNames, from)) {
       namesLeft -= page.length;
       const nodes = page
         .flatMap(({ child }) => inodeOf(reader, child) ?? [])
@@ -86,8 +86,7 @@ export async function* partitionsAfter(
         await Promise.all(nodes.map(({ id }) => load(id)));
         for (const { id } of nodes) yield* below(id, depth - 1);
       }
-      if (page.length < pageNames) return;
-      name = page.at(-1)!.name;
+      if (namesLeft <= 0 || !mayList(directory)) return;
     }
   }
 

@@ -9,6 +9,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import type { PostOpAttributes } from "../../rpc/protocol/namespace.ts";
 import { edgeOf, inodeOf, statusOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
+import { entriesOf } from "../state/command-table.ts";
 
 /**
  * Requests with more commands than this get no file attributes in their response, because bulk
@@ -35,9 +36,10 @@ export function postOpAttributesOf(
     }
     const made = result.status?.inode;
     if (made !== undefined) touched.add(made);
-    if (!("parent" in command) || !("name" in command)) continue;
-    touched.add(command.parent);
-    if (made !== undefined && edgeOf(metastore, command.parent, command.name)?.child === made) {
+    const [entry, another] = entriesOf(command);
+    if (entry === undefined || another !== undefined) continue;
+    touched.add(entry.parent);
+    if (made !== undefined && edgeOf(metastore, entry.parent, entry.name)?.child === made) {
       named.push(index);
     }
   }

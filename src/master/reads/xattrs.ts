@@ -1,7 +1,7 @@
 /** Reads the extended attributes that lookups and listings return together with a status. */
 import { WeirError } from "../../lib/errors.ts";
 import { maxXattrNameBytes, maxXattrs, type Xattr } from "../../rpc/inode-rules/xattr.ts";
-import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { xattrRefusal } from "../state/access/xattr-permissions.ts";
 import { xattrKey } from "../state/core/keys.ts";
@@ -17,7 +17,7 @@ const maxListedBytes = 1024;
 /** Returns the attributes in `names` that exist and that the caller may read. */
 export function readableXattrs(
   reader: PointReader,
-  caller: Caller | undefined,
+  caller: Actor,
   inode: Inode,
   names: readonly string[],
 ): Xattr[] {
@@ -36,7 +36,7 @@ export async function withXattr(
   reader: StateReader,
   entries: readonly { name: string; status: FileStatus }[],
   xattrName: string,
-  caller: Caller | undefined,
+  caller: Actor,
 ): Promise<{ name: string; status: FileStatus; xattr: Uint8Array | undefined }[]> {
   checkNames([xattrName]);
   const candidates = entries.filter(({ status }) => status.hasXattrs === true);
@@ -53,11 +53,7 @@ export async function withXattr(
 }
 
 /** Adds `ufsEtag` to a status. That needs read permission, because it is a hash of the content. */
-export function withUfsEtag(
-  reader: PointReader,
-  caller: Caller | undefined,
-  status: FileStatus,
-): FileStatus {
+export function withUfsEtag(reader: PointReader, caller: Actor, status: FileStatus): FileStatus {
   const current = inodeOf(reader, status.inode);
   const inode = current && beforeOverwrite(current);
   if (inode?.version !== status.version || hidesPrevious(inode, caller)) return status;
@@ -66,7 +62,7 @@ export function withUfsEtag(
   return isShown ? { ...status, ufsEtag } : status;
 }
 
-function readable(reader: PointReader, caller: Caller | undefined, inode: Inode, name: string) {
+function readable(reader: PointReader, caller: Actor, inode: Inode, name: string) {
   if (name.startsWith("user.s3.") && hidesPrevious(inode, caller)) return undefined;
   const refusal = xattrRefusal(reader, caller, inode, { name, isWrite: false });
   return refusal === undefined ? xattrOf(reader, inode.id, name) : undefined;

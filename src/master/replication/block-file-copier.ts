@@ -10,20 +10,28 @@
  */
 import { linkAbort } from "../../lib/abort.ts";
 import { backoffMs } from "../../lib/backoff.ts";
-import { sleepOn } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { spread } from "../../rpc/failure-domains.ts";
 import { maxJoinedBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Medium, UfsObject } from "../../rpc/protocol/namespace.ts";
-import type { BlockSpan, TaskResult } from "../../rpc/protocol/tasks.ts";
-import { clusterOf, blockFileOf, inodeOf, workerOf, workersOf } from "../state/core/queries.ts";
+import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import {
+  acceptsNewReplicas,
+  clusterOf,
+  blockFileOf,
+  inodeOf,
+  workerOf,
+  workersOf,
+} from "../state/core/queries.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
 import type { Locations } from "../workers/locations.ts";
-import { type BlockRange, blocksInRange, isStaying, type Part } from "./under-replicated-ranges.ts";
+import type { CachedObject } from "./cache-lookup.ts";
+import type { CachePlan, Demand, MissingPiece, Shortfall, StoredObject } from "./cache-plan.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
-import { wholeReplicas } from "./target-replicas.ts";
+import { type Part, wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
@@ -41,22 +49,21 @@ const slowBytesPerMs = 1024;
 const exclusionMs = 10 * 60_000;
 /** Maximum number of block files whose copy failures are remembered. */
 const maxFailures = 10_000;
-const silentPollMs = 500;
 
 /** A reachable worker that can receive replicas. */
 export interface CopyTarget {
   readonly id: WorkerId;
   readonly host: string;
+  readonly zone?: string | undefined;
   /** Free space, including evictable data. */
   readonly freeBytes: number;
   /** The media of the worker's tiers. */
   readonly media: readonly Medium[];
-  /** Block ranges that the worker is already fetching. */
-  readonly arriving: readonly BlockSpan[];
 }
 
 export interface CopierOptions extends LeaderContext {
   readonly locations: Locations;
+  readonly plan: () => CachePlan;
   /** Returns the file's UFS object. */
   readonly objectOf: (inode: InodeId) => Promise<UfsObject | undefined>;
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
@@ -75,17 +82,18 @@ export interface ReplicaCopyOptions {
   readonly signal: AbortSignal;
 }
 
-const nobody: ReadonlySet<WorkerId> = new Set();
-
 type NewCopyTask = Extract<NewTask, { kind: "copyBlockFile" }>;
+type Stripes = Pick<MissingPiece, "stripes" | "bytes" | "holders">;
+
+interface Minimum {
+  readonly min: number;
+  readonly medium: Medium | undefined;
+}
 
 interface Destination {
   readonly target: WorkerId;
   readonly medium: Medium | undefined;
-  /** Restricts a copy of persisted data to these blocks. */
-  readonly range?: BlockRange;
   readonly bytesPerSecond?: number | undefined;
-  readonly isJoin?: boolean;
   /** Cancels the copy. */
   readonly signal?: AbortSignal;
 }
@@ -95,8 +103,8 @@ interface Failure {
   /** Failures since the copy last advanced, and the time of the first of them. */
   readonly attempts: number;
   readonly sinceMs: number;
-  /** The most blocks that a target had after a failure. */
-  readonly blocks: number;
+  /** How far a copy had come at most when it failed. */
+  readonly progress: number;
   readonly reason: string;
   /** The targets of the most recent failed attempts. */
   readonly targets: readonly WorkerId[];
@@ -112,8 +120,6 @@ export class BlockFileCopier {
   readonly #failures = new Map<string, Failure>();
   /** Workers whose copy timed out, with the time at which they become eligible again. */
   readonly #excludedUntil = new Map<WorkerId, number>();
-  /** Total bytes that each worker was asked to load. */
-  readonly #loadedBytes = new Map<WorkerId, number>();
   /** When `joinSoon` last tried each block file, so that a full worker is not asked in a loop. */
   readonly #joinedAtMs = lru<string, number>(maxFailures);
   /** Number of background copies in flight. */
@@ -146,76 +152,108 @@ export class BlockFileCopier {
    * many copies are running, but does not wait for the new ones to finish. If `min` cannot be
    * reached at present, returns the reason.
    */
-  async copy(
-    inode: InodeId,
-    part: Part,
-    { min, medium }: { readonly min: number; readonly medium: Medium | undefined },
-  ): Promise<string | undefined> {
+  async copy(inode: InodeId, part: Part, { min, medium }: Minimum): Promise<string | undefined> {
     const { clock, leaderTerm } = this.#options;
     const name = nameOf(inode, part.writeId);
     const failure = this.#failures.get(name);
     if (failure !== undefined && clock.monotonicMs() < failure.untilMs) return failure.reason;
-    if (!part.isStored && this.#sourcesOf(inode, part).length === 0) {
+    if (this.#sourcesOf(inode, part).length === 0) {
       return "no reachable worker has it";
     }
     const coming = this.#inFlight.get(name)?.size ?? 0;
     const missing = min - part.holders.length - coming;
-    const targets = this.#targetsFor(inode, part, medium);
-    for (const target of targets.slice(0, Math.max(0, missing))) {
+    const targets = this.#targetsFor(inode, part, { count: missing, medium });
+    for (const target of targets) {
       while (this.#count >= maxConcurrent) await Promise.race(this.#all());
       if (leaderTerm.signal.aborted) return undefined;
-      if (!this.#isExcluded(target)) this.#start(inode, part, { target, medium });
+      if (!this.#isExcluded(target)) this.#startDirty(inode, part, { target, medium });
     }
     return targets.length < missing ? "no other worker is reachable" : failure?.reason;
   }
 
+  /** Returns the copies that a policy needs. */
+  shortfallOf(object: StoredObject, cached: CachedObject, wanted: Minimum) {
+    return this.#options.plan().missing(object, cached, this.#demandOf(cached, wanted));
+  }
+
+  /** Returns the replicas that a policy no longer needs; see `CachePlan.strays`. */
+  straysOf(object: StoredObject, cached: CachedObject, wanted: Minimum) {
+    return this.#options.plan().strays(object, cached, this.#demandOf(cached, wanted));
+  }
+
+  /** A worker that has only stalled keeps its stripes. */
+  #demandOf(cached: CachedObject, { min, medium }: Minimum): Demand {
+    const { reader, targets } = this.#options;
+    const suitable = medium && targets().filter(({ media }) => media.includes(medium));
+    return {
+      replicas: min,
+      available: this.#available(),
+      presumed: cached.unanswered.filter((id) => acceptsNewReplicas(reader, id)),
+      preferred: suitable && new Set(suitable.map(({ id }) => id)),
+    };
+  }
+
+  /** Like `copy`, for a UFS object. */
+  async cache(object: StoredObject, cached: CachedObject, wanted: Minimum) {
+    const { clock, leaderTerm } = this.#options;
+    const [{ inode, writeId }, { medium }] = [object, wanted];
+    const shortfall = await this.shortfallOf(object, cached, wanted);
+    const failure = this.#failures.get(nameOf(inode, writeId));
+    const reason = shortfall.isShort ? "no other worker is reachable" : undefined;
+    if (shortfall.pieces.length === 0) return reason;
+    if (failure !== undefined && clock.monotonicMs() < failure.untilMs) return failure.reason;
+    await this.#recordHolders(object, shortfall);
+    for (const target of new Set(shortfall.pieces.flatMap((piece) => piece.targets))) {
+      while (this.#count >= maxConcurrent) await Promise.race(this.#all());
+      if (leaderTerm.signal.aborted) return undefined;
+      if (this.#isExcluded(target) || this.isBeingCopied(target, inode, writeId)) continue;
+      const pieces = shortfall.pieces.filter((piece) => piece.targets.includes(target));
+      let leftBytes = pieces.reduce((sum, { bytes }) => sum + bytes, 0);
+      const work = async () => {
+        for (const piece of pieces) {
+          await this.#cache(object, piece, { target, medium });
+          leftBytes -= piece.bytes;
+        }
+      };
+      this.#start(object, target, work, () => -leftBytes);
+    }
+    return reason ?? failure?.reason;
+  }
+
   /**
-   * Caches a range of a persisted file on one more worker and returns that worker. Prefers a worker
-   * that is already fetching the range or, for a small file, one that has some of the file.
-   * Otherwise spreads the load over the workers in proportion to their free space. If all suitable
-   * workers are silent, waits until one responds or all are lost.
-   * @throws WeirError if the copy fails or is cancelled
+   * Returns the copies that a load needs, or undefined if it must wait for a silent worker. It does
+   * so for an owner until that is suspect, and for any worker if too few others respond.
    */
-  async load(
-    inode: InodeId,
-    part: Part,
-    range: BlockRange,
-    { bytesPerSecond, signal }: ReplicaCopyOptions,
-  ): Promise<WorkerId> {
-    const { reader, clock } = this.#options;
-    const isEligible = ({ id }: { readonly id: WorkerId }) =>
-      !this.#isExcluded(id) && !range.holders.includes(id);
-    const mustWait = () =>
-      !this.#options.targets().some(isEligible) &&
-      workersOf(reader).some((each) => isStaying(each) && isEligible(each));
-    while (!signal.aborted && mustWait()) await sleepOn(clock, silentPollMs, signal);
-    signal.throwIfAborted();
-    const { blockSizeBytes } = clusterOf(reader)!;
-    const targets = this.#options.targets();
-    const isWhole = part.size <= blocksInRange(blockSizeBytes) * blockSizeBytes;
-    const begun = isWhole ? this.#begunBy(inode, part.writeId) : nobody;
-    const isArriving = ({ arriving }: CopyTarget) =>
-      arriving.some((each) => {
-        const isOfPart = each.inode === inode && each.writeId === part.writeId;
-        return isOfPart && each.from < range.to && range.from < each.to;
-      });
-    const share = ({ id, freeBytes }: CopyTarget) =>
-      (this.#loadedBytes.get(id) ?? 0) / Math.max(1, freeBytes);
-    const [target] = targets
-      .filter(isEligible)
-      .sort(
-        (a, b) =>
-          Number(isArriving(b)) - Number(isArriving(a)) ||
-          Number(begun.has(b.id)) - Number(begun.has(a.id)) ||
-          share(a) - share(b) ||
-          a.id - b.id,
-      );
-    if (target === undefined) throw noTargetError(inode, part);
-    const { id } = target;
-    this.#loadedBytes.set(id, (this.#loadedBytes.get(id) ?? 0) + range.bytes);
-    const to = { target: id, medium: undefined, bytesPerSecond, signal };
-    await this.#copy(inode, part, { ...to, range });
-    return id;
+  async planLoad(object: StoredObject, cached: CachedObject, replicas: number) {
+    const { reader, plan } = this.#options;
+    const responding = [...this.#available()].filter((id) => !cached.unanswered.includes(id));
+    const expected = workersOf(reader).filter(
+      ({ id, state, draining }) => state === "live" && !draining && !this.#isExcluded(id),
+    );
+    if (responding.length < Math.min(replicas, expected.length)) return undefined;
+    const available = new Set(expected.flatMap(({ id, isSuspect }) => (isSuspect ? [] : id)));
+    for (const id of responding) available.add(id);
+    const shortfall = await plan().missing(object, cached, { replicas, available });
+    const targets = shortfall.pieces.flatMap((piece) => piece.targets);
+    if (!targets.every((id) => responding.includes(id))) return undefined;
+    await this.#recordHolders(object, shortfall);
+    return shortfall;
+  }
+
+  /** Caches stripes on a worker. @throws WeirError if the copy fails or is cancelled */
+  load(object: StoredObject, piece: Stripes, target: WorkerId, limits: ReplicaCopyOptions) {
+    return this.#cache(object, piece, { target, medium: undefined, ...limits });
+  }
+
+  #available(): Set<WorkerId> {
+    return new Set(this.#options.targets().flatMap(({ id }) => (this.#isExcluded(id) ? [] : id)));
+  }
+
+  async #recordHolders({ inode, writeId }: StoredObject, { newHolders: holders }: Shortfall) {
+    const { propose, leaderTerm } = this.#options;
+    // If the object has changed, the command is refused and so is the copy.
+    if (holders)
+      await propose([{ kind: "setLastHolders", inode, writeId, holders }], leaderTerm.signal);
   }
 
   /**
@@ -223,31 +261,32 @@ export class BlockFileCopier {
    * FUSE passthrough needs. Never rejects, because the file stays cached either way.
    */
   async join(
-    inode: InodeId,
-    part: Part,
+    object: StoredObject,
+    cached: CachedObject,
     { signal }: Pick<ReplicaCopyOptions, "signal">,
   ): Promise<void> {
     const join = (target: WorkerId) =>
-      this.#copy(inode, part, { target, medium: undefined, isJoin: true, signal });
-    await Promise.allSettled(this.#stripedHolders(inode, part).map(join));
+      this.#cache(object, "join", { target, medium: undefined, signal });
+    await Promise.allSettled(this.#stripedHolders(object, cached).map(join));
   }
 
   /** Like `join`, but in the background, and only while few copies are running. */
-  joinSoon(inode: InodeId, part: Part): void {
+  joinSoon(object: StoredObject, cached: CachedObject): void {
     const nowMs = this.#options.clock.monotonicMs();
-    const name = nameOf(inode, part.writeId);
+    const name = nameOf(object.inode, object.writeId);
     const isDue = nowMs >= (this.#joinedAtMs.get(name) ?? -Infinity) + maxBackoffMs;
     if (!isDue || this.#inFlight.has(name) || this.#count >= maxConcurrent / 2) return;
-    for (const target of this.#stripedHolders(inode, part)) {
+    for (const target of this.#stripedHolders(object, cached)) {
       this.#joinedAtMs.set(name, nowMs);
-      this.#start(inode, part, { target, medium: undefined, isJoin: true });
+      const work = () => this.#cache(object, "join", { target, medium: undefined });
+      this.#start(object, target, work, () => 0);
     }
   }
 
-  #stripedHolders(inode: InodeId, { writeId, size, isStored, holders }: Part): WorkerId[] {
-    const { reader, locations } = this.#options;
-    const striped = holders.filter((each) => locations.hasOnlyStripes(each, { inode, writeId }));
-    if (!isStored || striped.length === 0 || size > maxPassthroughBytes) return [];
+  #stripedHolders({ inode, size }: StoredObject, cached: CachedObject): WorkerId[] {
+    const { reader } = this.#options;
+    const striped = cached.withAllInStripes(size).filter((id) => acceptsNewReplicas(reader, id));
+    if (striped.length === 0 || size > maxPassthroughBytes) return [];
     const file = inodeOf(reader, inode);
     const isImmutable = file !== undefined && statusForOpen(reader, file).isImmutable === true;
     return isImmutable || size <= maxJoinedBytes ? striped : [];
@@ -259,10 +298,26 @@ export class BlockFileCopier {
    */
   async addHolder(inode: InodeId, part: Part, { signal }: ReplicaCopyOptions): Promise<WorkerId> {
     signal.throwIfAborted();
-    const [target] = this.#targetsFor(inode, part, undefined);
-    if (target === undefined) throw noTargetError(inode, part);
-    await this.#begin(inode, part, { target, medium: undefined, signal });
+    const [target] = this.#targetsFor(inode, part, { count: 1, medium: undefined });
+    if (target === undefined) throw noTargetError({ inode, ...part });
+    const to = { target, medium: undefined, signal };
+    await this.#begin({ inode, ...part }, target, () => this.#copy(inode, part, to));
     return target;
+  }
+
+  /**
+   * Like `addHolder`, for a given worker. If any replica may be on disk, the new one must be too,
+   * unless `remaining` has a worker with a disk tier.
+   */
+  addHolderAt(
+    target: WorkerId,
+    inode: InodeId,
+    part: Part,
+    remaining: readonly WorkerId[],
+  ): Promise<void> {
+    const to = { target, medium: undefined };
+    const work = () => this.#copy(inode, { ...part, holders: remaining }, to);
+    return this.#begin({ inode, ...part }, target, work);
   }
 
   /**
@@ -293,8 +348,8 @@ export class BlockFileCopier {
     }
     const isBackingOff = failure !== undefined && clock.monotonicMs() < failure.untilMs;
     if (isBackingOff || this.#count >= maxConcurrent) return true;
-    const part = { writeId, size, isStored: false, holders: [], leaving: [], wanted: 0 };
-    this.#start(inode, part, { target: worker, medium: undefined });
+    const part = { writeId, size, holders: [], leaving: [], wanted: 0 };
+    this.#startDirty(inode, part, { target: worker, medium: undefined });
     return true;
   }
 
@@ -317,29 +372,35 @@ export class BlockFileCopier {
   }
 
   /**
-   * Returns the workers that could receive a new replica, best first. In order of importance, it
-   * prefers few recent failures, the requested medium, an existing partial replica, a host that has
-   * no replica yet, and more free space.
+   * Picks up to `count` workers for new replicas. In order of importance, it prefers few recent
+   * failures, the requested medium, a zone that has no replica yet, an existing partial replica, a
+   * host that has no replica yet, and more free space.
    */
   #targetsFor(
     inode: InodeId,
     { writeId, holders, leaving }: Part,
-    medium: Medium | undefined,
+    { count, medium }: { readonly count: number; readonly medium: Medium | undefined },
   ): WorkerId[] {
-    const all = this.#options.targets();
-    const { targets: failed = [] } = this.#failures.get(nameOf(inode, writeId)) ?? {};
+    const { reader, targets } = this.#options;
+    const name = nameOf(inode, writeId);
+    const { targets: failed = [] } = this.#failures.get(name) ?? {};
+    const taken = [...holders, ...(this.#inFlight.get(name)?.keys() ?? [])];
+    const candidates = targets()
+      .filter(({ id }) => !taken.includes(id) && !leaving.includes(id) && !this.#isExcluded(id))
+      .sort((a, b) => b.freeBytes - a.freeBytes || a.id - b.id);
+    const handicap = ({ id, media }: CopyTarget) =>
+      2 * failed.filter((each) => each === id).length +
+      (medium === undefined || media.includes(medium) ? 0 : 1);
     const begun = this.#begunBy(inode, writeId);
-    const hosts = new Set(all.filter(({ id }) => holders.includes(id)).map(({ host }) => host));
-    const rank = ({ id, host, media }: CopyTarget) =>
-      10 * failed.filter((each) => each === id).length +
-      (medium === undefined || media.includes(medium) ? 0 : 3) +
-      (begun.has(id) ? 0 : hosts.has(host) ? 2 : 1);
-    return all
-      .filter(({ id }) => !holders.includes(id) && !leaving.includes(id))
-      .filter(({ id }) => !this.isBeingCopied(id, inode, writeId))
-      .filter(({ id }) => !this.#isExcluded(id))
-      .sort((a, b) => rank(a) - rank(b) || b.freeBytes - a.freeBytes || a.id - b.id)
-      .map(({ id }) => id);
+    const rank = ({ id }: CopyTarget) => (begun.has(id) ? 0 : 1);
+    const chosen: WorkerId[] = [];
+    for (const level of [...new Set(candidates.map(handicap))].sort((a, b) => a - b)) {
+      const equals = candidates.filter((each) => handicap(each) === level);
+      const others = [...taken, ...chosen].flatMap((id) => workerOf(reader, id) ?? []);
+      const more = spread(equals, count - chosen.length, { holders: others, rank });
+      chosen.push(...more.map(({ id }) => id));
+    }
+    return chosen;
   }
 
   /** Returns the workers that have at least part of a block file. */
@@ -347,13 +408,18 @@ export class BlockFileCopier {
     return new Set(this.#options.locations.workersOf({ inode, writeId }));
   }
 
+  #startDirty(inode: InodeId, part: Part, to: Destination): void {
+    const progress = () => this.#blocksOn(to.target, inode, part);
+    this.#start({ inode, ...part }, to.target, () => this.#copy(inode, part, to), progress);
+  }
+
   /** Starts a copy in the background. A failure is recorded, so that retries back off. */
-  #start(inode: InodeId, part: Part, to: Destination): void {
+  #start(id: BlockFileName, target: WorkerId, work: () => Promise<void>, measure: () => number) {
     const { clock, leaderTerm, logger } = this.#options;
-    const name = nameOf(inode, part.writeId);
-    const { target } = to;
+    const { inode } = id;
+    const name = nameOf(inode, id.writeId);
     this.#count++;
-    this.#begin(inode, part, to)
+    this.#begin(id, target, work)
       .finally(() => this.#count--)
       .then(() => this.#failures.delete(name))
       .catch((thrown: unknown) => {
@@ -365,13 +431,13 @@ export class BlockFileCopier {
         const targets = [...(last?.targets ?? []).slice(-7), target];
         if (this.#failures.size >= maxFailures) this.#failures.clear();
         const untilMs = clock.monotonicMs() + pauseMs;
-        const blocks = this.#blocksOn(target, inode, part);
-        const isRepeat = last !== undefined && blocks <= last.blocks;
+        const progress = measure();
+        const isRepeat = last !== undefined && progress <= last.progress;
         this.#failures.set(name, {
           inode,
           attempts: isRepeat ? last.attempts + 1 : 1,
           sinceMs: isRepeat ? last.sinceMs : clock.monotonicMs(),
-          blocks: isRepeat ? last.blocks : blocks,
+          progress: isRepeat ? last.progress : progress,
           reason,
           isUnavailable: code === "Unavailable",
           targets,
@@ -393,17 +459,17 @@ export class BlockFileCopier {
   }
 
   /** Copies a block file, and lists the copy in `#inFlight` until the new replica is recorded. */
-  #begin(inode: InodeId, part: Part, to: Destination): Promise<void> {
-    const name = nameOf(inode, part.writeId);
-    const copying = this.#copy(inode, part, to).finally(() => {
+  #begin(id: BlockFileName, target: WorkerId, work: () => Promise<void>): Promise<void> {
+    const name = nameOf(id.inode, id.writeId);
+    const running = work().finally(() => {
       const others = this.#inFlight.get(name)!;
-      others.delete(to.target);
+      others.delete(target);
       if (others.size === 0) this.#inFlight.delete(name);
     });
     const others = this.#inFlight.get(name) ?? new Map<WorkerId, Promise<void>>();
-    const ended = copying.catch(() => undefined);
-    this.#inFlight.set(name, others.set(to.target, ended));
-    return copying;
+    const ended = running.catch(() => undefined);
+    this.#inFlight.set(name, others.set(target, ended));
+    return running;
   }
 
   #sourcesOf(inode: InodeId, { writeId, size }: Part): WorkerId[] {
@@ -411,55 +477,47 @@ export class BlockFileCopier {
     return wholeReplicas(reader, locations, { inode, writeId, size });
   }
 
-  async #copy(inode: InodeId, part: Part, to: Destination): Promise<void> {
-    const { target: worker, medium, bytesPerSecond, range, isJoin } = to;
-    const { reader, locations, objectOf, propose, leaderTerm } = this.#options;
-    const { writeId, size, isStored } = part;
-    const operation = `Cannot copy block file ${nameOf(inode, writeId)} to worker ${worker}`;
-    // Include partial replicas as sources: one may have the blocks that another has lost.
-    const holders = range?.holders ?? this.#holdersOf({ inode, writeId, size });
-    const from = holders.filter((each) => each !== worker && !workerOf(reader, each)?.isSuspect);
-    const ufs = isStored ? await objectOf(inode) : undefined;
-    if (isStored && ufs?.writeId !== writeId) {
-      throw new WeirError("Stale", `${operation}: the UFS content has changed`);
+  async #cache(object: StoredObject, piece: Stripes | "join", to: Destination): Promise<void> {
+    const { inode, writeId, size } = object;
+    const { target, medium, bytesPerSecond } = to;
+    const ufs = await this.#options.objectOf(inode);
+    if (ufs?.writeId !== writeId) {
+      throw new WeirError("Stale", `${copying(object, target)}: the UFS content has changed`);
     }
+    const task = { kind: "copyBlockFile", inode, writeId, size, ufs, medium } as const;
+    if (piece === "join") await this.#run({ ...task, from: [], isJoin: true }, to, size);
+    else {
+      const { stripes, holders, bytes } = piece;
+      const from = holders.filter((id) => id !== target);
+      await this.#run({ ...task, from, stripes, bytesPerSecond }, to, bytes);
+    }
+  }
+
+  async #copy(inode: InodeId, part: Part, to: Destination): Promise<void> {
+    const { target: worker, medium } = to;
+    const { reader, propose, leaderTerm } = this.#options;
+    const { writeId, size } = part;
+    // Include partial replicas as sources: one may have the blocks that another has lost.
+    const from = this.#holdersOf({ inode, writeId, size }).filter((each) => each !== worker);
     // If the target is already recorded as storing this block file, the copy only fills in its
     // missing blocks. In that case, do not ask it to move the replica to a disk tier.
     const isRepair = blockFileOf(reader, inode, writeId)?.holders.includes(worker) === true;
-    const task = {
-      ...{ kind: "copyBlockFile" as const, inode, writeId, size, from, ufs, medium },
-      ...{ bytesPerSecond, isJoin, blocks: range && { from: range.from, to: range.to } },
-      toDisk: isStored || isRepair ? undefined : diskNeed(reader, inode, [writeId], part.holders),
-    };
-    const result = await this.#run(task, to, operation);
-    if (result.kind !== "copied") {
-      if (result.kind === "failed") {
-        throw new WeirError(knownCode(result.code), `${operation}: ${result.message}`);
-      }
-      throw new WeirError("Unavailable", `${operation}: unexpected result "${result.kind}"`);
-    }
-    if (isStored) {
-      // Record the replica without waiting for the worker's next block report.
-      const all = { from: 0, to: Math.ceil(size / clusterOf(reader)!.blockSizeBytes) };
-      if (result.striped === undefined) locations.add(worker, inode, writeId, range ?? all);
-      else locations.addStriped(worker, { inode, writeId }, result.striped);
-      return;
-    }
+    const toDisk = isRepair ? undefined : diskNeed(reader, inode, [writeId], part.holders);
+    const task = { kind: "copyBlockFile", inode, writeId, size, ufs: undefined } as const;
+    await this.#run({ ...task, from, medium, toDisk }, to, size);
     const blockFiles = [{ inode, writeId, size }];
     const [added] = await propose([{ kind: "addHolder", worker, blockFiles }], leaderTerm.signal);
-    unwrap(added!, operation);
+    unwrap(added!, copying(task, worker));
   }
 
   /** Runs a copy task with a size-based timeout. The worker may still finish after the timeout. */
-  async #run(
-    task: NewCopyTask,
-    { target: worker, range, signal: callerSignal }: Destination,
-    operation: string,
-  ): Promise<TaskResult> {
+  async #run(task: NewCopyTask, to: Destination, bytes: number): Promise<void> {
+    const { target: worker, signal: callerSignal } = to;
+    const operation = copying(task, worker);
     const { run, leaderTerm, clock } = this.#options;
     const { bytesPerSecond = Infinity } = task;
     const bytesPerMs = Math.min(slowBytesPerMs, bytesPerSecond / 2000);
-    const limitMs = minTimeoutMs + Math.ceil((range?.bytes ?? task.size) / bytesPerMs);
+    const limitMs = minTimeoutMs + Math.ceil(bytes / bytesPerMs);
     const limit = new AbortController();
     const cancel = clock.after(limitMs, () => {
       this.#excludedUntil.set(worker, clock.monotonicMs() + exclusionMs);
@@ -473,7 +531,11 @@ export class BlockFileCopier {
         urgent: false,
         ...(callerSignal && { cancel: callerSignal }),
       };
-      return await run(task, placement, limit.signal);
+      const result = await run(task, placement, limit.signal);
+      if (result.kind === "copied") return;
+      throw result.kind === "failed"
+        ? new WeirError(knownCode(result.code), `${operation}: ${result.message}`)
+        : new WeirError("Unavailable", `${operation}: unexpected result "${result.kind}"`);
     } finally {
       unlink();
       cancel();
@@ -481,7 +543,11 @@ export class BlockFileCopier {
   }
 }
 
-function noTargetError(inode: InodeId, { writeId }: Part): WeirError {
+function copying({ inode, writeId }: BlockFileName, worker: WorkerId): string {
+  return `Cannot copy block file ${nameOf(inode, writeId)} to worker ${worker}`;
+}
+
+export function noTargetError({ inode, writeId }: BlockFileName): WeirError {
   const operation = `Cannot copy block file ${nameOf(inode, writeId)}`;
   return new WeirError("Unavailable", `${operation}: no other worker is reachable`);
 }

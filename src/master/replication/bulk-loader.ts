@@ -12,45 +12,46 @@ import { timeoutSignal } from "../../lib/clock.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import { maxBulkFileBytes, maxBulkLoadFiles } from "../../rpc/protocol/bulk-reads.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
-import type { Caller } from "../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Layouts } from "../reads/layouts.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, may, primaryLinkOf } from "../state/core/queries.ts";
 import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
-import type { Locations } from "../workers/locations.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
+import { allOf, storedObjectOf } from "./cache-plan.ts";
+import type { Caches } from "./cached-replicas.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 const tasksAtOnce = 2;
 const taskTimeoutMs = 60_000;
 const refreshTimeoutMs = 2000;
 
-export interface BulkLoaderOptions {
+export interface BulkLoaderOptions extends Caches {
   readonly reader: StateReader;
-  readonly locations: Locations;
   readonly layouts: Pick<Layouts, "objectOf">;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
   readonly propose: Propose;
   readonly loadAttributes: LoadAttributes;
   /** Returns the workers that may receive replicas. */
-  readonly targets: () => readonly { readonly id: WorkerId; readonly freeBytes: number }[];
+  readonly targets: () => readonly { readonly id: WorkerId }[];
 }
 
 export interface BulkLoad {
   /** Files that this user may not read are not reported, and not loaded if that is known. */
-  readonly caller: Caller | undefined;
+  readonly caller: Actor;
   readonly signal: AbortSignal;
   /** Larger files are skipped. Default: `maxBulkFileBytes`. */
   readonly maxFileBytes?: number;
   /** Nobody asked for the files yet, so the worker may decline to cache them. */
   readonly isPrefetch?: boolean;
+  /** The zone whose owners get the files, if each zone has its own cache. */
+  readonly zone?: string | undefined;
 }
 
 export class BulkLoader {
   readonly #options: BulkLoaderOptions;
-  /** Bytes assigned to each worker, to spread the files in proportion to free space. */
-  readonly #assignedBytes = new Map<WorkerId, number>();
   /**
    * Completion promises of the last `tasksAtOnce` batches for each worker and mount. When the list
    * is full, a new batch waits for the oldest, which limits concurrency.
@@ -62,33 +63,51 @@ export class BulkLoader {
   }
 
   /**
-   * Loads the small, uncached files among `inodes` from the UFS, dividing them among the workers.
-   * Returns the files that were loaded.
+   * Loads the small, uncached files among `inodes` from the UFS, each on its owner. Returns the files
+   * that were loaded. Never rejects.
    */
   async spread(inodes: readonly InodeId[], load: BulkLoad): Promise<Inode[]> {
-    const left = this.#uncached(inodes, load.maxFileBytes).map(({ id }) => id);
-    const perWorker = Math.ceil(left.length / this.#options.targets().length);
-    const batches: Promise<Inode[]>[] = [];
-    while (left.length > 0) {
-      batches.push(this.load(left.splice(0, Math.min(perWorker, maxBulkLoadFiles)), [], load));
+    return await this.load(await this.uncached(inodes, load), load);
+  }
+
+  /** Like `spread`, for files that are known to be uncached. */
+  async load(files: readonly Inode[], load: BulkLoad): Promise<Inode[]> {
+    const ownerOf = this.#owners(load);
+    const byOwner = new Map<WorkerId, Inode[]>();
+    for (const file of files) {
+      const owner = ownerOf(file);
+      if (owner !== undefined) byOwner.set(owner, [...(byOwner.get(owner) ?? []), file]);
     }
+    const batches = [...byOwner].flatMap(([worker, own]) =>
+      batchesOf(own, maxBulkLoadFiles).map((batch) => {
+        const run = () => this.#run(batch, worker, load).catch(() => []);
+        return this.#enqueue(worker, batch[0]!.mountId, run);
+      }),
+    );
     return (await Promise.all(batches)).flat();
   }
 
-  /**
-   * Loads one batch of small files from the UFS onto one worker, preferably one listed in `near`.
-   * Returns the files that were loaded. Never rejects.
-   */
-  async load(
-    inodes: readonly InodeId[],
-    near: readonly WorkerId[],
-    load: BulkLoad,
-  ): Promise<Inode[]> {
-    const files = this.#uncached(inodes, load.maxFileBytes);
-    const worker = this.#assign(files, near);
-    if (worker === undefined || files.length === 0) return [];
-    const run = () => this.#run(inodes, worker, load).catch(() => []);
-    return this.#enqueue(worker, files[0]!.mountId, run);
+  /** Returns the loadable files that neither their owner nor a last holder has. */
+  async uncached(inodes: readonly InodeId[], load: BulkLoad): Promise<Inode[]> {
+    const ownerOf = this.#owners(load);
+    const found = this.#loadable(inodes, load.maxFileBytes).map(async (file) => {
+      const [object, owner] = [storedObjectOf(file)!, ownerOf(file)];
+      const among = owner === undefined ? [] : [owner, ...object.lastHolders];
+      return (await this.#options.lookup.find(allOf(object), among)).workers.length > 0
+        ? []
+        : [file];
+    });
+    return (await Promise.all(found)).flat();
+  }
+
+  /** Returns a function that finds a file's owner, unless that does not respond. */
+  #owners({ zone }: BulkLoad): (file: Inode) => WorkerId | undefined {
+    const plan = this.#options.plan();
+    const available = new Set(this.#options.targets().map(({ id }) => id));
+    return (file) => {
+      const [owner] = plan.rank(storedObjectOf(file)!, 0, zone);
+      return owner !== undefined && available.has(owner) ? owner : undefined;
+    };
   }
 
   /**
@@ -96,14 +115,15 @@ export class BulkLoader {
    * could evict the very data that it skips. Never rejects.
    */
   async refresh(inodes: readonly InodeId[], { caller }: Pick<BulkLoad, "caller">): Promise<void> {
-    const { reader, locations, dispatcher, targets } = this.#options;
-    const replicas = inodes.flatMap((inode) => {
-      const cached = locations.blockFilesOf(inode);
-      const file = cached.length === 0 ? undefined : inodeOf(reader, inode);
-      if (file === undefined || !may(reader, caller, file, permission.read)) return [];
-      const current = cached.filter(({ writeId }) => writeId === file.source?.writeId);
-      return current.map(({ worker, writeId }) => ({ worker, inode, writeId }));
+    const { reader, lookup, dispatcher, targets } = this.#options;
+    const found = inodes.map(async (inode) => {
+      const file = inodeOf(reader, inode);
+      const object = file && may(reader, caller, file, permission.read) && storedObjectOf(file);
+      if (!object) return [];
+      const { workers } = await lookup.find(allOf(object));
+      return workers.map((worker) => ({ worker, inode, writeId: object.writeId }));
     });
+    const replicas = (await Promise.all(found)).flat();
     const refreshAt = async ({ id }: { readonly id: WorkerId }) => {
       const own = replicas.filter(({ worker }) => worker === id);
       const blockFiles = own.map(({ inode, writeId }) => ({ inode, writeId }));
@@ -114,34 +134,18 @@ export class BulkLoader {
     if (replicas.length > 0) await Promise.allSettled(targets().map(refreshAt));
   }
 
-  /** Returns whether the file is an uncached UFS object of one block and at most `maxFileBytes`. */
-  isLoadable({ id: inode, form, source, size, nlink }: Inode, maxFileBytes: number): boolean {
-    const { reader, locations } = this.#options;
+  /** Returns whether the file is a UFS object of one block and at most `maxFileBytes`. */
+  isLoadable({ form, source, size, nlink }: Inode, maxFileBytes: number): boolean {
     if (form !== "source" || source?.size !== size || nlink === 0) return false;
-    const maxBytes = Math.min(maxFileBytes, clusterOf(reader)!.blockSizeBytes);
-    const { writeId } = source;
-    return size > 0 && size <= maxBytes && locations.workersOf({ inode, writeId }).length === 0;
+    return (
+      size > 0 && size <= Math.min(maxFileBytes, clusterOf(this.#options.reader)!.blockSizeBytes)
+    );
   }
 
-  #uncached(inodes: readonly InodeId[], maxFileBytes = maxBulkFileBytes): Inode[] {
+  #loadable(inodes: readonly InodeId[], maxFileBytes = maxBulkFileBytes): Inode[] {
     return inodes
       .flatMap((id) => inodeOf(this.#options.reader, id) ?? [])
       .filter((file) => this.isLoadable(file, maxFileBytes));
-  }
-
-  #assign(files: readonly Inode[], near: readonly WorkerId[]): WorkerId | undefined {
-    const assigned = (id: WorkerId) => this.#assignedBytes.get(id) ?? 0;
-    const [target] = this.#options
-      .targets()
-      .toSorted(
-        (a, b) =>
-          Number(near.includes(b.id)) - Number(near.includes(a.id)) ||
-          assigned(a.id) / Math.max(1, a.freeBytes) - assigned(b.id) / Math.max(1, b.freeBytes),
-      );
-    if (target === undefined) return undefined;
-    const bytes = files.reduce((sum, { size }) => sum + size, 0);
-    this.#assignedBytes.set(target.id, assigned(target.id) + bytes);
-    return target.id;
   }
 
   #enqueue(worker: WorkerId, mount: MountId, run: () => Promise<Inode[]>): Promise<Inode[]> {
@@ -156,11 +160,12 @@ export class BulkLoader {
   }
 
   async #run(
-    inodes: readonly InodeId[],
+    files: readonly Inode[],
     worker: WorkerId,
     { caller, signal, maxFileBytes, isPrefetch }: BulkLoad,
   ): Promise<Inode[]> {
-    const { reader, locations, layouts, dispatcher, propose, loadAttributes } = this.#options;
+    const { reader, layouts, dispatcher, propose, loadAttributes } = this.#options;
+    const inodes = files.map(({ id }) => id);
     signal.throwIfAborted();
     // Load the parent directories' attributes from the UFS first, because a file's attributes can
     // be stored only once its parent's are known.
@@ -169,7 +174,7 @@ export class BulkLoader {
     // Unknown rights come with the content. Caching a file gives the caller no access to it.
     const isDenied = (file: Inode) =>
       file.attributesPending !== true && !may(reader, caller, file, permission.read);
-    const objects = this.#uncached(inodes, maxFileBytes).flatMap((file) => {
+    const objects = this.#loadable(inodes, maxFileBytes).flatMap((file) => {
       const ufs = isDenied(file) ? undefined : layouts.objectOf(file);
       return ufs === undefined ? [] : [{ inode: file.id, size: file.size, ufs }];
     });
@@ -183,9 +188,6 @@ export class BulkLoader {
     const loaded = objects.flatMap(({ inode, ufs: { writeId } }, index) => {
       const [file, outcome] = [inodeOf(reader, inode), result.objects[index]];
       if (outcome === undefined || file?.source?.writeId !== writeId) return [];
-      // Record the replica without waiting for the worker's next block report.
-      if (result.striped?.includes(index)) locations.addStriped(worker, { inode, writeId }, [0]);
-      else locations.add(worker, inode, writeId, { from: 0, to: 1 });
       return [{ file, attributes: outcome.attributes }];
     });
     const found = loaded.flatMap(({ file, attributes }) =>
@@ -196,6 +198,6 @@ export class BulkLoader {
     if (found.length > 0) await propose([{ kind: "loadAttributes", inodes: found }], signal);
     return loaded
       .flatMap(({ file }) => inodeOf(reader, file.id) ?? [])
-      .filter((file) => caller === undefined || !(file.attributesPending ?? isDenied(file)));
+      .filter((file) => caller === "superuser" || !(file.attributesPending ?? isDenied(file)));
   }
 }

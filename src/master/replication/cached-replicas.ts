@@ -1,39 +1,43 @@
 /** Selects and drops cached replicas. */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Inode } from "../state/core/model.ts";
-import { isKept } from "../state/core/queries.ts";
+import { isHolder } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Locations } from "../workers/locations.ts";
+import type { CacheLookup } from "./cache-lookup.ts";
+import { allOf, type CachedReplica, type CachePlan, storedObjectOf } from "./cache-plan.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
 
 const silenceCheckMs = 200;
 
-/** A clean, evictable replica of a block file on one worker. */
-export interface CachedReplica extends BlockFileName {
-  readonly worker: WorkerId;
+/** What is needed to find and place cached data. */
+export interface Caches {
+  readonly reader: PointReader;
+  readonly lookup: Pick<CacheLookup, "find">;
+  /** Returns a plan for the current workers. */
+  readonly plan: () => CachePlan;
 }
 
-/** Returns the replicas of a persisted file, except those that workers must retain. */
-export function replicasToFree(
-  reader: PointReader,
-  locations: Locations,
+/**
+ * Returns the replicas of a persisted file beyond `keep` of each stripe, except those that workers
+ * must retain.
+ */
+export async function replicasToFree(
+  { reader, lookup, plan }: Caches,
   inode: Inode,
-): CachedReplica[] {
-  if (inode.kind !== "file" || inode.persistence !== "persisted") return [];
-  return locations
-    .blockFilesOf(inode.id)
-    .map(({ worker, writeId }) => ({ worker, inode: inode.id, writeId }))
-    .filter((replica) => !isKept(reader, replica));
+  keep = 0,
+): Promise<CachedReplica[]> {
+  const object = inode.persistence === "persisted" ? storedObjectOf(inode) : undefined;
+  if (object === undefined) return [];
+  const surplus = await plan().surplus(object, await lookup.find(allOf(object)), keep);
+  return surplus.filter((replica) => !isHolder(reader, replica));
 }
 
 /** Asks workers to drop replicas and returns how many were dropped. */
 export async function dropReplicas(
   dispatcher: TaskDispatcher,
-  locations: Locations,
   replicas: readonly CachedReplica[],
   signal: AbortSignal,
 ): Promise<number> {
@@ -45,16 +49,13 @@ export async function dropReplicas(
   }
   const dropped = await Promise.all(
     [...byWorker].map(async ([worker, all]) => {
-      const blockFiles = all.map(({ inode, writeId }) => ({ inode, writeId }));
+      const blockFiles = all.map(({ worker: _, ...blockFile }) => blockFile);
       const result = await dispatcher.run(
-        { kind: "dropBlockFiles", blockFiles, kept: false },
+        { kind: "dropBlockFiles", blockFiles, includesDirty: false },
         { only: worker, urgent: true },
         signal,
       );
-      if (result.kind !== "dropped") return 0;
-      // Record the removal without waiting for the worker's next block report.
-      for (const { inode, writeId } of blockFiles) locations.remove(worker, inode, writeId);
-      return blockFiles.length;
+      return result.kind === "dropped" ? blockFiles.length : 0;
     }),
   );
   return dropped.reduce((sum, count) => sum + count, 0);

@@ -1,17 +1,19 @@
 /**
- * Brings one file up to a requested replica count. Persisted data is loaded in concurrent block
- * ranges spread over the workers, so the file may exceed any one worker's capacity. Progress is
- * derived from replica locations, so a retry or a new leader copies only the remainder.
+ * Brings one file up to a requested replica count. Persisted data is loaded concurrently on the owners
+ * of its stripes, so the file may exceed any one worker's capacity. Progress is derived from what the
+ * workers have, so a retry or a new leader copies only the remainder.
  */
-import { sleep } from "../../lib/clock.ts";
+import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
-import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { BlockFileCopier } from "./block-file-copier.ts";
+import { type BlockFileCopier, noTargetError } from "./block-file-copier.ts";
 import type { Locations } from "../workers/locations.ts";
-import { type BlockRange, underReplicatedRanges, type Part } from "./under-replicated-ranges.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import { allOf, type Shortfall, storedObjectOf } from "./cache-plan.ts";
+import type { Caches } from "./cached-replicas.ts";
 import { partsOf } from "./target-replicas.ts";
 
 /**
@@ -20,11 +22,13 @@ import { partsOf } from "./target-replicas.ts";
  */
 const attempts = 6;
 const retryMs = 500;
+const silentPollMs = 500;
 
-export interface FileReplicasOptions {
+export interface FileReplicasOptions extends Caches {
   readonly reader: StateReader;
   readonly locations: Locations;
-  readonly copier: Pick<BlockFileCopier, "load" | "addHolder" | "join">;
+  readonly clock: Clock;
+  readonly copier: Pick<BlockFileCopier, "planLoad" | "load" | "addHolder" | "join">;
 }
 
 /** How to replicate a file. The values come from the background job that is processing it. */
@@ -50,15 +54,12 @@ export type CopyProgressCallback = (moved: {
   readonly leftBytes: number;
 }) => void;
 
-/**
- * A unit of data that needs more replicas: a range of blocks that are in the UFS, or a whole block
- * file that is not.
- */
+/** Stripes that are in the UFS, or a whole block file that is not, with too few replicas. */
 interface Piece {
-  readonly part: Part;
-  readonly range: BlockRange | undefined;
   readonly bytes: number;
-  readonly holders: readonly WorkerId[];
+  readonly missing: number;
+  /** Adds one replica. Later ones are copied from the first instead of from the UFS. */
+  addReplica(): Promise<void>;
 }
 
 /**
@@ -75,28 +76,25 @@ export async function copyFile(
   for (let attempt = 1; ; attempt++) {
     const pieces = await piecesOf(inode, request, options);
     if (pieces.length === 0) return;
-    let left = pieces.reduce((sum, { bytes, holders }) => {
-      return sum + bytes * (replicas - holders.length);
-    }, 0);
+    let left = pieces.reduce((sum, { bytes, missing }) => sum + bytes * missing, 0);
     if (left < fewestLeft) attempt = 1;
     fewestLeft = Math.min(left, fewestLeft);
     onProgress({ bytes: 0, leftBytes: Math.ceil(left / replicas) });
-    const targets = new Set<WorkerId>();
     try {
-      await runConcurrently(pieces, request.tryAcquireSlot, (piece) =>
-        copyPiece(inode, piece, request, options, (worker) => {
-          if (piece.part.isStored) targets.add(worker);
+      await runConcurrently(pieces, request.tryAcquireSlot, async (piece) => {
+        for (let i = 0; i < piece.missing; i++) {
+          await request.rateLimit(piece.bytes);
+          await piece.addReplica();
           left -= piece.bytes;
           onProgress({ bytes: piece.bytes, leftBytes: Math.ceil(left / replicas) });
-        }),
-      );
-      // A worker joins a small file by itself. For a large one, that could outlast a range's timeout.
-      const { part } = pieces.at(-1)!;
-      if (part.size > maxJoinedBytes) {
-        await options.copier.join(inode, { ...part, holders: [...targets] }, { signal });
+        }
+      });
+      // A worker joins a small file by itself. For a large one, that could outlast a task's timeout.
+      const object = objectOf(options, inode);
+      if (object !== undefined && object.size > maxJoinedBytes) {
+        await options.copier.join(object, await options.lookup.find(allOf(object)), { signal });
       }
-      // All copies succeeded. Do not count the replicas again, because the workers may not have
-      // reported the new replicas yet.
+      // Do not count the replicas again, because a file that exceeds the caches would never end.
       return;
     } catch (thrown) {
       signal.throwIfAborted();
@@ -109,50 +107,52 @@ export async function copyFile(
   }
 }
 
-async function piecesOf(
-  inode: InodeId,
-  { replicas, includeDirty, signal }: ReplicationRequest,
-  { reader, locations, copier }: FileReplicasOptions,
-): Promise<Piece[]> {
-  const pieces: Piece[] = [];
-  for (const part of await partsOf(reader, locations, inode)) {
-    if (part.isStored) {
-      await copier.join(inode, part, { signal });
-      // A worker that has only stalled still has its blocks.
-      const wanted = { inode, part, replicas, countsSuspects: true };
-      const ranges = await underReplicatedRanges(reader, locations, wanted);
-      for (const range of ranges) {
-        pieces.push({ part, range, bytes: range.bytes, holders: range.holders });
-      }
-    } else if (includeDirty && part.holders.length < replicas) {
-      pieces.push({ part, range: undefined, bytes: part.size, holders: part.holders });
-    }
-  }
-  return pieces;
+function objectOf({ reader }: FileReplicasOptions, inode: InodeId) {
+  const file = inodeOf(reader, inode);
+  return file && storedObjectOf(file);
 }
 
-/**
- * Creates the missing replicas of a block range or block file one at a time, so that later replicas
- * are copied from the first instead of from the UFS.
- */
-async function copyPiece(
+async function piecesOf(
   inode: InodeId,
-  { part, range, bytes, holders: before }: Piece,
-  { replicas, rateLimit, bytesPerSecond, signal }: ReplicationRequest,
-  { copier }: FileReplicasOptions,
-  done: (worker: WorkerId) => void,
-): Promise<void> {
-  const holders = [...before];
-  while (holders.length < replicas) {
-    await rateLimit(bytes);
-    const copyOptions = { bytesPerSecond, signal };
-    const worker =
-      range === undefined
-        ? await copier.addHolder(inode, { ...part, holders }, copyOptions)
-        : await copier.load(inode, part, { ...range, holders }, copyOptions);
-    holders.push(worker);
-    done(worker);
+  { replicas, includeDirty, bytesPerSecond, signal }: ReplicationRequest,
+  options: FileReplicasOptions,
+): Promise<Piece[]> {
+  const { reader, locations, lookup, copier, clock } = options;
+  const limits = { bytesPerSecond, signal };
+  const pieces: Piece[] = [];
+  for (const part of includeDirty ? await partsOf(reader, locations, inode) : []) {
+    const holders = [...part.holders];
+    const addReplica = async () => {
+      holders.push(await copier.addHolder(inode, { ...part, holders }, limits));
+    };
+    const missing = replicas - holders.length;
+    if (missing > 0) pieces.push({ bytes: part.size, missing, addReplica });
   }
+  const object = objectOf(options, inode);
+  if (object === undefined) return pieces;
+  let shortfall: Shortfall | undefined;
+  while (shortfall === undefined) {
+    signal.throwIfAborted();
+    const cached = await lookup.find(allOf(object));
+    shortfall = await copier.planLoad(object, cached, replicas);
+    if (shortfall === undefined) await sleepOn(clock, silentPollMs, signal);
+    else await copier.join(object, cached, limits);
+  }
+  for (const { stripes, bytes, targets, ...piece } of shortfall.pieces) {
+    const [holders, left] = [[...piece.holders], [...targets]];
+    const addReplica = async () => {
+      const target = left.shift()!;
+      await copier.load(object, { stripes, bytes, holders: [...holders] }, target, limits);
+      holders.push(target);
+    };
+    pieces.push({ bytes, missing: targets.length, addReplica });
+  }
+  if (shortfall.isShort) {
+    // This comes last, so that the other copies start first.
+    const addReplica = () => Promise.reject(noTargetError(object));
+    pieces.push({ bytes: 0, missing: 1, addReplica });
+  }
+  return pieces;
 }
 
 /** Processes the pieces with as much concurrency as is available. Stops at the first error. */

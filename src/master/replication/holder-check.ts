@@ -6,8 +6,8 @@
  *
  * Invariants
  * 1. A missing replica is at first only a suspect. It counts as lost once a complete block report
- *    created later also lacks it. Workers receive data before it is committed, so the later report
- *    would list the replica if the worker still had it.
+ *    created later also lacks it. Workers receive data before it is committed, and the worker is
+ *    asked for the replica, so the later report would list it if the worker still had it.
  * 2. Only finished writes are checked, because their data is never sent again.
  * 3. A damaged replica is retained unless a reachable holder has a complete one or lineage can
  *    recompute it. Two damaged replicas may together contain all the data.
@@ -24,15 +24,16 @@ import {
   clusterOf,
   blockFileOf,
   inodeOf,
-  isKept,
+  isHolder,
   liveHoldersOf,
   workersOf,
+  writerLeaseOf,
 } from "../state/core/queries.ts";
 import type { SizedBlockFile } from "./block-file-copier.ts";
 import { heldBlockFilesPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
-import type { Heartbeat, ReportProgress, WorkerRegistry } from "../workers/registry.ts";
+import type { Heartbeat, WorkerRegistry } from "../workers/registry.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
@@ -191,7 +192,7 @@ export class HolderCheck {
       );
       const progress = registry.reportProgressOf(worker);
       if (progress?.generation !== check.generation) return;
-      for (const blockFile of page) this.#suspect(worker, blockFile, check, progress);
+      for (const blockFile of page) this.#suspect(worker, blockFile, check);
       if (page.length < pageSize) {
         check.after = undefined;
         check.walkAtMs = clock.monotonicMs() + walkEveryMs;
@@ -211,22 +212,16 @@ export class HolderCheck {
     if (beat.full || check === undefined || progress?.generation !== check.generation) return;
     for (const blockFile of [...beat.removed, ...beat.changed]) {
       if (check.suspects.size >= maxSuspects) return;
-      this.#suspect(beat.worker, blockFile, check, progress);
+      this.#suspect(beat.worker, blockFile, check);
     }
   }
 
-  #suspect(
-    worker: WorkerId,
-    blockFile: BlockFileName,
-    check: Check,
-    progress: ReportProgress,
-  ): void {
+  #suspect(worker: WorkerId, blockFile: BlockFileName, check: Check): void {
     const { inode, writeId } = blockFile;
     const name = `${inode}.${writeId}`;
     if (check.suspects.has(name) || !this.#isMissing(worker, blockFile)) return;
-    // The worker's next report may have been created before the replica was written, so only the
-    // report after that can confirm the loss.
-    check.suspects.set(name, { inode, writeId, decidedBy: progress.nextSequence + 1 });
+    const decidedBy = this.#options.registry.askFor(worker, blockFile);
+    check.suspects.set(name, { inode, writeId, decidedBy });
   }
 
   /**
@@ -235,11 +230,11 @@ export class HolderCheck {
    */
   #isMissing(worker: WorkerId, { inode, writeId }: BlockFileName): boolean {
     const { reader, locations } = this.#options;
-    if (!isKept(reader, { worker, inode, writeId })) return false;
+    if (!isHolder(reader, { worker, inode, writeId })) return false;
     const { size } = blockFileOf(reader, inode, writeId)!;
     if (locations.holds(worker, { inode, writeId }, size, clusterOf(reader)!.blockSizeBytes)) {
       return false;
     }
-    return inodeOf(reader, inode)?.lease?.writeId !== writeId;
+    return writerLeaseOf(reader, { inode, writeId }) === undefined;
   }
 }

@@ -8,11 +8,12 @@
  * 1. Only cached replicas are dropped, never dirty ones.
  * 2. Directories are loaded from the UFS only if they are pinned. A minimum replica count applies
  *    only to files whose metadata is already loaded.
+ * 3. The scans for dirty data make no `CacheLookup`.
  */
 import { linkAbort, withTimeout } from "../../lib/abort.ts";
 import { sleepOn } from "../../lib/clock.ts";
 import { toWeirError } from "../../lib/errors.ts";
-import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../rpc/protocol/path-policy.ts";
 import type { StateEvent } from "../state/core/context.ts";
@@ -20,7 +21,6 @@ import type { Inode } from "../state/core/model.ts";
 import { isInodeUnused } from "../state/content/block-files.ts";
 import { bitOf } from "../state/policies/path-policies.ts";
 import {
-  clusterOf,
   inodeOf,
   isReachable,
   acceptsNewReplicas,
@@ -28,7 +28,9 @@ import {
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
-import { type CachedReplica, replicasToFree } from "./cached-replicas.ts";
+import { maxBulkFileBytes } from "../../rpc/protocol/bulk-reads.ts";
+import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
+import { allOf, type CachedReplica, type StoredObject, storedObjectOf } from "./cache-plan.ts";
 import { BlockFileCopier, type CopierOptions } from "./block-file-copier.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { filesHeldBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
@@ -36,6 +38,7 @@ import { runRateLimitedDrains } from "./rate-limited-drains.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
 import {
   minOf,
+  type Part,
   partsOf,
   replicaPolicyOf,
   type TargetReplicas,
@@ -43,7 +46,8 @@ import {
   wholeReplicas,
 } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
-import type { Part } from "./under-replicated-ranges.ts";
+import { runZoneRepair } from "./zone-repair.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 /**
  * After each full scan, the replicator pauses for as long as the scan took, within these bounds.
@@ -53,11 +57,14 @@ const longestRestMs = 60_000;
 /** Throttles scans to 5,000 entries per second. */
 const namesPerPage = 500;
 const pagePauseMs = 100;
+/** How far beyond its homes a small file is looked for, to find stand-ins and previous owners. */
+const strayRanks = 2;
 const loadTimeoutMs = 60_000;
 /** Maximum number of under-replicated files remembered for reporting. */
 const maxShort = 10_000;
 
 export interface ReplicatorOptions extends CopierOptions {
+  readonly lookup: Pick<CacheLookup, "find">;
   /** Asks workers to drop replicas. */
   readonly drop: (replicas: readonly CachedReplica[], signal: AbortSignal) => Promise<number>;
   /** Loads a directory's entries from the UFS. */
@@ -71,7 +78,14 @@ export interface ReplicatorOptions extends CopierOptions {
 }
 
 type Policies = ReturnType<typeof replicaPolicyOf>;
-type Files = AsyncGenerator<{ readonly node: Inode; readonly policies: Policies }, void>;
+type Files = AsyncGenerator<ScannedFile, void>;
+
+interface ScannedFile {
+  readonly node: Inode;
+  readonly policies: Policies;
+  /** Set if the file has a UFS object whose replicas are to be checked. */
+  readonly stored?: { readonly object: StoredObject; readonly cached: CachedObject };
+}
 
 /** An under-replicated file. */
 export interface UnderReplicatedFile {
@@ -98,6 +112,7 @@ export class Replicator {
       filesOf: (worker) => this.#heldBy(worker),
       take: (inode) => this.#takeOver(inode),
     });
+    void runZoneRepair({ ...options, copier: this.copier });
     const { clock } = options;
     void repeatWhileLeading(options, {
       operation: "Cannot maintain replicas",
@@ -119,7 +134,8 @@ export class Replicator {
   /** Handles the events of an applied log entry. */
   applied(events: readonly StateEvent[]): void {
     for (const event of events) {
-      if (event.kind === "policyChanged") this.#urgent.push(() => this.#below(event.inode));
+      if (event.kind === "policyChanged")
+        this.#urgent.push(() => this.#lookedUp(this.#below(event.inode)));
       else if (
         event.kind === "workerLost" ||
         event.kind === "workerSuspect" ||
@@ -144,7 +160,7 @@ export class Replicator {
   async #round(): Promise<void> {
     this.#holdersAtMs = 0;
     await this.#runUrgent();
-    for await (const file of this.#all()) {
+    for await (const file of this.#lookedUp(this.#all())) {
       await this.#reconcile(file);
       await this.#runUrgent();
     }
@@ -165,17 +181,48 @@ export class Replicator {
     }
   }
 
+  /** Adds what the workers cache of each file, a page at a time. */
+  async *#lookedUp(files: Files): Files {
+    const page: ScannedFile[] = [];
+    const flush = () => Promise.all(page.splice(0).map((file) => this.#lookUp(file)));
+    let dueMs = 0;
+    for await (const file of files) {
+      // Loading directories can make a page slow, and urgent scans run only between files.
+      const nowMs = this.#options.clock.monotonicMs();
+      if (page.push(file) === 1) dueMs = nowMs + pagePauseMs;
+      if (page.length === namesPerPage || nowMs >= dueMs) yield* await flush();
+    }
+    yield* await flush();
+  }
+
+  async #lookUp(file: ScannedFile): Promise<ScannedFile> {
+    const { lookup, plan, wallTime, isInformed } = this.#options;
+    const object = storedObjectOf(file.node);
+    const { stored: min, max, medium } = targetReplicas(file.policies, file.node, wallTime());
+    // A worker that is still scanning its tiers does not know what it has.
+    if (object === undefined || (min === 0 && max === undefined) || !isInformed()) return file;
+    // There can be very many small files, so ask all workers only if one is missing in its homes.
+    if (max === undefined && object.size <= maxBulkFileBytes) {
+      const homes = new Set([...object.lastHolders, ...plan().homesOf(object, min + strayRanks)]);
+      const cached = await lookup.find(allOf(object), [...homes]);
+      const { pieces } = await this.copier.shortfallOf(object, cached, { min, medium });
+      if (pieces.length === 0) return { ...file, stored: { object, cached } };
+    }
+    return { ...file, stored: { object, cached: await lookup.find(allOf(object)) } };
+  }
+
   /** Yields every file covered by a pin or replication policy. */
   async *#all(): Files {
     const { reader } = this.#options;
     const { pins = 0, transfers = 0 } = treeOf(reader) ?? {};
     if (pins + transfers === 0) return;
-    for (let after: InodeId | undefined, isLast = false; !isLast; ) {
-      const { policies, more } = await policiesPage(reader, { after, limit: namesPerPage });
+    const pages = pagesOf(
+      (after?: InodeId) => policiesPage(reader, { after, limit: namesPerPage }),
+      ({ policies, more }) => (more ? policies.at(-1)?.inode : undefined),
+    );
+    for await (const { policies } of pages) {
       for (const { inode, policy } of policies)
         if (affectsReplicas(policy)) yield* this.#below(inode);
-      after = policies[policies.length - 1]?.inode;
-      isLast = !more;
     }
   }
 
@@ -281,11 +328,11 @@ export class Replicator {
     }).length;
   }
 
-  async #reconcile({ node: { id }, policies }: { node: Inode; policies: Policies }): Promise<void> {
-    const { reader, locations, drop, leaderTerm, wallTime, isInformed } = this.#options;
+  async #reconcile({ node: { id }, policies, stored }: ScannedFile): Promise<void> {
+    const { reader, locations, drop, plan, leaderTerm, wallTime, isInformed } = this.#options;
     const parts = await partsOf(reader, locations, id);
     const inode = inodeOf(reader, id);
-    if (inode === undefined || isInodeUnused(inode) || parts.length === 0) return;
+    if (inode === undefined || isInodeUnused(inode) || (parts.length === 0 && !stored)) return;
     const target = targetReplicas(policies, inode, wallTime());
     let reason: string | undefined;
     for (const part of parts) {
@@ -293,14 +340,25 @@ export class Replicator {
       if (part.holders.length < min && isInformed()) {
         const reasonNow = await this.copier.copy(id, part, { min, medium: target.medium });
         reason ??= reasonNow;
-      } else if (policies.has("pin")) this.copier.joinSoon(id, part);
+      }
     }
     await this.#releaseLeaving(id, parts, target);
+    const isCurrent = stored !== undefined && stored.object.writeId === inode.source?.writeId;
+    if (isCurrent && target.stored > 0) {
+      const wanted = { min: target.stored, medium: target.medium };
+      // This comes first, because it can name all of a worker's data, and so the new copies too.
+      const strays = await this.copier.straysOf(stored.object, stored.cached, wanted);
+      if (strays.length > 0) await drop(strays, leaderTerm.signal);
+      const reasonNow = await this.copier.cache(stored.object, stored.cached, wanted);
+      reason ??= reasonNow;
+      if (policies.has("pin")) this.copier.joinSoon(stored.object, stored.cached);
+    }
     this.#short.delete(id);
     this.#nextShort.delete(id);
     if (reason !== undefined && this.#nextShort.size < maxShort) this.#nextShort.set(id, reason);
-    if (target.max === undefined) return;
-    const surplus = this.#surplusOf(inode, target.max);
+    if (!isCurrent || target.max === undefined || inode.persistence !== "persisted") return;
+    const keep = Math.max(target.max, target.stored);
+    const surplus = await plan().surplus(stored.object, stored.cached, keep);
     if (surplus.length > 0) await drop(surplus, leaderTerm.signal);
   }
 
@@ -335,30 +393,6 @@ export class Replicator {
       }));
       await propose(commands, leaderTerm.signal);
     }
-  }
-
-  /**
-   * Returns the cached replicas to drop so that at most `max` remain. Prefers incomplete replicas
-   * and those on draining workers. Dirty replicas count towards `max` but are never dropped.
-   */
-  #surplusOf(node: Inode, max: number): readonly CachedReplica[] {
-    const { reader, locations } = this.#options;
-    const left = new Map<WriteId, number>();
-    for (const { writeId } of locations.blockFilesOf(node.id)) {
-      left.set(writeId, (left.get(writeId) ?? 0) + 1);
-    }
-    const { blockSizeBytes } = clusterOf(reader)!;
-    const counts = ({ worker, inode, writeId }: CachedReplica) =>
-      acceptsNewReplicas(reader, worker) &&
-      locations.holds(worker, { inode, writeId }, node.size, blockSizeBytes);
-    return replicasToFree(reader, locations, node)
-      .sort((a, b) => Number(counts(a)) - Number(counts(b)))
-      .filter(({ writeId }) => {
-        const count = left.get(writeId)!;
-        if (count <= max) return false;
-        left.set(writeId, count - 1);
-        return true;
-      });
   }
 }
 

@@ -17,13 +17,32 @@ import {
   acceptsNewReplicas,
   liveHoldersOf,
   workerOf,
+  writerLeaseOf,
 } from "../state/core/queries.ts";
 import { hasElapsed } from "../state/policies/ttl.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
-import { type CachedReplica, replicasToFree } from "./cached-replicas.ts";
+import { allOf, type CachedReplica, storedObjectOf } from "./cache-plan.ts";
+import { type Caches, replicasToFree } from "./cached-replicas.ts";
 import { blockFilesOf } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
-import { underReplicatedRanges, type Part } from "./under-replicated-ranges.ts";
+
+/** An unpersisted block file, the unit in which dirty data is replicated. */
+export interface Part {
+  readonly writeId: WriteId;
+  readonly size: number;
+  /** Live workers that retain the data. Excludes `leaving`. */
+  readonly holders: readonly WorkerId[];
+  /**
+   * Live workers whose replica must be replaced, because they are draining or their disk is
+   * failing.
+   */
+  readonly leaving: readonly WorkerId[];
+  /**
+   * Desired number of replicas: as many as the writer requested, or as many as existed before a
+   * worker began draining, whichever is higher.
+   */
+  readonly wanted: number;
+}
 
 export interface TargetReplicas {
   /** Minimum replica counts for persisted and for unpersisted data. */
@@ -64,52 +83,39 @@ export function targetReplicas(
  * Returns a file's cached replicas in excess of its minimum replica count. They can be dropped
  * without triggering re-replication.
  */
-export function surplusReplicas(
-  reader: PointReader,
-  locations: Locations,
-  inode: Inode,
-): readonly CachedReplica[] {
-  const { stored } = targetReplicas(
-    replicaPolicyOf(reader, inode.id),
-    inode,
-    clockOf(reader).wallTime,
-  );
-  const replicas = replicasToFree(reader, locations, inode);
-  if (inode.source === undefined) return replicas.slice(stored);
-  const { writeId, size } = inode.source;
-  const retained = wholeReplicas(reader, locations, { inode: inode.id, writeId, size })
-    .filter((worker) => acceptsNewReplicas(reader, worker))
-    .slice(0, stored);
-  // If there are too few complete replicas, keep the partial replicas too, because together they
-  // may hold the whole file.
-  const isNeeded = (worker: WorkerId) => retained.length < stored || retained.includes(worker);
-  return replicas.filter((each) => each.writeId !== writeId || !isNeeded(each.worker));
+export function surplusReplicas(caches: Caches, inode: Inode): Promise<CachedReplica[]> {
+  const { reader } = caches;
+  const target = targetReplicas(replicaPolicyOf(reader, inode.id), inode, clockOf(reader).wallTime);
+  return replicasToFree(caches, inode, target.stored);
 }
 
 /**
- * Decides whether workers must keep a file cached, because a policy pins it or because it has no
- * more replicas than its minimum. If so, returns a `Pin` with the required medium, if any.
+ * Decides whether a worker must keep a file cached, because a policy pins it or because the worker
+ * is a home of its minimum replicas. If so, returns a `Pin` with the required medium, if any.
  */
-export function pinOf(reader: PointReader, locations: Locations, inode: InodeId): Pin | undefined {
+export function pinOf(
+  { reader, plan }: Pick<Caches, "reader" | "plan">,
+  inode: InodeId,
+  worker: WorkerId,
+): Pin | undefined {
   const policies = nearest(reader, inode, ["pin", "replication"]);
   const pin = policies.get("pin")?.policy.pin;
   if (pin !== undefined) return pin;
   const min = policies.get("replication")?.policy.replication?.min ?? 0;
-  if (min === 0) return undefined;
-  return locations.holderCount(inode) <= min ? { medium: undefined } : undefined;
+  const file = min === 0 ? undefined : inodeOf(reader, inode);
+  if (file === undefined) return undefined;
+  const object = storedObjectOf(file);
+  // Any worker may own stripes of a large file, and a dirty file's holders will be its last holders.
+  const isHome = !object || plan().isLarge(object) || plan().homesOf(object, min).includes(worker);
+  return isHome ? { medium: undefined } : undefined;
 }
 
-/**
- * Returns the minimum replica count for one block file, which depends on whether it is persisted.
- */
-export function minOf({ isStored, wanted }: Part, target: TargetReplicas): number {
-  return isStored ? target.stored : Math.max(target.unstored, wanted);
+/** Returns the minimum replica count for an unpersisted block file. */
+export function minOf({ wanted }: Part, target: TargetReplicas): number {
+  return Math.max(target.unstored, wanted);
 }
 
-/**
- * Returns the separately replicated parts of a file: its dirty block files and its UFS object.
- * Skips a block file that is still being written.
- */
+/** Returns a file's dirty block files, except one that is still being written. */
 export async function partsOf(
   reader: StateReader,
   locations: Locations,
@@ -119,10 +125,11 @@ export async function partsOf(
   const isInUfs = inodeOf(reader, inode)?.form === "source";
   const blockFiles = isInUfs ? [] : await blockFilesOf(reader, inode);
   const node = inodeOf(reader, inode);
-  if (node?.kind !== "file" || node.size === 0) return [];
-  const parts: Part[] = blockFiles
-    .filter(({ references, writeId }) => references > 0 && writeId !== node.lease?.writeId)
-    .filter(({ staged }) => staged === undefined)
+  // The file of a multipart upload is empty, but owns the block files of the parts.
+  if (node?.kind !== "file" || (node.size === 0 && node.upload === undefined)) return [];
+  return blockFiles
+    .filter(({ references, staged }) => references > 0 && staged === undefined)
+    .filter(({ writeId }) => writerLeaseOf(reader, { inode, writeId }) === undefined)
     .map(({ writeId, size, ...each }) => {
       const live = liveHoldersOf(reader, { ...each, size });
       const isSafe = (holder: WorkerId) => !locations.isEndangered(holder, { inode, writeId });
@@ -132,14 +139,8 @@ export async function partsOf(
       // replica count. Replicas on failing disks are left out of that count.
       const before = leaving.length === 0 ? 0 : live.filter(isSafe).length;
       const wanted = Math.max(each.wanted ?? 1, before);
-      return { writeId, size, isStored: false, holders, leaving, wanted };
+      return { writeId, size, holders, leaving, wanted };
     });
-  if (node.source === undefined) return parts;
-  const { writeId, size } = node.source;
-  const holders = wholeReplicas(reader, locations, { inode, writeId, size }).filter((holder) =>
-    acceptsNewReplicas(reader, holder),
-  );
-  return [...parts, { writeId, size, isStored: true, holders, leaving: [], wanted: 0 }];
 }
 
 /** Returns the live workers, except suspect ones, that reported a complete replica of a block file. */
@@ -161,28 +162,21 @@ export function wholeReplicas(
 
 /** Returns a file's actual and target replica counts, or undefined if it has no data. */
 export async function fileReplicas(
-  reader: StateReader,
-  locations: Locations,
+  { reader, locations, lookup, plan }: Caches & { reader: StateReader; locations: Locations },
   inode: Inode,
 ): Promise<FileReplicas | undefined> {
   const parts = await partsOf(reader, locations, inode.id);
-  if (parts.length === 0) return undefined;
+  const object = storedObjectOf(inode);
+  if (parts.length === 0 && object === undefined) return undefined;
   const wanted = targetReplicas(replicaPolicyOf(reader, inode.id), inode, clockOf(reader).wallTime);
-  const present: number[] = [];
-  for (const part of parts) {
-    // Count per block range, because partial replicas can add up to a complete one.
-    const ranges = part.isStored
-      ? await underReplicatedRanges(reader, locations, {
-          inode: inode.id,
-          part,
-          replicas: Infinity,
-        })
-      : [part];
-    for (const { holders } of ranges) present.push(holders.length);
+  let present = parts.reduce((min, { holders }) => Math.min(min, holders.length), Infinity);
+  const min = parts.reduce((max, part) => Math.max(max, minOf(part, wanted)), 0);
+  if (object === undefined) return { present, min, max: wanted.max };
+  const cached = await lookup.find(allOf(object));
+  const counted = new Set(cached.workers.filter((worker) => acceptsNewReplicas(reader, worker)));
+  for await (const stripe of plan().stripesOf(object)) {
+    present = Math.min(present, cached.holdersOf(stripe).filter((id) => counted.has(id)).length);
+    if (present === 0) break;
   }
-  return {
-    present: present.reduce((min, each) => Math.min(min, each)),
-    min: Math.max(...parts.map((part) => minOf(part, wanted))),
-    max: wanted.max,
-  };
+  return { present, min: Math.max(min, wanted.stored), max: wanted.max };
 }

@@ -18,6 +18,7 @@ import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { CallScheduler } from "../../rpc/tcp/server.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { rolesOfMethod } from "../auth/roles.ts";
+import { uidOf } from "../../rpc/protocol/namespace.ts";
 
 const controlMethods: ReadonlySet<string> = new Set<keyof typeof masterApi>([
   "status",
@@ -31,8 +32,11 @@ const controlMethods: ReadonlySet<string> = new Set<keyof typeof masterApi>([
   "keepSession",
   "closeSession",
   "directoryLeases",
+  "confirmFeed",
   "renewBlockToken",
   "workers",
+  "freshness",
+  "workerChanges",
   "reportTraffic",
 ]);
 
@@ -64,7 +68,7 @@ export function fairCalls(
       const isOfWorker = rolesOfMethod(method).every((role) => role === "worker");
       if (isOfWorker || method === "pollRelay") return undefined;
       const { caller, commands } = request as Partial<Request>;
-      const user = caller?.uid ?? (principal.kind === "token" ? principal.uid : 0);
+      const user = (caller && uidOf(caller)) ?? (principal.kind === "token" ? principal.uid : 0);
       const answersRecall = commands?.every(({ kind }) => kind === "releaseDirectories") === true;
       const cost = Math.max(1, commands?.length ?? 0, sizeCost);
       if (answersRecall || controlMethods.has(method)) {

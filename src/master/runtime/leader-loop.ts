@@ -11,8 +11,8 @@ import { type ErrorCode, hasCode, toWeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { LeaderTerm } from "./leadership.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Command } from "../../rpc/protocol/commands.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { Command, ResultOf } from "../../rpc/protocol/commands.ts";
+import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts";
 
 /** Minimum pause after a failed step. */
 const failurePauseMs = 500;
@@ -23,6 +23,17 @@ export type Propose = (
   commands: readonly Command[],
   signal: AbortSignal,
 ) => Promise<CommandResult[]>;
+
+/** Proposes one command and returns its result. `operation` is the prefix of error messages. */
+export async function execute<C extends Command>(
+  proposer: { readonly propose: Propose },
+  command: C,
+  operation: string,
+  signal: AbortSignal,
+): Promise<ResultOf<C["kind"]>> {
+  const [result] = await proposer.propose([command], signal);
+  return unwrap(result!, operation) as ResultOf<C["kind"]>;
+}
 
 /** The dependencies that most leader-only services share. */
 export interface LeaderContext {

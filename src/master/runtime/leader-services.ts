@@ -9,7 +9,11 @@ import type { StateReader } from "../metastore/types.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { AttributeLoader } from "../ufs-sync/attribute-loader.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
-import { type CachedReplica, dropReplicas } from "../replication/cached-replicas.ts";
+import { JoinedObjects } from "../writeback/joined-objects.ts";
+import { CacheLookup } from "../replication/cache-lookup.ts";
+import { type CachedReplica, CachePlan } from "../replication/cache-plan.ts";
+import { type Caches, dropReplicas } from "../replication/cached-replicas.ts";
+import { ObsoleteObjects } from "../gc/obsolete-objects.ts";
 import { Checkpoints } from "../lineage/checkpoints/checkpoints.ts";
 import { Compactor } from "../gc/compactor.ts";
 import { resync } from "../writeback/conflicts.ts";
@@ -114,12 +118,14 @@ export class LeaderServices {
   readonly ufsFreeSpace: UfsFreeSpace;
   readonly stepFailures: StepFailures;
   readonly releases = new Releases();
+  readonly obsolete: ObsoleteObjects;
+  readonly caches: Caches;
   readonly #prefetchBase: (inode: InodeId) => void;
   readonly #treeOps: TreeOps;
 
   constructor(options: LeaderServicesOptions) {
     const { config, reader, leaderTerm, clock } = options;
-    const { proposer, leadership, locations, registry, moves } = options;
+    const { proposer, leadership, registry, moves } = options;
     const propose = proposer.propose.bind(proposer);
     /** True if dirty data fills more than half of any worker's capacity. */
     const isCrowded = () =>
@@ -131,7 +137,18 @@ export class LeaderServices {
     const isSuspect = (worker: WorkerId) => workerOf(reader, worker)?.isSuspect === true;
     const dispatcher = new TaskDispatcher({ clock, registry, isLive, isSuspect, leaderTerm });
     this.dispatcher = dispatcher;
+    const responds = (worker: WorkerId) => registry.silentMs(worker) <= silentAfterMs;
+    const lookup = new CacheLookup({ reader, dispatcher, clock, responds });
+    let planned: { readonly index: number; readonly plan: CachePlan } | undefined;
+    const plan = () => {
+      const index = options.appliedIndex();
+      if (planned?.index !== index) planned = { index, plan: new CachePlan(reader) };
+      return planned.plan;
+    };
+    this.caches = { reader, lookup, plan };
+    this.obsolete = new ObsoleteObjects(options.appliedIndex());
     const shared = {
+      ...this.caches,
       ...options,
       propose,
       dispatcher,
@@ -184,7 +201,9 @@ export class LeaderServices {
     });
     this.inputs = new InputExpander({
       ...shared,
-      ...{ loader: this.loader, attributes: this.attributes, leases: this.leases },
+      loader: this.loader,
+      attributes: this.attributes,
+      leases: this.leases,
       syncIntervalMs: config.master.syncIntervalMs,
     });
     const layouts = new Layouts({
@@ -245,7 +264,9 @@ export class LeaderServices {
         // A job that cannot read its input would use up its attempts.
         for (;;) {
           const layout = await layouts.layoutOf(inode, 0, undefined, max);
-          if (!layouts.awaitsSuspect(layout) || leaderTerm.signal.aborted) return layout;
+          if (!layouts.awaitsSuspect(layout) || leaderTerm.signal.aborted) {
+            return await layouts.verified(layout);
+          }
           await sleepOn(clock, suspectPollMs, leaderTerm.signal);
         }
       },
@@ -255,7 +276,9 @@ export class LeaderServices {
     });
     void this.recovery.takeOver();
     this.#writebackDelay = new WritebackDelay({
-      ...{ reader, clock, isCrowded },
+      reader,
+      clock,
+      isCrowded,
       delayMs: config.master.writebackDelayMs,
       onDue: (op) => this.writeback.wake(op),
     });
@@ -265,12 +288,14 @@ export class LeaderServices {
         () => undefined,
       );
     };
+    const joinedObjects = new JoinedObjects({ reader, layouts, dispatcher, plan });
     this.writeback = new WritebackQueue({
       ...shared,
       pacer,
       resync: (mountId, path) =>
         resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
+      onUploaded: (layout) => joinedObjects.uploaded(layout),
       // Redact job details from a recovery error, because it is shown to every user who waits for
       // the write-back.
       recompute: (inode) =>
@@ -302,7 +327,7 @@ export class LeaderServices {
     new BlockFileCollector({ ...copying, packedLayoutOf });
     const drop = (replicas: readonly CachedReplica[], signal: AbortSignal) => {
       const limited = AbortSignal.any([signal, timeoutSignal(dropTimeoutMs)]);
-      return dropReplicas(dispatcher, locations, replicas, limited);
+      return dropReplicas(dispatcher, replicas, limited);
     };
     const now = () => {
       const wallMs = clock.wallMs();
@@ -312,12 +337,12 @@ export class LeaderServices {
     const isBacklogStuck = (mount: MountId) => this.writeback.isBacklogStuck(mount);
     new TtlExpiry({ ...shared, isBacklogStuck, drop, now });
     const targets = () =>
-      staying().map(({ id, host, tiers }) => ({
+      staying().map(({ id, host, zone, tiers }) => ({
         id,
         host,
+        zone,
         freeBytes: quotaOf(tiers) - registry.dirtyBytes(id),
         media: tiers.map(({ medium }) => medium),
-        arriving: registry.arriving(id),
       }));
     const loadAttributes = this.attributes.load;
     this.bulkLoader = new BulkLoader({ ...shared, layouts, loadAttributes, targets });
@@ -341,7 +366,11 @@ export class LeaderServices {
       loadAttributes: this.attributes.load,
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
-          ...{ ...shared, drop, load, isInformed, onStepFailure },
+          ...shared,
+          drop,
+          load,
+          isInformed,
+          onStepFailure,
           loadAttributes: this.attributes.load,
           copier,
           bulkLoader: this.bulkLoader,
@@ -414,6 +443,7 @@ export class LeaderServices {
     this.#treeOps.applied(events);
     this.replicas.applied(events);
     this.releases.applied(events);
+    this.obsolete.applied(events, index);
     this.checkpoints.applied(events);
     this.recovery.applied(events);
     for (const event of events) {
@@ -433,7 +463,9 @@ export function jobHosts(reader: StateReader, registry: WorkerRegistry): JobHost
   return workersOf(reader)
     .filter(({ id }) => acceptsNewReplicas(reader, id) && registry.silentMs(id) < silentAfterMs)
     .map(({ id }) => ({
-      ...{ id, slots: registry.jobSlots(id), ...registry.jobAbilities(id) },
+      id,
+      slots: registry.jobSlots(id),
+      ...registry.jobAbilities(id),
       mountPoint: registry.jobMountPoint(id),
     }))
     .filter(({ slots }) => slots > 0);

@@ -6,6 +6,7 @@
  * 1. Entries are applied in order, exactly once. Every kind of entry advances the applied index.
  * 2. No other code changes the replicated state.
  */
+import { assert, setAssertionHandler } from "../../lib/assert.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { Entry } from "../../raft/types.ts";
@@ -149,6 +150,7 @@ export class MachineHost implements StateMachineHost {
     { index, term, hash, isFiles }: SnapshotMeta,
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<void> {
+    assert(index > this.appliedIndex, "a snapshot replaces a newer state");
     if (isFiles === true) await this.#metastore.installFiles(index, term, chunks, hash);
     else await this.#metastore.install(index, term, rowsOf(chunks), hash);
     this.#appliedTerm = term;
@@ -174,6 +176,8 @@ export class MachineHost implements StateMachineHost {
 
 /** Runs a step of applying an entry. A failure ends the master, so its error names the entry. */
 function naming<T>({ index, term }: Entry, step: () => T): T {
+  // Let a failed assertion get here too. The state machine catches nothing but its refusals.
+  const handler = setAssertionHandler(undefined);
   try {
     return step();
   } catch (cause) {
@@ -184,6 +188,8 @@ function naming<T>({ index, term }: Entry, step: () => T): T {
       `Cannot apply log entry ${index} of term ${term}: ${message}. ${hint}`,
       { cause },
     );
+  } finally {
+    setAssertionHandler(handler);
   }
 }
 

@@ -14,10 +14,15 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { type InodeId, maxCommandsPerEntry, type Position, type SessionId } from "../../lib/ids.ts";
+import { type InodeId, maxCommandsPerEntry, type Position } from "../../lib/ids.ts";
 import { encode } from "../../lib/codec/schema.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import { type Command, type Request, entryPayload } from "../../rpc/protocol/commands.ts";
+import {
+  type Command,
+  entryPayload,
+  ownRequest,
+  type Request,
+} from "../../rpc/protocol/commands.ts";
 import type { AppliedEvent } from "./machine-host.ts";
 import type { Leadership } from "./leadership.ts";
 import { abortError } from "./signals.ts";
@@ -50,6 +55,8 @@ export interface Outcome {
   readonly results: readonly CommandResult[];
   /** The part of its row budget that the request used. */
   readonly rows: number;
+  /** Whether the results come from the response cache. This request's commands did not run. */
+  readonly isReplay: boolean;
 }
 
 /** A proposed entry whose outcome is not known yet. */
@@ -213,12 +220,17 @@ export class Proposer {
     entry.requests.forEach((waiting, i) => {
       const recalls = applied.blockedBy?.[i];
       const postponedMs = applied.postponedMs?.[i];
-      const { positions, results, rows } = applied;
+      const outcome = {
+        position: applied.positions[i]!,
+        results: applied.results[i]!,
+        rows: applied.rows[i]!,
+        isReplay: applied.replayed[i]!,
+      };
       const repeat = () => this.#repeat(waiting, term, postponedMs);
       if (recalls !== undefined)
         void Promise.resolve(this.#options.untilAnswered?.(recalls)).then(repeat);
       else if (postponedMs !== undefined) this.#clock.after(postponedMs, repeat);
-      else waiting.resolve({ position: positions[i]!, results: results[i]!, rows: rows[i]! });
+      else waiting.resolve(outcome);
     });
   }
 
@@ -363,9 +375,4 @@ export class Proposer {
       for (const waiting of group) waiting.reject(rejection);
     }
   }
-}
-
-/** Builds a request for commands that the leader issues itself, outside any client session. */
-export function ownRequest(commands: readonly Command[]): Request {
-  return { session: 0 as SessionId, sequence: 0, acknowledgedBelow: 0, atomic: false, commands };
 }

@@ -1,8 +1,7 @@
 /** Closes the sessions, and revokes the write leases, of clients that have stopped responding. */
 import { batchesOf } from "../../lib/collections/batches.ts";
-import type { SessionId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import { recalledPage, sessionsPage } from "../reads/listings.ts";
+import { recalledPage, sessionPages } from "../reads/listings.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Leadership } from "../runtime/leadership.ts";
 import type { Session } from "../state/core/model.ts";
@@ -28,9 +27,7 @@ export async function closeExpiredSessions(context: ExpiryContext): Promise<void
   const now = leadership.clusterTimeMs();
   const isExpired = (session: Session | undefined) =>
     session !== undefined && (session.closing || session.expiresAtMs <= now);
-  let after: SessionId | undefined;
-  for (;;) {
-    const page = await sessionsPage(reader, { after, limit: pageLimit });
+  for await (const page of sessionPages(reader, pageLimit)) {
     const expired = page.filter(({ session }) => isExpired(session)).map(({ id }) => id);
     for (const ids of batchesOf(expired, sessionsPerEntry)) {
       // Recheck: a session may have been renewed while earlier batches were closed.
@@ -40,8 +37,6 @@ export async function closeExpiredSessions(context: ExpiryContext): Promise<void
         leaderTerm.signal,
       );
     }
-    if (page.length < pageLimit) return;
-    after = page[page.length - 1]!.id;
   }
 }
 

@@ -15,32 +15,9 @@
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { Command, EntryPayload, CommandOf, Request } from "../../rpc/protocol/commands.ts";
+import type { Command, EntryPayload, Request } from "../../rpc/protocol/commands.ts";
 import { plausibleTime } from "./namespace/times.ts";
 import { isLater } from "../../rpc/inode-rules/relatime.ts";
-import { ufsAttempt } from "./writeback/base-versions.ts";
-import { dismissConflicts, ufsConflict } from "./writeback/conflicts.ts";
-import {
-  commit,
-  lease,
-  persist,
-  punch,
-  release,
-  releaseLease,
-  truncate,
-  retain,
-  revert,
-} from "./content/commands.ts";
-import { createFile } from "./content/create-file.ts";
-import { releaseInodes, reserveInodes } from "./sessions/reservations.ts";
-import { clearExtentsStep } from "./content/truncation.ts";
-import { compactContent, endCompaction, startCompaction } from "./content/compaction.ts";
-import { endBlockFileGc, moveExtents, startBlockFileGc } from "./content/block-file-gc.ts";
-import { lowerHeight } from "./namespace/heights.ts";
-import { publish } from "./namespace/publish.ts";
-import { endDraft } from "./writeback/drafts.ts";
-import { fenceLease } from "./content/leases.ts";
-import { endLockWait, lock, unlock } from "./locks/locks.ts";
 import {
   ChangeNotes,
   type Changes,
@@ -49,99 +26,32 @@ import {
   type StateEvent,
   type TransactionalState,
 } from "./core/context.ts";
-import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
-import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./policies/data-policies.ts";
 import { Depths } from "./namespace/depths.ts";
 import { clockKey } from "./core/keys.ts";
 import { overBudget, RowBudget } from "./core/row-budget.ts";
-import {
-  acceptOutputs,
-  commitAttempt,
-  failAttempt,
-  resetLineage,
-  startAttempt,
-} from "./lineage/attempt-commands.ts";
-import {
-  configureLineage,
-  deleteLineage,
-  invalidateLineage,
-  recordLineage,
-} from "./lineage/commands.ts";
-import { inheritOutputRights } from "./lineage/output-rights.ts";
-import { stepOutputs } from "./lineage/output-work.ts";
-import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
-import { loadPage } from "./mounts/load-commands.ts";
-import { abortUpload, putPart, reapUpload, startUpload } from "./multipart/commands.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
-import {
-  bootstrap,
-  mount,
-  refuseCommand,
-  unmount,
-  updateMount,
-  markRestored,
-} from "./mounts/commands.ts";
-import { recordDisks } from "./mounts/disks.ts";
-import { create, link, rename, setAttributes } from "./namespace/commands.ts";
-import { markPrefixes } from "./writeback/markers.ts";
-import { putMarker, rmdirAndPrune, unlinkAndPrune } from "./namespace/implicit-directories.ts";
-import { loadAttributes } from "./mounts/pending-attributes.ts";
 import { clockOf, clusterOf } from "./core/queries.ts";
-import { reapGarbage, reapTrash } from "./namespace/reap-commands.ts";
-import { closeSession, openSession, resumeSession, touchSessions } from "./sessions/commands.ts";
 import { admit, cacheResponse } from "./sessions/session-table.ts";
-import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-ops/commands.ts";
-import { deleteTree } from "./tree-ops/removal.ts";
-import {
-  discardWriteback,
-  filesRemoved,
-  retryWriteback,
-  ufsDone,
-  ufsFailed,
-} from "./writeback/completion.ts";
-import { clearPathPolicy, setPathPolicy } from "./policies/commands.ts";
-import { limitedCommands, requireQuotas } from "./quotas/quotas.ts";
-import { expire, setTtlClock } from "./policies/ttl-commands.ts";
+import { requireQuotas } from "./quotas/quotas.ts";
 import { UsageLedger } from "./quotas/usage-ledger.ts";
-import { touchAtimes } from "./namespace/times.ts";
-import {
-  addHolder,
-  drainWorker,
-  forgetWorker,
-  holderGone,
-  registerWorker,
-  workerLost,
-  workerSuspect,
-} from "./worker-commands.ts";
-import { addToken, addUser, removeUser, revokeToken } from "./access/users.ts";
-import { removeXattr, setXattr } from "./access/xattr-commands.ts";
 
 export type { StateEvent, TransactionalState } from "./core/context.ts";
-export { rangesOf } from "./ranges.ts";
-import { finishStaging, forgetStaging, startStaging } from "./writeback/staging.ts";
-import { addressedInodes, hiddenReason, isHidden } from "./access/visibility.ts";
+import { hiddenReason, isHidden } from "./access/visibility.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
-import { endTreeContention, markContended, recallsFor } from "./directory-leases/claims.ts";
-import {
-  acquireDirectories,
-  endDirectoryLeases,
-  grantDirectory,
-  recallDirectories,
-  recordRecalls,
-  releaseDirectories,
-  revokeDirectories,
-  affectsCreates,
-  leaseCreated,
-  recallMoved,
-  recallRedeclared,
-  reviewOwnLeases,
-} from "./directory-leases/commands.ts";
+import { endTreeContention, markContended, mayHaveBans } from "./directory-leases/bans.ts";
+import { recallsFor } from "./directory-leases/claims.ts";
+import { recordRecalls, reviewOwnLeases } from "./directory-leases/commands.ts";
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
-import { setProperties } from "./writeback/properties.ts";
+import { conflictsOf, recallUsers } from "./directory-leases/user-recalls.ts";
 import { changedNames, forgetRecentTimes, postponementMs } from "./writeback/recent-objects.ts";
 import { requireNoReservation } from "./writeback/reserved-entries.ts";
-import { unlinkConditionally } from "./writeback/conditional-writes.ts";
+import { descriptorOf, entriesOf, targetsOf } from "./command-table.ts";
+import { RangePlan } from "./ranges.ts";
+import type { PointReader, ScanRange } from "../metastore/types.ts";
+import { admins } from "../auth/roles.ts";
+import { requireSuperuser } from "./access/permissions.ts";
+import { inodeOfTarget } from "./core/targets.ts";
 
 /** The outcome of a log entry. The lists follow the order of its requests. */
 export interface AppliedEntry {
@@ -163,6 +73,23 @@ export interface AppliedEntry {
   /** The inodes and directory entries that changed, to be published on the change feed. */
   readonly changes: Changes;
   readonly events: readonly StateEvent[];
+}
+
+/** Returns the ranges to load before `applyEntry`. All earlier entries must have been applied. */
+export function rangesOf({ requests }: EntryPayload, reader: PointReader): readonly ScanRange[] {
+  if (!requests.some(({ commands }) => commands.some((each) => descriptorOf(each).scan))) return [];
+  const plan = new RangePlan(reader, requests);
+  for (const { commands, session } of requests) {
+    for (const command of commands) {
+      const { scan, addsExtents, targets } = descriptorOf(command);
+      (scan ?? addsExtents)?.(plan, command, session);
+      plan.passed(
+        command,
+        targets(command).filter((target) => typeof target === "number"),
+      );
+    }
+  }
+  return plan.ranges;
 }
 
 /**
@@ -269,6 +196,10 @@ function serve(scope: RequestScope, request: Request): Outcome {
   }
 }
 
+function affectsCreates(command: Command, result: CommandResult): boolean {
+  return result.ok && descriptorOf(command).affectsCreates?.(command, result) === true;
+}
+
 function forAll(commands: readonly Command[], result: CommandResult): CommandResult[] {
   return commands.map(() => result);
 }
@@ -285,14 +216,16 @@ function executeUnlessEarly(
   request: Request,
 ): CommandResult[] | Pick<Outcome, "blockedBy" | "postponedMs"> {
   const { state, notes, proposedAt } = scope;
-  const savepoint = state.savepoint();
-  const undo = markOf(scope);
+  const savepoint = savepointOf(scope);
   const eventCount = notes.events.length;
-  const results = hasOtherHolders(state, request.session)
-    ? executeUnlessLeased(scope, request)
-    : executeAll(scope, request);
+  const mayConflict =
+    hasOtherHolders(state, request.session) || mayHaveBans(state, scope.clock.clusterTimeMs);
+  const results = mayConflict ? executeUnlessLeased(scope, request) : executeAll(scope, request);
+  const written = request.commands.flatMap(
+    (each) => descriptorOf(each).writes?.(each, state) ?? [],
+  );
   const names = Array.isArray(results)
-    ? changedNames(state, request.commands, notes.events.slice(eventCount))
+    ? changedNames(state, written, notes.events.slice(eventCount))
     : [];
   const postponedMs = postponementMs(state, names, proposedAt);
   if (postponedMs === 0 || request.isOverdue === true) {
@@ -301,7 +234,6 @@ function executeUnlessEarly(
     return results;
   }
   savepoint.rollback();
-  undo();
   return { postponedMs };
 }
 
@@ -313,22 +245,22 @@ function executeUnlessLeased(
   scope: RequestScope,
   request: Request,
 ): CommandResult[] | { blockedBy: LeaseRecall[] } {
-  const savepoint = scope.state.savepoint();
-  const undo = markOf(scope);
+  const savepoint = savepointOf(scope);
   const tracker = new ClaimTracker(scope.state, request);
   const results = executeAll({ ...scope, state: tracker }, request);
   const claims = tracker.finish(results);
-  const recalls = recallsFor(scope.state, claims, request.session);
-  if (recalls.length === 0) {
-    endTreeContention(scope.state, claims);
+  const { recalls, users } = conflictsOf(scope.state, claims, request.session);
+  const context = contextOf(scope, request, 0);
+  const intrusions = tracker.intrusions(context.clusterTimeMs);
+  recalls.push(...recallsFor(scope.state, intrusions, undefined));
+  if (recalls.length === 0 && users.length === 0) {
+    endTreeContention(context, claims);
     savepoint.commit();
     return results;
   }
   savepoint.rollback();
-  undo();
-  const context = contextOf(scope, request, 0);
-  markContended(context, claims);
-  return { blockedBy: recordRecalls(context, recalls) };
+  markContended(context, claims.concat(intrusions));
+  return { blockedBy: [...recallUsers(context, users), ...recordRecalls(context, recalls)] };
 }
 
 function executeAll(scope: RequestScope, request: Request): CommandResult[] {
@@ -336,46 +268,40 @@ function executeAll(scope: RequestScope, request: Request): CommandResult[] {
   scope.meter.budget = budget;
   if (request.atomic) return executeAtomic(scope, request, budget);
   if (budget === undefined) return executeEach(scope, request, undefined);
-  const savepoint = scope.state.savepoint();
-  const undo = markOf(scope);
+  const savepoint = savepointOf(scope);
   const results = executeEach(scope, request, budget);
   if (!budget.isExceeded) {
     savepoint.commit();
     return results;
   }
   savepoint.rollback();
-  undo();
   return forAll(request.commands, { ok: false, ...overBudget });
 }
 
-/** Commands that only give up what their session holds. Their work is bounded, or done in steps. */
-const cleanupCommands = new Set<Command["kind"]>([
-  "release",
-  "releaseLease",
-  "releaseInodes",
-  "releaseDirectories",
-  "unlock",
-  "endLockWait",
-  "resumeSession",
-]);
-
 /** Returns whether a request has no budget, because refusing it would leave garbage behind. */
 function isCleanup({ session, commands }: Request): boolean {
-  return session === 0 || commands.every(({ kind }) => cleanupCommands.has(kind));
+  return (
+    session === 0 || commands.every((command) => descriptorOf(command).skips?.includes("budget"))
+  );
 }
 
-/**
- * Takes a savepoint of the in-memory change list, usage totals and depth cache. Returns a function
- * that rolls them back, for use together with a metastore rollback.
- */
-function markOf({ notes, usage, depths }: RequestScope): () => void {
+/** Takes a savepoint of the metastore and of the in-memory change list, usage totals and depths. */
+function savepointOf({ state, notes, usage, depths }: RequestScope) {
+  const rows = state.savepoint();
   const [noted, charged, moved] = [notes.mark(), usage.mark(), depths.mark()];
-  return () => {
-    notes.undo(noted);
-    usage.undo(charged);
-    depths.undo(moved);
-    usage.invalidateAncestors();
-    depths.invalidateAncestors();
+  return {
+    commit: () => rows.commit(),
+    rollback({ mayHaveDirectories = true } = {}) {
+      rows.rollback();
+      notes.undo(noted);
+      usage.undo(charged);
+      depths.undo(moved);
+      if (!mayHaveDirectories) return;
+      // The inode ids of the undone directories will be reused, so drop the ancestor information
+      // cached under those ids.
+      usage.invalidateAncestors();
+      depths.invalidateAncestors();
+    },
   };
 }
 
@@ -386,29 +312,11 @@ function executeEach(
   budget: RowBudget | undefined,
 ): CommandResult[] {
   return request.commands.map((command, i) => {
-    const savepoint = scope.state.savepoint();
-    const mark = scope.notes.mark();
-    const charged = scope.usage.mark();
-    const moved = scope.depths.mark();
-    const { result, undo, afterwards } = execute(
-      contextOf(scope, request, i, budget),
-      command,
-      budget,
-    );
+    const savepoint = savepointOf(scope);
+    const context = contextOf(scope, request, i, budget);
+    const { result, undo, afterwards } = execute(context, command, budget);
     if (undo) {
-      savepoint.rollback();
-      scope.notes.undo(mark);
-      scope.usage.undo(charged);
-      scope.depths.undo(moved);
-      if (
-        command.kind === "putMarker" ||
-        (command.kind === "publish" && command.below?.[0] !== undefined)
-      ) {
-        // The rollback may have undone directories that the command created. Their inode ids will
-        // be reused, so drop the ancestor information cached under those ids.
-        scope.usage.invalidateAncestors();
-        scope.depths.invalidateAncestors();
-      }
+      savepoint.rollback({ mayHaveDirectories: entriesOf(command).some(({ below }) => below) });
       afterwards?.(contextOf(scope, request, i));
     } else {
       savepoint.commit();
@@ -423,14 +331,12 @@ function executeAtomic(
   request: Request,
   budget: RowBudget | undefined,
 ): CommandResult[] {
-  const savepoint = scope.state.savepoint();
-  const undo = markOf(scope);
+  const savepoint = savepointOf(scope);
   const results: CommandResult[] = [];
   for (const [i, command] of request.commands.entries()) {
     const { result, afterwards } = execute(contextOf(scope, request, i, budget), command, budget);
     if (!result.ok) {
       savepoint.rollback();
-      undo();
       afterwards?.(contextOf(scope, request, i));
       const detail = `command ${i} of the same request was refused: ${result.detail}`;
       const cancelled = forAll(request.commands, { ok: false, code: "Cancelled", detail });
@@ -475,18 +381,18 @@ function execute(
     if (context.blockSizeBytes === 0 && command.kind !== "bootstrap") {
       throw new Refusal("Unavailable", "the cluster has not been bootstrapped yet");
     }
-    if (context.session !== 0 && command.kind in leaderHandlers) {
+    const { apply, roles, isLimited, updatesLeases } = descriptorOf(command);
+    if (context.session !== 0 && roles === "leader") {
       throw new Refusal("NotPermitted", `only the leader proposes ${command.kind}`);
     }
     if (context.isUntrusted === true) requireVisible(context, command);
-    requireNoReservation(context, command);
-    const isLimited = context.usage.hasQuotas && limitedCommands.has(command.kind);
-    const before = isLimited ? context.usage.mark() : undefined;
-    const result = dispatch(context, command.kind, command);
+    if (context.session !== 0) requireNoReservation(context, targetsOf(command, "reservations"));
+    if (roles === admins) requireSuperuser(context);
+    const before = isLimited && context.usage.hasQuotas ? context.usage.mark() : undefined;
+    // A handler that returns a failure overwrites `ok`.
+    const result = { ok: true, ...(apply(context, command) as object) } as CommandResult;
     if (before !== undefined) requireQuotas(context, before);
-    leaseCreated(context, command, result);
-    recallMoved(context, command, result);
-    recallRedeclared(context, command, result);
+    if (result.ok) updatesLeases?.(context, command, result);
     // Some handlers catch refusals, and must not succeed after one for the budget.
     budget?.spend(0);
     return { result: result.ok ? result : refused(result), undo: false };
@@ -496,23 +402,10 @@ function execute(
   }
 }
 
-/**
- * Commands that release a lock, lease or open file. They are allowed even if the caller has since
- * lost access to the file.
- */
-const releasingCommands = new Set<Command["kind"]>([
-  "release",
-  "releaseLease",
-  "unlock",
-  "endLockWait",
-  // This command releases nothing, but needs no access check here either, because it skips the
-  // directories that the caller cannot access.
-  "acquireDirectories",
-]);
-
 function requireVisible({ state, caller }: Context, command: Command): void {
-  if (caller === undefined || releasingCommands.has(command.kind)) return;
-  if (addressedInodes(command).some((id) => isHidden(state, caller, id))) {
+  if (caller === "superuser") return;
+  const ids = new Set(targetsOf(command, "visibility").map(inodeOfTarget));
+  if ([...ids].some((id) => isHidden(state, caller, id))) {
     throw new Refusal("PermissionDenied", hiddenReason(caller));
   }
 }
@@ -523,133 +416,4 @@ function refused({ code, detail }: Pick<Refusal, "code" | "detail">): CommandRes
   // Drop a split surrogate pair, which would not survive encoding.
   const cut = detail.slice(0, maxDetailLength).replace(/\p{Surrogate}$/u, "");
   return { ok: false, code, detail: `${cut}…` };
-}
-
-/** Commands that only the leader may propose. */
-const leaderHandlers = {
-  openSession,
-  touchSessions,
-  closeSession,
-  grantDirectory,
-  recallDirectories,
-  revokeDirectories,
-  endDirectoryLeases,
-  registerWorker,
-  workerSuspect,
-  workerLost,
-  holderGone,
-  addHolder,
-  startStaging,
-  finishStaging,
-  forgetStaging,
-  markRestored,
-  loadPage,
-  loadAttributes,
-  markPrefixes,
-  ufsDone,
-  recordDisks,
-  ufsAttempt,
-  ufsConflict,
-  ufsFailed,
-  filesRemoved,
-  expandInputs,
-  dropInputs,
-  startAttempt,
-  stageOutputs,
-  fillOutputs,
-  acceptOutputs,
-  stepOutputs,
-  inheritOutputRights,
-  commitAttempt,
-  failAttempt,
-  resetLineage,
-  fenceLease,
-  reapGarbage,
-  clearExtents: clearExtentsStep,
-  startCompaction,
-  compactContent,
-  endCompaction,
-  startBlockFileGc,
-  moveExtents,
-  endBlockFileGc,
-  reapTrash,
-  reapUpload,
-  stepTreeOp,
-  expire,
-  addToken,
-  bootstrap,
-};
-
-type Handlers = {
-  readonly [K in Command["kind"]]: (context: Context, command: CommandOf<K>) => CommandResult;
-};
-
-const handlers: Handlers = {
-  create,
-  createFile,
-  reserveInodes,
-  releaseInodes,
-  link,
-  unlink: unlinkAndPrune,
-  unlinkConditionally,
-  rmdir: rmdirAndPrune,
-  deleteTree,
-  lowerHeight,
-  rename,
-  setAttributes,
-  startTreeOp,
-  startDataJob,
-  cancelTreeOp,
-  touchAtimes,
-  setXattr,
-  removeXattr,
-  setProperties,
-  setPathPolicy,
-  clearPathPolicy,
-  setTtlClock,
-  truncate,
-  punch,
-  lease,
-  commit,
-  revert,
-  endDraft,
-  publish,
-  putMarker,
-  startUpload,
-  putPart,
-  abortUpload,
-  releaseLease,
-  retain,
-  release,
-  persist,
-  lock,
-  unlock,
-  endLockWait,
-  retryWriteback,
-  dismissConflicts,
-  discardWriteback,
-  drainWorker,
-  forgetWorker,
-  mount,
-  unmount,
-  updateMount,
-  setDataPolicy,
-  deleteDataPolicy,
-  runDataPolicy,
-  recordLineage,
-  configureLineage,
-  deleteLineage,
-  invalidateLineage,
-  resumeSession,
-  acquireDirectories,
-  releaseDirectories,
-  addUser,
-  removeUser,
-  revokeToken,
-  refuseCommand,
-  ...leaderHandlers,
-};
-
-function dispatch<K extends Command["kind"]>(context: Context, kind: K, command: CommandOf<K>) {
-  return handlers[kind](context, command);
 }

@@ -31,17 +31,20 @@ import {
   parseGarbageKey,
   policyRowKey,
   retainedRange,
+  uploadPartKey,
   writebackOpKey,
   wholeInode,
   writeIdOfBlockFile,
 } from "./core/keys.ts";
-import { clearing, count, type Link } from "./core/model.ts";
+import { clearing, count, type Link, storedExtent } from "./core/model.ts";
 import { inputPage } from "./lineage/inputs.ts";
 import { maxLeasesSeen } from "./mounts/commands.ts";
-import { blockFileOf, edgeOf, inodeOf } from "./core/queries.ts";
+import { blockFileInodeOf, blockFileOf, edgeOf, inodeOf } from "./core/queries.ts";
 import { blockFilesToReap } from "./namespace/reap-commands.ts";
 import { closeStepLimit } from "./sessions/commands.ts";
 import type { BlockFileName } from "./content/block-files.ts";
+import { maxJoinedExtents, multipartPageSize, uploadPart } from "../../rpc/protocol/multipart.ts";
+import { targetsOf } from "./command-table.ts";
 
 function keyOf({ inode, writeId }: BlockFileName): string {
   return blockFileKey(inode, writeId);
@@ -53,7 +56,8 @@ export class PrefetchPlan {
   readonly #names: Link[] = [];
   readonly #inodes = new Set<InodeId>();
   readonly #blockFiles: BlockFileName[] = [];
-  readonly #garbage: string[] = [];
+  /** Other rows that the commands name. */
+  readonly #keys: string[] = [];
   /** Inodes whose locks will be released. */
   readonly #locked: InodeId[] = [];
 
@@ -66,29 +70,29 @@ export class PrefetchPlan {
   }
 
   #add(command: Command): void {
-    if ("inode" in command) this.#inodes.add(command.inode);
-    if ("parent" in command) this.#names.push(command);
-    if ("names" in command) {
-      for (const name of command.names) this.#names.push({ parent: command.directory, name });
+    for (const target of targetsOf(command)) {
+      if (typeof target === "number") this.#inodes.add(target);
+      else this.#names.push(target);
     }
     if ("blockFiles" in command) for (const each of command.blockFiles) this.#addBlockFile(each);
-    if (command.kind === "rename") {
-      const { sourceParent, sourceName, targetParent, targetName } = command;
-      this.#names.push({ parent: sourceParent, name: sourceName });
-      this.#names.push({ parent: targetParent, name: targetName });
-    } else if (command.kind === "lowerHeight") {
-      const below = command.below.slice(0, maxLoweredDirectories);
-      for (const inode of [command.directory, ...below]) this.#inodes.add(inode);
+    if (command.kind === "lowerHeight") {
+      for (const inode of command.below.slice(0, maxLoweredDirectories)) this.#inodes.add(inode);
     } else if (command.kind === "moveExtents") {
       const from = new Set(command.extents.map(({ writeId }) => writeId));
       for (const writeId of from) this.#blockFiles.push({ inode: command.inode, writeId });
-    } else if (command.kind === "expandInputs") {
-      for (const { inode } of command.files) this.#inodes.add(inode);
+    } else if (command.kind === "joinParts") {
+      for (const { number, inode } of command.parts.slice(0, maxJoinedExtents)) {
+        this.#inodes.add(inode);
+        this.#keys.push(uploadPartKey(command.upload, number));
+      }
+    } else if (command.kind === "reapUpload") {
+      for (const number of command.numbers.slice(0, multipartPageSize)) {
+        this.#keys.push(uploadPartKey(command.upload, number));
+      }
+    } else if (command.kind === "clearExtents") {
+      this.#keys.push(clearingKey(command.inode, command.generation));
     } else if (command.kind === "touchAtimes") {
       for (const { inode } of command.reads) this.#inodes.add(inode);
-    } else if (command.kind === "loadPage") {
-      const listed = [...command.entries, ...(command.missing ?? [])];
-      for (const { name } of listed) this.#names.push({ parent: command.directory, name });
     } else if (command.kind === "reapGarbage") {
       for (const key of command.keys) this.#addGarbage(key);
     }
@@ -102,7 +106,7 @@ export class PrefetchPlan {
   #addGarbage(key: string): void {
     const garbage = parseGarbageKey(key);
     if (garbage === undefined) return;
-    this.#garbage.push(key);
+    this.#keys.push(key);
     if (garbage.writeId === wholeInode) this.#inodes.add(garbage.inode);
     else this.#addBlockFile(garbage);
   }
@@ -113,7 +117,7 @@ export class PrefetchPlan {
    */
   named(): string[] {
     return [
-      ...this.#garbage,
+      ...this.#keys,
       ...this.#names.map(({ parent, name }) => edgeKey(parent, name)),
       ...Array.from(this.#inodes, inodeKey),
       ...this.#blockFiles.map(keyOf),
@@ -133,7 +137,9 @@ export class PrefetchPlan {
       const child = edgeOf(state, parent, name)?.child;
       if (child !== undefined) this.#inodes.add(child);
     }
+    const joined = this.#commands.flatMap((command) => firstExtentsOf(state, command));
     yield [
+      ...joined.map(({ key }) => key),
       ...Array.from(this.#inodes, inodeKey),
       ...this.#blockFiles.slice(known).map(keyOf),
       ...this.#locked.map(lockKey),
@@ -141,6 +147,10 @@ export class PrefetchPlan {
       ...this.#commands.flatMap((command) => movedBy(state, command)),
     ];
     yield [
+      ...joined.flatMap(({ file, key }) => {
+        const extent = state.read(storedExtent, key);
+        return extent === undefined ? [] : blockFileKey(file, extent.writeId);
+      }),
       ...Array.from(this.#inodes, (inode) => relatedKeys(state, inode)).flat(),
       ...this.#blockFiles.flatMap(({ inode, writeId }) => {
         const holders = blockFileOf(state, inode, writeId)?.holders ?? [];
@@ -177,16 +187,31 @@ export class PrefetchPlan {
       const last = state.read(count, inputGarbageKey(command.manifest)) ?? 0;
       const files = state.read(inputPage, inputPageKey(command.manifest, last)) ?? [];
       for (const { inode } of files) this.#inodes.add(inode);
+    } else if (command.kind === "reapUpload") {
+      for (const number of command.numbers.slice(0, multipartPageSize)) {
+        const part = state.read(uploadPart, uploadPartKey(command.upload, number));
+        if (part !== undefined) this.#inodes.add(part.inode);
+      }
     } else if (command.kind === "clearExtents") {
       const { inode, generation } = command;
+      const file = inodeOf(state, inode);
       const from = state.read(clearing, clearingKey(inode, generation))?.from;
-      if (from === undefined || inodeOf(state, inode) === undefined) return;
+      if (from === undefined || file === undefined) return;
       const extents = state.scan(clearingStep({ inode, generation, from })).map(decodeExtent);
       for (const writeId of new Set(extents.map((each) => each.writeId))) {
-        this.#blockFiles.push({ inode, writeId });
+        this.#blockFiles.push({ inode: blockFileInodeOf(file), writeId });
       }
     }
   }
+}
+
+/** Returns the key of the first extent of each part that a `joinParts` command names. */
+function firstExtentsOf(reader: PointReader, command: Command): { file: InodeId; key: string }[] {
+  if (command.kind !== "joinParts") return [];
+  return command.parts.slice(0, maxJoinedExtents).flatMap(({ inode }) => {
+    const part = inodeOf(reader, inode);
+    return part === undefined ? [] : { file: command.inode, key: extentKey(part, 0) };
+  });
 }
 
 /** Returns the metastore keys of the extents that a `moveExtents` command changes. */

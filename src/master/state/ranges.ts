@@ -13,7 +13,7 @@
  *    yet validated at this point, and every master repeats this work, also after a restart.
  */
 import type { InodeId, SessionId } from "../../lib/ids.ts";
-import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
+import type { Command, CommandOf, Request } from "../../rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { PointReader, ScanRange } from "../metastore/types.ts";
 import { clearingStep } from "./content/truncation.ts";
@@ -44,63 +44,76 @@ import { clusterOf, inodeOf, writebackOpOf } from "./core/queries.ts";
 import { blockFilesToReap } from "./namespace/reap-commands.ts";
 import { closeStepLimit } from "./sessions/commands.ts";
 
-/** Commands that use range scans. */
-const scanning: ReadonlySet<Command["kind"]> = new Set([
-  "commit",
-  "truncate",
-  "punch",
-  "commitAttempt",
-  "fillOutputs",
-  "invalidateLineage",
-  "ufsDone",
-  "closeSession",
-  "resumeSession",
-  "reapGarbage",
-  "clearExtents",
-  "compactContent",
-  "updateMount",
-]);
-const none: readonly ScanRange[] = [];
+/** The ranges that each scanning command needs. */
+export const scan = {
+  commit: (plan: RangePlan, { inode, extents, writeId, size }: CommandOf<"commit">) => {
+    const expected = { writeId, size, blockSizeBytes: plan.blockSizeBytes };
+    if (validationErrorOf(extents, expected) !== undefined) return;
+    plan.change(inode, { added: extents, size });
+  },
+  truncate: (plan: RangePlan, { inode, size }: CommandOf<"truncate">) => {
+    plan.change(inode, { added: [], size });
+  },
+  punch: (plan: RangePlan, hole: CommandOf<"punch">) => {
+    plan.extents(hole.inode, (file) => rangesOfHole(file, holeIn(file, hole), plan.blockSizeBytes));
+  },
+  compact: (plan: RangePlan, { inode, writeId }: CommandOf<"compactContent">) => {
+    plan.extents(inode, (file) => rangesOfCompaction(file, writeId, plan.blockSizeBytes));
+  },
+  clearExtents: (plan: RangePlan, { inode, generation }: CommandOf<"clearExtents">) => {
+    const from = plan.reader.read(clearing, clearingKey(inode, generation))?.from;
+    plan.extents(inode, ({ upload, partOf }) => {
+      // An earlier command in the entry can empty a multipart upload's files without naming them.
+      const mayExist = (from ?? upload ?? partOf) !== undefined;
+      return mayExist ? [clearingStep({ inode, generation, from: from ?? 0 })] : [];
+    });
+  },
+  commitAttempt: (plan: RangePlan, { outputs }: CommandOf<"commitAttempt">) => {
+    for (const { inode } of outputs) plan.extents(inode, rangesOfAll);
+  },
+  fillOutputs: (plan: RangePlan, { files }: CommandOf<"fillOutputs">) => {
+    if (files.length > maxOutputBatch) return;
+    for (const { inode } of files) plan.extents(inode, rangesOfAll);
+  },
+  invalidate: (plan: RangePlan, { lineage, outputs }: CommandOf<"invalidateLineage">) => {
+    for (const inode of new Set(outputs)) {
+      // Load the extents of the job's existing outputs. An output created within this log entry
+      // has extents only if an earlier command in the entry wrote to it.
+      const isOutput = inodeOf(plan.reader, inode)?.lineageId === lineage;
+      if (isOutput || plan.mayHaveChanged(inode)) plan.extents(inode, rangesOfAll);
+    }
+  },
+  ufsDone: (plan: RangePlan, done: CommandOf<"ufsDone">) => {
+    const inode = done.fingerprint === undefined ? undefined : uploadedBy(done, plan.reader);
+    if (inode !== undefined) plan.extents(inode, rangesOfAll);
+  },
+  updateMount: (plan: RangePlan, { readOnly }: CommandOf<"updateMount">) => {
+    if (readOnly === true) plan.ranges.push(allLeasesRange, allDraftsRange);
+  },
+  resume: (plan: RangePlan, _: unknown, session: SessionId) => {
+    plan.ranges.push(leaseRange(session), draftRange(session));
+  },
+  closeSession: (plan: RangePlan, { session }: CommandOf<"closeSession">) => plan.close(session),
+  reapGarbage: (plan: RangePlan, { keys }: CommandOf<"reapGarbage">) => plan.reap(keys),
+};
 
-/** Returns the ranges to load before `applyEntry`. All earlier entries must have been applied. */
-export function rangesOf(entry: EntryPayload, reader: PointReader): readonly ScanRange[] {
-  if (!entry.requests.some(({ commands }) => commands.some(({ kind }) => scanning.has(kind)))) {
-    return none;
-  }
-  const commands = entry.requests.flatMap((request) => request.commands);
-  const collector = new RangeCollector(reader, blockSizeOf(commands, reader));
-  for (const command of commands) collector.add(command);
-  for (const request of entry.requests) {
-    const resumes = request.commands.some(({ kind }) => kind === "resumeSession");
-    if (resumes) collector.ranges.push(leaseRange(request.session), draftRange(request.session));
-  }
-  return collector.ranges;
-}
-
-/**
- * Returns the file whose extents a command reads, if any. Avoid putting two such commands for one
- * file in an entry, because all of the file's extents would have to be loaded for the second
- * command.
- */
-export function contentOf(command: Command, reader: PointReader): InodeId | undefined {
-  const { kind } = command;
-  if (kind === "commit" || kind === "truncate" || kind === "punch") return command.inode;
-  if (kind === "clearExtents" || kind === "compactContent") return command.inode;
-  const action = kind === "ufsDone" ? writebackOpOf(reader, command.op)?.action : undefined;
+/** Returns the file that a write-back operation uploads, if it is an upload. */
+export function uploadedBy({ op }: CommandOf<"ufsDone">, reader: PointReader): InodeId | undefined {
+  const action = writebackOpOf(reader, op)?.action;
   return action?.kind === "persist" ? action.inode : undefined;
 }
 
 /** Collects the metastore key ranges that the commands of one log entry will scan. */
-class RangeCollector {
+export class RangePlan {
   readonly ranges: ScanRange[] = [];
-  readonly #reader: PointReader;
-  readonly #blockSizeBytes: number;
+  readonly reader: PointReader;
+  readonly blockSizeBytes: number;
   readonly #inodes = new Set<InodeId>();
   /** Inodes whose extents are loaded in full. */
   readonly #whole = new Set<InodeId>();
   /** Inodes that lose block files in this entry. */
   readonly #reaped = new Set<InodeId>();
-  /** Inodes that gain extended attributes in this entry. */
+  /** Inodes that may gain extended attributes in this entry. */
   readonly #marked = new Set<InodeId>();
   readonly #sessions = new Set<SessionId>();
   /**
@@ -109,84 +122,49 @@ class RangeCollector {
    */
   #areSessionsTouched = false;
 
-  constructor(reader: PointReader, blockSizeBytes: number) {
-    this.#reader = reader;
-    this.#blockSizeBytes = blockSizeBytes;
+  constructor(reader: PointReader, requests: readonly Request[]) {
+    this.reader = reader;
+    this.blockSizeBytes = blockSizeOf(requests, reader);
   }
 
-  add(command: Command): void {
-    this.#add(command);
+  /** Call this after each command, with the inodes that it addresses. */
+  passed({ kind }: Command, inodes: readonly InodeId[]): void {
+    for (const inode of inodes) this.#marked.add(inode);
     // Most commands may delete rows of some session, so a later `closeSession` in this entry must
     // load all of its session's rows. An earlier `closeSession` does not count, because it deletes
     // only its own session's rows.
-    if (command.kind !== "closeSession") this.#areSessionsTouched = true;
+    if (kind !== "closeSession") this.#areSessionsTouched = true;
   }
 
-  #add(command: Command): void {
-    if (command.kind === "commit") {
-      const { inode, extents, writeId, size } = command;
-      const expected = { writeId, size, blockSizeBytes: this.#blockSizeBytes };
-      if (validationErrorOf(extents, expected) !== undefined) return;
-      this.#change(inode, { added: extents, size });
-    } else if (command.kind === "truncate") {
-      this.#change(command.inode, { added: [], size: command.size });
-    } else if (command.kind === "punch") {
-      this.#extents(command.inode, (inode) =>
-        rangesOfHole(inode, holeIn(inode, command), this.#blockSizeBytes),
-      );
-    } else if (command.kind === "createFile") {
-      // `createFile` scans nothing itself, but a later command may scan the new file's rows.
-      const { inode } = command.reserved;
-      if (inodeOf(this.#reader, inode) !== undefined) return;
-      this.#inodes.add(inode);
-      this.#marked.add(inode);
-    } else if (command.kind === "setXattr" || command.kind === "publish") {
-      this.#marked.add(command.inode);
-    } else if (command.kind === "commitAttempt") {
-      for (const { inode } of command.outputs) this.#extents(inode, rangesOfAll);
-    } else if (command.kind === "fillOutputs") {
-      if (command.files.length > maxOutputBatch) return;
-      for (const { inode } of command.files) this.#extents(inode, rangesOfAll);
-    } else if (command.kind === "invalidateLineage") {
-      for (const inode of new Set(command.outputs)) {
-        // Load the extents of the job's existing outputs. An output created within this log entry
-        // has extents only if an earlier command in the entry wrote to it.
-        const isOutput = inodeOf(this.#reader, inode)?.lineageId === command.lineage;
-        if (isOutput || this.#inodes.has(inode)) this.#extents(inode, rangesOfAll);
-      }
-    } else if (command.kind === "ufsDone" && command.fingerprint !== undefined) {
-      const action = writebackOpOf(this.#reader, command.op)?.action;
-      if (action?.kind === "persist") this.#extents(action.inode, rangesOfAll);
-    } else if (command.kind === "closeSession") {
-      this.#session(command.session);
-    } else if (command.kind === "updateMount") {
-      if (command.readOnly === true) this.ranges.push(allLeasesRange, allDraftsRange);
-    } else if (command.kind === "reapGarbage") {
-      for (const key of command.keys) {
-        const garbage = parseGarbageKey(key);
-        if (garbage?.writeId === wholeInode) this.#inode(garbage.inode);
-        else if (garbage !== undefined) this.#reaped.add(garbage.inode);
-      }
-    } else if (command.kind === "clearExtents") {
-      this.#clearing(command);
-    } else if (command.kind === "compactContent") {
-      const { inode, writeId } = command;
-      this.#extents(inode, (inode) => rangesOfCompaction(inode, writeId, this.#blockSizeBytes));
+  /** Notes a file that is created with extents and extended attributes, unless it exists. */
+  created(inode: InodeId): void {
+    if (inodeOf(this.reader, inode) !== undefined) return;
+    this.#inodes.add(inode);
+    this.#marked.add(inode);
+  }
+
+  extended(inode: InodeId): void {
+    this.#inodes.add(inode);
+  }
+
+  /** Returns whether an earlier command in the entry may have changed the file's extents. */
+  mayHaveChanged(inode: InodeId): boolean {
+    return this.#inodes.has(inode);
+  }
+
+  reap(keys: readonly string[]): void {
+    for (const key of keys) {
+      const garbage = parseGarbageKey(key);
+      if (garbage?.writeId === wholeInode) this.#inode(garbage.inode);
+      else if (garbage !== undefined) this.#reaped.add(garbage.inode);
     }
   }
 
-  #change(inode: InodeId, change: ContentChange): void {
-    this.#extents(inode, (inode) => rangesOfChange(inode, change, this.#blockSizeBytes));
+  change(inode: InodeId, change: ContentChange): void {
+    this.extents(inode, (inode) => rangesOfChange(inode, change, this.blockSizeBytes));
   }
 
-  #clearing({ inode, generation }: { inode: InodeId; generation: number }): void {
-    const from = this.#reader.read(clearing, clearingKey(inode, generation))?.from;
-    this.#extents(inode, () =>
-      from === undefined ? [] : [clearingStep({ inode, generation, from })],
-    );
-  }
-
-  #extents(id: InodeId, partOf: (inode: Inode) => readonly ScanRange[]): void {
+  extents(id: InodeId, partOf: (inode: Inode) => readonly ScanRange[]): void {
     if (this.#whole.has(id)) return;
     if (this.#inodes.has(id)) {
       this.#whole.add(id);
@@ -194,7 +172,7 @@ class RangeCollector {
       return;
     }
     this.#inodes.add(id);
-    const inode = inodeOf(this.#reader, id);
+    const inode = inodeOf(this.reader, id);
     if (inode !== undefined && (inode.extentCount > 0 || inode.cleared !== undefined)) {
       for (const range of partOf(inode)) this.ranges.push(range);
     }
@@ -203,12 +181,12 @@ class RangeCollector {
   #inode(id: InodeId): void {
     const isWhole = this.#inodes.has(id) || this.#reaped.has(id);
     this.ranges.push(isWhole ? blockFileRange(id) : blockFilesToReap(id));
-    this.#extents(id, rangesOfAll);
-    const hasXattrs = inodeOf(this.#reader, id)?.xattrCount !== undefined;
+    this.extents(id, rangesOfAll);
+    const hasXattrs = inodeOf(this.reader, id)?.xattrCount !== undefined;
     if (hasXattrs || this.#marked.has(id)) this.ranges.push(xattrRange(id));
   }
 
-  #session(id: SessionId): void {
+  close(id: SessionId): void {
     const isWhole = this.#areSessionsTouched || this.#sessions.has(id);
     const limit = isWhole ? undefined : closeStepLimit;
     this.#sessions.add(id);
@@ -235,9 +213,11 @@ function rangesOfAll(inode: Inode): readonly ScanRange[] {
   return [inode.extentCount === 1 ? { from, to, soleKey: extentKey(inode, 0) } : { from, to }];
 }
 
-function blockSizeOf(commands: readonly Command[], reader: PointReader): number {
+function blockSizeOf(requests: readonly Request[], reader: PointReader): number {
   const known = clusterOf(reader);
   if (known !== undefined) return known.blockSizeBytes;
-  const first = commands.find((command) => command.kind === "bootstrap");
+  const first = requests
+    .flatMap(({ commands }) => commands)
+    .find((command) => command.kind === "bootstrap");
   return first?.blockSizeBytes ?? 1;
 }

@@ -8,14 +8,12 @@
  * keeps each replica until another worker has a copy. A removed worker keeps its row, because ids are never reused.
  */
 import type { WorkerId } from "../../lib/ids.ts";
-import type { CommandResult } from "../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../rpc/protocol/commands.ts";
 import { maxHolderBatch } from "../../rpc/protocol/leader-commands.ts";
-import { setHolders } from "./content/block-files.ts";
-import { allocateId, type Context, refuse, requireAtMost } from "./core/context.ts";
+import { lastHoldersOf, setHolders } from "./content/block-files.ts";
+import { allocateId, type Context, patchInternal, refuse, requireAtMost } from "./core/context.ts";
 import { workerKey, workerUuidKey } from "./core/keys.ts";
 import { storedId, type Worker, worker } from "./core/model.ts";
-import { requireSuperuser } from "./access/permissions.ts";
 import {
   blockFileOf,
   inodeOf,
@@ -23,16 +21,17 @@ import {
   workerByUuid,
   workerOf,
   workersOf,
+  writerLeaseOf,
 } from "./core/queries.ts";
 
 /** A worker's UUID becomes part of a metastore key, so its length must be limited. */
 const maxUuidLength = 255;
 
-/** Registers a worker and returns its `id`. A known UUID keeps its id. */
+/** Registers a worker and returns its id. A known UUID keeps its id. */
 export function registerWorker(
   context: Context,
   command: CommandOf<"registerWorker">,
-): CommandResult {
+): ResultOf<"registerWorker"> {
   const { uuid, host, address, tiers } = command;
   if (uuid === "") refuse("InvalidArgument", "the worker's uuid is empty");
   requireAtMost(uuid.length, maxUuidLength, "UUID characters");
@@ -43,14 +42,17 @@ export function registerWorker(
     id,
     uuid,
     host,
+    zone: command.zone || undefined,
+    cacheZone: (command.cachePerZone === true && command.zone) || undefined,
     address,
     state: "live",
     tiers,
     draining: known?.draining,
     drainBytesPerSecond: known?.drainBytesPerSecond,
+    nats: command.nats,
   });
   context.notes.events.push({ kind: "workerRegistered", worker: id });
-  return { ok: true, id };
+  return { worker: id };
 }
 
 function requireWorker(context: Context, id: WorkerId): Worker {
@@ -61,28 +63,23 @@ function requireWorker(context: Context, id: WorkerId): Worker {
 }
 
 /** Also applies to a worker that was lost or forgotten while it still had its lease. */
-export function workerSuspect(
-  context: Context,
-  command: CommandOf<"workerSuspect">,
-): CommandResult {
+export function workerSuspect(context: Context, command: CommandOf<"workerSuspect">): void {
   const workerRow = workerOf(context.state, command.worker);
   if (workerRow === undefined) refuse("NotFound", `no worker ${command.worker} is registered`);
   context.state.write(worker, workerKey(workerRow.id), { ...workerRow, isSuspect: true });
   context.notes.events.push({ kind: "workerSuspect", worker: workerRow.id });
-  return { ok: true };
 }
 
-export function workerLost(context: Context, command: CommandOf<"workerLost">): CommandResult {
+export function workerLost(context: Context, command: CommandOf<"workerLost">): void {
   const workerRow = requireWorker(context, command.worker);
-  context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "lost" });
+  const { mayReturn } = command;
+  context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "lost", mayReturn });
   context.notes.events.push({ kind: "workerLost", worker: workerRow.id });
   if (command.holdsLease !== true) workerSuspect(context, { ...command, kind: "workerSuspect" });
-  return { ok: true };
 }
 
 /** Starts or cancels draining. Idempotent. The last worker that accepts writes cannot drain. */
-export function drainWorker(context: Context, command: CommandOf<"drainWorker">): CommandResult {
-  requireSuperuser(context);
+export function drainWorker(context: Context, command: CommandOf<"drainWorker">): void {
   const workerRow = requireWorker(context, command.worker);
   if (!command.end && workerRow.draining !== true) {
     const others = workersOf(context.state).filter(({ id }) => id !== workerRow.id);
@@ -98,12 +95,10 @@ export function drainWorker(context: Context, command: CommandOf<"drainWorker">)
     drainBytesPerSecond: command.end ? undefined : bytesPerSecond,
   });
   context.notes.events.push({ kind: "workerDrained", worker: workerRow.id });
-  return { ok: true };
 }
 
 /** Removes a worker permanently. Fails with `Busy` for one that responds and would register again. */
-export function forgetWorker(context: Context, command: CommandOf<"forgetWorker">): CommandResult {
-  requireSuperuser(context);
+export function forgetWorker(context: Context, command: CommandOf<"forgetWorker">): void {
   const workerRow = requireWorker(context, command.worker);
   if (workerRow.state === "live") {
     if (!workerRow.isSuspect) refuse("Busy", `worker ${workerRow.id} is live; stop it first`);
@@ -111,14 +106,13 @@ export function forgetWorker(context: Context, command: CommandOf<"forgetWorker"
   }
   context.state.delete(workerUuidKey(workerRow.uuid));
   context.state.write(worker, workerKey(workerRow.id), { ...workerRow, state: "gone" });
-  return { ok: true };
 }
 
 /**
  * Records that a worker has lost its replicas of the given block files. Skips those still being
  * written, because the writer may have sent the data to that worker again in the meantime.
  */
-export function holderGone(context: Context, command: CommandOf<"holderGone">): CommandResult {
+export function holderGone(context: Context, command: CommandOf<"holderGone">): void {
   const { worker: gone, blockFiles } = command;
   if (workerOf(context.state, gone) === undefined) {
     refuse("NotFound", `no worker ${gone} is registered`);
@@ -127,12 +121,11 @@ export function holderGone(context: Context, command: CommandOf<"holderGone">): 
   for (const { inode, writeId } of blockFiles) {
     const record = blockFileOf(context.state, inode, writeId);
     if (record === undefined || !record.holders.includes(gone)) continue;
-    if (inodeOf(context.state, inode)?.lease?.writeId === writeId) continue;
+    if (writerLeaseOf(context.state, { inode, writeId }) !== undefined) continue;
     const holders = record.holders.filter((holder) => holder !== gone);
     setHolders(context, { inode, writeId }, { holders, size: record.size });
   }
   context.notes.events.push({ kind: "holderGone", worker: gone });
-  return { ok: true };
 }
 
 /**
@@ -140,7 +133,10 @@ export function holderGone(context: Context, command: CommandOf<"holderGone">): 
  * one of these block files has a lost or draining holder, the new worker takes that holder's place,
  * so that the old replica may be evicted.
  */
-export function addHolder(context: Context, command: CommandOf<"addHolder">): CommandResult {
+export function addHolder(
+  context: Context,
+  command: CommandOf<"addHolder">,
+): ResultOf<"addHolder"> {
   const { worker: id, blockFiles } = command;
   const added = workerOf(context.state, id);
   if (added === undefined) refuse("NotFound", `no worker ${id} is registered`);
@@ -152,7 +148,7 @@ export function addHolder(context: Context, command: CommandOf<"addHolder">): Co
     const record = blockFileOf(context.state, inode, writeId);
     if (record === undefined || record.references === 0 || record.size !== size) continue;
     if (record.staged !== undefined) continue;
-    if (inodeOf(context.state, inode)?.lease?.writeId === writeId) continue;
+    if (writerLeaseOf(context.state, { inode, writeId }) !== undefined) continue;
     if (!record.holders.includes(id)) {
       const leaving =
         record.holders.find((holder) => workerOf(context.state, holder)?.state !== "live") ??
@@ -162,5 +158,14 @@ export function addHolder(context: Context, command: CommandOf<"addHolder">): Co
     }
     count++;
   }
-  return { ok: true, id: count };
+  return { count };
+}
+
+export function setLastHolders(
+  context: Context,
+  { inode, writeId, holders }: CommandOf<"setLastHolders">,
+): void {
+  const source = inodeOf(context.state, inode)?.source;
+  if (source?.writeId !== writeId) refuse("Stale", `inode ${inode} has another UFS object`);
+  patchInternal(context, inode, { source: { ...source, lastHolders: lastHoldersOf(holders) } });
 }

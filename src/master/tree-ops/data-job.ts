@@ -16,8 +16,7 @@ import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { compileGlob, compileGlobAbove } from "../../lib/glob.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { Caller, DataJob } from "../../rpc/protocol/namespace.ts";
-import { unwrap } from "../../rpc/protocol/command-result.ts";
+import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { type FilesDone, maxFailures, maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
@@ -31,6 +30,7 @@ import {
   openTreeDirectories,
 } from "../reads/listings.ts";
 import { pathBetween } from "../reads/tree-walk.ts";
+import { execute } from "../runtime/leader-loop.ts";
 
 const maxAhead = 2000;
 const namesPerPage = 500;
@@ -144,7 +144,7 @@ class Run {
       readonly id: TreeOpId;
       readonly root: InodeId;
       readonly job: DataJob;
-      readonly caller: Caller | undefined;
+      readonly caller: Actor;
     },
     options: DataJobOptions,
     signal: AbortSignal,
@@ -191,8 +191,15 @@ class Run {
       let open = this.#open.get(directory);
       if (open === undefined) {
         open = {
-          ...{ directory, after, aheadBytes, movedBytes: 0, isFilePhase, entries: [] },
-          ...{ isReading: false, isWhole: false, error: undefined },
+          directory,
+          after,
+          aheadBytes,
+          movedBytes: 0,
+          isFilePhase,
+          entries: [],
+          isReading: false,
+          isWhole: false,
+          error: undefined,
         };
         this.#open.set(directory, open);
       }
@@ -240,6 +247,8 @@ class Run {
         const selected = page.filter(({ name }) => matches(`${above}${name}`));
         const children = selected.map(({ child }) => child);
         await this.#actions.refresh(children);
+        // The workers answer for many pages at once.
+        await ownLoopIteration();
         const loadedBytes = await this.#actions.loadSmall(children);
         open.movedBytes = saturatingAdd(open.movedBytes, loadedBytes);
         await this.#loadAttributes(selected);
@@ -298,7 +307,7 @@ class Run {
    * the subdirectories can start meanwhile.
    */
   async #openBelow(open: OpenDirectory, mayContainMatch: (name: string) => boolean): Promise<void> {
-    const { reader, propose } = this.#options;
+    const { reader } = this.#options;
     const { directory } = open;
     for (;;) {
       const { after } = open;
@@ -310,8 +319,7 @@ class Run {
       if (last && after === undefined && names.length === 0) break;
       const step = { kind: "stepTreeOp", treeOp: this.#id, directory, after, names } as const;
       const rest = { upTo, scanned: 0, last, error: undefined };
-      const [result] = await propose([{ ...step, ...rest }], this.#signal);
-      unwrap(result!, "Cannot open directories");
+      await execute(this.#options, { ...step, ...rest }, "Cannot open directories", this.#signal);
       open.after = upTo;
       if (last) break;
     }
@@ -422,8 +430,14 @@ class Run {
       const matchedBytes = saturatingAdd(sum.matchedBytes, is - was);
       const ahead = { was, is };
       const step: Step = {
-        ...{ kind: "stepTreeOp", treeOp: this.#id, directory, after, names: [], ...ending },
-        ...{ upTo: part.at(-1)?.name, scanned: part.length },
+        kind: "stepTreeOp",
+        treeOp: this.#id,
+        directory,
+        after,
+        names: [],
+        ...ending,
+        upTo: part.at(-1)?.name,
+        scanned: part.length,
         files: { ...sum, matchedBytes, movedBytes, ahead },
       };
       steps.push({ open, step });

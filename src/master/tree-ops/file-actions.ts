@@ -3,15 +3,14 @@ import { type Clock, sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
-import { unwrap } from "../../rpc/protocol/command-result.ts";
-import type { Caller, DataJob } from "../../rpc/protocol/namespace.ts";
+import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf, isUncomputed, may } from "../state/core/queries.ts";
 import { isUnpersisted } from "../state/quotas/usage.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { BulkLoader } from "../replication/bulk-loader.ts";
-import type { CachedReplica } from "../replication/cached-replicas.ts";
+import type { CachedReplica } from "../replication/cache-plan.ts";
 import {
   copyFile,
   type FileReplicasOptions,
@@ -19,7 +18,7 @@ import {
 } from "../replication/file-replicas.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas.ts";
-import type { Propose } from "../runtime/leader-loop.ts";
+import { execute, type Propose } from "../runtime/leader-loop.ts";
 
 /**
  * Files that a job loads concurrently per worker. This leaves half of a worker's capacity for other
@@ -47,7 +46,7 @@ export interface FileActionsOptions extends FileReplicasOptions {
 export class FileActions {
   readonly #options: FileActionsOptions;
   readonly #job: DataJob;
-  readonly #caller: Caller | undefined;
+  readonly #caller: Actor;
   readonly #signal: AbortSignal;
   readonly #onSlotFreed: () => void;
   readonly #rateLimit: RateLimiter;
@@ -60,7 +59,7 @@ export class FileActions {
     options: FileActionsOptions,
     params: {
       readonly job: DataJob;
-      readonly caller: Caller | undefined;
+      readonly caller: Actor;
       /** Called when work finishes, so that another file may be started. */
       readonly onSlotFreed: () => void;
     },
@@ -161,7 +160,10 @@ export class FileActions {
     if (replicas > 1) this.#checkReplicaLimit(inode, replicas);
     const share = this.#shareOf(inode);
     const request = {
-      ...{ replicas, includeDirty: what === "replicate", bytesPerSecond, onProgress },
+      replicas,
+      includeDirty: what === "replicate",
+      bytesPerSecond,
+      onProgress,
       rateLimit: (bytes: number) => this.#rateLimited(bytes),
       tryAcquireSlot: () => (this.hasFreeSlot ? this.#begin(share) : undefined),
       signal: this.#signal,
@@ -176,7 +178,7 @@ export class FileActions {
     const nearest = replicaPolicyOf(this.#options.reader, id).get("replication");
     const max = nearest?.policy.replication?.max;
     if (max === undefined || replicas <= max) return;
-    const reason = `a policy allows at most ${max}, see \`weir path get\``;
+    const reason = `a policy allows at most ${max}, see \`weir policy get\``;
     throw new WeirError(
       "InvalidArgument",
       `Cannot create ${replicas} replicas of inode ${id}: ${reason}`,
@@ -184,8 +186,7 @@ export class FileActions {
   }
 
   async #free(inode: Inode): Promise<number> {
-    const { reader, locations } = this.#options;
-    const replicas = surplusReplicas(reader, locations, inode);
+    const replicas = await surplusReplicas(this.#options, inode);
     if (replicas.length === 0) return 0;
     this.#toDrop.push(...replicas);
     this.#dropping ??= this.#dropAll();
@@ -203,13 +204,12 @@ export class FileActions {
   }
 
   async #persist({ id, version, size, ...file }: Inode): Promise<number> {
-    const { reader, propose } = this.#options;
+    const { reader } = this.#options;
     const isFile = file.kind === "file";
     if (isFile && file.persistedVersion === version) return 0;
     await this.#rateLimited(size);
     const operation = `Cannot persist inode ${id}`;
-    const [queued] = await propose([{ kind: "persist", inode: id }], this.#signal);
-    unwrap(queued!, operation);
+    await execute(this.#options, { kind: "persist", inode: id }, operation, this.#signal);
     for (;;) {
       const now = inodeOf(reader, id);
       if (now === undefined || now.nlink === 0) return 0;

@@ -1,6 +1,6 @@
 /**
- * Runs data policies (rules that migrate files between union mount layers) when they are due. Runs
- * on the leader. The schedule is in the replicated state, so it survives a leader change.
+ * Runs migration policies (rules that migrate files between union mount layers) when they are due.
+ * Runs on the leader. The schedule is in the replicated state, so it survives a leader change.
  */
 import type { DataPolicyId } from "../../lib/ids.ts";
 import type { DataPolicyInfo } from "../../rpc/protocol/namespace.ts";
@@ -32,9 +32,9 @@ export function scheduleDataPolicies(context: LeaderContext): Promise<void> {
       retryAtMs.delete(id);
       if (result.ok) return;
       retryAtMs.set(id, clock.monotonicMs() + refusedPauseMs);
-      logger.warn({ policy: name, error: result.detail }, "a data policy cannot run");
+      logger.warn({ policy: name, error: result.detail }, "a migration policy cannot run");
     });
   };
-  const operation = "Cannot start the scheduled data policies";
+  const operation = "Cannot start the scheduled migration policies";
   return repeatWhileLeading(context, { operation, pauseMs: intervalMs, step });
 }

@@ -16,10 +16,11 @@ import { permission } from "../../rpc/inode-rules/access.ts";
 import type { TreeOp } from "../state/core/model.ts";
 import { edgeOf, inodeOf, may, treeOpOf } from "../state/core/queries.ts";
 import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
-import { directoriesBelow, namesBelow } from "../reads/listings.ts";
+import { directoriesBelow, namePages } from "../reads/listings.ts";
 import { type BacklogOptions, untilUfsCatchesUp } from "../writeback/backlog.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 /** Maximum directory entries deleted by one log entry. */
 const namesPerStep = 64;
@@ -114,11 +115,9 @@ class TreeRemoval {
         await this.step({ directory, names: [], last: false, error });
       }
     }
-    for (let after: string | undefined; ; ) {
-      const page = await directoriesBelow(reader, directory, namesPerPage, after);
-      await this.removeDirectories(directory, page.directories);
-      after = page.scanned;
-      if (after === undefined) return;
+    const fetch = (after?: string) => directoriesBelow(reader, directory, namesPerPage, after);
+    for await (const { directories } of pagesOf(fetch, ({ scanned }) => scanned)) {
+      await this.removeDirectories(directory, directories);
     }
   }
 
@@ -126,18 +125,15 @@ class TreeRemoval {
   async #emptyOfFiles(directory: InodeId): Promise<void> {
     const all = permission.read | permission.write | permission.execute;
     if (!this.#may(directory, all)) return;
-    for (let after: string | undefined; ; ) {
-      const page = await namesBelow(this.#options.reader, directory, namesPerPage, after);
+    for await (const page of namePages(this.#options.reader, directory, namesPerPage)) {
       const files = page.filter(({ kind }) => kind !== "directory");
       await this.#stepAll(directory, files, true);
-      if (page.length < namesPerPage) return;
-      after = page.at(-1)!.name;
     }
   }
 
   async #stepAll(directory: InodeId, all: readonly Directory[], last: boolean): Promise<void> {
     for (const part of batchesOf(all, namesPerStep)) {
-      if (this.#treeOp.caller !== undefined) {
+      if (this.#treeOp.caller !== "superuser") {
         await this.#options.loadAttributes(
           part.map(({ child }) => child),
           this.#signal,

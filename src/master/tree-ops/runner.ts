@@ -107,7 +107,7 @@ export class TreeOps {
   #resume(): Promise<void> {
     let isDone = false;
     return repeatWhileLeading(this.#options, {
-      operation: "Cannot read the unfinished tree operations",
+      operation: "Cannot read the unfinished data jobs",
       pauseMs: 0,
       isDone: () => isDone,
       step: async () => {
@@ -140,8 +140,8 @@ export class TreeOps {
           await this.#rest(clock.monotonicMs() - beginMs);
         } catch (thrown) {
           if (leaderTerm.signal.aborted) return;
-          const { message } = toWeirError(thrown, "Cannot continue a tree operation");
-          logger.warn({ treeOp: id, error: message }, "tree operation step failed; retrying");
+          const { message } = toWeirError(thrown, "Cannot continue a data job");
+          logger.warn({ treeOp: id, error: message }, "data job step failed; retrying");
           this.#options.onStepFailure?.(id, thrown);
           await this.#rest(failurePauseMs);
         }

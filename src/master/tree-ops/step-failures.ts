@@ -32,7 +32,7 @@ export class StepFailures {
     const lastMs = this.#clock.monotonicMs();
     const { attempts = 0, sinceMs = lastMs } = this.#failures.get(id) ?? {};
     const inode = treeOpOf(this.#reader, id)!.root;
-    const error = toWeirError(thrown, "Cannot continue a tree operation").message;
+    const error = toWeirError(thrown, "Cannot continue a data job").message;
     this.#failures.set(id, { inode, attempts: attempts + 1, error, progress, sinceMs, lastMs });
   }
 

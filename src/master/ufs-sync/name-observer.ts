@@ -18,7 +18,7 @@ import {
   type Observation,
 } from "../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { Caller, Timestamp } from "../../rpc/protocol/namespace.ts";
+import type { Actor, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
 import {
@@ -70,7 +70,7 @@ interface Lookup {
   readonly below: readonly string[];
   readonly names: readonly string[];
   readonly mode: "lenient" | "strict" | "settled";
-  readonly caller?: Caller | undefined;
+  readonly caller: Actor;
 }
 
 interface Scope extends Lookup {
@@ -150,7 +150,7 @@ export class NameObserver {
   async #mayStat(scope: Scope, name: string): Promise<boolean> {
     const { reader, attributes } = this.#options;
     const { link, isLeaf } = this.#locate(scope, name);
-    if (!isLeaf || scope.caller === undefined) return isLeaf;
+    if (!isLeaf || scope.caller === "superuser") return isLeaf;
     const directories = [link.parent];
     while (directories.length < scope.below.length) {
       directories.push(inodeOf(reader, directories.at(-1)!)?.link?.parent ?? scope.parent);
@@ -234,7 +234,7 @@ export class NameObserver {
 
   /** Checks an object's own rights. That includes reading, since its fingerprint is a hash. */
   async #mayOverwrite(scope: Scope, listed: UfsEntry): Promise<boolean> {
-    if (scope.caller === undefined) return true;
+    if (scope.caller === "superuser") return true;
     const { name, fingerprint, attributesPending } = listed;
     const lookUp = (limited: AbortSignal) => this.#lookUp(scope, name, limited);
     const entry =

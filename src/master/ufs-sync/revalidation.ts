@@ -20,8 +20,9 @@ import { edgeOf, primaryLinkOf, inodeOf, linksOf, mountOf } from "../state/core/
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
-import { accessAclName, defaultAclName } from "../../rpc/inode-rules/acl.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { descriptorOf } from "../state/command-table.ts";
+import type { UfsChecks } from "../state/command-descriptor.ts";
 
 /** An append skips its UFS check if the file was checked at open less than this long ago. */
 const openIsRecentMs = 1000;
@@ -75,43 +76,24 @@ export class Revalidation {
   /** Returns the names to check before the commands are proposed. */
   namesFor(commands: readonly Command[]): NameToCheck[] {
     const names: NameToCheck[] = [];
+    const { reader, clock } = this.#options;
+    const check: UfsChecks = {
+      name: (link, options) => this.#add(names, link, options),
+      file: (inode) => this.#addFile(names, inode),
+      directory: (inode) => this.#addDirectory(names, inode),
+      append: (inode) => {
+        const ageMs = clock.monotonicMs() - (this.#openedMs.get(inode) ?? -Infinity);
+        if (ageMs >= openIsRecentMs) this.#addFile(names, inode);
+      },
+    };
     for (const command of commands) {
-      // The name that an unnamed file will get is checked by `NameObserver`.
-      if (command.kind === "create" && (command.reserved ?? command.unnamed) === undefined) {
-        this.#add(names, command, { opensExisting: !command.exclusive });
-      } else if (
-        command.kind === "link" ||
-        command.kind === "putMarker" ||
-        (command.kind === "publish" && command.below?.[0] !== undefined)
-      ) {
-        this.#add(names, command);
-      } else if (command.kind === "rename") {
-        this.#add(names, { parent: command.sourceParent, name: command.sourceName });
-        this.#add(names, { parent: command.targetParent, name: command.targetName });
-        this.#addDirectory(
-          names,
-          edgeOf(this.#options.reader, command.sourceParent, command.sourceName)?.child,
-        );
-      } else if (command.kind === "recordLineage") {
-        for (const output of command.outputs) this.#add(names, output);
-      } else if (command.kind === "setAttributes") {
-        const { inode, mode, uid, gid, mtime, touch } = command;
-        if ((mode ?? uid ?? gid ?? mtime) !== undefined || touch === true)
-          this.#addFile(names, inode);
-        if ((mode ?? uid ?? gid) !== undefined) this.#addDirectory(names, inode);
-      } else if (command.kind === "setXattr" || command.kind === "removeXattr") {
-        if (command.name !== accessAclName && command.name !== defaultAclName) continue;
-        this.#addFile(names, command.inode);
-        this.#addDirectory(names, command.inode);
-      } else if (command.kind === "setProperties") {
-        this.#addFile(names, command.inode);
-      } else if (command.kind === "lease" && command.append === true) {
-        // Check the UFS before an append, so that it continues from the latest content. Other
-        // writes are not checked here; write-back reports a newer UFS version as a conflict.
-        const { clock } = this.#options;
-        const ageMs = clock.monotonicMs() - (this.#openedMs.get(command.inode) ?? -Infinity);
-        if (ageMs >= openIsRecentMs) this.#addFile(names, command.inode);
-      }
+      const { revalidates, attributes } = descriptorOf(command);
+      revalidates?.(check, command, reader);
+      if (attributes === undefined) continue;
+      const { inode, mode, uid, gid, mtime, touch, isAcl } = attributes(command);
+      const setsRights = isAcl === true || (mode ?? uid ?? gid) !== undefined;
+      if (setsRights || mtime !== undefined || touch === true) check.file(inode);
+      if (setsRights) check.directory(inode);
     }
     return names;
   }

@@ -6,7 +6,7 @@
  * - After `workerRestartMs` it is lost if it has exited: it has no connection to this master, and
  *   its address is unused or another worker's. Neither proves much alone, because a worker closes
  *   its connection to a stalled master, and masters need not be able to reach workers.
- * - After `workerTimeoutMs` it is lost in any case.
+ * - After `workerTimeoutMs` it is lost in any case, and other workers take over its stripes.
  *
  * Invariant: the silence that is counted never exceeds the real one, which the lease relies on. It
  * leaves out this process's own stalls and, until a worker is suspect, earlier leader terms.
@@ -71,7 +71,7 @@ export class FailureDetector {
     const due = workersOf(reader).filter((each) => this.#isProbeDue(each));
     const absent = new Set(due.length === 0 ? [] : await this.#absentOf(due));
     const nowMs = clock.monotonicMs();
-    const watched = workersOf(reader).filter((each) => each.state === "live" || !each.isSuspect);
+    const watched = workersOf(reader).filter((each) => isMember(each) || !each.isSuspect);
     const silences = new Map(watched.map((each) => [each.id, this.#silenceOf(each, nowMs)]));
     [this.#silences, this.#steppedMs] = [silences, nowMs];
     const commands = watched.flatMap((each) =>
@@ -127,18 +127,20 @@ export class FailureDetector {
     return silentMs <= this.#options.workerSuspectMs;
   }
 
-  #verdictOn(
-    { id: worker, state, isSuspect }: Worker,
-    silentMs: number,
-    isAbsent: boolean,
-  ): Verdict[] {
+  #verdictOn(row: Worker, silentMs: number, isAbsent: boolean): Verdict[] {
+    const { id: worker, state, isSuspect } = row;
     const { workerRestartMs, workerTimeoutMs } = this.#options;
     const holdsLease = this.#holdsLease(silentMs) && isSuspect !== true;
     const hasExited = isAbsent && silentMs > workerRestartMs;
-    if (state === "live" && (hasExited || silentMs > workerTimeoutMs))
-      return [{ kind: "workerLost", worker, ...(holdsLease && { holdsLease }) }];
+    const lost = { kind: "workerLost", worker, ...(holdsLease && { holdsLease }) } as const;
+    if (isMember(row) && silentMs > workerTimeoutMs) return [lost];
+    if (state === "live" && hasExited) return [{ ...lost, mayReturn: true }];
     return holdsLease || isSuspect === true ? [] : [{ kind: "workerSuspect", worker }];
   }
+}
+
+function isMember({ state, mayReturn }: Worker): boolean {
+  return state === "live" || (state === "lost" && mayReturn === true);
 }
 
 type Verdict = Extract<Command, { kind: "workerLost" | "workerSuspect" }>;

@@ -1,7 +1,8 @@
 /**
- * Tracks which workers have which blocks. The map is in memory only and is built from the workers'
- * block reports. Every master maintains it, so a new leader can use it immediately. There are
- * millions of replicas, so each is stored as one row ("slot") of about 50 bytes in typed arrays.
+ * Tracks which workers have the blocks that are not in the UFS; `CacheLookup` finds the others. The
+ * map is in memory only and is built from the workers' block reports. Every master maintains it, so a
+ * new leader can use it immediately. There can be millions of dirty replicas, so each is stored as
+ * one row ("slot") of about 50 bytes in typed arrays.
  *
  * Invariants
  * 1. An inode's replicas form a linked list in the order reported, and `#index` points to its head.
@@ -10,11 +11,8 @@
  * 2. Each replica is tagged with its worker's current generation (`Life`). Removing a worker just
  *    ends that generation, in constant time. Lookups skip the slots of ended generations, which are
  *    freed later.
- * 3. A worker's stripes of a block file have a row of their own, which changes one block at a time.
- *    Partly cached blocks never count as replicas.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { AtRiskReplicas } from "./at-risk-replicas.ts";
 import { LocationIndex } from "./location-index.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
@@ -26,8 +24,6 @@ const none = -1;
  * replica are stored in `#scattered`.
  */
 const scattered = -1;
-/** Special value in the `lengths` column for a row that describes stripes. */
-const striped = -2;
 /** Number of table rows that each `put` checks for leftover replicas of removed workers. */
 const sweptPerPut = 8;
 /** If an inode has more replicas than this, its replica list is split into one per block file. */
@@ -57,8 +53,6 @@ interface Chunk {
   readonly nexts: Int32Array;
 }
 
-type CachedPages = NonNullable<BlockFileReport["pages"]>;
-
 interface Life {
   readonly id: number;
   readonly worker: WorkerId;
@@ -80,14 +74,17 @@ export class Locations {
   /** For inodes with very many replicas: the head of each block file's own replica list. */
   readonly #crowded = new Map<InodeId, Map<WriteId, number>>();
   readonly #scattered = new Map<number, Set<number>>();
-  /** For rows that describe stripes: the cached bytes of each partly cached block. */
-  readonly #partial = new Map<number, Map<number, number>>();
   readonly #lives = new Map<number, Life>();
   readonly #lifeOf = new Map<WorkerId, Life>();
   #lastLife = 0;
   /** Number of table rows that hold replicas of removed workers and have not been freed yet. */
   #stale = 0;
   #sweepAt = 0;
+
+  /** The number of replicas. */
+  get size(): number {
+    return [...this.#lives.values()].reduce((sum, { replicas }) => sum + replicas, 0);
+  }
 
   /**
    * Records which blocks of a block file a worker has, replacing its earlier report. `length` is
@@ -100,7 +97,7 @@ export class Locations {
     blocks: readonly number[],
     length?: number,
   ): void {
-    const slot = this.#rowFor(worker, { inode, writeId }, false);
+    const slot = this.#rowFor(worker, { inode, writeId });
     const { chunk, row } = this.#at(slot);
     chunk.lengths[row] = length ?? -1;
     if (blocks.every((block, i) => block === i)) {
@@ -112,51 +109,19 @@ export class Locations {
     }
   }
 
-  /** Records how much of one block a worker has in stripes. */
-  putPages(worker: WorkerId, blockFile: BlockFileName, pages: CachedPages): void {
-    const { blockIndex, bytes, isWhole } = pages;
-    const slot = this.#rowFor(worker, blockFile, true);
-    const { chunk, row } = this.#at(slot);
-    const count = chunk.blocks[row]!;
-    if (isWhole && blockIndex === count) chunk.blocks[row] = count + 1;
-    else if (isWhole !== this.#includes(slot, blockIndex)) {
-      const blocks = this.#scattered.get(slot) ?? new Set(Array(count).keys());
-      this.#scattered.set(slot, blocks);
-      chunk.blocks[row] = scattered;
-      if (isWhole) blocks.add(blockIndex);
-      else blocks.delete(blockIndex);
-    }
-    const partial = this.#partial.get(slot) ?? new Map<number, number>();
-    if (isWhole || bytes === 0) partial.delete(blockIndex);
-    else partial.set(blockIndex, bytes);
-    if (partial.size > 0) this.#partial.set(slot, partial);
-    else this.#partial.delete(slot);
-    if (this.#blockCount(slot) + partial.size > 0) return;
-    this.#drop(blockFile.inode, blockFile.writeId, (each) => each === slot);
-  }
-
-  /** Records that a worker has all of these blocks in stripes. */
-  addStriped(worker: WorkerId, blockFile: BlockFileName, blocks: readonly number[]): void {
-    for (const blockIndex of blocks) {
-      this.putPages(worker, blockFile, { blockIndex, bytes: 0, isWhole: true });
-    }
-  }
-
-  /** Returns the row of a worker's block file or of its stripes, adding an empty one if needed. */
-  #rowFor(worker: WorkerId, { inode, writeId }: BlockFileName, isStriped: boolean): number {
+  /** Returns the row of a worker's block file, adding an empty one if needed. */
+  #rowFor(worker: WorkerId, { inode, writeId }: BlockFileName): number {
     this.#sweep();
     const life = this.#lifeOfWorker(worker);
-    const isWanted = (slot: number) =>
-      this.#isReplica(slot, life.id, writeId) && this.#isStriped(slot) === isStriped;
     let last = none;
     let listed = 0;
     let slot = this.#firstOf(inode, writeId);
-    for (; slot !== none && !isWanted(slot); listed++) {
+    for (; slot !== none && !this.#isReplica(slot, life.id, writeId); listed++) {
       last = slot;
       slot = this.#nextOf(slot);
     }
     if (slot === none) {
-      slot = this.#allocate(inode, writeId, life, isStriped);
+      slot = this.#allocate(inode, writeId, life);
       if (last === none) this.#setFirst(inode, writeId, slot);
       else this.#setNext(last, slot);
       if (listed >= maxListed && !this.#crowded.has(inode)) this.#split(inode);
@@ -164,38 +129,11 @@ export class Locations {
     return slot;
   }
 
-  /** Adds blocks [from, to) to those that the worker has reported for a block file. */
-  add(
-    worker: WorkerId,
-    inode: InodeId,
-    writeId: WriteId,
-    { from, to }: { readonly from: number; readonly to: number },
-  ): void {
-    const replica = [...this.#replicasOf(inode, writeId)].find(
-      (each) => each.worker === worker && !this.#isStriped(each.slot),
-    );
-    const at = replica && this.#at(replica.slot);
-    const known = replica && this.#scattered.get(replica.slot);
-    if (at !== undefined && known !== undefined) {
-      at.chunk.lengths[at.row] = -1;
-      for (let block = from; block < to; block++) known.add(block);
-      return;
-    }
-    const all = [...Array(at?.chunk.blocks[at.row] ?? 0).keys()];
-    for (let block = Math.max(from, all.length); block < to; block++) all.push(block);
-    this.put(worker, inode, writeId, all);
-  }
-
-  /** Forgets a worker's block file and, unless `keepsStripes` is set, its stripes of it. */
-  remove(worker: WorkerId, inode: InodeId, writeId: WriteId, { keepsStripes = false } = {}): void {
+  remove(worker: WorkerId, inode: InodeId, writeId: WriteId): void {
     this.atRisk.note(worker, { inode, writeId }, false);
     const life = this.#lifeOf.get(worker);
     if (life === undefined) return;
-    this.#drop(
-      inode,
-      writeId,
-      (slot) => this.#isReplica(slot, life.id, writeId) && !(keepsStripes && this.#isStriped(slot)),
-    );
+    this.#drop(inode, writeId, (slot) => this.#isReplica(slot, life.id, writeId));
   }
 
   /** Returns true if a worker's dirty replica is, or may be, on a failing or hung disk. */
@@ -206,7 +144,7 @@ export class Locations {
 
   /** Returns the workers that reported any part of a block file. */
   workersOf({ inode, writeId }: BlockFileName): WorkerId[] {
-    return [...new Set(Array.from(this.#replicasOf(inode, writeId), ({ worker }) => worker))];
+    return Array.from(this.#replicasOf(inode, writeId), ({ worker }) => worker);
   }
 
   /** Forgets all of a worker's replicas. */
@@ -226,71 +164,33 @@ export class Locations {
   workersWith(inode: InodeId, writeId: WriteId, blockIndex: number, reach = 0): WorkerId[] {
     const found: WorkerId[] = [];
     for (const { slot, worker } of this.#replicasOf(inode, writeId)) {
-      if (this.#reaches(slot, blockIndex, reach) && !found.includes(worker)) found.push(worker);
+      if (this.#reaches(slot, blockIndex, reach)) found.push(worker);
     }
     return found;
-  }
-
-  /** Returns the workers that have only some pages of a block, with the bytes that each has. */
-  workersWithPart({ inode, writeId }: BlockFileName, blockIndex: number) {
-    const found: { readonly worker: WorkerId; readonly bytes: number }[] = [];
-    for (const { slot, worker } of this.#replicasOf(inode, writeId)) {
-      const bytes = this.#partial.get(slot)?.get(blockIndex);
-      if (bytes !== undefined) found.push({ worker, bytes });
-    }
-    return found;
-  }
-
-  /** Returns true if the worker has reported stripes of a block file, but not the file itself. */
-  hasOnlyStripes(worker: WorkerId, blockFile: BlockFileName): boolean {
-    const slots = this.#slotsOf(worker, blockFile);
-    return slots.length === 1 && this.#isStriped(slots[0]!);
-  }
-
-  /** Returns how many workers have at least one whole block of an inode. */
-  holderCount(inode: InodeId): number {
-    const holders = new Set<WorkerId>();
-    for (const { slot, worker } of this.#allReplicasOf(inode)) {
-      if (!this.#isStriped(slot) || this.#blockCount(slot) > 0) holders.add(worker);
-    }
-    return holders.size;
   }
 
   /** Returns true if the worker has reported bytes [0, size) of a block file. */
   holds(worker: WorkerId, blockFile: BlockFileName, size: number, blockSizeBytes: number): boolean {
-    const slots = this.#slotsOf(worker, blockFile);
+    const replicas = [...this.#replicasOf(blockFile.inode, blockFile.writeId)];
+    const slot = replicas.find((each) => each.worker === worker)?.slot;
     const count = Math.ceil(size / blockSizeBytes);
-    let known = 0;
-    for (const slot of slots) {
-      const { chunk, row } = this.#at(slot);
-      const length = chunk.lengths[row]!;
-      if (length >= size || (length < 0 && chunk.blocks[row]! >= count)) return true;
-      known += this.#blockCount(slot);
-    }
-    if (known < count) return false;
-    for (let block = 0; block < count; block++) {
-      const reach = Math.min(size, (block + 1) * blockSizeBytes);
-      if (!slots.some((slot) => this.#reaches(slot, block, reach))) return false;
-    }
+    if (slot === undefined) return count === 0;
+    const { chunk, row } = this.#at(slot);
+    const length = chunk.lengths[row]!;
+    if (length >= 0) return length >= size;
+    if (chunk.blocks[row] !== scattered) return chunk.blocks[row]! >= count;
+    for (let block = 0; block < count; block++) if (!this.#includes(slot, block)) return false;
     return true;
-  }
-
-  #slotsOf(worker: WorkerId, { inode, writeId }: BlockFileName): number[] {
-    const own = [...this.#replicasOf(inode, writeId)].filter((each) => each.worker === worker);
-    return own.map(({ slot }) => slot);
   }
 
   /** Returns every known replica of an inode's block files, including partial ones. */
   blockFilesOf(
     inode: InodeId,
   ): readonly { readonly worker: WorkerId; readonly writeId: WriteId }[] {
-    const found = [];
-    for (const { slot, worker } of this.#allReplicasOf(inode)) {
-      const writeId = this.#writeIdAt(slot);
-      const isSecond = this.#isStriped(slot) && !this.hasOnlyStripes(worker, { inode, writeId });
-      if (!isSecond) found.push({ worker, writeId });
-    }
-    return found;
+    return Array.from(this.#allReplicasOf(inode), ({ slot, worker }) => ({
+      worker,
+      writeId: this.#writeIdAt(slot),
+    }));
   }
 
   /**
@@ -383,16 +283,6 @@ export class Locations {
     return chunk.lives[row] === life && chunk.writeIds[row] === writeId;
   }
 
-  #blockCount(slot: number): number {
-    const { chunk, row } = this.#at(slot);
-    return this.#scattered.get(slot)?.size ?? chunk.blocks[row]!;
-  }
-
-  #isStriped(slot: number): boolean {
-    const { chunk, row } = this.#at(slot);
-    return chunk.lengths[row] === striped;
-  }
-
   /** Whether a row has the block, and is not known to end before byte `reach` of the block file. */
   #reaches(slot: number, blockIndex: number, reach: number): boolean {
     const { chunk, row } = this.#at(slot);
@@ -407,7 +297,7 @@ export class Locations {
   }
 
   /** Allocates a table row for a replica without linking it into a list. */
-  #allocate(inode: InodeId, writeId: WriteId, life: Life, isStriped: boolean): number {
+  #allocate(inode: InodeId, writeId: WriteId, life: Life): number {
     let slot = this.#firstFree;
     if (slot !== none) this.#firstFree = this.#nextOf(slot);
     else {
@@ -418,7 +308,7 @@ export class Locations {
     chunk.inodes[row] = inode;
     chunk.writeIds[row] = writeId;
     chunk.lives[row] = life.id;
-    chunk.lengths[row] = isStriped ? striped : -1;
+    chunk.lengths[row] = -1;
     chunk.blocks[row] = 0;
     chunk.nexts[row] = none;
     life.replicas++;
@@ -448,7 +338,6 @@ export class Locations {
     if (life === undefined) this.#stale--;
     else life.replicas--;
     this.#scattered.delete(slot);
-    this.#partial.delete(slot);
     chunk.lives[row] = 0;
     chunk.nexts[row] = this.#firstFree;
     this.#firstFree = slot;

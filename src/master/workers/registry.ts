@@ -18,8 +18,9 @@ import {
   type MisplacedPins,
   neverHeardMs,
 } from "../../rpc/protocol/namespace.ts";
-import type { BlockSpan, heartbeat, Task, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
+import type { heartbeat, Task, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
+import type { BlockFileName } from "../state/content/block-files.ts";
 import type { Locations } from "./locations.ts";
 import { ReportSlots } from "./report-slots.ts";
 
@@ -73,6 +74,8 @@ interface WorkerReport {
    * is how many more heartbeats to wait for before assuming that an unlisted operation has ended.
    */
   readonly stillRunning: Map<WritebackOpId, number>;
+  /** Replicas that the worker is asked for, until report `decidedBy` arrives. */
+  readonly wanted: Map<string, BlockFileName & { readonly decidedBy: number }>;
   /** Monotonic time of the last heartbeat. */
   lastMs: number;
   poll: Poll | undefined;
@@ -129,6 +132,7 @@ export class WorkerRegistry {
       this.#locations.removeWorker(beat.worker);
       state.generation = ++this.#lastGeneration;
       state.completeSequence = undefined;
+      state.wanted.clear();
     } else if (isNew || !(follows || repeats)) {
       state.incarnation = beat.incarnation;
       state.nextSequence = undefined;
@@ -140,16 +144,12 @@ export class WorkerRegistry {
       state.completeSequence = beat.sequence;
       state.completeTerm = beat.term;
     }
-    for (const { inode, writeId, blocks, length, isEndangered = false, pages } of changed) {
-      if (pages !== undefined) {
-        this.#locations.putPages(beat.worker, { inode, writeId }, pages);
-        continue;
-      }
+    for (const { inode, writeId, blocks, length, isEndangered = false } of changed) {
       this.#locations.put(beat.worker, inode, writeId, blocks, length);
       this.#locations.atRisk.note(beat.worker, { inode, writeId }, isEndangered);
     }
     for (const { inode, writeId } of removed) {
-      this.#locations.remove(beat.worker, inode, writeId, { keepsStripes: true });
+      this.#locations.remove(beat.worker, inode, writeId);
     }
     const hangs = beat.disks?.failing.some((each) => each.hangs) === true;
     const { incompleteWorkers } = this.#locations.atRisk;
@@ -227,6 +227,26 @@ export class WorkerRegistry {
   }
 
   /**
+   * Asks a worker, whose full report is complete, for a replica that it has not reported. It may
+   * have a clean one, as after a restore from a backup. Returns the number of the first report that
+   * proves a loss by lacking the replica. The next one may have been built already.
+   */
+  askFor(worker: WorkerId, { inode, writeId }: BlockFileName): number {
+    const { wanted, nextSequence } = this.#reports.get(worker)!;
+    const decidedBy = nextSequence! + 1;
+    wanted.set(`${inode}.${writeId}`, { inode, writeId, decidedBy });
+    return decidedBy;
+  }
+
+  /** Returns the replicas to ask for in the response to a heartbeat. */
+  wantedAfter({ worker, sequence }: Heartbeat): BlockFileName[] {
+    const wanted = this.#reports.get(worker)?.wanted;
+    for (const [name, { decidedBy }] of wanted ?? [])
+      if (decidedBy <= sequence) wanted!.delete(name);
+    return Array.from(wanted?.values() ?? [], ({ inode, writeId }) => ({ inode, writeId }));
+  }
+
+  /**
    * Returns true if the worker has sent a complete report in `term` or later, which implies that
    * its tasks from earlier leaders have ended.
    */
@@ -250,11 +270,6 @@ export class WorkerRegistry {
   /** Returns the path at which the worker's jobs see the Weir namespace. */
   jobMountPoint(worker: WorkerId): string | undefined {
     return this.#reports.get(worker)?.latest.jobMountPoint;
-  }
-
-  /** Returns the block ranges that the worker may still be copying for earlier leaders. */
-  arriving(worker: WorkerId): readonly BlockSpan[] {
-    return this.#reports.get(worker)?.latest.arriving ?? [];
   }
 
   /**
@@ -314,6 +329,10 @@ export class WorkerRegistry {
     return last === undefined ? neverHeardMs : Math.floor(this.#clock.monotonicMs() - last);
   }
 
+  natsProblem(worker: WorkerId): string | undefined {
+    return this.#reports.get(worker)?.latest.natsProblem;
+  }
+
   metricsUrl(worker: WorkerId): string | undefined {
     return this.#reports.get(worker)?.latest.metricsUrl;
   }
@@ -366,7 +385,9 @@ export class WorkerRegistry {
       return (latest.unhealthy ?? [])
         .filter((each) => each.mount === mount)
         .map(({ forMs, reason, layer }) => ({
-          ...{ worker, forMs: forMs + silentMs, reason },
+          worker,
+          forMs: forMs + silentMs,
+          reason,
           ...(layer === undefined ? {} : { layer }),
         }));
     });
@@ -381,6 +402,7 @@ export class WorkerRegistry {
       completeTerm: undefined,
       latest: beat,
       stillRunning: new Map(),
+      wanted: new Map(),
       lastMs: this.#clock.monotonicMs(),
       poll: undefined,
     };

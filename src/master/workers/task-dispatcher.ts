@@ -335,7 +335,9 @@ export class TaskDispatcher {
       const open = this.#reaching(queued, [...loads.values()]).filter(
         (load) =>
           load.tasks.length < tasksPerReply &&
-          (urgent ? load.urgent > 0 : load.slots > 0 || !takesSlot(queued)) &&
+          (urgent
+            ? load.urgent > 0 || urgentRequestsOf(queued.task) === 0
+            : load.slots > 0 || !takesSlot(queued)) &&
           (only === undefined || load.poll.worker === only) &&
           this.#hasSlotForMount(load, queued),
       );
@@ -427,6 +429,7 @@ export function requestsOfBatch(count: number): number {
 }
 
 function urgentRequestsOf(task: Task): number {
+  if (task.kind === "findCached") return 0;
   if (task.kind !== "listDirectory") return requestsPerListing;
   return task.only === undefined ? requestsOfBatch(task.paths?.length ?? Infinity) : 1;
 }

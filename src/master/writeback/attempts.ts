@@ -86,6 +86,8 @@ export interface AttemptOptions extends LeaderContext {
    * Returns the layout to persist, or undefined if the file is gone. Throws `Lost` for lost data.
    */
   readonly layoutOf: (op: WritebackOp) => Promise<FileLayout | undefined>;
+  /** Called with the layout of an upload that ran on its own, once its result is applied. */
+  readonly onUploaded?: ((layout: FileLayout) => void) | undefined;
   /** Recomputes a lost file from lineage. Rejects if that is impossible. */
   readonly recompute: (inode: InodeId) => Promise<unknown>;
   /**
@@ -216,6 +218,7 @@ export class WritebackAttempts {
       this.#forgetInterruption(op);
       await this.#propose([pending], [done(op, { ...result, ...laterVersion(op, work) })]);
       this.#forgetReplaced(op, mount, work);
+      if (work.action.kind === "persist") this.#options.onUploaded?.(work.action.layout);
       if (result.skipped === true) this.#resync(op);
     } catch (thrown) {
       const error = toWeirError(thrown, "Cannot write back to the UFS");

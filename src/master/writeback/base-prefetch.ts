@@ -26,7 +26,8 @@ export async function prefetchBase(
   const source = inodeOf(reader, inode)?.source;
   if (source === undefined || source.size > maxBytes) return;
   const { writeId, size } = source;
-  const { ufs, segments, cache } = await layouts.layoutOf(inode, 0, undefined, layoutPageExtents);
+  const layout = await layouts.layoutOf(inode, 0, undefined, layoutPageExtents);
+  const { ufs, segments, cache } = await layouts.verified(layout);
   const isNeeded = segments.some(
     ({ block, locations }) => block?.writeId === writeId && locations.length === 0,
   );

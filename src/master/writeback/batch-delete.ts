@@ -35,7 +35,9 @@ export async function deleteFileBatch(
   const files = ops.map((op) => ({ op: op.id, ...objectOf(options, op) }));
   const result = await dispatcher.run(
     {
-      ...{ kind: "writebackOp", op: files[0]!.op, mount: mountTargetOf(mount) },
+      kind: "writebackOp",
+      op: files[0]!.op,
+      mount: mountTargetOf(mount),
       action: { kind: "deleteFiles", files },
     },
     { urgent: false },

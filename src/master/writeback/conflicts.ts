@@ -121,7 +121,7 @@ export async function findConflicts({
       kind: "conflicts",
       count,
       message,
-      hint: "List them with weir fs conflicts. Rename or remove each copy, or run: weir fs conflicts --dismiss",
+      hint: "List them with weir writeback conflicts. Rename or remove each copy, or run: weir writeback conflicts --dismiss",
       examples: page.conflicts.slice(0, maxExamples).map(({ path, detail }) => ({ path, detail })),
     }),
   ];

@@ -13,7 +13,7 @@ import type { SpaceOutlook } from "../../rpc/protocol/namespace.ts";
 import { type BlockFileName, isInodeUnused } from "../state/content/block-files.ts";
 import { blockFileKey, blockFileOfKey, inodeKey, holderIndexRange } from "../state/core/keys.ts";
 import type { BlockFile, Inode } from "../state/core/model.ts";
-import { blockFileOf, inodeOf, mountOf } from "../state/core/queries.ts";
+import { blockFileOf, inodeOf, mountOf, writerLeaseOf } from "../state/core/queries.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
 import { earlyGraceMs } from "../gc/early-reclaim.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
@@ -139,7 +139,7 @@ export class Spiller {
    */
   #planFor(id: BlockFileName, file: Inode, blockFile: BlockFile): "spill" | "wait" | "keep" {
     const { reader, staging } = this.#options;
-    if (file.lease?.writeId === id.writeId) return "keep";
+    if (writerLeaseOf(reader, id) !== undefined) return "keep";
     if (staging.isUploading(id)) return "wait";
     const isGarbage = blockFile.references === 0 || isInodeUnused(file);
     if (isGarbage ? this.#defers(id, "reclaim") : this.#awaitsWriteback(id, file, blockFile)) {

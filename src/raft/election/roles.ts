@@ -1,5 +1,5 @@
 /** Transitions between the follower, pre-candidate, candidate and leader roles. */
-import assert from "node:assert/strict";
+import { assert } from "../../lib/assert.ts";
 import { Progress } from "../replication/progress.ts";
 import type { State } from "../state.ts";
 import type { Index, NodeId, Term } from "../types.ts";
@@ -37,7 +37,7 @@ export function becomeCandidate(state: State): void {
  * Becomes leader and appends a no-op, whose commit also commits earlier entries (section 5.4.2).
  */
 export function becomeLeader(state: State): void {
-  assert.equal(state.role, "candidate", "only a candidate becomes leader");
+  assert(state.role === "candidate", "only a candidate becomes leader");
   state.fastFailoverTicks = 0;
   const { votes, electionElapsed } = state;
   leaveRole(state);

@@ -6,6 +6,7 @@
  * 1. Received messages reach the core before a pending tick.
  * 2. No output is executed after an error.
  */
+import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -343,6 +344,7 @@ export class Driver {
   }
 
   #compactJournal(index: Index): void {
+    assert(index <= this.#options.machine.flushedIndex().index, "a compaction passes the flush");
     this.#persister.compact(index, (at) => this.core.termAt(at));
   }
 

@@ -18,10 +18,7 @@ import { type Refusal, Transport } from "./network/transport.ts";
 import { type Index, type Member, type Term, zeroIndex, zeroTerm } from "../types.ts";
 import type { MemberAddress } from "../membership/member-change.ts";
 
-export type { NewMember } from "./member-changes.ts";
-export type { MemberStatus } from "./members.ts";
 export type { RaftNodeOptions, RaftStatus, StateMachineHost } from "./node-options.ts";
-export type { Peer } from "./network/transport.ts";
 
 /** Maximum entry payload size. An entry must fit in one network frame. */
 export const maxPayloadBytes = 32 * 1024 * 1024;

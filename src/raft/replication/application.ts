@@ -1,5 +1,5 @@
 /** Passes committed entries to the state machine and tracks its progress, including snapshots. */
-import assert from "node:assert/strict";
+import { assert } from "../../lib/assert.ts";
 import { becomeFollower } from "../election/roles.ts";
 import type { State } from "../state.ts";
 import type { Configuration, Entry, Index, NodeId, Term } from "../types.ts";

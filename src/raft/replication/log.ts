@@ -8,7 +8,7 @@
  * 2. Terms never decrease.
  * 3. The base's term is kept, for Raft's consistency check on an append that directly follows it.
  */
-import assert from "node:assert/strict";
+import { assert } from "../../lib/assert.ts";
 import { PackedEntries } from "./packed-entries.ts";
 import type { Entry, Index, Term } from "../types.ts";
 
@@ -58,7 +58,7 @@ export class Log {
   }
 
   append(entry: Entry): void {
-    assert.equal(entry.index, this.lastIndex + 1, "an append leaves a gap");
+    assert(entry.index === this.lastIndex + 1, "an append leaves a gap");
     assert(entry.term >= this.lastTerm, "an append lowers the term");
     this.#recent.push(entry);
     if (this.#recent.length >= 2 * packEntries) this.#pack();

@@ -3,7 +3,8 @@
  * commit index. Appends are built only when the driver collects the outgoing messages, so that
  * pending proposals are batched.
  */
-import assert from "node:assert/strict";
+import { WeirError } from "../../lib/errors.ts";
+import { assert } from "../../lib/assert.ts";
 import { quorumValue } from "../membership/configuration.ts";
 import type { Progress } from "./progress.ts";
 import { confirmReads } from "../reads/reads.ts";
@@ -46,6 +47,8 @@ export function onAppend(state: State, message: Append): void {
     });
     return;
   }
+  if (entries[0] !== undefined && entries[0].term < prevTerm)
+    throw diverged(message.from, "its append lowers the term after a committed entry");
   takeEntries(state, entries);
   const index = Math.max(lastIndex, state.commitIndex) as Index;
   state.commitTo(Math.min(message.commit, index));
@@ -80,20 +83,24 @@ export function onHeartbeat(state: State, message: Heartbeat): void {
 
 export function takeCommit(state: State, { from, commit }: Heartbeat | CommitNotice): void {
   followLeader(state, from);
-  assert(
-    commit <= state.log.lastIndex,
-    "this node acknowledged entries that it does not hold any more",
-  );
+  if (commit > state.log.lastIndex)
+    throw diverged(from, "this master has lost entries that it acknowledged");
   state.commitTo(commit);
 }
 
 /** Recognizes the sender as the current leader and resets the election timer. */
 function followLeader(state: State, leader: NodeId): void {
-  assert.notEqual(state.role, "leader", "two leaders in one term");
+  if (state.role === "leader") throw diverged(leader, "this master leads the same term");
   state.unansweredPreVote = undefined;
   if (state.role === "follower" && state.leader === leader) state.electionElapsed = 0;
   else becomeFollower(state, state.term, leader);
   state.grace.heard();
+}
+
+/** Stops a master that has evidence of a lost write, because its vote could undo a commit. */
+function diverged(leader: NodeId, reason: string): WeirError {
+  const hint = "Replace the master whose data directory was restored, copied or damaged";
+  return new WeirError("Corrupt", `Cannot follow node ${leader}: ${reason}. Hint: ${hint}`);
 }
 
 // Message handling on the leader

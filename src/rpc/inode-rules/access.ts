@@ -4,10 +4,10 @@
  *
  * Invariants
  * 1. Pure: a decision depends only on the caller and the inode's attributes.
- * 2. An undefined caller is the superuser, who is denied only executing a file with no execute bit.
+ * 2. The superuser is denied only executing a file with no execute bit.
  */
 import type { AclEntry } from "./acl.ts";
-import type { Caller, FileKind } from "../protocol/namespace.ts";
+import type { Actor, Caller, FileKind } from "../protocol/namespace.ts";
 
 /** Access bits, combined with OR. On a directory, `execute` means search permission. */
 export const permission = { execute: 1, write: 2, read: 4 } as const;
@@ -33,8 +33,8 @@ export function isMember(caller: Caller, gid: number): boolean {
 }
 
 /** Whether the caller is the owner or the superuser, and so may change mode, times and ACLs. */
-export function isOwner(caller: Caller | undefined, inode: Pick<AccessAttributes, "uid">): boolean {
-  return caller === undefined || caller.uid === inode.uid;
+export function isOwner(caller: Actor, inode: Pick<AccessAttributes, "uid">): boolean {
+  return caller === "superuser" || caller.uid === inode.uid;
 }
 
 /**
@@ -42,12 +42,12 @@ export function isOwner(caller: Caller | undefined, inode: Pick<AccessAttributes
  * otherwise the mode bits.
  */
 export function mayAccess(
-  caller: Caller | undefined,
+  caller: Actor,
   inode: AccessAttributes,
   requested: number,
   acl?: readonly AclEntry[],
 ): boolean {
-  if (caller === undefined) {
+  if (caller === "superuser") {
     const executes = (requested & permission.execute) !== 0 && inode.kind !== "directory";
     return !executes || (inode.mode & anyExecute) !== 0;
   }
@@ -84,7 +84,7 @@ function grants(
 
 /** Whether the directory's sticky bit forbids the caller to remove or rename `child`. */
 export function isDeniedBySticky(
-  caller: Caller | undefined,
+  caller: Actor,
   directory: Pick<AccessAttributes, "mode" | "uid">,
   child: Pick<AccessAttributes, "uid">,
 ): boolean {
@@ -93,8 +93,8 @@ export function isDeniedBySticky(
 }
 
 /** Returns the mode that chmod(2) sets: setgid is cleared unless the caller is in the group. */
-export function chmodMode(caller: Caller | undefined, mode: number, gid: number): number {
-  return caller === undefined || isMember(caller, gid) ? mode : mode & ~setGroupId;
+export function chmodMode(caller: Actor, mode: number, gid: number): number {
+  return caller === "superuser" || isMember(caller, gid) ? mode : mode & ~setGroupId;
 }
 
 /**

@@ -13,11 +13,12 @@ import type { Logger } from "../../lib/logger.ts";
 import { RpcClient } from "../tcp/client.ts";
 import type { SessionId } from "../../lib/ids.ts";
 import type { Method } from "../tcp/method.ts";
-import type { Caller } from "../protocol/namespace.ts";
+import type { Actor, Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
 import { isRemote, leaderAddressOf } from "../tcp/wire.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import { type Outages, OutageWait } from "./outages.ts";
+import { ReaderChoice } from "./reader-choice.ts";
 
 const firstPauseMs = 5;
 const longestPauseMs = 100;
@@ -55,7 +56,7 @@ export interface MasterConnectionOptions {
    * that the client's own reads do not cause those leases to be recalled.
    */
   readonly holder?: (() => SessionId | undefined) | undefined;
-  /** Index of the master for `from: "any"` reads. Default: derived from the process id. */
+  /** Index of the master for `from: "any"` reads. Default: a random one. */
   readonly reader?: number | undefined;
   /** Absent for a cluster that runs without security. */
   readonly credentials?: Credentials | undefined;
@@ -70,19 +71,13 @@ export class MasterConnection {
   readonly #known: RpcClient[];
   readonly #options: MasterConnectionOptions;
   readonly #clock: Clock;
-  /** Indexes into `#known` of the masters to call. */
-  readonly #targets: {
-    /** The last known leader, or the next master to try. */
-    current: number;
-    /**
-     * The master that serves `from: "any"` reads. It is always a configured master, never one
-     * learned from a redirect.
-     */
-    reader: number;
-  };
+  /** The index into `#known` of the last known leader, or of the next master to try. */
+  readonly #targets: { current: number };
+  /** Chooses among the configured masters, never one that was learned from a redirect. */
+  readonly #readers: ReaderChoice;
   /** Unresponsive masters for which a leader probe is running. */
   readonly #suspects: Set<RpcClient>;
-  /** The user that calls are made as; undefined for the superuser. */
+  /** The user that calls claim to act for. If undefined, the credential decides. */
   readonly #caller: Caller | undefined;
 
   /** With `params`, shares another instance's connections and calls as `params.caller`. */
@@ -97,18 +92,21 @@ export class MasterConnection {
       this.each = options.masters.map(({ host, port }) => this.#clientOf(host, port));
       this.#known = [...this.each];
       this.#suspects = new Set();
-      const reader = (options.reader ?? process.pid) % this.each.length;
-      this.#targets = { current: 0, reader };
+      this.#targets = { current: 0 };
+      this.#readers = new ReaderChoice(this.each.length, options.clock, options.reader);
     } else {
       this.each = params.shared.each;
       this.#known = params.shared.#known;
       this.#suspects = params.shared.#suspects;
       this.#targets = params.shared.#targets;
+      this.#readers = params.shared.#readers;
     }
   }
 
-  /** Returns a view that shares these connections and makes calls as `caller`. */
-  as(caller: Caller | undefined): MasterConnection {
+  /** Returns a view that shares these connections and makes calls as `actor`. */
+  as(actor: Actor): MasterConnection {
+    // The superuser cannot be claimed: the masters grant it to the credentials that have it.
+    const caller = actor === "superuser" ? undefined : actor;
     return new MasterConnection(this.#options, { shared: this, caller });
   }
 
@@ -118,6 +116,11 @@ export class MasterConnection {
 
   get outages(): Outages | undefined {
     return this.#options.outages;
+  }
+
+  /** The configured masters, in the order in which this client prefers them for reads. */
+  get preferred(): readonly RpcClient[] {
+    return this.#readers.order.map((index) => this.each[index]!);
   }
 
   /** The connection to the master that is believed to lead. */
@@ -143,13 +146,14 @@ export class MasterConnection {
     const holder = this.#options.holder?.();
     const own = holder === undefined ? request : { ...request, holder };
     const asked = this.#caller === undefined ? own : { ...own, caller: this.#caller };
-    const tried = options.from === "any" ? this.#targets.reader : this.#targets.current;
+    const reader = options.from === "any" ? this.#readers.next() : undefined;
+    const tried = reader ?? this.#targets.current;
     // Fast path: retry state is allocated only after a failure.
     const { deadlineMs, signal } = options;
     const wait = options.wait ?? new OutageWait(options.failsFast ? undefined : this.outages);
     const watched = { deadlineMs, signal, watched: true };
     return this.#known[tried]!.call(method, asked, watched).catch((thrown: unknown) =>
-      this.#retry({ method, request: asked, options, startMs, wait }, tried, thrown),
+      this.#retry({ method, request: asked, options, startMs, wait, reader }, tried, thrown),
     );
   }
 
@@ -213,13 +217,15 @@ export class MasterConnection {
         mayBeApplied ||= unknown;
         throw mayBeApplied && !unknown ? withOutcomeUnknown(failure) : failure;
       }
+      const isFromReader = lastFailure === undefined && call.reader !== undefined;
+      if (isFromReader && failure.code !== "Busy")
+        this.#readers.failed(tried, { isRedirect, tookMs: elapsedMs() });
       lastFailure = failure;
       mayBeApplied ||= unknown;
 
       let pauses = true;
-      if (options.from === "any" && tried === firstTried && tried !== this.#targets.current) {
-        // Fall back to the leader, and stop preferring a follower that is unreachable.
-        if (!isRemote(failure)) this.#targets.reader = (firstTried + 1) % this.each.length;
+      if (isFromReader && tried !== this.#targets.current) {
+        // Fall back to the leader.
         pauses = false;
       } else {
         const hinted = this.#indexOf(leaderAddressOf(failure));
@@ -367,4 +373,6 @@ interface Call<Q, S> {
   readonly options: CallOptions;
   readonly startMs: number;
   readonly wait: OutageWait;
+  /** The master of the first attempt, if that was not sent to the leader on purpose. */
+  readonly reader: number | undefined;
 }

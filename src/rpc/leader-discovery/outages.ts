@@ -1,12 +1,13 @@
 /**
  * Lets a client's calls wait out an outage, like a hard NFS mount with a limit. An outage is a time
- * in which no leader responds promptly, NATS is down, or a worker is silent but not declared lost.
+ * in which no leader responds promptly, or a worker that is not declared lost is silent or cut off
+ * from NATS.
  *
  * Invariants
  * 1. Only evidence of an outage extends a wait, each time by one operation timeout. Other failures,
  *    such as a full tier or an unreachable UFS, keep their ordinary timeout.
  * 2. No wait is extended past `limitMs` from its start.
- * 3. Masters or a NATS server that have never responded are no evidence: the address may be wrong.
+ * 3. Masters that have never responded are no evidence: the address may be wrong.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -30,8 +31,6 @@ export interface Outages {
    * are extended.
    */
   leaderlessAtMs: number;
-  /** Whether the client has lost its connection to NATS, through which it reaches all workers. */
-  isNatsDown(): boolean;
   /** Asks the masters for the workers. Returns none if they do not respond. */
   workers(): Promise<readonly WorkerInfo[]>;
 }
@@ -75,17 +74,15 @@ export class OutageWait {
 
   /**
    * Extends the wait if the masters report silent workers, and returns whether it did. `needed`
-   * selects the workers: any one, all live ones together, or one of a list. A NATS outage counts as
-   * well, except for "all", which is about the leader's tasks.
+   * selects the workers: any one, all live ones together, or one of a list. One whose NATS server is down
+   * counts as silent, except for "all", which is about the leader's tasks.
    */
   async extendIfSilent(needed: "any" | "all" | readonly WorkerId[]): Promise<boolean> {
     if (!this.isExtensible) return false;
-    if (needed !== "all" && this.#outages!.isNatsDown()) {
-      this.extend();
-      return true;
-    }
     const live = (await this.#outages!.workers()).filter(({ state }) => state === "live");
-    const silent = live.filter(isSilent);
+    const silent = live.filter(
+      (worker) => isSilent(worker) || (needed !== "all" && worker.natsProblem !== undefined),
+    );
     const isOutage =
       typeof needed === "string"
         ? silent.length > 0 && (needed === "any" || silent.length === live.length)

@@ -41,6 +41,7 @@ import { reservedId, reservedInodeCommands } from "./reserved-inodes.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
 import { observation } from "./conflicts.ts";
 import { rights } from "./acls.ts";
+import { returning } from "./command-result.ts";
 
 /**
  * The inode and version that a name must still refer to, or the command fails with
@@ -70,7 +71,7 @@ export const clientCommands = {
    * Creates an inode. `lease` also acquires a file's write lease. With `exclusive: false`, an
    * existing file is returned.
    */
-  create: {
+  create: returning(["status", "writeId?", "inode?"], {
     parent: inode,
     name,
     fileKind,
@@ -106,13 +107,22 @@ export const clientCommands = {
     seenAt,
     /** Also asks for an exclusive lease on a new directory; see `acquireDirectories`. */
     leaseDirectory: appended(boolean),
-  },
+    /**
+     * With `unnamed`, the multipart upload of which the file will be a part. The result's `inode` is
+     * then the inode under which the writer must store its block files.
+     */
+    partOf: appended(unsigned()),
+    /**
+     * With `unnamed`, returns the empty file of this multipart upload, without a lease, for
+     * `joinParts`. Fails with `Busy` while another request has that file.
+     */
+    joins: appended(unsigned()),
+  }),
   /**
    * Links a temporary file (created with `unnamed`) into `parent`. If a file has that name, the new
-   * one replaces it and inherits its owner and permissions. Result: the status; `id` is the
-   * replaced inode, if any.
+   * one replaces it and inherits its owner and permissions.
    */
-  publish: {
+  publish: returning(["status", "replaced?"], {
     inode,
     parent: inode,
     name,
@@ -139,12 +149,12 @@ export const clientCommands = {
      * `nlink` is then 0, and `awaitConditional` reports the outcome. Ignored for `MUST_CACHE`.
      */
     isConditional: appended(boolean),
-  },
+  }),
   /**
    * Gives a directory an S3 directory marker. The directory and its parents are created as for
-   * `publish`. Result: its status.
+   * `publish`.
    */
-  putMarker: {
+  putMarker: returning(["status"], {
     parent: inode,
     name,
     below: list(name),
@@ -153,18 +163,31 @@ export const clientCommands = {
     /** Fails with `VersionConflict` if the marker exists. */
     exclusive: boolean,
     properties: clientProperties,
-  },
-  link: { inode, parent: inode, name },
+  }),
+  link: returning(["status"], { inode, parent: inode, name }),
   /**
    * Removes a directory entry. The client sets `held` if it still has the file open; the data is
    * then kept until the client sends `release`.
    */
-  unlink: { parent: inode, name, held: boolean, expected: expectedFile, prune, seenAt, observed },
+  unlink: returning(["status"], {
+    parent: inode,
+    name,
+    held: boolean,
+    expected: expectedFile,
+    prune,
+    seenAt,
+    observed,
+  }),
   /**
    * Like `unlink` with `prune`, but removes the name only after the UFS has deleted the expected
    * version. `inode` is an unnamed file, for which `awaitConditional` reports the outcome.
    */
-  unlinkConditionally: { inode, parent: inode, name, expected: expectedFile },
+  unlinkConditionally: returning(["status?"], {
+    inode,
+    parent: inode,
+    name,
+    expected: expectedFile,
+  }),
   /**
    * With `whenEmpty`, the command also succeeds for a directory that has entries. The directory
    * then loses its marker and becomes implicit, so that it can be pruned with its last entry.
@@ -173,15 +196,14 @@ export const clientCommands = {
   /**
    * Moves a subtree to the trash, where it is deleted in the background. If the caller's
    * permissions must first be checked inside the subtree, the command fails with `NotEmpty` or,
-   * with `inSteps`, starts a background tree operation that removes the entries one by one. Result:
-   * `id` is that operation, or absent if none was needed.
+   * with `inSteps`, starts a background tree operation that removes the entries one by one.
    */
-  deleteTree: { parent: inode, name, inSteps: appended(boolean) },
+  deleteTree: returning(["treeOp?"], { parent: inode, name, inSteps: appended(boolean) }),
   /**
    * rename(2) within one mount. `noReplace` and `exchange` are the renameat2(2) flags. Result: the
-   * moved inode's status, and in `id` the inode that had the target name, if any.
+   * moved inode's status. `replaced` is the inode that had the target name.
    */
-  rename: {
+  rename: returning(["status", "replaced?"], {
     sourceParent: inode,
     sourceName: name,
     targetParent: inode,
@@ -191,7 +213,7 @@ export const clientCommands = {
     expectedSource: expectedFile,
     expectedTarget: expectedFile,
     seenAt,
-  },
+  }),
   ...reservedInodeCommands,
 
   // Directory leases
@@ -208,7 +230,7 @@ export const clientCommands = {
   releaseDirectories: { leases: list(leaseRelease) },
 
   // Attributes
-  setAttributes: {
+  setAttributes: returning(["status"], {
     inode,
     mode: optional(unsigned()),
     uid: optional(unsigned()),
@@ -218,35 +240,42 @@ export const clientCommands = {
     /** Sets atime and mtime to the log entry's time instead. Needs only write permission. */
     touch: appended(boolean),
     seenAt,
-  },
+  }),
   /**
    * Updates the access times of up to `maxAtimes` files that were read; see `setsAtime`. The client
    * applies the relatime rule. Skips inodes that are missing or inaccessible.
    */
-  touchAtimes: { reads: list(struct({ inode, at: timestamp, previous: timestamp })) },
+  touchAtimes: returning(["count"], {
+    reads: list(struct({ inode, at: timestamp, previous: timestamp })),
+  }),
   /**
    * Starts a recursive chmod or chown: changes the inode now and its descendants in the background,
-   * checking permissions on each. Result: the inode's status; `id` identifies the operation.
+   * checking permissions on each.
    */
-  startTreeOp: { inode, change: treeChange },
+  startTreeOp: returning(["status", "treeOp"], { inode, change: treeChange }),
   /**
    * Loads, replicates, frees or persists a file or subtree in the background. Checks access to the
-   * directory now and to each file when it is processed. Result: `id` is the tree operation.
+   * directory now and to each file when it is processed.
    */
-  startDataJob: { inode, job: dataJob },
+  startDataJob: returning(["treeOp"], { inode, job: dataJob }),
   /** Stops a tree operation without undoing it. Succeeds if it has already ended. */
   cancelTreeOp: { treeOp: unsigned<TreeOpId>() },
   /** setxattr(2). `create` fails if the attribute exists; `replace` fails if it does not. */
-  setXattr: { inode, name, value: bytes, how: word("set", "create", "replace") },
-  removeXattr: { inode, name },
+  setXattr: returning(["status"], {
+    inode,
+    name,
+    value: bytes,
+    how: word("set", "create", "replace"),
+  }),
+  removeXattr: returning(["status"], { inode, name }),
   /** Replaces the S3 tags of a file, or the headers and tags of a directory marker. */
-  setProperties: { inode, properties: clientProperties },
+  setProperties: returning(["status"], { inode, properties: clientProperties }),
 
   // Policies
   /** Sets the keys present in `policy` on a file or subtree. */
-  setPathPolicy: { inode, policy: pathPolicy },
+  setPathPolicy: returning(["status"], { inode, policy: pathPolicy }),
   /** Clears the given policy keys, or all keys if the list is empty. */
-  clearPathPolicy: { inode, keys: list(policyKey) },
+  clearPathPolicy: returning(["status"], { inode, keys: list(policyKey) }),
 
   /**
    * Sets the baseline for detecting wall clock jumps, which suspend deletion by TTL. The leader
@@ -257,29 +286,29 @@ export const clientCommands = {
 
   // Content
   /** Sets the size. Fails with `LeaseConflict` if another session holds the write lease. */
-  truncate: {
+  truncate: returning(["status"], {
     inode,
     size: unsigned(),
     /** With size 0, marks the file as being rewritten, which delays write-back (see `endDraft`). */
     draft: appended(boolean),
-  },
+  }),
   /**
    * Punches a hole at [from, to), keeping the size. `Busy` means partly done: resend to continue.
    * `NotSupported` means that too much of the file is backed by a UFS object: write zeros instead.
    */
-  punch: { inode, from: unsigned(), to: unsigned() },
+  punch: returning(["status"], { inode, from: unsigned(), to: unsigned() }),
   /** Acquires the write lease, or returns the one that this session already holds. */
-  lease: {
+  lease: returning(["status", "writeId"], {
     inode,
     /** The writer appends, so the leader first revalidates the file against the UFS. */
     append: appended(boolean),
-  },
+  }),
   /**
    * Makes the data written under a lease visible as the file's next version. `extents` replace the
    * ranges that they overlap. `holders` are the workers that must keep the new data, which is in
    * the block file (inode, writeId), until this version is persisted.
    */
-  commit: {
+  commit: returning(["status"], {
     inode,
     writeId,
     baseVersion: unsigned(),
@@ -301,47 +330,50 @@ export const clientCommands = {
      * The block file can then spill to the UFS before a second commit makes it part of the file.
      */
     sealOnly: appended(boolean),
-  },
-  releaseLease: {
+  }),
+  releaseLease: returning(["status"], {
     inode,
     writeId,
     /** Skips write-back, because the writer acquires a new lease in the same request. */
     continues: appended(boolean),
-  },
+  }),
   /**
    * Ends this session's unfinished create or overwrite of a file (a "draft"), if it began at
    * `version` or earlier. `complete` lets the new content be written back. The other outcomes
    * restore an overwritten file from the UFS; `interrupted` also saves the partial content under
    * another name.
    */
-  endDraft: { inode, version: unsigned(), outcome: word("complete", "interrupted", "discarded") },
+  endDraft: returning(["status"], {
+    inode,
+    version: unsigned(),
+    outcome: word("complete", "interrupted", "discarded"),
+  }),
   /**
    * Keeps the data of an old file version for a client that still has it open. The client sends
    * this when it learns that the file was overwritten, truncated or unlinked. Until then, only the
    * grace period `retiredGraceMs` prevents the data from being deleted.
    */
-  retain: { inode, version: unsigned() },
+  retain: returning(["status"], { inode, version: unsigned() }),
   /**
    * Stops keeping a file's old or unlinked data for this session (see `retain` and `unlink`). With
    * `version`, releases only that version.
    */
   release: { inode, version: appended(unsigned()) },
   /** Queues an upload of the current version. Fails with `Busy` during an unfinished overwrite. */
-  persist: { inode },
+  persist: returning(["status"], { inode }),
   /**
    * Acquires a flock(2) or fcntl(2) lock, replacing the owner's locks in that range. On conflict,
    * it fails with `Locked`. With `waits`, it queues the request instead, or fails with `Deadlock`.
-   * Result: the inode's status and, if queued, an `id` that the change feed reports when the wait
-   * ends.
+   * A queued request gets a `wait`, which the change feed reports when the wait ends.
    */
-  lock: { inode, ...requestedLock, waits: boolean },
+  lock: returning(["status", "wait?"], { inode, ...requestedLock, waits: boolean }),
   /** Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. */
   unlock: { inode, ...lockRange },
   /**
-   * Cancels a blocking lock request. Result: `id` is 1 if the request was no longer waiting. A lock
-   * that was already granted is not released.
+   * Cancels a blocking lock request. `hasEnded` means that it was no longer waiting. A lock that
+   * was already granted is not released.
    */
-  endLockWait: { inode, wait: unsigned<Position>() },
+  endLockWait: returning(["hasEnded"], { inode, wait: unsigned<Position>() }),
 
   // Write-back
   /** Retries a failed write-back operation. Superuser only. */
@@ -369,7 +401,7 @@ export const clientCommands = {
   forgetWorker: { worker: workerId },
 
   // Mounts
-  mount: {
+  mount: returning(["status", "mount"], {
     parent: inode,
     name,
     uri: text,
@@ -391,15 +423,19 @@ export const clientCommands = {
     disks: appended(localDisks),
     /** Makes the mount a data set, which only an explicit sync changes. Needs `readOnly`. */
     immutable: appended(boolean),
-  },
+  }),
   /**
    * Removes a mount. Fails if it has unpersisted data, unless `force` lists the write-back
    * operations to discard (at most 1,000). If operations remain, the mount stays and the result's
-   * `id` is their number.
+   * `count` is their number.
    */
-  unmount: { parent: inode, name, force: appended(list(unsigned<WritebackOpId>())) },
+  unmount: returning(["count"], {
+    parent: inode,
+    name,
+    force: appended(list(unsigned<WritebackOpId>())),
+  }),
   /** Updates a mount's settings, also for queued write-back. `unset` removes options. */
-  updateMount: {
+  updateMount: returning(["status"], {
     mount: unsigned<MountId>(),
     set: textMap,
     unset: list(text),
@@ -423,27 +459,35 @@ export const clientCommands = {
       ),
     ),
     immutable: appended(boolean),
-  },
-  /** Creates or updates a data policy and restarts its schedule. Result: `id` is the policy. */
-  setDataPolicy: { name: text, inode, migration, everyMs: optional(unsigned()) },
+  }),
+  /** Creates or updates a data policy and restarts its schedule. */
+  setDataPolicy: returning(["policy"], {
+    name: text,
+    inode,
+    migration,
+    everyMs: optional(unsigned()),
+  }),
   /** Deletes a data policy and cancels its current run. */
   deleteDataPolicy: { name: text },
   /**
    * Runs a data policy now, optionally as a dry run. `bytesPerSecond` overrides the policy's rate
-   * limit. Result: `id` identifies the background operation.
+   * limit.
    */
-  runDataPolicy: { name: text, isDryRun: boolean, bytesPerSecond: appended(unsigned()) },
+  runDataPolicy: returning(["treeOp"], {
+    name: text,
+    isDryRun: boolean,
+    bytesPerSecond: appended(unsigned()),
+  }),
 
   /**
    * Recomputes the stored height of a directory (the depth of the tree below it) from its
-   * subdirectories. Fails with `Stale` unless `below` lists all of them. Result: `id` is 1 if the
-   * height decreased.
+   * subdirectories. Fails with `Stale` unless `below` lists all of them.
    */
-  lowerHeight: { directory: inode, below: list(inode) },
+  lowerHeight: returning(["isLower"], { directory: inode, below: list(inode) }),
 
   // Lineage
   /** Records a job and atomically creates empty placeholders for its outputs. */
-  recordLineage: {
+  recordLineage: returning(["lineage"], {
     inputs: list(lineageInput),
     outputs: list(struct({ path: name, parent: inode, name, kind: appended(word("directory")) })),
     job,
@@ -457,7 +501,7 @@ export const clientCommands = {
     name: appended(text),
     /** The version to update. Its outputs stay in place until the new version first commits. */
     replaces: appended(lineageId),
-  },
+  }),
   /** Replaces the settings of a job that cannot affect its result. The fields are those of `job`. */
   configureLineage: {
     lineage: lineageId,
@@ -484,12 +528,12 @@ export const clientCommands = {
   /**
    * Lets a new process take over the session. Ends the old process's write leases, so that their
    * write ids are not reused, and abandons its unfinished creates and overwrites, except
-   * `keptDrafts`. Locks and the data retained for open files remain. Result: `id` is 1 if the
-   * command must be sent again to finish.
+   * `keptDrafts`. Locks and the data retained for open files remain. With `hasMore`, the command
+   * must be sent again to finish.
    */
-  resumeSession: { keptDrafts: list(inode) },
+  resumeSession: returning(["hasMore"], { keptDrafts: list(inode) }),
   /** Reverts a closed file to its UFS version. Unpersisted content is saved under another name. */
-  revert: { inode },
+  revert: returning(["status"], { inode }),
 
   ...multipartCommands,
 

@@ -1,92 +1,106 @@
 /** The result of a command, in its wire and storage format. */
 import { knownCode, WeirError } from "../../lib/errors.ts";
-import type { WriteId } from "../../lib/ids.ts";
+import type { DataPolicyId, Position, TreeOpId } from "../../lib/ids.ts";
 import { needsSlowPath } from "../../lib/codec/msgpack.ts";
-import { type Infer, optional, type Schema, struct, unsigned } from "../../lib/codec/schema.ts";
-import { writeId } from "./ids.ts";
+import {
+  appended,
+  boolean,
+  type Infer,
+  type Schema,
+  struct,
+  unsigned,
+} from "../../lib/codec/schema.ts";
+import { inodeId, lineageId, mountId, sessionId, workerId, writeId } from "./ids.ts";
 import { fileStatus } from "./namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 
-/** The result of a command. Each command documents the meaning of `id` and `writeId`. */
-export type CommandResult =
-  | {
-      readonly ok: true;
-      readonly status?: Infer<typeof fileStatus> | undefined;
-      readonly writeId?: WriteId | undefined;
-      /**
-       * The block token that authorizes writing under `writeId`. Masters do not store it with the
-       * result; the client copies it here from the `writeTokens` of the `mutate` response.
-       */
-      readonly token?: BlockToken | undefined;
-      readonly id?: number | undefined;
-    }
-  | {
-      readonly ok: false;
-      /**
-       * An `ErrorCode`. It is kept as a plain string, so that a master whose version does not know
-       * the code still stores the same result as the others.
-       */
-      readonly code: string;
-      readonly detail: string;
-    };
-
-const optionalStatus = optional(fileStatus);
-const optionalCount = optional(unsigned());
-const doneFields = struct({
-  status: optionalStatus,
-  writeId: optional(writeId),
-  id: optionalCount,
+/** The fields from which each command chooses its result with `returning`. */
+const resultFields = struct({
+  status: appended(fileStatus),
+  writeId: appended(writeId),
+  inode: appended(inodeId),
+  replaced: appended(inodeId),
+  session: appended(sessionId),
+  worker: appended(workerId),
+  mount: appended(mountId),
+  lineage: appended(lineageId),
+  treeOp: appended(unsigned<TreeOpId>()),
+  policy: appended(unsigned<DataPolicyId>()),
+  wait: appended(unsigned<Position>()),
+  upload: appended(unsigned()),
+  manifest: appended(unsigned()),
+  count: appended(unsigned()),
+  hasMore: appended(boolean),
+  hasEnded: appended(boolean),
+  isLower: appended(boolean),
 });
+type Fields = Infer<typeof resultFields>;
+
+const resultNames = Symbol("resultNames");
+export type Returning<N> = { readonly [resultNames]: readonly N[] };
+
+/** Declares a command's fields, and those of its result. A name with "?" may be absent. */
+export function returning<const N extends keyof Fields | `${keyof Fields}?`, const F>(
+  names: readonly N[],
+  fields: F,
+): F & Returning<N> {
+  return { ...fields, [resultNames]: names };
+}
+
+/** The result that a command's definition declares. */
+export type Returned<Definition> =
+  Definition extends Returning<infer N>
+    ? { readonly [F in keyof Fields as F & N]-?: NonNullable<Fields[F]> } & {
+        readonly [F in keyof Fields as `${F}?` extends N ? F : never]?: Fields[F];
+      }
+    : unknown;
+
+/** The successful result of any command. `ResultOf` is that of a particular one. */
+export interface Done extends Fields {
+  readonly ok: true;
+  /**
+   * The block token that authorizes writing under `writeId`. Masters do not store it with the
+   * result; the client copies it here from the `writeTokens` of the `mutate` response.
+   */
+  readonly token?: BlockToken | undefined;
+}
+
+export interface Failure {
+  readonly ok: false;
+  /**
+   * An `ErrorCode`. It is kept as a plain string, so that a master whose version does not know
+   * the code still stores the same result as the others.
+   */
+  readonly code: string;
+  readonly detail: string;
+}
+
+export type CommandResult = Done | Failure;
 
 export const commandResult: Schema<CommandResult> = {
-  layout: ["result", doneFields],
-  toWire: (result) =>
-    result.ok ? doneFields.toWire({ ...noFields, ...result }) : [result.code, result.detail],
+  layout: ["result", resultFields],
+  toWire: (result) => (result.ok ? [resultFields.toWire(result)] : [result.code, result.detail]),
   fromWire: (wire, at) => {
-    if (Array.isArray(wire) && typeof wire[0] === "string") {
-      return { ok: false, code: wire[0], detail: String(wire[1]) };
-    }
-    return { ok: true, ...doneFields.fromWire(wire, at) };
+    const [first, detail] = (Array.isArray(wire) ? wire : []) as unknown[];
+    if (typeof first === "string") return { ok: false, code: first, detail: String(detail) };
+    return { ok: true, ...resultFields.fromWire(first, at) };
   },
   write: (writer, result) => {
-    if (result.ok) {
-      writer.list(3);
-      optionalStatus.write(writer, result.status);
-      optionalCount.write(writer, result.writeId);
-      optionalCount.write(writer, result.id);
-    } else {
-      writer.list(2);
-      writer.text(result.code);
-      writer.text(result.detail);
-    }
+    writer.list(result.ok ? 1 : 2);
+    if (result.ok) resultFields.write(writer, result);
+    else for (const field of [result.code, result.detail]) writer.text(field);
   },
   read: (reader) => {
     const length = reader.list();
-    if (length === 2 && reader.isText) {
-      const code = reader.text();
-      return { ok: false, code, detail: reader.text() };
-    }
-    if (length !== 3) throw needsSlowPath;
-    const status = optionalStatus.read(reader);
-    const id = optionalCount.read(reader);
-    return {
-      ok: true,
-      status,
-      writeId: id as WriteId | undefined,
-      id: optionalCount.read(reader),
-    };
+    if (length === 1) return { ok: true, ...resultFields.read(reader) };
+    if (length !== 2 || !reader.isText) throw needsSlowPath;
+    return { ok: false, code: reader.text(), detail: reader.text() };
   },
-  weigh: (result) =>
-    result.ok ? 100 + optionalStatus.weigh(result.status) : 100 + result.detail.length,
+  weigh: (result) => (result.ok ? resultFields.weigh(result) : 100 + result.detail.length),
 };
 
-const noFields = { status: undefined, writeId: undefined, id: undefined };
-
 /** Returns a successful result or throws its error, prefixed with `operation` ("Cannot …"). */
-export function unwrap(
-  result: CommandResult,
-  operation: string,
-): Extract<CommandResult, { ok: true }> {
+export function unwrap(result: CommandResult, operation: string): Done {
   if (result.ok) return result;
   throw new WeirError(knownCode(result.code), `${operation}: ${result.detail}`);
 }

@@ -12,9 +12,11 @@ import {
 } from "../../lib/codec/schema.ts";
 import { clientCommands } from "./client-commands.ts";
 import { leaderCommands } from "./leader-commands.ts";
-import { caller, timestamp } from "./namespace.ts";
+import { actor, timestamp } from "./namespace.ts";
+import type { Returned } from "./command-result.ts";
 
-export const command = union({ ...clientCommands, ...leaderCommands });
+const definitions = { ...clientCommands, ...leaderCommands };
+export const command = union(definitions);
 export type Command = Infer<typeof command>;
 
 /** One client request: all its commands in order, under one sequence number. */
@@ -30,8 +32,8 @@ export const request = struct({
   /** If true, a failing command rolls back the earlier commands of the request. */
   atomic: boolean,
   commands: list(command),
-  /** The calling user; absent for the superuser. */
-  caller: appended(caller),
+  /** The caller after the masters' user mapping. The leader acts as the superuser. */
+  caller: actor,
   /**
    * Names that the leader looked up in the UFS and did not find. The state machine cannot query the
    * UFS, so this tells it that they do not exist in directories that are not fully loaded.
@@ -50,6 +52,19 @@ export const request = struct({
 });
 export type Request = Infer<typeof request>;
 
+/** Builds a request for commands that the leader issues itself, outside any client session. */
+export function ownRequest(commands: readonly Command[]): Request {
+  const session = 0 as SessionId;
+  return {
+    session,
+    sequence: 0,
+    acknowledgedBelow: 0,
+    atomic: false,
+    commands,
+    caller: "superuser",
+  };
+}
+
 /** The payload of one Raft log entry. */
 export const entryPayload = struct({
   /** Cluster time in milliseconds. Never decreases from one entry to the next. */
@@ -62,3 +77,8 @@ export type EntryPayload = Infer<typeof entryPayload>;
 
 /** The command of kind `K`. */
 export type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
+
+/** What a command of kind `K` returns if it succeeds. `unknown` if it returns nothing. */
+export type ResultOf<K extends Command["kind"]> = Returned<(typeof definitions)[K]>;
+/** The most common result: the status of the inode that the command changed. */
+export type StatusResult = ResultOf<"setAttributes">;

@@ -8,10 +8,11 @@
  * 1. It trusts a lease for `directoryLeaseMs` after sending the last successful renewal, provided
  *    that the feed has had no gap since the grant's `index`.
  * 2. Renewals do not extend a recalled lease. The client responds to every recall with
- *    `releaseDirectories`, even if it does not know the lease.
+ *    `releaseDirectories`, even if it does not know the lease. It treats a recall with a `user` as
+ *    one recall for each of its leases.
  * 3. A recall can arrive before its grant. It applies to all grants of the directory up to its
  *    `id`.
- * 4. After a gap in the feed or a new subscription, renewals extend only the leases that a later
+ * 4. After a gap in the feed, renewals extend only the leases that a later
  *    call of `directoryLeases` reports.
  * 5. Its own commands do not recall its leases, so it must apply them to its cache itself.
  * 6. A lease does not cover attributes that are not loaded from the UFS yet (`attributesPending`).
@@ -108,5 +109,10 @@ export type LeaseRelease = Infer<typeof leaseRelease>;
  * Asks a session to give up a directory lease or, with `keepsShared`, to downgrade it. A request to
  * downgrade may be followed by one to give it up entirely.
  */
-export const leaseRecall = struct({ session: sessionId, ...releaseFields });
+export const leaseRecall = struct({
+  session: sessionId,
+  ...releaseFields,
+  /** Present in a user recall, which covers all leases of this uid up to `id`, on any directory. */
+  user: appended(unsigned()),
+});
 export type LeaseRecall = Infer<typeof leaseRecall>;

@@ -10,6 +10,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import { bulkWriteBytes } from "./bulk-writes.ts";
 import type { FileStatus } from "./namespace.ts";
 
 /** Whether a new replica must be on a disk tier, or may stay in memory if no disk has space. */
@@ -22,6 +23,22 @@ export type ToDisk = Infer<typeof toDisk>;
  */
 export function isMemoryOnly(file: Pick<FileStatus, "writeType" | "lineageId">): boolean {
   return file.writeType === "MUST_CACHE" && file.lineageId === undefined;
+}
+
+/** From this size on, data that is certain to be synced is written straight to a disk tier. */
+export const syncedToDiskBytes = 1024 ** 2;
+
+/**
+ * Returns whether a writer that has written `bytes` should bypass memory tiers, because an fsync
+ * would copy everything again. MUST_CACHE files and job outputs are meant to stay in memory.
+ */
+export function prefersDisk(
+  file: Pick<FileStatus, "writeType" | "lineageId">,
+  bytes: number,
+  { willSync }: { readonly willSync: boolean },
+): boolean {
+  if (file.writeType === "MUST_CACHE" || file.lineageId !== undefined) return false;
+  return bytes >= (willSync ? syncedToDiskBytes : bulkWriteBytes);
 }
 
 export const flushProgress = struct({

@@ -18,10 +18,11 @@ import { encodedAcls, rights } from "./acls.ts";
 import { localDisks } from "./disks.ts";
 import { objectVersion, ufsObstacle } from "./conflicts.ts";
 import { inodeId as inode, lineageId, workerId, writeId, mountId } from "./ids.ts";
-import { extent, fileKind, medium, timestamp } from "./namespace.ts";
+import { extent, fileKind, medium, natsServer, timestamp } from "./namespace.ts";
 import { inputFile } from "./lineage/inputs.ts";
 import { storedToken } from "./users.ts";
 import { leaseMode, leaseRecall } from "./directory-leases.ts";
+import { returning } from "./command-result.ts";
 
 /** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
@@ -104,15 +105,19 @@ export type FilesDone = Infer<typeof filesDone>;
 
 export const leaderCommands = {
   // Sessions
-  /** Opens a client session. The result's `id` is the new session's id. */
-  openSession: { clientName: text, timeoutMs: unsigned(), owner: appended(text) },
-  /** Renews a batch of sessions, restarting the timeout of each. */
-  touchSessions: { sessions: list(unsigned<SessionId>()) },
+  /** Opens a client session. */
+  openSession: returning(["session"], {
+    clientName: text,
+    timeoutMs: unsigned(),
+    owner: appended(text),
+  }),
+  /** Renews a batch of sessions, restarting the timeout of each. `count` is the number renewed. */
+  touchSessions: returning(["count"], { sessions: list(unsigned<SessionId>()) }),
   /**
-   * Cleans up part of a closed or expired session. The leader repeats the command until the
-   * result's `id` is 0, which means that nothing is left.
+   * Cleans up part of a closed or expired session. The leader repeats the command while the
+   * result says `hasMore`.
    */
-  closeSession: { session: unsigned<SessionId>() },
+  closeSession: returning(["hasMore"], { session: unsigned<SessionId>() }),
 
   // Directory leases
   /**
@@ -123,29 +128,32 @@ export const leaderCommands = {
   /**
    * Asks clients to give up directory leases, even ones that they have reacquired in the meantime.
    * With `isContended`, new exclusive leases on those directories are refused for a while. The
-   * leader repeats the command until the result's `id` is 0.
+   * leader repeats the command until the result's `count` of remaining recalls is 0.
    */
-  recallDirectories: { recalls: list(leaseRecall), isContended: boolean },
+  recallDirectories: returning(["count"], { recalls: list(leaseRecall), isContended: boolean }),
   /** Revokes directory leases that clients were asked to give up at least `revokeAfterMs` ago. */
   revokeDirectories: { recalls: list(leaseRecall) },
   /** Ends all directory leases of a client that is known to have stopped using them. */
   endDirectoryLeases: { session: unsigned<SessionId>() },
 
   // Workers
-  /**
-   * Registers a worker by its UUID, or marks a lost worker as live again. The result's `id` is the
-   * worker id.
-   */
-  registerWorker: {
+  /** Registers a worker by its UUID, or marks a lost worker as live again. */
+  registerWorker: returning(["worker"], {
     uuid: text,
     host: text,
     address: text,
     tiers: list(struct({ medium, quotaBytes: unsigned() })),
-  },
+    zone: appended(text),
+    cachePerZone: appended(boolean),
+    nats: appended(natsServer),
+  }),
   /** Records that a worker has been silent for so long that its write-back lease has expired. */
   workerSuspect: { worker: workerId },
-  /** Gives a worker up. It becomes suspect as well, unless it still `holdsLease`. */
-  workerLost: { worker: workerId, holdsLease: appended(boolean) },
+  /**
+   * Gives a worker up. It becomes suspect as well, unless it still `holdsLease`. If it `mayReturn`,
+   * it still owns its stripes, until the command is repeated without that.
+   */
+  workerLost: { worker: workerId, holdsLease: appended(boolean), mayReturn: appended(boolean) },
   /**
    * Records that the worker is no longer responsible for storing these dirty block files (at most
    * `maxHolderBatch`), because its replicas are missing, incomplete or not needed. Skips block
@@ -155,13 +163,14 @@ export const leaderCommands = {
   /**
    * Records that the worker has copied these dirty block files (at most `maxHolderBatch`) and must
    * now retain them, in place of a lost or draining worker if there is one. Skips block files that
-   * changed size, are being written or are no longer needed. The result's `id` counts those
-   * accepted.
+   * changed size, are being written or are no longer needed. `count` is the number accepted.
    */
-  addHolder: {
+  addHolder: returning(["count"], {
     worker: workerId,
     blockFiles: list(struct({ inode, writeId, size: unsigned() })),
-  },
+  }),
+  /** Records the workers that cache all of a UFS object, so that its owners ask them for it. */
+  setLastHolders: { inode, writeId, holders: list(workerId) },
 
   // Staging
   /**
@@ -287,21 +296,21 @@ export const leaderCommands = {
   // Lineage
   /**
    * Appends a page of files to a job's input manifest. Without `manifest`, replaces the manifest
-   * with a new one. Result: the manifest's `id`.
+   * with a new one.
    */
-  expandInputs: {
+  expandInputs: returning(["manifest"], {
     lineage: lineageId,
     manifest: optional(unsigned()),
     files: list(inputFile),
     isLast: boolean,
-  },
+  }),
   /** Deletes one page of an input manifest that no job uses. */
   dropInputs: { manifest: unsigned() },
   /**
    * Starts an attempt to run a job, unless one is running. The result's `writeId` identifies the
    * attempt and is passed as `epoch` to `commitAttempt` or `failAttempt`.
    */
-  startAttempt: { lineage: lineageId, worker: workerId },
+  startAttempt: returning(["writeId"], { lineage: lineageId, worker: workerId }),
   /**
    * Creates hidden inodes for the entries of a declared output, starting at manifest index `from`.
    * Paths are relative, and parents come first. For a file, `entries` is ignored. Idempotent.
@@ -389,8 +398,9 @@ export const leaderCommands = {
    * Recursive removal uses no cursor: entries may be anywhere in the tree or already gone, and the
    * root comes last. There, `last` reports entries that cannot be removed as failures instead of
    * leaving them for a retry, and empty `names` restarts the removal and clears its failures.
+   * `count` is the number of directories that are known and not finished yet.
    */
-  stepTreeOp: {
+  stepTreeOp: returning(["count"], {
     treeOp: unsigned<TreeOpId>(),
     directory: inode,
     after: optional(name),
@@ -405,14 +415,14 @@ export const leaderCommands = {
      * `names` is then empty; such a job uses it only in earlier steps, to queue subdirectories.
      */
     files: appended(filesDone),
-  },
-  /** Deletes a bounded batch of obsolete extents. Result: `id` is 1 if more remain. */
-  clearExtents: { inode, generation: unsigned() },
+  }),
+  /** Deletes a bounded batch of obsolete extents. */
+  clearExtents: returning(["hasMore"], { inode, generation: unsigned() }),
   /**
    * Starts compacting the fragmented range [from, to) on a worker. The result's `writeId`
    * identifies the new block file. Any change to the range aborts the compaction.
    */
-  startCompaction: { inode, from: unsigned(), to: unsigned() },
+  startCompaction: returning(["writeId"], { inode, from: unsigned(), to: unsigned() }),
   /** Replaces the compacted range with the new block file, which holds it from offset 0. */
   compactContent: { inode, writeId, holders: list(workerId) },
   /**
@@ -424,12 +434,17 @@ export const leaderCommands = {
    * Starts copying the live data out of a file's mostly overwritten block files. The result's
    * `writeId` identifies the new block file.
    */
-  startBlockFileGc: { inode },
+  startBlockFileGc: returning(["writeId"], { inode }),
   /**
    * Points extents at the new block file into which garbage collection copied them back to back.
-   * Skips extents that the file no longer has. The result's `id` is the number moved.
+   * Skips extents that the file no longer has. `count` is the number moved.
    */
-  moveExtents: { inode, writeId, holders: list(workerId), extents: list(extent) },
+  moveExtents: returning(["count"], {
+    inode,
+    writeId,
+    holders: list(workerId),
+    extents: list(extent),
+  }),
   /**
    * Ends block file garbage collection and subtracts `deadBytes` from the file's count of dead
    * bytes. If `deadBytes` is 0, the file stays queued for collection.
@@ -444,9 +459,9 @@ export const leaderCommands = {
   reapUpload: { upload: unsigned(), idleSinceMs: unsigned(), numbers: list(unsigned()) },
   /**
    * Removes up to `maxExpired` unused files and empty directories whose TTL has expired. Result:
-   * `id` is the number removed.
+   * `count` is the number removed.
    */
-  expire: { directory: inode, names: list(name) },
+  expire: returning(["count"], { directory: inode, names: list(name) }),
 
   // Users
   /**

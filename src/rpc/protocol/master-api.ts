@@ -11,6 +11,7 @@ import { userMethods } from "./master/users.ts";
 import { clusterMethods } from "./master/cluster.ts";
 import { monitoringMethods } from "./master/monitoring.ts";
 import { workerMethods } from "./master/workers.ts";
+import { feedMethods } from "./master/feed.ts";
 
 export const masterApi = {
   ...sessionMethods,
@@ -20,6 +21,7 @@ export const masterApi = {
   ...lineageMethods,
   ...userMethods,
   ...clusterMethods,
+  ...feedMethods,
   ...monitoringMethods,
   ...workerMethods,
   ...multipartMethods,

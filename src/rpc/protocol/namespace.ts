@@ -10,6 +10,7 @@ import {
   list,
   name,
   optional,
+  type Schema,
   signed,
   struct,
   text,
@@ -51,7 +52,7 @@ export type WriteType = Infer<typeof writeType>;
  */
 export const persistence = word("none", "pending", "persisted");
 
-/** Identity of the process that makes a call. An absent caller means the superuser. */
+/** The user and groups of the process that makes a call. */
 export const caller = struct({
   uid: unsigned(),
   gid: unsigned(),
@@ -59,6 +60,24 @@ export const caller = struct({
   groups: list(unsigned()),
 });
 export type Caller = Infer<typeof caller>;
+
+/** Whose permissions apply. The superuser is always named, so a missing value grants nothing. */
+export type Actor = Caller | "superuser";
+const superuser = word("superuser");
+export const actor: Schema<Actor> = {
+  layout: ["either", superuser, caller],
+  toWire: (value) => (value === "superuser" ? value : caller.toWire(value)),
+  fromWire: (wire, at) => (typeof wire === "string" ? superuser : caller).fromWire(wire, at),
+  write: (writer, value) =>
+    value === "superuser" ? superuser.write(writer, value) : caller.write(writer, value),
+  read: (reader) => (reader.isText ? superuser : caller).read(reader),
+  weigh: (value) => (value === "superuser" ? superuser.weigh(value) : caller.weigh(value)),
+};
+
+/** Returns the actor's uid, or undefined for the superuser, who is not a particular user. */
+export function uidOf(caller: Actor): number | undefined {
+  return caller === "superuser" ? undefined : caller.uid;
+}
 
 /** Linux's NGROUPS_MAX. */
 export const maxGroups = 65_536;
@@ -160,7 +179,7 @@ export const treeOpInfo = struct({
   /** Current path of the tree's root; absent if it was deleted. */
   path: optional(name),
   work: treeWork,
-  caller: optional(caller),
+  caller: actor,
   startedAt: timestamp,
   /** Directories that are known and not finished yet. */
   openDirectories: unsigned(),
@@ -440,14 +459,11 @@ export const segment = struct({
     }),
   ),
   /**
-   * The workers that have this range: those that must keep it until it is persisted, and those
-   * known to have it cached.
+   * The workers that have this range. For data in the UFS these are only its last holders, which
+   * may have evicted it, unless the layout is `verified`.
    */
   locations: list(workerId),
-  /**
-   * Workers that cache only `bytes` of a block that is in the UFS, those with the most first. They
-   * are hints for readers and never count as replicas.
-   */
+  /** In a `verified` layout: the workers that cache about `bytes` of the range, the most first. */
   partial: appended(list(struct({ worker: workerId, bytes: unsigned() }))),
 });
 export type Segment = Infer<typeof segment>;
@@ -477,8 +493,8 @@ export const fileLayout = struct({
    */
   tokens: appended(list(blockToken)),
   /**
-   * Set in a layout of part of a file that is all of the object `ufs`: the workers that cache some
-   * of it. The other segments follow from the file's size, and the tokens cover them too.
+   * Set in a layout of part of a file that is all of the object `ufs`: its last holders.
+   * The other segments follow from the file's size, and the tokens cover them too.
    */
   objectHolders: appended(list(workerId)),
 });
@@ -538,7 +554,13 @@ export const diskTrouble = struct({
 });
 export type DiskTrouble = Infer<typeof diskTrouble>;
 
+/** Bytes of a file whose layout a client fetches at once. */
+export const layoutWindowBytes = 256 * 1024 ** 2;
+
 export const neverHeardMs = 2 ** 32;
+
+/** The NATS server of a worker: its `nats://HOST:PORT`, and the name that logins are issued for. */
+export const natsServer = struct({ url: text, name: text });
 
 export const workerInfo = struct({
   id: workerId,
@@ -563,6 +585,15 @@ export const workerInfo = struct({
   drainBytesPerSecond: appended(unsigned()),
   /** The worker has not responded for `master.workerSuspectMs`. It can still be live. */
   isSuspect: appended(boolean),
+  nats: appended(natsServer),
+  /** Why the worker cannot reach its NATS server, according to its latest heartbeat. */
+  natsProblem: appended(text),
+  /** The worker's failure domain (`worker.zone`). Absent if it has none, and never empty. */
+  zone: appended(text),
+  /** The worker is lost, but for less than `master.workerTimeoutMs`. It still owns its stripes. */
+  mayReturn: appended(boolean),
+  /** The zone, if the worker shares a cache with that zone alone (`worker.cachePerZone`). */
+  cacheZone: appended(text),
 });
 export type WorkerInfo = Infer<typeof workerInfo>;
 
@@ -695,8 +726,8 @@ export type JobOwner = Infer<typeof jobOwner>;
  * Returns whether this non-admin user recorded the job. A job recorded by an admin never matches,
  * even if the uids are equal.
  */
-export function ownsJob(user: Caller, owner: JobOwner): boolean {
-  return !owner.isAdmin && owner.uid === user.uid;
+export function ownsJob(user: Actor, owner: JobOwner): boolean {
+  return user === "superuser" ? owner.isAdmin : !owner.isAdmin && owner.uid === user.uid;
 }
 
 /** A job's input file, with the version that it had when the job was recorded. */

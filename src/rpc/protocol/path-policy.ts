@@ -1,4 +1,4 @@
-/** Policies for a file or subtree, as set by `weir path`. */
+/** Policies for a file or subtree, as set by `weir policy`. */
 import type { InodeId } from "../../lib/ids.ts";
 import {
   appended,

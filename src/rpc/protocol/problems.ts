@@ -16,7 +16,7 @@ import { mountId, workerId } from "./ids.ts";
 
 /**
  * The kinds of problem. The client itself detects `noQuorum`, `expiringCertificate` and those of
- * FUSE mounts. The leader reports all others.
+ * its machine's FUSE mount. The leader reports all others, and `degradedMount` for other machines.
  */
 export const problemKinds = [
   "noQuorum",
@@ -41,6 +41,8 @@ export const problemKinds = [
   "stuckWork",
   "starvedMaster",
   "starvedWorker",
+  "natsDown",
+  "degradedMount",
 ] as const;
 
 /** Returns whether a problem only slows the cluster down. Clients list such warnings separately. */
@@ -97,6 +99,18 @@ export function unresponsiveMaster(master: string, address: string): Problem {
     hint:
       "Check its machine's load and network before you restart it. " +
       `If the machine is gone for good, run: weir cluster replace ${master}`,
+  });
+}
+
+/** Describes the FUSE mounts that fell back to libfuse. `mounts` gives mount points and hosts. */
+export function degradedMounts(mounts: Problem["examples"]): Problem {
+  const subject = mounts.length === 1 ? "A FUSE mount has" : `${mounts.length} FUSE mounts have`;
+  return newProblem({
+    kind: "degradedMount",
+    count: mounts.length,
+    examples: mounts.slice(0, maxExamples),
+    message: `${subject} fallen back to libfuse, whose locks do not exclude other mounts and which cannot recover from a crash`,
+    hint: "Mount as root; the mount's log gives the reason. To accept these limits, mount with -o transport=native",
   });
 }
 

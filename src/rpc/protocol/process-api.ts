@@ -102,6 +102,8 @@ export const registration = struct({
   metricsUrl: optional(text),
   /** The endpoint of a gateway's S3 API. */
   s3Url: appended(text),
+  /** Whether a mount uses libfuse because the kernel transport is unavailable. */
+  isFallback: appended(boolean),
 });
 export type Registration = Infer<typeof registration>;
 

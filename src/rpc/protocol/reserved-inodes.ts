@@ -17,6 +17,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { inodeId as inode, workerId, writeId } from "./ids.ts";
 import { timestamp, writeType } from "./namespace.ts";
+import { returning } from "./command-result.ts";
 
 export const inodesPerReservation = 256;
 export const maxReservationsPerSession = 64;
@@ -42,10 +43,10 @@ export type NewFileChange = Infer<typeof newFileChange>;
 
 export const reservedInodeCommands = {
   /**
-   * Reserves `inodesPerReservation` consecutive ids, each for one use by this session. Result: `id`
-   * is the first, and `writeId` identifies the reservation.
+   * Reserves `inodesPerReservation` consecutive ids, each for one use by this session. Result:
+   * `inode` is the first, and `writeId` identifies the reservation.
    */
-  reserveInodes: {},
+  reserveInodes: returning(["inode", "writeId"], {}),
   /**
    * Releases a range of reserved inode ids, and frees any data stored under unused ones.
    * Idempotent.
@@ -60,7 +61,7 @@ export const reservedInodeCommands = {
    * worker accepts no new data, the file is write-through or exceeds one block, or its path has a
    * replication policy.
    */
-  createFile: {
+  createFile: returning(["status", "writeId?"], {
     parent: inode,
     name,
     reserved: reservedId,
@@ -82,5 +83,5 @@ export const reservedInodeCommands = {
     staysOpen: boolean,
     /** The time of creation, which the client has shown as the directory's mtime and ctime. */
     seenAt: appended(timestamp),
-  },
+  }),
 } as const;

@@ -47,6 +47,21 @@ const loadedObject = struct({
   ),
 });
 
+/** Bytes [from, to) of a block file. */
+const byteRange = struct({ from: unsigned(), to: unsigned() });
+
+/** The data that a worker has of one block file. */
+const cachedData = struct({
+  /** The position of the block file in the task's `objects`. */
+  index: unsigned(),
+  /** The bytes that are in an ordinary block file. */
+  ranges: list(byteRange),
+  /** That file is a second copy, which no pin protects. */
+  isSecondCopy: appended(boolean),
+  stripes: list(struct({ offset: unsigned(), bytes: unsigned(), isSecondCopy: appended(boolean) })),
+});
+export type CachedData = Infer<typeof cachedData>;
+
 /** A mount with the credentials that a worker needs to open its UFS. Never display or log it. */
 export const mountTarget = struct({
   id: mountId,
@@ -293,12 +308,21 @@ export const task = union({
    */
   dropBlockFiles: {
     taskId: unsigned(),
-    blockFiles: list(blockFileId),
+    blockFiles: list(
+      struct({
+        inode: inodeId,
+        writeId,
+        /** Only the stripes at these offsets are evicted. */
+        stripes: appended(list(unsigned())),
+        /** The data stays as a second copy, which is evicted when its space is needed. */
+        asSecondCopy: appended(boolean),
+      }),
+    ),
     /**
      * If true, unpersisted replicas are deleted too, because the committed metadata shows that no
      * file needs them.
      */
-    kept: boolean,
+    includesDirty: boolean,
   },
   /**
    * Rewrites a file's range [from, to) into one block file on every worker of `chain`. Sent to the
@@ -329,11 +353,16 @@ export const task = union({
     medium: optional(medium),
     /** Rate limit for UFS reads, averaged over blocks. */
     bytesPerSecond: appended(unsigned()),
-    /** Copy only blocks [from, to) of a persisted block file. */
-    blocks: appended(struct({ from: unsigned(), to: unsigned() })),
+    /** Copy only these stripes of a persisted block file. */
+    stripes: appended(list(byteRange)),
     toDisk: appended(toDisk),
     /** Fetch nothing. If the worker has the whole object in stripes, turn those into one file. */
     isJoin: appended(boolean),
+  },
+  /** Asks what the worker has of bytes [from, to) of each block file. Counts as no access. */
+  findCached: {
+    taskId: unsigned(),
+    objects: list(struct({ inode: inodeId, writeId, from: unsigned(), to: unsigned() })),
   },
   /** Counts the cached data of these block files as just loaded, so that it is evicted last. */
   refreshBlockFiles: { taskId: unsigned(), blockFiles: list(blockFileId) },
@@ -353,6 +382,16 @@ export const task = union({
     after: optional(name),
     unused: list(name),
     busy: list(name),
+  },
+  /**
+   * Caches stripes of an object that was just uploaded from `layout`, without reading the UFS. The
+   * layout needs only the segments of these stripes.
+   */
+  cacheJoined: {
+    taskId: unsigned(),
+    layout: fileLayout,
+    ufs: ufsObject,
+    stripes: list(byteRange),
   },
 });
 export type Task = Infer<typeof task>;
@@ -453,8 +492,9 @@ export const taskResult = union({
   },
   dropped: { taskId: unsigned() },
   /** The worker now has the replica, and retains it if it is dirty. */
-  /** `striped` lists the copied blocks that are in stripes, unless one block file has them all. */
-  copied: { taskId: unsigned(), striped: appended(list(unsigned())) },
+  copied: { taskId: unsigned() },
+  /** Omits the block files of which the worker has nothing. */
+  cached: { taskId: unsigned(), found: list(cachedData) },
   /**
    * The compaction succeeded. `holders` are the workers that have the complete new block file and
    * must keep it.
@@ -471,44 +511,28 @@ export const taskResult = union({
     isStillRunning: appended(boolean),
   },
   /** One outcome per object of `loadObjects`; absent if the task did not load that object. */
-  objectsLoaded: {
-    taskId: unsigned(),
-    objects: list(optional(loadedObject)),
-    /** Indexes of the objects that are cached in stripes. */
-    striped: appended(list(unsigned())),
-  },
+  objectsLoaded: { taskId: unsigned(), objects: list(optional(loadedObject)) },
   swept: { taskId: unsigned(), candidates: list(name), after: optional(name) },
 });
 export type TaskResult = Infer<typeof taskResult>;
 
-/** The state of one replica of a block file on a worker. */
+/**
+ * The state of a tracked replica: one that is dirty, or whose data is not known to be in the UFS.
+ * Workers do not report other cached data.
+ */
 export const blockFileReport = struct({
   inode: inodeId,
   writeId,
   /** Indexes of the complete blocks. */
   blocks: list(unsigned()),
   /** The replica is dirty: the worker retains it until the leader releases or drops it. */
-  kept: optional(boolean),
+  dirty: optional(boolean),
   /** Contiguous bytes from offset 0. Set for written block files, not those loaded from a UFS. */
   length: optional(unsigned()),
   /** The dirty replica is stuck on a failed or hung disk and must be copied to another worker. */
   isEndangered: appended(boolean),
-  /**
-   * If set, the report is about one block's stripes instead: `bytes` of it are cached, perhaps none.
-   * It leaves the state of other blocks and of the ordinary block file unchanged.
-   */
-  pages: appended(struct({ blockIndex: unsigned(), bytes: unsigned(), isWhole: boolean })),
 });
 export type BlockFileReport = Infer<typeof blockFileReport>;
-
-/** Blocks [from, to) of a block file. */
-export const blockSpan = struct({
-  inode: inodeId,
-  writeId,
-  from: unsigned(),
-  to: unsigned(),
-});
-export type BlockSpan = Infer<typeof blockSpan>;
 
 /** A mount whose UFS a worker cannot reach, with the duration and the last error. */
 export const unhealthyMount = struct({
@@ -531,13 +555,13 @@ export const heartbeat = struct({
    */
   sequence: unsigned(),
   /**
-   * Whether this is a full report of all block files, rather than only the changes. The first
+   * Whether this is a full report of all tracked replicas, rather than only the changes. The first
    * report after the worker starts is full, and may span several heartbeats.
    */
   full: boolean,
   /** The full current state of each block file that changed since the previous report. */
   changed: list(blockFileReport),
-  /** Block files that are gone. */
+  /** Block files that are gone or no longer tracked. */
   removed: list(blockFileId),
   usedBytes: list(unsigned()),
   /**
@@ -546,7 +570,7 @@ export const heartbeat = struct({
   freeSlots: unsigned(),
   /** Long-poll time: how long the master may delay a response that has no tasks. */
   waitMs: unsigned(),
-  /** Set on the last page of a report: the master now knows all of the worker's block files. */
+  /** Set on the last page of a report: the master now knows all tracked replicas. */
   complete: optional(boolean),
   /** False if the worker does not run jobs. */
   jobs: optional(boolean),
@@ -574,8 +598,8 @@ export const heartbeat = struct({
    * follow.
    */
   slot: appended(word("wanted", "held")),
-  /** Block ranges that may still be loading from the UFS for tasks of an earlier leader. */
-  arriving: appended(list(blockSpan)),
+  /** The `upTo` of the last `obsolete` list that the worker has received. */
+  obsoleteAfter: appended(unsigned()),
   /** Maximum number of concurrent jobs. */
   jobSlots: appended(unsigned()),
   /** The worker can enforce CPU and memory limits on jobs. */
@@ -592,6 +616,8 @@ export const heartbeat = struct({
   /** Absent unless the worker is starved of CPU. */
   starvation: appended(cpuStarvation),
   retried: appended(list(retriedOp)),
+  /** Why the worker cannot reach its NATS server. */
+  natsProblem: appended(text),
 });
 
 export const heartbeatReply = struct({
@@ -610,6 +636,19 @@ export const heartbeatReply = struct({
    * periodic reports of its dirty replicas.
    */
   released: optional(list(blockFileId)),
+  /** Released replicas that need no more reports, because their data is in the UFS. */
+  untracked: appended(list(blockFileId)),
+  /** Replicas that the master misses. The worker must report those that it has, even clean ones. */
+  wanted: appended(list(blockFileId)),
+  /** Cached data that was deleted or replaced, up to log index `upTo`. Only the leader sets this. */
+  obsolete: appended(
+    struct({
+      blockFiles: list(blockFileId),
+      upTo: unsigned(),
+      /** The list does not reach back to `obsoleteAfter`, so the worker must check its cache. */
+      hasGap: boolean,
+    }),
+  ),
   /** RPC addresses of all known masters. The worker reports to each of them. */
   masters: optional(list(text)),
   /** This master's entry in `masters`; the worker may know it by another host name. */

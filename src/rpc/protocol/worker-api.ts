@@ -54,8 +54,8 @@ const pageRange = struct({
       blockOffset: unsigned(),
     }),
   ),
-  /** Workers to copy missing pages from before falling back to the UFS. */
-  from: appended(list(unsigned<WorkerId>())),
+  /** See `BlockRead.holders`. */
+  holders: appended(list(unsigned<WorkerId>())),
 });
 export type PageRange = Infer<typeof pageRange>;
 
@@ -188,10 +188,11 @@ export const workerApi = {
   /**
    * Reserves space for the file to grow to between `min` and `max` bytes, and returns the granted
    * `end`. If the response names a different file, the data has moved: open that and call again.
+   * For `toDisk`, see `BlockFileSink.preferDisk`.
    */
   growBlockFile: method(
     "growBlockFile",
-    struct({ writer, min: unsigned(), max: unsigned() }),
+    struct({ writer, min: unsigned(), max: unsigned(), toDisk: appended(boolean) }),
     struct({ ...ownFile, end: unsigned() }),
   ),
   /** Publishes the blocks written since the last flush. `sync` also syncs them to disk. */

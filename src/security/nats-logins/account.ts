@@ -2,6 +2,9 @@
  * Issues NATS logins (user JWTs). The NATS operator key and account key that vouch for them are
  * derived from the cluster secret; nats-server gets only the public keys.
  *
+ * Each server has its own account, whose key is derived from the server's name. A server trusts no
+ * other account, so a login that was shown to one server is useless at the others.
+ *
  * The permissions refer to the subjects in blocks/messages.ts.
  *
  * Source: https://docs.nats.io/running-a-nats-service/nats_admin/security/jwt
@@ -31,13 +34,16 @@ const pkcs8Prefix = Buffer.from("302e020100300506032b657004220420", "hex");
 
 export class NatsAccount {
   readonly #clusterName: string;
-  readonly #operator: KeyPair;
+  readonly #secret: ClusterSecret;
   readonly #account: KeyPair;
 
-  constructor(secret: ClusterSecret, clusterName: string) {
-    this.#clusterName = clusterName;
-    this.#operator = deriveKey(secret, "weir nats operator 1", Prefix.Operator);
-    this.#account = deriveKey(secret, "weir nats account 1", Prefix.Account);
+  constructor(
+    secret: ClusterSecret,
+    of: { readonly clusterName: string; readonly server: string },
+  ) {
+    this.#clusterName = of.clusterName;
+    this.#secret = secret;
+    this.#account = deriveKey(secret, `weir nats account 2 ${of.server}`, Prefix.Account);
   }
 
   /** Returns the public material with which nats-server verifies logins. */
@@ -46,7 +52,7 @@ export class NatsAccount {
     // Leave these unlimited for the account, because the nats-server configuration file limits
     // them. Limits that are omitted here, such as the one for leaf nodes, default to zero.
     const limits = { conn: unlimited, subs: unlimited, data: unlimited, payload: unlimited };
-    const signer = this.#operator;
+    const signer = deriveKey(this.#secret, "weir nats operator 1", Prefix.Operator);
     const account = await encodeAccount(name, this.#account, { limits }, { signer });
     return {
       operatorJwt: withoutIssueTime(await encodeOperator(name, signer), signer),
@@ -55,7 +61,10 @@ export class NatsAccount {
     };
   }
 
-  /** Issues a login that can only send on its own streams and receive in its own inboxes. */
+  /**
+   * Issues a login that can only send on its own streams and receive in its own inboxes. Workers
+   * use such logins too, at the servers of other workers.
+   */
   clientLogin(name: string, expiresAtMs: number): Promise<NatsLogin> {
     const root = `weir.${this.#clusterName}`;
     return this.#login(name, { exp: Math.floor(expiresAtMs / 1000) }, (id) => ({
@@ -65,12 +74,12 @@ export class NatsAccount {
     }));
   }
 
-  /** Issues a login for a worker. Like the worker's secret, it does not expire. */
+  /** Issues the login with which a worker serves requests. Like its secret, it does not expire. */
   workerLogin(name: string): Promise<NatsLogin> {
     const root = `weir.${this.#clusterName}`;
-    return this.#login(name, {}, (id) => ({
-      pub: { allow: [`${root}.w.*.*.${id}.*`, `${root}.r.*.*`] },
-      sub: { allow: [`${root}.w.>`, `${root}.r.${id}.*`] },
+    return this.#login(name, {}, () => ({
+      pub: { allow: [`${root}.r.*.*`] },
+      sub: { allow: [`${root}.w.>`] },
     }));
   }
 

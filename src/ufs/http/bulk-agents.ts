@@ -4,7 +4,6 @@
  */
 import { Agent, type AgentOptions } from "node:http";
 import { Agent as SecureAgent, type AgentOptions as SecureAgentOptions } from "node:https";
-import type { Socket } from "node:net";
 
 /**
  * Connections per UFS. A download keeps its connection between chunks, but counts as a request in
@@ -22,15 +21,9 @@ export function secureBulkAgent(options: SecureAgentOptions): SecureAgent {
   return withOwnBuffers(new SecureAgent(options));
 }
 
-/** The Agent method that Node's type definitions omit. */
-interface Connecting {
-  createConnection(options: object, callback: unknown): Socket;
-}
-
 function withOwnBuffers<Kind extends Agent>(agent: Kind): Kind {
-  const connecting = agent as unknown as Connecting;
-  const connect = connecting.createConnection.bind(agent);
-  connecting.createConnection = (options, callback) => {
+  const connect = agent.createConnection.bind(agent);
+  agent.createConnection = (options, callback) => {
     const onread = {
       buffer: Buffer.allocUnsafeSlow(readBytes),
       callback: (length: number, buffer: Uint8Array): boolean => {
@@ -39,7 +32,8 @@ function withOwnBuffers<Kind extends Agent>(agent: Kind): Kind {
         return true;
       },
     };
-    const socket = connect({ ...options, onread }, callback);
+    const withBuffer = { ...options, onread };
+    const socket = connect(withBuffer, callback)!;
     return socket;
   };
   return agent;

@@ -74,7 +74,10 @@ export class HttpClient {
     try {
       signal?.throwIfAborted();
       const { statusCode, headers, body } = await this.#agent.request({
-        ...{ method, signal, origin: url.origin, path: url.pathname + url.search },
+        method,
+        signal,
+        origin: url.origin,
+        path: url.pathname + url.search,
         headers: { authorization: credentials?.authorization, ...request.headers },
         // Keep the connection open. By default undici closes it after a HEAD request, and a listing
         // sends one such request per file.

@@ -74,7 +74,9 @@ export class LocalListing {
     const { state, changedMs } = await stateOf(anchor);
     const isSettled = Math.abs(this.#nowMs() - changedMs) >= timeStepMs;
     const found = this.#take(path, state, after) ?? {
-      ...{ path, state, after },
+      path,
+      state,
+      after,
       ...(await scan(anchor, search, this.#windowLength)),
     };
     const from = bisect(found.names.length, (at) => found.names[at]! <= after);

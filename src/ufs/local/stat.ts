@@ -68,11 +68,17 @@ export function statMatchesFingerprint(fingerprint: string, stat: BigIntStats): 
   return parts.slice(0, 4).every((part, i) => part === now[i]);
 }
 
-const withChangeTime = /^((?:[a-z0-9-]+:)?-?\d+(?:--?\d+){3})--?\d+$/;
+const withChangeTime = /^((?:[a-z0-9-]+:)?-?\d+(?:--?\d+){3})-(-?\d+)$/;
 
 /** Returns the fingerprint without its ctime, if it has one. */
 export function contentPart(fingerprint: string): string {
   return withChangeTime.exec(fingerprint)?.[1] ?? fingerprint;
+}
+
+/** Returns the ctime in a local file's fingerprint, in seconds, or undefined for another UFS's. */
+export function changeSecondsOf(fingerprint: string): number | undefined {
+  const nanoseconds = withChangeTime.exec(fingerprint)?.[2];
+  return nanoseconds === undefined ? undefined : Number(nanoseconds) / 1e9;
 }
 
 export function timestampOf(nanoseconds: bigint): UfsTimestamp {

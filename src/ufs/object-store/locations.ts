@@ -5,6 +5,7 @@ import { internalComponentsOf, joinPath } from "../paths.ts";
 import { below, requireKeyLength } from "./keys.ts";
 import { nameOf, objectNameOf, type ParsedName, parseName } from "./names.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 export interface KeyLocation {
   readonly key: string;
@@ -64,16 +65,14 @@ async function longPart(
   const prefix = below(directoryKey);
   // A matching digest is not enough, because anyone can compute that of any component.
   const shown = (part: string) => (isObject ? objectNameOf(part) : nameOf(part, store.unsafeNames));
-  let token: string | undefined;
-  do {
-    const range = { prefix: prefix + head, delimiter: "/", token, limit: pageLimit };
-    const page = await store.list(range, operation);
+  const range = { prefix: prefix + head, delimiter: "/", limit: pageLimit };
+  const fetch = (token?: string) => store.list({ ...range, token }, operation);
+  for await (const page of pagesOf(fetch, ({ token }) => token)) {
     const keys = page.keys.map(({ key }) => key);
     const parts = [...keys, ...page.prefixes.map((each) => each.slice(0, -1))];
     const found = parts.find((each) => shown(each.slice(prefix.length)) === name);
     if (found !== undefined) return found.slice(prefix.length);
-    token = page.token;
-  } while (token !== undefined);
+  }
   throw new WeirError(
     "NotFound",
     `${operation}: the name has the form that Weir uses to shorten long S3 keys, but no key matches it`,

@@ -154,7 +154,8 @@ export async function propertiesAfterRename(
     return own.ContentType === unknownType ? { ...own, ContentType: contentTypeOf(key) } : own;
   }
   return {
-    ...{ ...own, ...replaced },
+    ...own,
+    ...replaced,
     ...(own.SSEKMSKeyId === undefined ? {} : encryptionOf(source.head)),
     Metadata: { ...userMetadataOf(replaced), ...own.Metadata },
   };

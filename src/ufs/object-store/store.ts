@@ -12,6 +12,7 @@ import type { StoreOptions } from "./options.ts";
 import type { ObjectProperties, PropertyRequests } from "./properties.ts";
 import { type Head, type ListedObject, type ListedPage, objectFingerprint } from "./responses.ts";
 import { UploadMemory } from "./upload-memory.ts";
+import { pagesOf } from "../../lib/collections/pages.ts";
 
 /** Maximum number of keys per list or delete request. */
 export const pageLimit = 1000;
@@ -136,12 +137,12 @@ export abstract class ObjectStore {
 
   /** Yields all objects under a directory key, page by page. */
   async *pagesBelow(key: string, operation: string): AsyncIterable<readonly ListedObject[]> {
-    let startAfter: string | undefined;
-    do {
-      const page = await this.list({ prefix: below(key), startAfter, limit: pageLimit }, operation);
-      if (page.keys.length > 0) yield page.keys;
-      startAfter = page.token === undefined ? undefined : page.lastKey;
-    } while (startAfter !== undefined);
+    const pages = pagesOf(
+      (startAfter?: string) =>
+        this.list({ prefix: below(key), startAfter, limit: pageLimit }, operation),
+      ({ token, lastKey }) => (token === undefined ? undefined : lastKey),
+    );
+    for await (const { keys } of pages) if (keys.length > 0) yield keys;
   }
 
   /** Reads the whole object version described by `head`. */

@@ -192,12 +192,23 @@ export class Bucket extends ObjectStore {
     const check = () => this.#checkedEtag(key, options, operation);
     let versionId: string | undefined;
     const target = {
-      ...{ sdk, client, bucket, key, properties, size, signal, permit, aside, look, operation },
+      sdk,
+      client,
+      bucket,
+      key,
+      properties,
+      size,
+      signal,
+      permit,
+      aside,
+      look,
+      operation,
       check,
       onVersion: (id: string | undefined) => void (versionId = id),
       contentId,
       memory: this.memory,
-      ...{ fence: this.#fence, uploads: this.#uploads },
+      fence: this.#fence,
+      uploads: this.#uploads,
     };
     void this.#uploads.sweepOnce();
     const etag = await this.#run(operation, signal, () => upload(target, source));

@@ -35,7 +35,10 @@ export function bucketOptionsOf(
     storageClassError(storageClass, options["endpoint"] === undefined ? awsClasses : undefined);
   if (error !== undefined) throw refuse(error);
   return {
-    ...{ anonymous, requesterPays, attributes: flag("attributes", true), sseKmsKeyId },
+    anonymous,
+    requesterPays,
+    attributes: flag("attributes", true),
+    sseKmsKeyId,
     owner: defaultOwnerOf(options, refuse),
     sse: encryptions.find((each) => each === sse),
     storageClass: storageClass as StorageClass | undefined,

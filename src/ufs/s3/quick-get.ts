@@ -1,12 +1,14 @@
 /**
  * Fast path for GetObject that bypasses the SDK's middleware, which dominates the CPU cost of small
- * reads. It uses an earlier SDK request as a template, with the SDK's signer and connections.
+ * reads. It uses an earlier SDK request as a template, and the SDK's credentials and connections.
  *
  * Invariant: only successful responses are returned. Otherwise the caller falls back to the SDK,
  * which handles retries, regions, clock skew and errors.
  */
 import type { IncomingMessage } from "node:http";
+import { Sha256 } from "@aws-sdk/checksums/sha";
 import type { S3Client } from "@aws-sdk/client-s3";
+import { SignatureV4 } from "@smithy/signature-v4";
 import { sleep } from "../../lib/clock.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { throttledPauseMs } from "../resilience/retries.ts";
@@ -31,38 +33,33 @@ interface Request {
   readonly headers: Record<string, string>;
 }
 
-/** SDK internals that its type definitions omit. */
-interface Inner {
-  readonly systemClockOffset: number;
-  signer(): Promise<{
-    sign(request: Request, options: { signingDate: Date; signingRegion: string }): Promise<Request>;
-  }>;
-  readonly requestHandler: {
-    handle(
-      request: Request,
-      options: { abortSignal?: AbortSignal | undefined },
-    ): Promise<{
-      response: {
-        readonly statusCode: number;
-        readonly headers: Readonly<Record<string, string | undefined>>;
-        readonly body: IncomingMessage;
-      };
-    }>;
-  };
+interface Response {
+  readonly statusCode: number;
+  readonly headers: Readonly<Record<string, string | undefined>>;
+  readonly body: IncomingMessage;
 }
 
 const emptySha256 = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 export class QuickGet {
-  readonly #config: Inner;
-  readonly #region: () => Promise<string>;
+  readonly #client: S3Client;
+  readonly #signer: SignatureV4;
   /** Request template, with an empty key. */
   #pattern: Request | undefined;
-  #signer: Awaited<ReturnType<Inner["signer"]>> | undefined;
+  /** The SDK's correction for clock skew. Undefined if it does not sign its requests. */
+  #clockOffsetMs: number | undefined;
 
   constructor(client: S3Client) {
-    this.#config = client.config as unknown as Inner;
-    this.#region = async () => client.config.region();
+    this.#client = client;
+    this.#signer = new SignatureV4({
+      service: "s3",
+      // Look up the region for every request, because the client switches to the bucket's real
+      // region once it learns it.
+      region: () => client.config.region(),
+      credentials: () => client.config.credentials(),
+      sha256: Sha256,
+      uriEscapePath: false,
+    });
     client.middlewareStack.add(
       (next, context) => async (args) => {
         const { Key } = args.input as { readonly Key?: string };
@@ -71,7 +68,8 @@ export class QuickGet {
         }
         return next(args);
       },
-      { step: "finalizeRequest", name: "learnPlace" },
+      // This step sees each attempt, after it has been signed.
+      { step: "deserialize", name: "learnPlace" },
     );
   }
 
@@ -82,9 +80,15 @@ export class QuickGet {
   #learn({ method, protocol, hostname, port, path, query, headers }: Request, key: string): void {
     const ending = pathOf(key);
     if (!path.endsWith(ending)) return;
+    const signedAt = headers["x-amz-date"]?.replace(/(..)(..)T(..)(..)/, "-$1-$2T$3:$4:");
+    this.#clockOffsetMs = signedAt === undefined ? undefined : Date.parse(signedAt) - Date.now();
     const payer = headers[requestPayerHeader];
     this.#pattern = {
-      ...{ method, protocol, hostname, query, path: path.slice(0, -ending.length) },
+      method,
+      protocol,
+      hostname,
+      query,
+      path: path.slice(0, -ending.length),
       ...(port === undefined ? {} : { port }),
       headers: {
         host: headers["host"]!,
@@ -112,15 +116,14 @@ export class QuickGet {
           ...(ifMatch === undefined ? {} : { "if-match": ifMatch }),
         },
       };
-      this.#signer ??= await this.#config.signer();
-      const signed = await this.#signer.sign(request, {
-        signingDate: new Date(Date.now() + this.#config.systemClockOffset),
-        // Look up the region for every request, because the client switches to the bucket's real
-        // region once it learns it.
-        signingRegion: await this.#region(),
-      });
-      const handling = this.#config.requestHandler.handle(signed, { abortSignal: signal });
-      const { statusCode, headers, body } = (await handling).response;
+      const offsetMs = this.#clockOffsetMs;
+      const signed =
+        offsetMs === undefined
+          ? request
+          : await this.#signer.sign(request, { signingDate: new Date(Date.now() + offsetMs) });
+      const { requestHandler } = this.#client.config;
+      const handled = await requestHandler.handle(signed, signal && { abortSignal: signal });
+      const { statusCode, headers, body } = handled.response as Response;
       if (statusCode === 200 || statusCode === 206) {
         return { body, length: Number(headers["content-length"]), etag: headers["etag"] ?? "" };
       }

@@ -9,6 +9,7 @@ import { hasCode } from "../../lib/errors.ts";
 import { rightsOf } from "../permissions.ts";
 import type { Move, OperationControl, UnderFileSystem } from "../types.ts";
 import { type VisibleEntry, parseUnionFingerprint, type UnionLayers } from "./layers.ts";
+import { entryPages } from "../entry-pages.ts";
 
 /**
  * Page size for listing the directory being moved. It is large because a local UFS reads the whole
@@ -53,7 +54,7 @@ export async function copyUpTree(
       // The steps below would hide the file that is still in another layer.
       if (pass === "denied") return false;
     }
-    await layers.show(path, control);
+    await layers.exposeWriteLayer(path, control);
   } else if (found.layer === write) await layers.repairProvenance(path, write, found.stat, control);
   else {
     try {
@@ -88,8 +89,8 @@ async function copyUpEntries(
   const { union, layers, control, operation } = context;
   let hasCopied = false;
   let isDenied = false;
-  for (let after: string | undefined; ; ) {
-    const page = await union.list(directory, { after, limit: movedAtOnce, signal: control.signal });
+  const options = { limit: movedAtOnce, signal: control.signal };
+  for await (const page of entryPages(union, directory, options)) {
     for (const { name, fingerprint } of page.entries) {
       if (isAgain && parseUnionFingerprint(fingerprint).layer === layers.write.name) continue;
       const path = `${directory}/${name}`;
@@ -98,7 +99,6 @@ async function copyUpEntries(
       hasCopied ||= found.layer !== layers.write;
       if (!(await copyUpTree(context, path, found))) isDenied = true;
     }
-    if (page.last) return isDenied ? "denied" : hasCopied ? "copied" : "unchanged";
-    after = page.after;
   }
+  return isDenied ? "denied" : hasCopied ? "copied" : "unchanged";
 }

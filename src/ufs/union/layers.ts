@@ -7,7 +7,7 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { areSameBytes, passesTimeTest, requireExpected } from "../conditions.ts";
-import { secondsOf } from "../local/stat.ts";
+import { changeSecondsOf, secondsOf } from "../local/stat.ts";
 import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
 import { rightsOf } from "../permissions.ts";
 import type {
@@ -247,7 +247,7 @@ export class UnionLayers {
   }
 
   /** Makes the write layer's entry visible, adding a whiteout if necessary. */
-  async show(path: string, control: OperationControl): Promise<void> {
+  async exposeWriteLayer(path: string, control: OperationControl): Promise<void> {
     if (this.all[0] !== this.write) await this.hideOthers(path, control);
   }
 
@@ -389,7 +389,7 @@ export class UnionLayers {
     control: OperationControl,
   ): Promise<void> {
     await this.copy(path, { source: layer, stat, target: this.write }, control);
-    await this.show(path, control);
+    await this.exposeWriteLayer(path, control);
   }
 
   /**
@@ -506,11 +506,16 @@ async function propertiesIn(
 
 /**
  * Returns whether a hidden file is newer than the visible one. Old copies that Weir leaves behind
- * are never newer, so such a file was written outside Weir and must not be deleted.
+ * are never newer, so such a file was written outside Weir and must not be deleted. An mtime that
+ * was set to the future says nothing about the order, so then any other mtime counts as newer.
  */
 export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean {
   if (hidden.kind !== "file" || visible?.kind !== "file") return false;
-  return secondsOf(hidden.mtime) > secondsOf(visible.mtime) + 0.001;
+  const shown = secondsOf(visible.mtime);
+  const lead = secondsOf(hidden.mtime) - shown;
+  const changed = changeSecondsOf(visible.fingerprint) ?? Date.now() / 1000;
+  const isPostdated = visible.isPostdated ?? shown > changed + 1;
+  return (isPostdated ? Math.abs(lead) : lead) > 0.001;
 }
 
 /**

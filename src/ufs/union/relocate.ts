@@ -1,15 +1,16 @@
-/** Moves and copies files between the layers of a union, on behalf of data policies. */
+/** Moves and copies files between the layers of a union, on behalf of migration policies. */
 import { WeirError } from "../../lib/errors.ts";
 import { quoteUfsPath, splitPath } from "../paths.ts";
 import type { OperationControl, TimeTest, UfsStat } from "../types.ts";
 import {
   isRewritten,
+  parseUnionFingerprint,
   prefixesOf,
   unionFingerprint,
   type UnionLayer,
   type UnionLayers,
 } from "./layers.ts";
-import { dropWhiteout, dropProvenance, isCopyOf } from "./whiteouts.ts";
+import { dropWhiteout, dropProvenance, hasSameSizeAndMtime, isCopyOf } from "./whiteouts.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 
 export interface Relocation extends OperationControl {
@@ -22,6 +23,8 @@ export interface Relocation extends OperationControl {
   readonly fingerprint?: string | undefined;
   /** Tells the expected version from a later object with the same bytes. */
   readonly isSourceTime?: TimeTest | undefined;
+  /** Size and mtime of the expected version, by which a retry recognizes an unrecorded copy. */
+  readonly original?: Pick<UfsStat, "size" | "mtime"> | undefined;
   /** Properties that the source layer could not store. */
   readonly clientProperties?: ClientProperties | undefined;
 }
@@ -44,6 +47,7 @@ export async function relocate(
     keep = false,
     fingerprint,
     isSourceTime,
+    original,
     clientProperties,
     ...control
   } = relocation;
@@ -64,15 +68,39 @@ export async function relocate(
     !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat));
   const replaced = () => new WeirError("Stale", `${operation}: the file has been replaced`);
   // A delete that follows would take the copy of a later object for the version that it deletes.
-  if (isOther || (stat && (await isRewritten({ layer: source, stat }, path, isSourceTime))))
+  const isLater = stat && (await isRewritten({ layer: source, stat }, path, isSourceTime));
+  const isEarlierCopy =
+    found?.layer === target &&
+    fingerprint !== undefined &&
+    parseUnionFingerprint(fingerprint).layer === from &&
+    (!isOther || (original !== undefined && hasSameSizeAndMtime(original, found.stat)));
+  if (isEarlierCopy && stat?.kind === "file" && !(await isMasked(layers, source, path))) {
+    if (isLater === true || !(await layers.isKnownAs(path, fingerprint, source, stat))) {
+      // An earlier attempt's copy hides a later version. That attempt may have deleted the source
+      // before the later version was created, so a copy with other bytes is renamed, not deleted.
+      const versions = { layer: target, hidden: found.stat, visible: { layer: source, stat } };
+      const duplicate = await layers.rescueHidden(path, versions, control);
+      if (duplicate) await remove(target, path, duplicate, control);
+      else await dropProvenance(target.ufs, path, control);
+      throw replaced();
+    }
+  }
+  if (isOther || isLater === true) throw replaced();
+  const removeSource = async ({ fingerprint: own }: UfsStat, copy: string | undefined) => {
+    if (keep || (await remove(source, path, own, { ...control, isExpectedTime: isSourceTime })))
+      return;
+    if (copy === undefined || (await layers.statIn(source, path))?.kind !== "file") return;
+    // The copy is of an outdated version, and could hide the new one.
+    await remove(target, path, copy, control);
     throw replaced();
-  const removal = { ...control, isExpectedTime: isSourceTime };
+  };
   const isPresent =
     found?.layer === target &&
     (stat === undefined || (await isCopy(path, [source, stat], [target, found.stat])));
   if (isPresent) {
     // An earlier attempt already made the copy, so only the source remains to be deleted.
-    if (!keep && stat !== undefined) await remove(source, path, stat.fingerprint, removal);
+    const copy = found.stat.kind === "file" ? found.stat.fingerprint : undefined;
+    if (stat !== undefined) await removeSource(stat, copy);
     return unionFingerprint(target, found.stat.fingerprint);
   }
   if (stat === undefined || found?.layer !== source) {
@@ -101,17 +129,12 @@ export async function relocate(
   if (target !== layers.write && !layers.write.ufs.readOnly) {
     await dropWhiteout(layers.write.ufs, path, control);
   }
-  const isLeft = !keep && !(await remove(source, path, stat.fingerprint, removal));
-  if (isLeft && copy !== undefined && (await layers.statIn(source, path))?.kind === "file") {
-    // The copy is of an outdated version, and could hide the new one.
-    await remove(target, path, copy, control);
-    throw replaced();
-  }
+  await removeSource(stat, copy);
   const after = await layers.find(path, operation);
-  const original = unionFingerprint(source, stat.fingerprint);
+  const former = unionFingerprint(source, stat.fingerprint);
   const isVisible =
     after !== undefined &&
-    (stat.kind !== "file" || (await layers.isKnownAs(path, original, after.layer, after.stat)));
+    (stat.kind !== "file" || (await layers.isKnownAs(path, former, after.layer, after.stat)));
   if (!isVisible)
     throw new WeirError("Stale", `${operation}: it was removed or replaced meanwhile`);
   return unionFingerprint(after.layer, after.stat.fingerprint);
@@ -139,6 +162,13 @@ async function isCopy(
   if (copy.kind === "symlink") return stat.target === copy.target;
   const former = unionFingerprint(source, stat.fingerprint);
   return await isCopyOf(target.ufs, path, { former, now: copy.fingerprint });
+}
+
+/** Returns whether a whiteout hides the layer's entry, which has then been deleted or replaced. */
+async function isMasked(layers: UnionLayers, layer: UnionLayer, path: string): Promise<boolean> {
+  if (layer === layers.write) return false;
+  const found = await Promise.all(prefixesOf(path).map((prefix) => layers.hasWhiteout(prefix)));
+  return found.includes(true);
 }
 
 /** Deletes the whiteouts of a path's ancestors. Fails if one still hides something. */

@@ -260,7 +260,7 @@ export class UnionFileSystem implements UnderFileSystem {
       properties,
       keeps,
     });
-    await this.#layers.show(path, controlOf(options));
+    await this.#layers.exposeWriteLayer(path, controlOf(options));
     return unionFingerprint(write, own);
   }
 
@@ -368,7 +368,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const expected = await this.#layers.prepareWrite(path, { found, incoming }, control, operation);
     await this.#layers.makeParents(path, controlOf(control));
     await this.#layers.write.ufs.symlink(path, target, { ...control, expected });
-    await this.#layers.show(path, controlOf(control));
+    await this.#layers.exposeWriteLayer(path, controlOf(control));
   }
 
   /**
@@ -594,7 +594,7 @@ export class UnionFileSystem implements UnderFileSystem {
       replacedProperties:
         options.replacedProperties ?? (await layers.inheritedProperties(to, target)),
     });
-    await (keepsSource ? layers.show(to, control) : this.#endMove(from, to, options));
+    await (keepsSource ? layers.exposeWriteLayer(to, control) : this.#endMove(from, to, options));
     return moved;
   }
 
@@ -602,7 +602,7 @@ export class UnionFileSystem implements UnderFileSystem {
   async #endMove(from: string, to: string, options: Move & OperationControl): Promise<void> {
     const layers = this.#layers;
     const control = controlOf(options);
-    await layers.show(to, control);
+    await layers.exposeWriteLayer(to, control);
     if (options.of === "directory") return;
     await dropProvenance(layers.write.ufs, from, control);
     await layers.dropHidden(from, "file", control, await layers.statIn(layers.write, to));

@@ -92,7 +92,10 @@ export async function openWebHdfs(
     delegation === undefined ? { "user.name": user ?? ownUserName(refuse) } : { delegation };
   const hdfs = new WebHdfs(http, origin, caller);
   return new WebHdfsFileSystem({
-    ...{ uri, root: path, hdfs, users: await HostUsers.read() },
+    uri,
+    root: path,
+    hdfs,
+    users: await HostUsers.read(),
     maxHoleBytes: maxHoleBytes(options, refuse),
   });
 }

@@ -103,7 +103,10 @@ export class BlockGuard implements BlockService {
   async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
     const { service, tokens, blockSizeBytes } = this.#options;
     try {
-      if (!allowsRead(tokens.verify(request.token), request, blockSizeBytes)) throw notCovered();
+      const token = tokens.verify(request.token);
+      // A user who claimed to be an owner could have sole copies evicted first.
+      const mayClaim = token.owner === "" || (request.purpose ?? "probe") === "probe";
+      if (!mayClaim || !allowsRead(token, request, blockSizeBytes)) throw notCovered();
       yield* service.read(request, signal, demand);
     } catch (error) {
       this.#audit("readBlock", request.blockFile, request.token, error);
@@ -181,6 +184,7 @@ export class BlockGuard implements BlockService {
       // The token for forwarding this write to the next replica. It has a new expiry time but keeps
       // the client's issue time, so that the next worker applies the same checks.
       downstreamToken: () => tokens.issue(token, token.issuedAtMs),
+      preferDisk: async () => sink.preferDisk?.().catch(this.#rethrow),
       append: async (chunk) => {
         if (isClient && clock.wallMs() >= checkAtMs) {
           await this.#requireWritable(blockFile, sink.length);

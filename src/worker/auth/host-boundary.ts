@@ -1,6 +1,6 @@
 import type { Config } from "../../lib/config/config.ts";
 import type { HostBoundary } from "../../ufs/local/boundary.ts";
-import { parseUfsUri } from "../../ufs/uri.ts";
+import { parseUfsUri } from "../../lib/ufs-uri.ts";
 
 /**
  * Returns which host directories this worker's `file://` mounts may expose, or undefined in an

@@ -11,9 +11,10 @@ import type { BlockFileIndex } from "../storage/block-file-index.ts";
 import { hashOf } from "../storage/id-rows.ts";
 import type { Capacity } from "../tiers/capacity.ts";
 import { Admission, type Miss, type Usage } from "./eviction-policy.ts";
+import { markSecondCopy } from "./second-copies.ts";
 
-/** `load` is an explicit load, a pin or a replica. */
-export type MissReason = "read" | "prefetch" | "load";
+/** `load` is an explicit load, a pin or a replica. `secondCopy` is data that another worker owns. */
+export type MissReason = "read" | "prefetch" | "load" | "secondCopy";
 
 export interface CacheUsesOptions {
   readonly tiers: readonly Tier[];
@@ -65,16 +66,20 @@ export class CacheUses {
     const { index, space } = this.#options;
     const nowMs = this.#nowMs();
     this.#expire(nowMs);
-    if (reason === "load" || space.pinned.has(id.inode)) {
+    const isSecondCopy = reason === "secondCopy";
+    if (reason === "load" || (space.pinned.has(id.inode) && !isSecondCopy)) {
       this.#expect(id, { bytes, isReused: true }, nowMs);
       return true;
     }
     const needed = this.#expectedBytes + bytes;
     const hasRoom = this.#options.tiers.some((tier) => space.fitsBelowWatermark(tier, needed));
     const coldest = hasRoom ? undefined : space.coldestFor(bytes);
-    const victim = coldest && index.usageOf(coldest);
+    if (isSecondCopy && !hasRoom && coldest?.isSecondCopy !== true) return false;
+    // To a sole copy, the space of a second copy is as good as free.
+    const rival = coldest?.isSecondCopy === isSecondCopy ? coldest : undefined;
+    const victim = rival && index.usageOf(rival);
     const fits = hasRoom || coldest !== undefined || space.fitsWithoutEviction(needed);
-    const isEarly = coldest?.loaded && coldest.readBlocks === 0 && this.#isFresh(victim!, nowMs);
+    const isEarly = rival?.loaded && rival.readBlocks === 0 && this.#isFresh(victim!, nowMs);
     // The history is lost at a restart, so it is incomplete while recovered data is the coldest.
     const mayBeOld = victim !== undefined && victim.usedMs <= this.#startMs;
     const pageCount = Math.ceil(bytes / pageBytes);
@@ -84,10 +89,11 @@ export class CacheUses {
     const first = missOf(0);
     const verdict = fits ? this.#admission.judge(first) : "refused";
     if (reason === "prefetch" && (verdict === "refused" || isEarly === true)) return false;
-    if (verdict === "refused" && !this.#admission.isRepeated(first)) this.#refusedBytes += bytes;
+    if (verdict === "refused" && !isSecondCopy && !this.#admission.isRepeated(first))
+      this.#refusedBytes += bytes;
     for (let i = 0; i < pageCount; i++) this.#admission.note(missOf(i));
     if (verdict === "refused") return false;
-    if (coldest !== undefined) this.#evict(coldest.tier, bytes);
+    if (coldest !== undefined) this.#evict(coldest.tier, bytes, isSecondCopy);
     this.#expect(id, { bytes, isReused: verdict === "reused" }, nowMs);
     return true;
   }
@@ -104,6 +110,7 @@ export class CacheUses {
 
   /** Call when a load asks for a block file that is already cached. */
   reloaded(blockFile: BlockFile): void {
+    markSecondCopy(blockFile, false);
     this.#options.index.setUsage(blockFile, { usedMs: this.#nowMs(), isReused: true });
   }
 
@@ -166,8 +173,8 @@ export class CacheUses {
     return this.#promotion.note(miss) === "reused" || !victim.isReused;
   }
 
-  #evict(tier: Tier, bytes: number): void {
-    for (const { id, blocks } of this.#options.space.evictColdest(tier, bytes)) {
+  #evict(tier: Tier, bytes: number, isSecondCopy: boolean): void {
+    for (const { id, blocks } of this.#options.space.evictColdest(tier, bytes, isSecondCopy)) {
       const pages = id.stripe === undefined ? firstPagesOf(blocks.get(0)?.length ?? 0) : blocks;
       for (const [page, { length }] of pages) this.#admission.noteEvicted(keyOf(id, page), length);
     }

@@ -9,7 +9,7 @@ export interface Candidate {
   /** Bytes that eviction would free. */
   readonly bytes: number;
   /** The replica is dirty and may be the only one. */
-  readonly kept: boolean;
+  readonly dirty: boolean;
   /** Number of leases held by co-located clients that access the block file directly. */
   readonly leases: number;
   /** Number of active writers and loads. */
@@ -23,7 +23,7 @@ export interface Pins<T> {
 }
 
 export function isEvictable(candidate: Candidate): boolean {
-  return !candidate.kept && isMovable(candidate);
+  return !candidate.dirty && isMovable(candidate);
 }
 
 /**

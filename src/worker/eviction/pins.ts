@@ -110,7 +110,8 @@ export class Pins {
       if (!isPlaced) left.set(medium, (left.get(medium) ?? 0) + blockFile.bytes);
     }
     this.#misplaced = [...left].map(([medium, bytes]) => ({
-      ...{ medium, bytes },
+      medium,
+      bytes,
       hasTier: blockStore.tiers.some((tier) => tier.medium === medium),
     }));
   }

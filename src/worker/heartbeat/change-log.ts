@@ -34,7 +34,12 @@ export class ChangeLog {
   #rowCount = 0;
   /** Both are in ascending order. */
   readonly #chunks: Chunk[] = [];
-  readonly #removals: Change[] = [];
+  /** Each write-back adds a removal, so they are stored as plain numbers. */
+  readonly #removals = {
+    sequences: [] as number[],
+    inodes: [] as BlockFileId["inode"][],
+    writeIds: [] as BlockFileId["writeId"][],
+  };
   #sequence = 0;
   /** Sequence number of the newest removal that was discarded to limit the log's size, or 0. */
   #trimmedUpTo = 0;
@@ -65,12 +70,16 @@ export class ChangeLog {
     this.#rowCount = Math.max(this.#rowCount, row + 1);
   }
 
-  /** Call this before the row is freed. */
+  /** Call this when a block file stops being reported, before its row is freed. */
   noteRemoval(row: number): void {
     this.#forget(row);
-    this.#removals.push({ sequence: ++this.#sequence, blockFile: this.#idAt(row) });
-    if (this.#removals.length <= maxRemovals) return;
-    this.#trimmedUpTo = this.#removals.splice(0, maxRemovals / 10).at(-1)!.sequence;
+    const { sequences, inodes, writeIds } = this.#removals;
+    const { inode, writeId } = this.#idAt(row);
+    inodes.push(inode);
+    writeIds.push(writeId);
+    if (sequences.push(++this.#sequence) <= maxRemovals) return;
+    this.#trimmedUpTo = sequences[maxRemovals / 10 - 1]!;
+    for (const column of [sequences, inodes, writeIds]) column.splice(0, maxRemovals / 10);
   }
 
   /**
@@ -84,13 +93,21 @@ export class ChangeLog {
     if (sequence === this.#sequence) return [];
     const found: Change[] = [];
     const chunks = this.#chunks;
-    for (let i = firstAfter(chunks, sequence); i < chunks.length && found.length < limit; i++) {
+    for (
+      let i = firstAfter(chunks, endOf, sequence);
+      i < chunks.length && found.length < limit;
+      i++
+    ) {
       for (const row of this.#rowsOf(chunks[i]!, sequence)) {
         found.push({ sequence: this.#sequences.get(row), blockFile: this.#idAt(row) });
       }
     }
-    const from = firstAfter(this.#removals, removedAfter);
-    found.push(...this.#removals.slice(from, from + limit));
+    const { sequences, inodes, writeIds } = this.#removals;
+    const from = firstAfter(sequences, (each) => each, removedAfter);
+    for (let i = from; i < Math.min(sequences.length, from + limit); i++) {
+      const blockFile = { inode: inodes[i]!, writeId: writeIds[i]! };
+      found.push({ sequence: sequences[i]!, blockFile });
+    }
     return found.sort((a, b) => a.sequence - b.sequence).slice(0, limit);
   }
 
@@ -103,7 +120,7 @@ export class ChangeLog {
     const sequence = row < this.#rowCount ? this.#sequences.get(row) : 0;
     if (sequence === 0) return;
     this.#sequences.set(row, 0);
-    const position = firstAfter(this.#chunks, sequence - 1);
+    const position = firstAfter(this.#chunks, endOf, sequence - 1);
     const chunk = this.#chunks[position]!;
     chunk.liveCount -= 1;
     const isSparse = 2 * chunk.liveCount <= chunk.rows.length;
@@ -127,12 +144,20 @@ export class ChangeLog {
   }
 }
 
+function endOf({ sequence }: Chunk): number {
+  return sequence;
+}
+
 /** Returns the position of the first entry that comes after `sequence`. */
-function firstAfter(sorted: readonly { readonly sequence: number }[], sequence: number): number {
+function firstAfter<T>(
+  sorted: readonly T[],
+  sequenceOf: (entry: T) => number,
+  sequence: number,
+): number {
   let [from, to] = [0, sorted.length];
   while (from < to) {
     const middle = (from + to) >>> 1;
-    if (sorted[middle]!.sequence > sequence) to = middle;
+    if (sequenceOf(sorted[middle]!) > sequence) to = middle;
     else from = middle + 1;
   }
   return from;

@@ -19,14 +19,24 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { MisplacedPins } from "../../rpc/protocol/namespace.ts";
 import type { HeartbeatReply, Task, TaskResult, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
+import type { NatsServer } from "../../blocks/nats-connection/access.ts";
+import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { BlockStore } from "../storage/block-store.ts";
+import { OrphanedData } from "./orphaned-data.ts";
 import { Reporter } from "./reporter.ts";
 import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
   readonly blockStore: BlockStore;
-  readonly identity: { readonly uuid: string; readonly host: string; readonly address: string };
+  readonly identity: {
+    readonly uuid: string;
+    readonly host: string;
+    readonly address: string;
+    readonly nats?: NatsServer | undefined;
+    readonly zone?: string | undefined;
+    readonly cachePerZone?: boolean | undefined;
+  };
   readonly secretFingerprint?: string;
   readonly heartbeatMs: number;
   readonly execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
@@ -45,6 +55,8 @@ export interface HeartbeatOptions {
   readonly unhealthy: () => readonly UnhealthyMount[];
   /** Returns the data that is pinned to one storage medium but stored on another. */
   readonly misplaced: () => readonly MisplacedPins[];
+  /** Returns why the worker cannot reach its NATS server. */
+  readonly natsProblem?: () => string | undefined;
   readonly blockSizeBytes: number;
   readonly logger: Logger;
   /** Called if the masters reject the worker or change its id. The worker must stop. */
@@ -74,6 +86,7 @@ export class WorkerHeartbeat {
   readonly #incarnation = randomBytes(8).toString("hex");
   readonly #stopping = new AbortController();
   readonly #tasks: WorkerTasks;
+  readonly #orphans: OrphanedData;
   readonly #loops: Promise<void>[] = [];
   /** One heartbeat loop per master, keyed by the address used to connect to it. */
   readonly #reporting = new Map<string, Reporting>();
@@ -89,6 +102,7 @@ export class WorkerHeartbeat {
     const { execute } = options;
     const onResult = () => this.#wakeResults?.();
     this.#tasks = new WorkerTasks({ execute, onResult, clock: systemClock });
+    this.#orphans = new OrphanedData(options);
     setMaxListeners(0, this.#stopping.signal);
   }
 
@@ -120,6 +134,7 @@ export class WorkerHeartbeat {
   start(): void {
     for (const master of this.#options.masters.each) this.#startReporting(master);
     this.#loops.push(this.#deliver());
+    void this.#orphans.run(this.#stopping.signal);
     void this.#correctQuotas();
   }
 
@@ -265,7 +280,7 @@ export class WorkerHeartbeat {
             isolatesJobs: this.#options.isolatesJobs,
             jobMountPoint: this.#options.jobMountPoint ?? "",
             metricsUrl: this.#options.metricsUrl,
-            arriving: this.#tasks.arriving,
+            obsoleteAfter: this.#orphans.obsoleteAfter,
             unhealthy: this.#options.unhealthy(),
             misplaced: this.#options.misplaced(),
             disks: blockStore.diskTrouble,
@@ -273,6 +288,7 @@ export class WorkerHeartbeat {
             ending: this.#tasks.ending,
             taskIds: this.#tasks.ids,
             retried: this.#tasks.retries.report(),
+            natsProblem: this.#options.natsProblem?.(),
             starvation: cpuStarvation(),
           },
           { deadlineMs: waitMs + responseTimeoutMs, signal },
@@ -305,6 +321,9 @@ export class WorkerHeartbeat {
   }
 
   async #handleReply(reply: HeartbeatReply, sentMs: number): Promise<void> {
+    const { blockStore, logger } = this.#options;
+    // The master takes the next report as proof that the others are gone.
+    for (const blockFile of reply.wanted ?? []) blockStore.track(blockFile);
     if (reply.register) {
       this.#registering ??= this.#register().finally(() => {
         this.#registering = undefined;
@@ -313,13 +332,17 @@ export class WorkerHeartbeat {
     }
     this.#restoredId = reply.restoredId ?? this.#restoredId;
     if (!reply.leader || !this.#tasks.take(reply, sentMs)) return;
-    for (const blockFile of reply.released ?? []) {
-      // Mark the replica as clean without awaiting the disk update. The change takes effect in
-      // memory at once, and waiting for a hung disk would block heartbeats.
-      void this.#options.blockStore.release(blockFile).catch((err: unknown) => {
-        this.#options.logger.warn({ err, blockFile }, "failed to mark a block file as clean");
-      });
+    // Do not await the disk updates. The changes take effect in memory at once, and waiting for a
+    // hung disk would block heartbeats.
+    const warn = (blockFile: BlockFileId) => (err: unknown) =>
+      logger.warn({ err, blockFile }, "failed to mark a block file as clean");
+    const { released = [], untracked = [] } = reply;
+    const inUfs = new Set(untracked.map(blockFileName));
+    for (const id of released) {
+      blockStore.release(id, { isInUfs: inUfs.has(blockFileName(id)) }).catch(warn(id));
     }
+    for (const id of untracked) blockStore.untrack(id).catch(warn(id));
+    if (reply.obsolete !== undefined) await this.#orphans.take(reply.obsolete);
   }
 
   async #deliver(): Promise<void> {

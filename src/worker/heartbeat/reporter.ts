@@ -1,20 +1,20 @@
 /**
- * Builds the heartbeat reports that tell one master which block files this worker has: first a full
- * report, then only the changes.
+ * Builds the heartbeat reports that tell one master which tracked block files this worker has: first
+ * a full report, then only the changes.
  */
 import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { BlockFileId } from "../../blocks/types.ts";
+import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 
 /** Block files per report; small enough to process in one event loop iteration. */
 const pageSize = 1000;
 /**
- * Number of dirty replicas that each heartbeat reports again, round-robin. The leader responds with
- * those that this worker no longer has to retain.
+ * Number of tracked replicas that each heartbeat reports again, round-robin. The leader responds
+ * with those that this worker no longer has to retain or to report.
  */
 const dirtyPerHeartbeat = 500;
 
-type Reported = Pick<BlockStore, "changes" | "isScanned" | "report" | "dirtyReports">;
+type Reported = Pick<BlockStore, "changes" | "isScanned" | "trackedReport" | "trackedReports">;
 
 export class Reporter {
   readonly #blockStore: Reported;
@@ -73,20 +73,24 @@ export class Reporter {
     const changed = new Map<string, BlockFileReport>();
     const removed: BlockFileId[] = [];
     for (const { blockFile } of changes) {
-      const report = this.#blockStore.report(blockFile);
+      const report = this.#blockStore.trackedReport(blockFile);
       if (report === undefined) removed.push(blockFile);
-      else changed.set(keyOf(report), report);
+      else changed.set(blockFileName(report), report);
     }
     if (!more && repeatsDirty) {
       for (const report of this.#nextDirty()) {
-        changed.set(keyOf(report), report);
+        changed.set(blockFileName(report), report);
       }
     }
     const slot = more && this.#hasSlot ? "held" : undefined;
     this.#hasSlot &&= more;
     return {
-      ...{ sequence: this.#sequence, full, more, complete: !more && this.#blockStore.isScanned },
-      ...{ changed: [...changed.values()], removed },
+      sequence: this.#sequence,
+      full,
+      more,
+      complete: !more && this.#blockStore.isScanned,
+      changed: [...changed.values()],
+      removed,
       slot,
     };
   }
@@ -111,7 +115,7 @@ export class Reporter {
 
   #nextDirty(): readonly BlockFileReport[] {
     const found: BlockFileReport[] = [];
-    this.#dirty ??= this.#blockStore.dirtyReports();
+    this.#dirty ??= this.#blockStore.trackedReports();
     while (found.length < dirtyPerHeartbeat) {
       const next = this.#dirty.next();
       if (next.done === true) {
@@ -127,8 +131,4 @@ export class Reporter {
     this.#acknowledged = 0;
     this.#sequence = 0;
   }
-}
-
-function keyOf({ inode, writeId, pages }: BlockFileReport): string {
-  return `${inode}.${writeId}.${pages?.blockIndex ?? ""}`;
 }

@@ -59,8 +59,8 @@ async function empty(
   const here = blockStore.index.inTurns((each) => each.directory === directory, signal);
   for await (const blockFile of here) {
     if (blockFile.directory !== directory || blockFile.writers > 0) continue;
-    if (!blockFile.kept) {
-      blockStore.drop(blockFile);
+    if (!blockFile.dirty) {
+      blockStore.dropClean(blockFile);
       continue;
     }
     try {

@@ -74,11 +74,11 @@ export class ReplicaChecks {
   note(blockFile: BlockFile, blockIndex: number, block: BlockInfo, cause: unknown): void {
     if (blockFile.dropped || blockFile.blocks.get(blockIndex) !== block) return;
     if (blockFile.damaged.has(blockIndex)) return;
-    const { kept, path } = blockFile;
+    const { dirty, path } = blockFile;
     this.#damagedBlocks += 1;
     blockFile.directory.noteError(cause, "read");
     blockFile.noteDamaged(blockIndex);
-    if (kept) {
+    if (dirty) {
       this.#options.logger.error({ path, blockIndex, cause }, "a dirty block is corrupt");
       this.#options.changed(blockFile);
     } else {

@@ -87,7 +87,7 @@ export async function existsInNamespace(
   const path = Buffer.from(text).toString("latin1");
   const request = { path, consistency: "linearizable", follow: false } as const;
   try {
-    await masters.as(isAdmin ? undefined : user).call(masterApi.resolve, request, {
+    await masters.as(isAdmin ? "superuser" : user).call(masterApi.resolve, request, {
       deadlineMs: resolveTimeoutMs,
       idempotent: true,
     });

@@ -5,7 +5,7 @@ import { BlockFile, crcUnitBytes, maxPackedBytes, type Tier } from "../storage/b
 import type { Pack } from "./pack.ts";
 
 const crcsPerRow = maxPackedBytes / crcUnitBytes;
-const flag = { loaded: 1, synced: 2, unverified: 4, read: 8 };
+const flag = { loaded: 1, synced: 2, unverified: 4, read: 8, secondCopy: 16 };
 
 export class IdleRecords {
   readonly #blockSizeBytes: number;
@@ -22,8 +22,8 @@ export class IdleRecords {
 
   /** Stores a block file and returns its pack, unless `load` could not restore its whole state. */
   save(row: number, blockFile: BlockFile): Pack | undefined {
-    const { record, kept, leases, writers, damaged, formerFiles, hasFailedSync } = blockFile;
-    if (record === undefined || kept || hasFailedSync) return undefined;
+    const { record, dirty, leases, writers, damaged, formerFiles, hasFailedSync } = blockFile;
+    if (record === undefined || dirty || blockFile.isSpare || hasFailedSync) return undefined;
     if (leases + writers + damaged.size + formerFiles.length > 0) return undefined;
     const { length } = record;
     const block = blockFile.blocks.get(0);
@@ -38,6 +38,7 @@ export class IdleRecords {
       row,
       (blockFile.loaded ? flag.loaded : 0) |
         (blockFile.syncedRevision > 0 ? flag.synced : 0) |
+        (blockFile.isSecondCopy ? flag.secondCopy : 0) |
         (blockFile.isUnverified ? flag.unverified : 0) |
         (blockFile.readBlocks === 0 ? 0 : flag.read),
     );
@@ -50,7 +51,8 @@ export class IdleRecords {
       id,
       blockSizeBytes: Math.max(this.#blockSizeBytes, length),
       loaded: this.#has(row, flag.loaded),
-      kept: false,
+      dirty: false,
+      isSecondCopy: this.#has(row, flag.secondCopy),
       directory: pack.directory,
       tier,
     });
@@ -70,11 +72,6 @@ export class IdleRecords {
 
   isUnverified(row: number): boolean {
     return this.#has(row, flag.unverified);
-  }
-
-  /** Returns the length to report to the masters, which only written block files have. */
-  writtenLength(row: number): number | undefined {
-    return this.#has(row, flag.loaded) ? undefined : this.#lengths.get(row);
   }
 
   #has(row: number, bit: number): boolean {

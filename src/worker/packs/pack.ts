@@ -14,6 +14,7 @@ import { randomBytes } from "node:crypto";
 import { link, unlink } from "node:fs/promises";
 import { basename, join } from "node:path";
 import type { BlockFileId } from "../../blocks/types.ts";
+import { assert } from "../../lib/assert.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { ignoring, writeAllFully } from "../../lib/os/file-io.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
@@ -182,6 +183,7 @@ export class Pack {
 
   /** Deletes a pack that has no records. */
   async delete(): Promise<void> {
+    assert(this.owners.length === 0, "a pack is deleted with live records");
     this.seal();
     if (this.#packs.all.delete(this)) this.#packs.deadBytes -= this.deadBytes;
     await this.#packs.directory.call(() => ignoring(unlink(this.path), "ENOENT"));

@@ -56,8 +56,8 @@ export async function readPack(
  * Returns whether a recovered block file must be verified before it is reported to the masters.
  * Only unpersisted data needs this; cached UFS data is verified on first use.
  */
-export function isSuspect({ kept, isUnverified }: BlockFile): boolean {
-  return kept && isUnverified;
+export function isSuspect({ dirty, isUnverified }: BlockFile): boolean {
+  return dirty && isUnverified;
 }
 
 /**

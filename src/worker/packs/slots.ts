@@ -26,13 +26,18 @@ const at = {
   crcs: 40,
   slotCrc: 60,
 };
-const flag = { kept: 1, loaded: 2, synced: 4 };
+const flag = { dirty: 1, loaded: 2, synced: 4, secondCopy: 8, spare: 16 };
 
 /** Encodes a block file's entry in its pack file's index. Set `synced` if its data is durable. */
 export function encodeSlot(blockFile: BlockFile, { synced }: { synced: boolean }): Buffer {
-  const { id, kept, loaded } = blockFile;
+  const { id, dirty, loaded } = blockFile;
   const { length, crcs } = blockFile.blocks.get(0)!;
-  const flags = (kept ? flag.kept : 0) | (loaded ? flag.loaded : 0) | (synced ? flag.synced : 0);
+  const flags =
+    (dirty ? flag.dirty : 0) |
+    (loaded ? flag.loaded : 0) |
+    (synced ? flag.synced : 0) |
+    (blockFile.isSecondCopy ? flag.secondCopy : 0) |
+    (blockFile.isSpare ? flag.spare : 0);
   const bytes = Buffer.allocUnsafe(slotBytes).fill(0);
   bytes.writeDoubleLE(id.inode, at.inode);
   bytes.writeDoubleLE(id.writeId, at.writeId);
@@ -61,7 +66,7 @@ export function decodeSlot(
   // `Math.floor` lets V8 store these ids as small integers instead of heap-allocated doubles.
   const double = (field: number) => Math.floor(index.readDoubleLE(start + field));
   const length = integer(at.length);
-  if (length === 0 && integer(at.slotCrc) === 0) return "empty";
+  if (length === 0) return integer(at.slotCrc) === 0 ? "empty" : "corrupt";
   if (crc32(index.subarray(start, start + at.slotCrc)) !== integer(at.slotCrc)) return "corrupt";
   const has = (bit: number) => (integer(at.flags) & bit) !== 0;
   const id = { inode: double(at.inode) as InodeId, writeId: double(at.writeId) as WriteId };
@@ -71,7 +76,9 @@ export function decodeSlot(
     // reduced.
     blockSizeBytes: Math.max(home.blockSizeBytes, length),
     loaded: has(flag.loaded),
-    kept: has(flag.kept),
+    dirty: has(flag.dirty),
+    isSecondCopy: has(flag.secondCopy),
+    isSpare: has(flag.spare),
     directory: home.directory,
     tier: home.tier,
   });

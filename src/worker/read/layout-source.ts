@@ -1,6 +1,6 @@
 /**
- * Reads a file on a worker, given its block locations (its layout). Tries the local replica first,
- * then the UFS, then other workers.
+ * Reads a file on a worker, given its block locations (its layout). Tries this worker's block
+ * service first, which asks a stripe's owner on a miss, and then the holders.
  */
 import { hole, type Layout, readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient, BlockRead } from "../../blocks/types.ts";
@@ -113,9 +113,10 @@ export async function* readRangeOf(
   signal: AbortSignal,
 ): AsyncIterable<Uint8Array> {
   const own = options.worker();
-  const blocks = new Map<string, Segment["block"]>();
-  for (const { block } of layout.segments) {
-    if (block !== undefined) blocks.set(`${block.writeId}.${block.blockIndex}`, block);
+  const blocks = new Map<string, Segment>();
+  for (const segment of layout.segments) {
+    const { block } = segment;
+    if (block !== undefined) blocks.set(`${block.writeId}.${block.blockIndex}`, segment);
   }
   const others: Layout = {
     ...layout,
@@ -143,11 +144,11 @@ export async function* readRangeOf(
     local: async (blockFile, blockIndex, offset, length) => {
       failure = undefined;
       const block = `${blockFile.writeId}.${blockIndex}`;
-      const found = blocks.get(block);
+      const { block: found, locations: holders } = blocks.get(block) ?? {};
       if (found === undefined) return undefined;
       const blockLength = found.length;
       const source = sourceOf(layout, found);
-      const base = { blockFile, blockIndex, blockLength, ufs: source, cache: true };
+      const base = { blockFile, blockIndex, blockLength, ufs: source, cache: true, holders };
       const early = await pieces.read({ ...base, offset, length });
       // If the object has changed or is gone, the cache may still have just these bytes.
       if (early !== undefined && !hasCode(early.error, "Stale", "NotFound")) return bytesOf(early);

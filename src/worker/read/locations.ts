@@ -4,7 +4,6 @@
  */
 import { allowsRead } from "../../blocks/access.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
-import type { BlockClient } from "../../blocks/types.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
@@ -15,12 +14,10 @@ import { maySeeTiers } from "../auth/control-access.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
-import { readReplicas } from "./layout-source.ts";
 
 interface LocationOptions {
   readonly blockStore: BlockStore;
   readonly loader: BlockLoader;
-  readonly client: Pick<BlockClient, "read">;
   readonly tokens?: BlockTokens | undefined;
 }
 
@@ -30,7 +27,7 @@ interface LocationOptions {
  */
 export function serveLocations(
   server: RpcServer,
-  { blockStore, loader, client, tokens }: LocationOptions,
+  { blockStore, loader, tokens }: LocationOptions,
   shared: (connection: number) => ReadonlySet<TierDirectory> | undefined,
 ): void {
   const { blockSizeBytes } = blockStore;
@@ -50,13 +47,12 @@ export function serveLocations(
     // Loaded pages are served to everybody, and the worker reads the UFS with its own rights.
     const valid = maySeeTiers(principal) ? undefined : (request.tokens ?? []).filter(isValid);
     const load = async (range: PageRange) => {
-      const { ufs, from = [] } = range;
+      const { ufs, holders } = range;
       const read = { ...range, cache: true };
       // While writers wait for space, the pages would be fetched and then not stored.
       if (ufs === undefined || directories.size === 0 || blockStore.isFull) return;
       if (valid?.some((token) => allowsRead(token, read, blockSizeBytes)) === false) return;
-      const others = from.length > 0 ? readReplicas(range, from, client) : undefined;
-      await loader.hold(range, ufs, { reason: "read", others, signal });
+      await loader.hold(range, ufs, { reason: "read", holders, mayForward: true, signal });
     };
     // After an error the client reads through the worker, and gets the error that way.
     await Promise.allSettled(ranges.map(load));

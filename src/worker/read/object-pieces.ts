@@ -28,7 +28,7 @@ export class ObjectPieces {
     read: (request: BlockRead) => Promise<Outcome>,
   ) {
     this.#read = read;
-    for (const { block, fileOffset, length } of layout.segments) {
+    for (const { block, fileOffset, length, locations: holders } of layout.segments) {
       const ufs = block && sourceOf(layout, block);
       if (block === undefined || ufs === undefined) continue;
       const { writeId, blockIndex, length: blockLength } = block;
@@ -42,7 +42,7 @@ export class ObjectPieces {
         const from = Math.min(offset, known.offset);
         const span = { offset: from, length: Math.max(to, known.offset + known.length) - from };
         this.#indexes.set(name, index);
-        this.#pieces[index] = { ufs, cache: true, ...base, ...span };
+        this.#pieces[index] = { ufs, holders, cache: true, ...base, ...span };
         offset = to;
       }
     }

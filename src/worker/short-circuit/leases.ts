@@ -69,7 +69,9 @@ export class BlockLeases {
 
   #renewed(connection: number): Holder {
     const holder = this.#holders.get(connection) ?? {
-      ...{ expiresMs: 0, blockFiles: new Map(), endings: new Set() },
+      expiresMs: 0,
+      blockFiles: new Map(),
+      endings: new Set(),
     };
     this.#holders.set(connection, holder);
     holder.expiresMs = this.#clock.monotonicMs() + this.leaseMs;

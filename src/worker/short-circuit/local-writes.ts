@@ -9,12 +9,7 @@ import { randomInt } from "node:crypto";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
 import { blockFileName } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
-import {
-  rememberChunkChecksums,
-  bufferChecksumOf,
-  unitBytes,
-  chunkChecksumsOf,
-} from "../../lib/codec/chunk-checksums.ts";
+import { bufferChecksumOf, checksummed, unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import type { CallContext, RpcServer } from "../../rpc/tcp/server.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { BlockFileWriters, LentBlockFile } from "../storage/sink.ts";
@@ -72,8 +67,9 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
     return { begun: { writer, path, fileId, leaseMs: leases.leaseMs, blockSizeBytes } };
   });
 
-  server.handle(workerApi.growBlockFile, async ({ writer, ...ends }, context) => {
+  server.handle(workerApi.growBlockFile, async ({ writer, toDisk, ...ends }, context) => {
     const { blockFile } = writerOf(writer, context);
+    if (toDisk === true) await blockFile.preferDisk();
     const { directory, ...file } = await blockFile.makeSpace(ends);
     if (shared(context.connection.id)?.has(directory) === true) return file;
     const reason = "it was moved to a tier directory that the client cannot access directly";
@@ -89,8 +85,7 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
   server.handle(workerApi.writeBlockFile, async (request, { connection }) => {
     const { blockFile, content, crc, sync } = request;
     if ((shared(connection.id)?.size ?? 0) === 0) return { isWritten: false };
-    rememberChunkChecksums(content, chunkChecksumsOf(content));
-    if (bufferChecksumOf(content) !== crc) {
+    if (bufferChecksumOf(checksummed(content)) !== crc) {
       const operation = `Cannot write block file "${blockFileName(blockFile)}"`;
       throw new WeirError("Corrupt", `${operation}: checksum mismatch`);
     }

@@ -14,7 +14,6 @@ import { Column } from "../../lib/collections/column.ts";
 import { RowHeap } from "../../lib/collections/row-heap.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
 import { rankOf, type Usage } from "../eviction/eviction-policy.ts";
 import { IdleRecords } from "../packs/idle-records.ts";
 import type { Pack } from "../packs/pack.ts";
@@ -24,7 +23,9 @@ import { IdRows } from "./id-rows.ts";
 
 /** Rows visited per event loop iteration in a full scan. */
 const perTurn = 1000;
-const flag = { reused: 1, dirty: 2, pinned: 4 };
+const flag = { reused: 1, dirty: 2, pinned: 4, secondCopy: 8 };
+/** Puts second copies before all other block files. It is small enough to keep their order. */
+const secondCopyRankMs = -(2 ** 41);
 
 /** The facts about a block file that are available without creating its object. */
 export interface Summary {
@@ -100,13 +101,6 @@ export class BlockFileIndex {
     return this.#ids.idAt(row);
   }
 
-  /** Returns the heartbeat report of an idle record, or undefined for any other id. */
-  idleReport(id: BlockFileId): BlockFileReport | undefined {
-    const row = this.#ids.find(id);
-    if (row === undefined || this.#homes.get(row) instanceof BlockFile) return undefined;
-    return { blocks: [0], kept: false, length: this.#idle.writtenLength(row), ...id };
-  }
-
   /**
    * Adds a block file and returns its row. If it is an idle record, the index keeps no reference to
    * this object, and the caller must not use it again.
@@ -114,7 +108,7 @@ export class BlockFileIndex {
   add(blockFile: BlockFile, { usedMs, isReused }: Usage): number {
     const row = this.#ids.add(blockFile.id);
     this.#places.set(row, blockFile.tier.place);
-    this.#flags.set(row, (isReused ? flag.reused : 0) | (blockFile.kept ? flag.dirty : 0));
+    this.#flags.set(row, (isReused ? flag.reused : 0) | flagsOf(blockFile));
     this.#usedMs.set(row, usedMs);
     this.#heapOf(row).add(row);
     if (this.#save(row, blockFile)) return row;
@@ -168,8 +162,8 @@ export class BlockFileIndex {
   }
 
   /**
-   * Yields the block files in some of a tier's heaps, except those of the inodes to `skip`. The index
-   * must not change during the iteration.
+   * Yields the block files in some of a tier's heaps, except those of the inodes to `skip` that are
+   * not second copies. The index must not change during the iteration.
    */
   *coldestFirst(
     { place }: Tier,
@@ -177,7 +171,8 @@ export class BlockFileIndex {
     skip?: (inode: InodeId) => boolean,
   ): Generator<BlockFile, undefined> {
     for (const row of RowHeap.ascending(heaps.map((name) => this.#heaps[place]![name]))) {
-      if (skip?.(this.#ids.idAt(row).inode) !== true) yield this.at(row)!;
+      if (this.#isSecondCopy(row) || skip?.(this.#ids.idAt(row).inode) !== true)
+        yield this.at(row)!;
     }
   }
 
@@ -218,7 +213,11 @@ export class BlockFileIndex {
 
   readonly #update = (blockFile: BlockFile): void => {
     const row = blockFile.row!;
-    this.#refile(row, blockFile.tier.place, this.#flagsWith(row, flag.dirty, blockFile.kept));
+    this.#refile(
+      row,
+      blockFile.tier.place,
+      (this.#flags.get(row) & (flag.reused | flag.pinned)) | flagsOf(blockFile),
+    );
     if (this.#save(row, blockFile)) this.#holdWeakly(row, blockFile);
   };
 
@@ -250,7 +249,12 @@ export class BlockFileIndex {
 
   #heapOf(row: number): RowHeap {
     const { free, held } = this.#heaps[this.#places.get(row)]!;
-    return (this.#flags.get(row) & (flag.dirty | flag.pinned)) === 0 ? free : held;
+    const isHeld = (this.#flags.get(row) & (flag.dirty | flag.pinned)) !== 0;
+    return isHeld && !this.#isSecondCopy(row) ? held : free;
+  }
+
+  #isSecondCopy(row: number): boolean {
+    return (this.#flags.get(row) & flag.secondCopy) !== 0;
   }
 
   #usageAt(row: number): Usage {
@@ -258,6 +262,11 @@ export class BlockFileIndex {
   }
 
   #rankAt(row: number): number {
-    return rankOf(this.#usageAt(row), this.#options.protectMs);
+    const rank = rankOf(this.#usageAt(row), this.#options.protectMs);
+    return this.#isSecondCopy(row) ? rank + secondCopyRankMs : rank;
   }
+}
+
+function flagsOf({ dirty, isSecondCopy }: BlockFile): number {
+  return dirty ? flag.dirty : isSecondCopy ? flag.secondCopy : 0;
 }

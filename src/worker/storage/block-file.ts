@@ -59,10 +59,11 @@ export interface FormerFile {
 
 export interface NewBlockFile {
   readonly loaded: boolean;
-  readonly kept: boolean;
+  readonly dirty: boolean;
   /** The space to reserve. */
   readonly bytes: number;
   readonly blockLength?: number;
+  readonly isSecondCopy?: boolean | undefined;
 }
 
 export class BlockFile {
@@ -73,10 +74,14 @@ export class BlockFile {
   readonly blockLength: number | undefined;
   /** True if loaded from a UFS; false if written sequentially by a client or job. */
   loaded: boolean;
+  /** Another worker owns the data (see second-copies.ts). Never set for a dirty replica. */
+  isSecondCopy: boolean;
+  /** A clean replica of data that may not be in the UFS. It can save a file whose holders are lost. */
+  isSpare: boolean;
   directory: TierDirectory;
   /** The tier that contains `directory`. */
   tier: Tier;
-  #kept: boolean;
+  #dirty: boolean;
   /** The block file's row in the index, unless it has been dropped. */
   row: number | undefined = undefined;
   /** Set by the index, which may discard this object and restore it later. */
@@ -95,6 +100,8 @@ export class BlockFile {
    * fsync would not mean that the data is on disk.
    */
   hasFailedSync = false;
+  /** The sync that `WriteOut` has in flight. It can outlast its writer, and never rejects. */
+  backgroundSync: Promise<void> | undefined = undefined;
   /**
    * True if only the worker can write to the data file: no local client still has it open for
    * writing.
@@ -130,8 +137,13 @@ export class BlockFile {
   syncedRevision = 0;
 
   constructor(
-    options: Pick<BlockFile, "id" | "blockSizeBytes" | "loaded" | "kept" | "directory" | "tier"> & {
+    options: Pick<
+      BlockFile,
+      "id" | "blockSizeBytes" | "loaded" | "dirty" | "directory" | "tier"
+    > & {
       readonly blockLength?: number | undefined;
+      readonly isSecondCopy?: boolean | undefined;
+      readonly isSpare?: boolean | undefined;
     },
   ) {
     this.blockLength = options.blockLength;
@@ -139,18 +151,21 @@ export class BlockFile {
     this.key = blockFileName(options.id);
     this.blockSizeBytes = options.blockSizeBytes;
     this.loaded = options.loaded;
-    this.#kept = options.kept;
+    this.isSecondCopy = options.isSecondCopy === true;
+    this.isSpare = options.isSpare === true;
+    this.#dirty = options.dirty;
     this.directory = options.directory;
     this.tier = options.tier;
   }
 
   /** The replica is dirty: it must not be evicted until the masters release it. */
-  get kept(): boolean {
-    return this.#kept;
+  get dirty(): boolean {
+    return this.#dirty;
   }
 
-  set kept(kept: boolean) {
-    this.#kept = kept;
+  set dirty(dirty: boolean) {
+    this.#dirty = dirty;
+    if (dirty) this.isSecondCopy = this.isSpare = false;
     this.onChange?.(this);
   }
 
@@ -209,7 +224,7 @@ export class BlockFile {
   /** Whether the replica is dirty and stuck on a failed or hung disk. */
   get isEndangered(): boolean {
     const { hangs, failure } = this.directory;
-    return this.kept && (hangs || (this.isStranded && failure !== undefined));
+    return this.dirty && (hangs || (this.isStranded && failure !== undefined));
   }
 
   get path(): string {
@@ -257,7 +272,7 @@ export const sidecar = struct({
   writeId: unsigned<WriteId>(),
   blockSizeBytes: unsigned(),
   loaded: boolean,
-  kept: boolean,
+  dirty: boolean,
   blocks: list(struct({ index: unsigned(), length: unsigned(), crcs: bytes })),
   /** Increases with each write. If there are two sidecars, the higher revision wins. */
   revision: unsigned(),
@@ -268,6 +283,8 @@ export const sidecar = struct({
   run: appended(unsigned()),
   stripe: appended(unsigned()),
   blockLength: appended(unsigned()),
+  isSecondCopy: appended(boolean),
+  isSpare: appended(boolean),
 });
 
 /**
@@ -287,13 +304,15 @@ export function encodeSidecar(blockFile: BlockFile, { synced }: { synced: boolea
     // because V8 creates a new hidden class for it on every call.
     ...blockFile.id,
     loaded: blockFile.loaded,
-    kept: blockFile.kept,
+    dirty: blockFile.dirty,
     blocks: [...blockFile.blocks].map(([index, { length, crcs }]) => ({
       index,
       length,
       crcs: new Uint8Array(crcs.buffer, crcs.byteOffset, crcs.byteLength),
     })),
     blockLength: blockFile.blockLength,
+    isSecondCopy: blockFile.isSecondCopy || undefined,
+    isSpare: blockFile.isSpare || undefined,
     revision: blockFile.revision,
     run: synced ? undefined : blockFile.directory.bootId,
   });

@@ -8,9 +8,12 @@
  * 2. Block files that are dirty, leased, being written or being loaded are never evicted.
  * 3. `index` holds exactly the block files that are readable or being created. Their bytes
  *    count toward their tiers' usage.
+ * 4. `changes` lists only tracked block files, the ones that are reported to the masters. A dirty
+ *    one is tracked, and stays so until the leader has confirmed that its data is in the UFS.
  */
 import { pageBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName, type Demand } from "../../blocks/types.ts";
+import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -25,8 +28,7 @@ import { BlockFileMoves } from "./moves.ts";
 import { Stripes } from "./stripes.ts";
 import { BlockFileScan } from "./startup-scan.ts";
 import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replica-checks.ts";
-import { isFullDisk } from "../integrity/disk-errors.ts";
-import { isDiskError } from "../integrity/disk-errors.ts";
+import { isDiskError, isFullDisk } from "../integrity/disk-errors.ts";
 import { isEvictable } from "../eviction/eviction.ts";
 import { CacheUses, type MissReason } from "../eviction/cache-uses.ts";
 import type { Usage } from "../eviction/eviction-policy.ts";
@@ -65,6 +67,8 @@ export class BlockStore {
   readonly placement: Placement;
   readonly #options: BlockStoreOptions;
   readonly #dirty = new DirtyBlockFiles();
+  /** The clean block files that are tracked. */
+  readonly #spare = new Set<BlockFile>();
   readonly #removals: FileRemovals;
   readonly #moves: BlockFileMoves;
   #fullUntilMs = Number.NEGATIVE_INFINITY;
@@ -96,18 +100,17 @@ export class BlockStore {
       logger,
     });
     const drop = (blockFile: BlockFile) => this.drop(blockFile);
-    this.space = new Capacity({ tiers, index, watermarks, drop, clock, logger });
+    const dropClean = (blockFile: BlockFile) => this.dropClean(blockFile);
+    this.space = new Capacity({ tiers, index, watermarks, dropClean, clock, logger });
     this.uses = new CacheUses({ tiers, index, space: this.space, protectMs, clock });
     this.placement = new Placement({
-      ...{
-        tiers,
-        index,
-        space: this.space,
-        moves: this.#moves,
-        checks: this.checks,
-        changed,
-        drop,
-      },
+      tiers,
+      index,
+      space: this.space,
+      moves: this.#moves,
+      checks: this.checks,
+      changed,
+      drop,
     });
   }
 
@@ -121,7 +124,8 @@ export class BlockStore {
     const blockStore = new BlockStore(options);
     const found = (blockFile: BlockFile, ageMs: number) => {
       blockFile.directory.found(blockFile.bytes);
-      blockStore.changes.note(blockStore.#add(blockFile, blockStore.uses.recovered(ageMs)));
+      const row = blockStore.#add(blockFile, blockStore.uses.recovered(ageMs));
+      if (isTracked(blockFile)) blockStore.changes.note(row);
     };
     const takeBack = (id: BlockFileId) => {
       const blockFile = blockStore.peek(id);
@@ -163,11 +167,6 @@ export class BlockStore {
       quotaBytes,
       usedBytes,
     }));
-  }
-
-  /** Creates an object for every block file. Prefer `index.inTurns`, unless there are few. */
-  get blockFiles(): Iterable<BlockFile> {
-    return this.index;
   }
 
   get dirtyBlockFiles(): Iterable<BlockFile> {
@@ -301,7 +300,7 @@ export class BlockStore {
       const error = toWeirError(cause, `Cannot read block file "${blockFile.key}"`);
       if (error.code === "NotFound" && !blockFile.dropped) {
         this.#options.logger.error(
-          { blockFile: blockFile.key, kept: blockFile.kept },
+          { blockFile: blockFile.key, dirty: blockFile.dirty },
           "a replica's data file is missing",
         );
         this.drop(blockFile);
@@ -328,9 +327,17 @@ export class BlockStore {
    * `loaded` from a UFS, and dirty otherwise. Returns false and stores nothing if the write fails.
    * @throws WeirError `NoSpace`; `AlreadyExists`
    */
-  put(id: BlockFileId, bytes: Uint8Array, { loaded }: { loaded: boolean }): Promise<boolean> {
+  put(
+    id: BlockFileId,
+    bytes: Uint8Array,
+    options: Pick<NewBlockFile, "loaded" | "isSecondCopy">,
+  ): Promise<boolean> {
     return this.#afterRemovals(id, async () => {
-      const blockFile = this.#create(id, { loaded, kept: !loaded, bytes: bytes.length });
+      const blockFile = this.#create(id, {
+        dirty: !options.loaded,
+        bytes: bytes.length,
+        ...options,
+      });
       if (bytes.length <= maxPackedBytes) {
         blockFile.record = blockFile.tier.reserveRecord(blockFile.directory, blockFile);
       }
@@ -361,7 +368,7 @@ export class BlockStore {
     if (this.peek(id) !== undefined) {
       throw new WeirError("AlreadyExists", `Cannot create block file "${key}": it already exists`);
     }
-    const { loaded, kept, bytes, blockLength } = options;
+    const { loaded, dirty, bytes, blockLength, isSecondCopy } = options;
     const tier = this.space.find(id.inode, options);
     if (tier === undefined) throw this.#full({ key, loaded });
     const directory = tier.directoryFor()!;
@@ -370,8 +377,9 @@ export class BlockStore {
       id,
       blockSizeBytes,
       blockLength,
+      isSecondCopy,
       loaded,
-      kept,
+      dirty,
       directory,
       tier,
     });
@@ -388,7 +396,7 @@ export class BlockStore {
    * in which case the caller can try `move`.
    */
   grow(blockFile: BlockFile, bytes: number): boolean {
-    if (!this.space.make(blockFile.tier, bytes, blockFile.kept)) return false;
+    if (!this.space.make(blockFile.tier, bytes, blockFile.dirty)) return false;
     if (blockFile.directory.freeBytes < bytes) return false;
     this.#charge(blockFile, bytes);
     if (blockFile.loaded && !blockFile.dropped) this.uses.grown(blockFile, bytes);
@@ -457,8 +465,8 @@ export class BlockStore {
 
   /** Whether this is a small, intact, dirty block file that was never packed or synced. */
   #isWorthPacking(blockFile: BlockFile): boolean {
-    const { record, kept, loaded, syncedRevision, hasFailedSync, bytes } = blockFile;
-    if (record !== undefined || !kept || loaded || syncedRevision > 0 || hasFailedSync)
+    const { record, dirty, loaded, syncedRevision, hasFailedSync, bytes } = blockFile;
+    if (record !== undefined || !dirty || loaded || syncedRevision > 0 || hasFailedSync)
       return false;
     return this.isPackable(bytes) && blockFile.soundLength === bytes;
   }
@@ -487,9 +495,37 @@ export class BlockStore {
   }
 
   /** Marks a block file as dirty, because it is being written again. */
-  keep(blockFile: BlockFile): void {
-    blockFile.kept = true;
+  markDirty(blockFile: BlockFile): void {
+    assert(!blockFile.loaded, "a replica that may have gaps becomes dirty");
+    const isNew = !blockFile.dirty;
+    blockFile.dirty = true;
     this.#dirty.add(blockFile);
+    this.#spare.delete(blockFile);
+    if (isNew) this.#changed(blockFile);
+  }
+
+  /** Starts reporting a clean block file to the masters, if it is here. */
+  track(id: BlockFileId): void {
+    const blockFile = this.peek(id);
+    if (blockFile === undefined || isTracked(blockFile)) return;
+    this.#setSpare(blockFile, true);
+    this.#changed(blockFile);
+  }
+
+  /** Stops reporting a block file, unless it is dirty. */
+  async untrack(id: BlockFileId): Promise<void> {
+    const blockFile = this.peek(id);
+    if (blockFile?.isSpare !== true) return;
+    this.#setSpare(blockFile, false);
+    this.changes.noteRemoval(blockFile.row!);
+    await writeSidecar(blockFile, { sync: false });
+  }
+
+  #setSpare(blockFile: BlockFile, isSpare: boolean): void {
+    blockFile.isSpare = isSpare;
+    blockFile.onChange?.(blockFile);
+    if (isSpare) this.#spare.add(blockFile);
+    else this.#spare.delete(blockFile);
   }
 
   /** Reports to the masters that a dirty replica cannot be moved off its failing disk. */
@@ -498,11 +534,13 @@ export class BlockStore {
     this.#changed(blockFile);
   }
 
-  /** Marks a block file as clean, which allows its eviction. */
-  async release(id: BlockFileId): Promise<void> {
+  /** Marks a block file as clean, which allows its eviction. It stays tracked unless `isInUfs`. */
+  async release(id: BlockFileId, { isInUfs = false } = {}): Promise<void> {
     const blockFile = await this.lookUp(id);
-    if (blockFile?.kept !== true || blockFile.writers > 0) return;
-    blockFile.kept = false;
+    if (blockFile?.dirty !== true || blockFile.writers > 0) return;
+    if (isInUfs) this.changes.noteRemoval(blockFile.row!);
+    else this.#setSpare(blockFile, true);
+    blockFile.dirty = false;
     this.#dirty.delete(blockFile);
     this.space.resetBackoff(blockFile.tier);
     this.#changed(blockFile);
@@ -515,6 +553,7 @@ export class BlockStore {
    * missing blocks to be fetched again.
    */
   #dropBlock(blockFile: BlockFile, blockIndex: number): void {
+    assert(!this.#dirty.has(blockFile), "a block of a dirty replica is deleted");
     const { length } = blockFile.blocks.get(blockIndex)!;
     blockFile.forgetDamaged(blockIndex);
     if (
@@ -531,6 +570,12 @@ export class BlockStore {
     // A failure to save this change can be ignored: after a restart, the corrupt block would be
     // detected and dropped again.
     void writeSidecar(blockFile, { sync: false }).catch(() => undefined);
+  }
+
+  /** Like `drop`, for callers that must never delete dirty data. */
+  dropClean(blockFile: BlockFile): void {
+    assert(!this.#dirty.has(blockFile), "a dirty replica is deleted as cache");
+    this.drop(blockFile);
   }
 
   /** Deletes a block file. Readers that have it open are unaffected. */
@@ -553,12 +598,9 @@ export class BlockStore {
 
   /** Returns a block file's heartbeat report, or undefined if it is missing or empty. */
   report(id: BlockFileId): BlockFileReport | undefined {
-    if (id.stripe !== undefined) return this.stripes.report(id);
-    const idle = this.index.idleReport(id);
-    if (idle !== undefined) return idle;
     const blockFile = this.peek(id);
     if (blockFile === undefined || blockFile.blocks.size === 0) return undefined;
-    const { kept, loaded, damaged, isEndangered } = blockFile;
+    const { dirty, loaded, damaged, isEndangered } = blockFile;
     const blocks = [...blockFile.blocks.keys()]
       .filter((index) => !damaged.has(index))
       .sort((a, b) => a - b);
@@ -566,15 +608,23 @@ export class BlockStore {
     const length = isDense ? blockFile.prefixLength : undefined;
     // Keep the spread last. An object literal that starts with a spread is slow, because V8 creates
     // a new hidden class for it on every call.
-    const entry = { blocks, kept, length, ...blockFile.id };
+    const entry = { blocks, dirty, length, ...blockFile.id };
     return isEndangered ? { ...entry, isEndangered } : entry;
   }
 
-  /** Lazily yields a report for each dirty block file. */
-  *dirtyReports(): Generator<BlockFileReport, undefined> {
-    for (const { id } of this.#dirty) {
-      const report = this.report(id);
-      if (report !== undefined) yield report;
+  /** Like `report`, but returns undefined for a block file that is not tracked. */
+  trackedReport(id: BlockFileId): BlockFileReport | undefined {
+    const blockFile = this.peek(id);
+    return blockFile && isTracked(blockFile) ? this.report(id) : undefined;
+  }
+
+  /** Lazily yields a report for each tracked block file. */
+  *trackedReports(): Generator<BlockFileReport, undefined> {
+    for (const tracked of [this.#dirty, this.#spare]) {
+      for (const { id } of tracked) {
+        const report = this.report(id);
+        if (report !== undefined) yield report;
+      }
     }
   }
 
@@ -587,7 +637,7 @@ export class BlockStore {
   async dropCache(directory: TierDirectory): Promise<void> {
     let count = 0;
     for await (const blockFile of this.index.inTurns((each) => each.directory === directory)) {
-      if (isEvictable(blockFile)) this.drop(blockFile);
+      if (isEvictable(blockFile)) this.dropClean(blockFile);
       if (++count % dropsAtOnce === 0) await this.settle();
     }
     await this.settle();
@@ -609,15 +659,17 @@ export class BlockStore {
 
   /** Returns the block file's row in the index. */
   #add(blockFile: BlockFile, usage: Usage): number {
-    if (blockFile.kept) this.#dirty.add(blockFile);
+    if (blockFile.dirty) this.#dirty.add(blockFile);
+    if (blockFile.isSpare) this.#spare.add(blockFile);
     this.stripes.add(blockFile);
     return this.index.add(blockFile, usage);
   }
 
   #delete(blockFile: BlockFile): void {
+    if (isTracked(blockFile)) this.changes.noteRemoval(blockFile.row!);
     this.#dirty.delete(blockFile);
+    this.#spare.delete(blockFile);
     this.stripes.delete(blockFile);
-    this.changes.noteRemoval(blockFile.row!);
     this.index.delete(blockFile);
   }
 
@@ -628,8 +680,8 @@ export class BlockStore {
     blockFile.directory.usedBytes += bytes;
   }
 
-  #changed({ row }: BlockFile): void {
-    if (row !== undefined) this.changes.note(row);
+  #changed(blockFile: BlockFile): void {
+    if (blockFile.row !== undefined && isTracked(blockFile)) this.changes.note(blockFile.row);
   }
 
   #full({ key, loaded }: Pick<BlockFile, "key" | "loaded">): WeirError {
@@ -639,6 +691,10 @@ export class BlockStore {
       `Cannot store block file "${key}": the tiers are full or out of service; ${this.dirtyBytes} dirty bytes are waiting to be persisted`,
     );
   }
+}
+
+function isTracked({ dirty, isSpare }: BlockFile): boolean {
+  return dirty || isSpare;
 }
 
 function notHere(id: BlockFileId, blockIndex: number): WeirError {

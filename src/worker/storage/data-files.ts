@@ -105,6 +105,8 @@ export async function syncData(
   const { directory, key } = blockFile;
   if (!directory.persistent) return;
   const operation = `Cannot sync block file "${key}"`;
+  // The kernel reports a write error only once, so a concurrent sync could succeed despite it.
+  if (blockFile.backgroundSync !== undefined) await blockFile.backgroundSync;
   if (blockFile.hasFailedSync) {
     throw new WeirError("Unavailable", `${operation}: an earlier sync failed, so data may be lost`);
   }
@@ -232,7 +234,9 @@ export async function writeWhole(
 ): Promise<void> {
   if (record === undefined) {
     const write = () => writeFile(directory.dataPath(key), bytes, { mode: 0o600, flush: sync });
-    return directory.call(write, { syncs: sync });
+    await directory.call(write, { syncs: sync });
+    directory.writtenBytes += bytes.length;
+    return;
   }
   await record.pack.writeData(record, bytes);
   if (sync) await record.pack.sync();

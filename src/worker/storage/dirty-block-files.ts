@@ -15,6 +15,10 @@ export class DirtyBlockFiles implements Iterable<BlockFile> {
     return this.#all.values();
   }
 
+  has(blockFile: BlockFile): boolean {
+    return this.#all.has(blockFile);
+  }
+
   add(blockFile: BlockFile): void {
     if (this.#all.has(blockFile)) return;
     this.#all.add(blockFile);

@@ -6,6 +6,7 @@
  * both do, startup prefers the one with the higher revision number.
  */
 import { unlink } from "node:fs/promises";
+import { assert } from "../../lib/assert.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { BlockFile, Tier } from "./block-file.ts";
 import {
@@ -36,12 +37,14 @@ export interface BlockFileMovesOptions {
  */
 export type Rewrite = "repack" | "unpack";
 
-interface MoveOptions {
+export interface MoveOptions {
   readonly bytes: number;
   readonly salvage: boolean;
   readonly rewrite?: Rewrite;
   /** Prefers a pack file in the new directory, even if the block file has a file of its own now. */
   readonly pack?: boolean;
+  /** Skips the fsync. Only for data that is in memory, which was not durable before either. */
+  readonly isLazy?: boolean;
 }
 
 export class BlockFileMoves {
@@ -59,7 +62,7 @@ export class BlockFileMoves {
   async move(
     blockFile: BlockFile,
     tier: Tier,
-    { bytes, salvage, rewrite, pack = false }: MoveOptions,
+    { bytes, salvage, rewrite, pack = false, isLazy = false }: MoveOptions,
   ): Promise<void> {
     const directory = rewrite === undefined ? tier.directoryFor(blockFile) : blockFile.directory;
     // A client may still be reading the file that this block file had before it was packed.
@@ -80,7 +83,9 @@ export class BlockFileMoves {
     const source = { directory: blockFile.directory, key, record: blockFile.record };
     const reserved = blockFile.bytes + bytes;
     directory.usedBytes += reserved;
-    const sync = blockFile.kept && directory.persistent;
+    const sync = blockFile.dirty && directory.persistent && !isLazy;
+    const isDurable = blockFile.directory.persistent && blockFile.syncedRevision > 0;
+    assert(sync || !isDurable || !blockFile.dirty, "a move undoes the fsync of dirty data");
     let damaged: readonly number[];
     try {
       damaged = await this.#copy(blockFile, target, { sync, salvage });
@@ -143,6 +148,7 @@ export class BlockFileMoves {
   settleLeases(blockFile: BlockFile): void {
     if (blockFile.leases > 0) return;
     for (const { directory, path, bytes } of blockFile.takeFormerFiles()) {
+      assert(blockFile.dropped || path !== blockFile.path, "a move deletes the current data file");
       directory.usedBytes -= bytes;
       const remove = () => directory.call(() => unlink(path));
       this.#options.removals.add(blockFile.key, directory, remove);

@@ -55,7 +55,7 @@ export function asDescribed(home: Home, key: string, files: ReadFiles): Found | 
   }
   const { blockFile, isTrusted } = latestOf(known, home.directory) ?? {};
   if (blockFile === undefined || size !== blockFile.end) return undefined;
-  return blockFile.kept && !isTrusted ? undefined : { blockFile, writtenMs };
+  return blockFile.dirty && !isTrusted ? undefined : { blockFile, writtenMs };
 }
 
 /**
@@ -73,8 +73,8 @@ export async function load(named: Named): Promise<Found | undefined> {
   if (file === undefined) return undefined;
   const { size, mtimeMs: writtenMs } = file;
   const isWhole = size >= blockFile.end;
-  if (!blockFile.kept && !isWhole) return undefined;
-  if (blockFile.kept && !(isWhole && isTrusted)) await keepIntact(named, known, size);
+  if (!blockFile.dirty && !isWhole) return undefined;
+  if (blockFile.dirty && !(isWhole && isTrusted)) await keepIntact(named, known, size);
   const { end } = blockFile;
   if (end === 0) throw new WeirError("Corrupt", `Block file "${key}" has no intact data`);
   if (size > end) {
@@ -102,7 +102,7 @@ function latestOf(
   blockFile.syncedRevision = synced?.blockFile.revision ?? 0;
   // A clean replica that was not synced before a reboot may be corrupt. Only flag it for a later
   // check, because verifying all such replicas at startup could take hours.
-  blockFile.isUnverified = !blockFile.kept && !isTrusted;
+  blockFile.isUnverified = !blockFile.dirty && !isTrusted;
   return { blockFile, isTrusted };
 }
 
@@ -215,7 +215,7 @@ export async function resolveDuplicate(one: Found, other: Found, logger: Logger)
     one.blockFile.revision > other.blockFile.revision ? [one, other] : [other, one];
   let chosen = later;
   let isWhole = true;
-  if (later.blockFile.kept || earlier.blockFile.kept) {
+  if (later.blockFile.dirty || earlier.blockFile.dirty) {
     const has = await intactLength(later.blockFile);
     const had = await intactLength(earlier.blockFile);
     // If the newer copy is intact, use it even if it is shorter. Its writer may have truncated it

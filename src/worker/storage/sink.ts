@@ -8,6 +8,7 @@
  * 4. If a client may still have the file open, the next writer continues in a copy.
  * 5. A packed block file moves to a file of its own before a writer opens it.
  */
+import { assert } from "../../lib/assert.ts";
 import { writeAll } from "../../lib/os/file-io.ts";
 import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
 import {
@@ -20,10 +21,13 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
 import { areEqual, type BlockFile } from "./block-file.ts";
-import { syncData, copyRange, removeFile } from "./data-files.ts";
+import { syncData } from "./data-files.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
-import { rename } from "node:fs/promises";
-import { readFully } from "./block-reader.ts";
+import { copyToOwnFile } from "./own-file.ts";
+import { WriteOut } from "./write-out.ts";
+
+/** A large write goes to a disk only if that has room for this much more. */
+const diskRoomBytes = 8 * 1024 * 1024;
 
 /** The data file of a short-circuit write. */
 export interface LentFile {
@@ -36,7 +40,8 @@ export interface LentFile {
 }
 
 /** A block file that a co-located client writes directly and sequentially. */
-export interface LentBlockFile extends Pick<BlockFileSink, "close" | "abort"> {
+export interface LentBlockFile
+  extends Required<Pick<BlockFileSink, "preferDisk" | "close" | "abort">> {
   /**
    * Reserves space for the file to grow to `max` bytes if its current tier has that much. Otherwise
    * reserves space for `min` bytes, moving the file if necessary.
@@ -91,7 +96,7 @@ export class BlockFileWriters {
     return this.#serialized(blockFileName(id), async () => {
       const found = await this.#blockStore.lookUp(id);
       const isRepeated = found !== undefined && hasContent(found, bytes);
-      if (isRepeated && found.kept && found.writers === 0) return;
+      if (isRepeated && found.dirty && found.writers === 0) return;
       const mayPack = !found && !this.#isStopping && this.#blockStore.isPackable(bytes.length);
       if (mayPack && (await this.#blockStore.put(id, bytes, { loaded: false }))) {
         this.#writtenBytes += bytes.length;
@@ -125,8 +130,12 @@ export class BlockFileWriters {
     return this.#serialized(key, async () => {
       await this.#sinks.get(key)?.abort();
       if ((await this.#blockStore.lookUp(id)) !== undefined) return undefined;
-      const blockFile = await this.#blockStore.create(id, { loaded: false, kept: true, bytes: 0 });
-      if (isShared(blockFile.directory)) return this.#sinkOf(blockFile, { isNew: true });
+      const blockFile = await this.#blockStore.create(id, { loaded: false, dirty: true, bytes: 0 });
+      // A client that lacks access to some disk could not follow its file there.
+      const mayMove = this.#blockStore.tiers
+        .flatMap(({ directories }) => directories)
+        .every((each) => isShared(each) || each.failure !== undefined);
+      if (isShared(blockFile.directory)) return this.#sinkOf(blockFile, { isNew: true, mayMove });
       this.#blockStore.drop(blockFile);
       return undefined;
     });
@@ -146,7 +155,7 @@ export class BlockFileWriters {
       const isSynced = (await this.#sinks.get(key)?.syncUnlessEnded({ toDisk })) === true;
       const blockFile = await this.#blockStore.lookUp(id);
       if (blockFile === undefined) throw missing("this worker has no replica");
-      const dirtyBytes = blockFile.kept ? blockFile.soundLength : 0;
+      const dirtyBytes = blockFile.dirty ? blockFile.soundLength : 0;
       if (dirtyBytes < (end ?? 0))
         throw missing(`it has ${dirtyBytes} dirty bytes, expected ${end}`);
       if (!isSynced) await this.#blockStore.sync(blockFile, { toDisk });
@@ -194,15 +203,18 @@ export class BlockFileWriters {
       );
     }
     const blockFile =
-      found ?? (await this.#blockStore.create(id, { loaded: false, kept: true, bytes: 0 }));
+      found ?? (await this.#blockStore.create(id, { loaded: false, dirty: true, bytes: 0 }));
     const sink = await this.#sinkOf(blockFile, { isNew: found === undefined });
     blockFile.isOwn = true;
     return sink;
   }
 
-  async #sinkOf(blockFile: BlockFile, { isNew }: { isNew: boolean }): Promise<StoreSink> {
+  async #sinkOf(
+    blockFile: BlockFile,
+    { isNew, mayMove = true }: { isNew: boolean; mayMove?: boolean },
+  ): Promise<StoreSink> {
     const { key } = blockFile;
-    this.#blockStore.keep(blockFile);
+    this.#blockStore.markDirty(blockFile);
     blockFile.writers += 1;
     try {
       if (this.#isStopping) throw new WeirError("Unavailable", "The worker is stopping");
@@ -216,6 +228,7 @@ export class BlockFileWriters {
         blockStore: this.#blockStore,
         blockFile,
         file,
+        mayMove,
         onAppend: (bytes) => {
           this.#writtenBytes += bytes;
         },
@@ -254,6 +267,12 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   #flushed: SinkState;
   /** Running checksums of streamed data. */
   readonly #growing: GrowingBlocks;
+  /** Blocks that a short-circuit client has written, until a flush of them succeeds. */
+  readonly #written = new Map<number, BlockInfo>();
+  /** Whether `preferDisk` may move the file. */
+  readonly #mayMove: boolean;
+  /** Set by `preferDisk`. */
+  #writeOut: WriteOut | undefined;
   #file: TierFile;
   #length: number;
   /** Space reserved after `#length`, which a short-circuit client may already have written. */
@@ -267,12 +286,14 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     blockStore: BlockStore;
     blockFile: BlockFile;
     file: TierFile;
+    mayMove: boolean;
     onAppend: (bytes: number) => void;
     onEnd: () => void;
   }) {
     this.#blockStore = options.blockStore;
     this.#blockFile = options.blockFile;
     this.#file = options.file;
+    this.#mayMove = options.mayMove;
     this.#length = options.blockFile.prefixLength;
     this.#onAppend = options.onAppend;
     this.#onEnd = options.onEnd;
@@ -285,6 +306,21 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     return this.#length;
   }
 
+  preferDisk(): Promise<void> {
+    return this.#serialized(async () => {
+      this.#check();
+      if (this.#writeOut !== undefined) return;
+      const blockFile = this.#blockFile;
+      this.#writeOut = new WriteOut(blockFile);
+      if (!this.#mayMove) return;
+      // A failed move leaves the block file in memory, and has recorded any fault of the disk.
+      const moving = this.#blockStore.placement.continueOnDisk(blockFile, diskRoomBytes);
+      if (!(await moving.catch(() => false))) return;
+      this.#blockStore.shrink(blockFile, diskRoomBytes);
+      await this.#reopen();
+    });
+  }
+
   append(chunk: Uint8Array): Promise<void> {
     return this.#serialized(async () => {
       this.#check();
@@ -295,6 +331,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       this.#growing.add(this.#length, chunk, this.#blockFile.blocks);
       this.#length += chunk.length;
       this.#onAppend(chunk.length);
+      this.#writeOut?.advance(this.#file, this.#length);
     });
   }
 
@@ -334,7 +371,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
         this.#lentBytes += isWished ? wished : needed;
       }
       const { directory, path } = blockFile;
-      const { ino: fileId } = await this.#file.stat();
+      const { ino: fileId, size } = await this.#file.stat();
+      this.#writeOut?.advance(this.#file, size);
       return { directory, path, fileId, end: this.#length + this.#lentBytes };
     });
   }
@@ -346,7 +384,9 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       const addedBytes = length - this.#length;
       this.#length = length;
       this.#lentBytes -= addedBytes;
-      await this.#flush(options, blocks);
+      this.#blockFile.directory.writtenBytes += addedBytes;
+      for (const [index, block] of blocks) this.#written.set(index, block);
+      await this.#flush(options);
       this.#blockStore.shrink(this.#blockFile, this.#lentBytes);
       this.#lentBytes = 0;
       this.#onAppend(addedBytes);
@@ -430,6 +470,12 @@ class StoreSink implements BlockFileSink, LentBlockFile {
   }
 
   async #move(bytes: number): Promise<void> {
+    await this.#blockFile.backgroundSync;
+    // A move verifies only flushed bytes. The disk may have lost the others, and an fsync of the
+    // copy would succeed. The writer still has them.
+    if (this.#blockFile.hasFailedSync && this.#length + this.#lentBytes > this.#flushed.length) {
+      throw new WeirError("Unavailable", `${this.#operation}: a sync failed, so data may be lost`);
+    }
     await this.#blockStore.move(this.#blockFile, bytes);
     await this.#reopen();
   }
@@ -468,18 +514,18 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     return new WeirError("InvalidArgument", `${this.#operation}: ${reason}`);
   }
 
-  /**
-   * Makes the appended data visible to readers. For a short-circuit write, `written` lists the
-   * blocks that the client wrote directly.
-   */
-  async #flush(
-    options: { sync: boolean },
-    written?: ReadonlyMap<number, BlockInfo>,
-  ): Promise<void> {
+  /** Makes the appended data visible to readers. */
+  async #flush(options: { sync: boolean }): Promise<void> {
     const blockFile = this.#blockFile;
     if (this.#length === this.#flushed.length && !options.sync) return;
+    const { revision } = blockFile;
     if (options.sync) await syncData(blockFile, this.#file);
-    await this.#blockStore.publish(blockFile, written ?? this.#growing.infos(), options);
+    const blocks = this.#written.size > 0 ? this.#written : this.#growing.infos();
+    await this.#blockStore.publish(blockFile, blocks, options);
+    assert(blockFile.prefixLength === this.#length, "a flush acknowledges unreadable bytes");
+    const mustBeSynced = options.sync && blockFile.directory.persistent && !blockFile.dropped;
+    assert(!mustBeSynced || blockFile.syncedRevision > revision, "an fsync misses the metadata");
+    this.#written.clear();
     this.#growing.settle(this.#length);
     this.#flushed = { length: this.#length, blocks: new Map(blockFile.blocks) };
   }
@@ -502,6 +548,7 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       blockFile.rollBackTo(state.blocks);
       await this.#blockStore.publish(blockFile, state.blocks, { sync });
     }
+    assert(blockFile.end <= state.length, "a truncation cuts off readable bytes");
     await this.#file.truncate(state.length);
     this.#blockStore.shrink(blockFile, releasedBytes);
     this.#length = state.length;
@@ -512,47 +559,9 @@ class StoreSink implements BlockFileSink, LentBlockFile {
     this.#ended = true;
     this.#blockFile.writers -= 1;
     this.#onEnd();
-    await this.#file.close();
-  }
-}
-
-/**
- * Replaces the data file with a copy of its flushed bytes. A stalled short-circuit writer that
- * still has the old file open can then no longer corrupt the replica. Open readers keep the old
- * file.
- * @throws WeirError `NoSpace`, or a disk error
- */
-async function copyToOwnFile(blockStore: BlockStore, blockFile: BlockFile): Promise<void> {
-  const { path, key, directory, prefixLength } = blockFile;
-  if (!blockStore.grow(blockFile, prefixLength)) {
-    throw new WeirError("NoSpace", `Cannot copy block file "${key}": its tier is full`);
-  }
-  const copy = `${path}.copy`;
-  const replace = async (): Promise<void> => {
-    const source = await directory.openFile(path, "r");
-    try {
-      const target = await directory.openFile(copy, "w");
-      try {
-        // Copy in chunks, because a single long call could exceed the disk timeout and mark the
-        // disk as hung.
-        await copyRange({ source, target, from: 0, to: prefixLength, read: readFully }, 0);
-        await target.truncate(prefixLength);
-        if (directory.persistent) await target.datasync();
-      } finally {
-        await target.close();
-      }
-    } finally {
-      await source.close();
-    }
-    await directory.call(() => rename(copy, path));
-    blockFile.isOwn = true;
-  };
-  try {
-    await blockStore.placement.exclusively(blockFile, replace);
-  } catch (error) {
-    await removeFile(directory, copy).catch(() => undefined);
-    throw error;
-  } finally {
-    blockStore.shrink(blockFile, prefixLength);
+    // Closing would wait for the disk, which a writer that did not ask for a sync should not do.
+    const { backgroundSync } = this.#blockFile;
+    if (backgroundSync === undefined) await this.#file.close();
+    else void backgroundSync.then(() => this.#file.close()).catch(() => undefined);
   }
 }

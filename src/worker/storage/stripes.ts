@@ -2,7 +2,7 @@
  * Stores the cached pages of UFS objects. A stripe is a clean, sparse block file whose "blocks" are
  * pages, so it is moved, verified, evicted and recovered like any other block file.
  *
- * Invariant: a read or a report visits at most the stripes of one block.
+ * Invariant: a read visits at most the stripes of one block.
  */
 import { type BlockInfo, GrowingBlocks } from "../../blocks/block-checksums.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
@@ -10,7 +10,7 @@ import { type BlockFileId, blockFileName, type BlockRead } from "../../blocks/ty
 import { WeirError } from "../../lib/errors.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { writeAllFully } from "../../lib/os/file-io.ts";
-import type { BlockFileReport } from "../../rpc/protocol/tasks.ts";
+import { markSecondCopy } from "../eviction/second-copies.ts";
 import type { Placement } from "../tiers/placement.ts";
 import type { BlockFile, NewBlockFile, Tier } from "./block-file.ts";
 
@@ -37,10 +37,12 @@ interface Store {
     options: { sync: boolean },
   ): Promise<void>;
   settleLeases(blockFile: BlockFile): void;
-  drop(blockFile: BlockFile): void;
+  dropClean(blockFile: BlockFile): void;
 }
 
 type Block = Pick<BlockRead, "blockFile" | "blockIndex">;
+
+type Kind = Pick<BlockRead, "blockLength"> & Pick<NewBlockFile, "isSecondCopy">;
 
 /** Cached bytes that start at `offset` of block `index` of a stripe or an ordinary block file. */
 export interface Cached {
@@ -110,9 +112,9 @@ export class Stripes {
    * Stores whole pages of one stripe, which start at byte `offset` of a block.
    * @throws WeirError `NoSpace`; disk errors
    */
-  async put(block: Block & { blockLength: number }, offset: number, chunks: readonly Uint8Array[]) {
+  async put(block: Block & Kind, offset: number, chunks: readonly Uint8Array[]) {
     const id = this.idOf(block, offset);
-    const put = () => this.#put(id, block.blockLength, offset % stripeBytes, chunks);
+    const put = () => this.#put(id, block, offset % stripeBytes, chunks);
     await this.#inTurn(blockFileName(id), put);
   }
 
@@ -139,11 +141,11 @@ export class Stripes {
         // Announce the copy as loaded data, so that it is not the first to be evicted.
         store.admits(id, bytes, "load");
         if (whole === undefined) {
-          whole = await store.create(id, { loaded: true, kept: false, bytes });
+          whole = await store.create(id, { loaded: true, dirty: false, bytes });
           whole.writers += 1;
         } else await this.#grow(whole, bytes);
         await this.#write(whole, step.position, this.#chunksOf(step));
-        for (const stripe of sources.keys()) store.drop(stripe);
+        for (const stripe of sources.keys()) store.dropClean(stripe);
       }
     } finally {
       if (whole !== undefined) whole.writers -= 1;
@@ -181,7 +183,7 @@ export class Stripes {
 
   /** Drops all stripes of an object. */
   async drop(id: BlockFileId): Promise<void> {
-    await this.forEachOf(id, (stripe) => this.#store.drop(stripe));
+    await this.forEachOf(id, (stripe) => this.#store.dropClean(stripe));
   }
 
   /** Visits the stripes of an object, yielding to the event loop periodically. */
@@ -194,7 +196,7 @@ export class Stripes {
   }
 
   /** Returns how much of a block is in stripes. */
-  pagesOf(blockFile: BlockFileId, blockIndex: number): NonNullable<BlockFileReport["pages"]> {
+  pagesOf(blockFile: BlockFileId, blockIndex: number) {
     let bytes = 0;
     let blockLength: number | undefined;
     for (let at = 0; at < (blockLength ?? this.#store.blockSizeBytes); at += stripeBytes) {
@@ -204,12 +206,6 @@ export class Stripes {
       blockLength = Math.max(blockLength ?? 0, stripe.blockLength!);
     }
     return { blockIndex, bytes, isWhole: bytes === blockLength };
-  }
-
-  /** Returns the heartbeat report for a changed or dropped stripe, which describes its block. */
-  report({ inode, writeId, stripe = 0 }: BlockFileId): BlockFileReport {
-    const pages = this.pagesOf({ inode, writeId }, Math.floor(stripe / this.#store.blockSizeBytes));
-    return { inode, writeId, blocks: [], kept: false, length: undefined, pages };
   }
 
   /** The block store calls `add`, `charged` and `delete` for all block files. */
@@ -253,7 +249,7 @@ export class Stripes {
 
   async #put(
     id: BlockFileId,
-    blockLength: number,
+    { blockLength, isSecondCopy }: Kind,
     position: number,
     chunks: readonly Uint8Array[],
   ) {
@@ -262,10 +258,17 @@ export class Stripes {
     let stripe = await store.lookUp(id);
     for (; stripe?.exclusiveLock !== undefined; stripe = store.peek(id)) await stripe.exclusiveLock;
     // An earlier reader gave another length, so the last page may be incomplete.
-    if (stripe !== undefined && stripe.blockLength !== blockLength) store.drop(stripe);
+    if (stripe !== undefined && stripe.blockLength !== blockLength) store.dropClean(stripe);
     if (stripe === undefined || stripe.dropped) {
-      stripe = await store.create(id, { loaded: true, kept: false, bytes, blockLength });
+      stripe = await store.create(id, {
+        loaded: true,
+        dirty: false,
+        bytes,
+        blockLength,
+        isSecondCopy,
+      });
     } else await this.#grow(stripe, bytes);
+    if (isSecondCopy !== true) markSecondCopy(stripe, false);
     await this.#write(stripe, position, [chunks]);
   }
 
@@ -312,7 +315,7 @@ export class Stripes {
       const written = await fill().catch((error: unknown) => {
         // An error of a join's source is not the fault of this disk.
         if (!(error instanceof WeirError)) directory.noteError(error, "write");
-        store.drop(target);
+        store.dropClean(target);
         throw error;
       });
       for (const index of written.keys()) store.shrink(target, blocks.get(index)?.length ?? 0);
@@ -329,7 +332,7 @@ function objectName({ inode, writeId }: BlockFileId): string {
   return blockFileName({ inode, writeId });
 }
 
-function storedBytesOf({ blocks }: BlockFile): number {
+export function storedBytesOf({ blocks }: BlockFile): number {
   let bytes = 0;
   for (const [, { length }] of blocks) bytes += length;
   return bytes;

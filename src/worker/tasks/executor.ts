@@ -14,7 +14,8 @@ import { requestConcurrency } from "../../ufs/resilience/retries.ts";
 import type { StatHint, UnderFileSystem } from "../../ufs/types.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
-import { loadObjects, refreshBlockFiles } from "./load-task.ts";
+import { dropBlockFiles, findCached } from "./cache-tasks.ts";
+import { cacheJoined, loadObjects, refreshBlockFiles } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
 import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob } from "../jobs/attempt.ts";
@@ -24,7 +25,7 @@ import { replacedParents } from "../writeback/replaced-directories.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
 import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
 import type { Attempt } from "./task-table.ts";
-import { parseUfsUri } from "../../ufs/uri.ts";
+import { parseUfsUri } from "../../lib/ufs-uri.ts";
 import { joinPath } from "../../ufs/paths.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 
@@ -126,24 +127,21 @@ export class TaskExecutor {
         return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
       case "runJob":
         return this.#runJob(task, signal);
-      case "dropBlockFiles": {
-        const { blockStore } = this.#options;
-        for (const id of task.blockFiles) {
-          await blockStore.stripes.drop(id);
-          const blockFile = await blockStore.lookUp(id);
-          if (blockFile === undefined || (blockFile.kept && !task.kept)) continue;
-          blockStore.drop(blockFile);
-        }
-        return { kind: "dropped", taskId };
-      }
+      case "findCached":
+        return findCached(task, this.#options.blockStore);
+      case "dropBlockFiles":
+        return dropBlockFiles(task, this.#options.blockStore);
       case "refreshBlockFiles":
         return refreshBlockFiles(task, this.#options);
       case "loadObjects":
         return loadObjects(task, this.#options, signal);
+      case "cacheJoined":
+        return cacheJoined(task, this.#options, signal);
       case "compact":
         return compact(task, this.#options, signal);
       case "copyBlockFile":
-        return { kind: "copied", taskId, ...(await copyBlockFile(task, this.#options, signal)) };
+        await copyBlockFile(task, this.#options, signal);
+        return { kind: "copied", taskId };
     }
   }
 

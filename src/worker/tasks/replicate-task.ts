@@ -3,12 +3,13 @@
  * cache. Only missing or corrupt data is fetched.
  */
 import pMap from "p-map";
-import { stripeBytes } from "../../blocks/pages.ts";
+import { stripesIn } from "../../blocks/pages.ts";
 import { type Layout, readLayout } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
+import { syncedToDiskBytes } from "../../rpc/protocol/durability.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
 import { readReplicas } from "../read/layout-source.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
@@ -29,20 +30,18 @@ export interface CopyOptions {
 }
 
 /**
- * Creates the replica and, if it is dirty and in a disk tier, syncs it. Returns the copied blocks
- * that are in stripes, unless one block file has them all.
+ * Creates the replica and, if it is dirty and in a disk tier, syncs it.
  * @throws WeirError if no source has the data or no tier has space
  */
 export async function copyBlockFile(
   task: CopyTask,
   options: CopyOptions,
   signal: AbortSignal,
-): Promise<{ readonly striped?: readonly number[] }> {
+): Promise<void> {
   // Record the pin now, so that the new replica is created in the medium it is pinned to.
   if (task.medium !== undefined) options.blockStore.space.pinned.set(task.inode, task.medium);
-  if (task.ufs !== undefined) return await cache(task, task.ufs, options, signal);
-  await copyDirty(task, options, signal);
-  return {};
+  if (task.ufs !== undefined) await cache(task, task.ufs, options, signal);
+  else await copyDirty(task, options, signal);
 }
 
 async function copyDirty(task: CopyTask, options: CopyOptions, signal: AbortSignal): Promise<void> {
@@ -51,11 +50,12 @@ async function copyDirty(task: CopyTask, options: CopyOptions, signal: AbortSign
   const found = await blockStore.lookUp({ inode, writeId });
   // A replica that was cached from the UFS may have gaps and cannot be appended to, so delete it
   // and copy from the start.
-  if (found?.loaded === true) blockStore.drop(found);
+  if (found?.loaded === true) blockStore.dropClean(found);
   else if (found !== undefined) await verifyAndRepair(found, task, options, signal);
   const resumeAt = blockStore.peek({ inode, writeId })?.prefixLength ?? 0;
   const sink = await writers.open({ inode, writeId }, { resumeAt });
   try {
+    if (task.toDisk !== undefined && size >= syncedToDiskBytes) await sink.preferDisk?.();
     const rest = { offset: resumeAt, length: Math.max(0, size - resumeAt) };
     for await (const chunk of readOthers(task, rest, options, signal)) await sink.append(chunk);
     if (sink.length < size) {
@@ -81,7 +81,7 @@ async function verifyAndRepair(
   const { blockStore } = options;
   // Mark the replica as dirty before verifying it, so that corrupt blocks are kept for repair. In a
   // clean replica, the check would drop them.
-  blockStore.keep(blockFile);
+  blockStore.markDirty(blockFile);
   await blockStore.checks.check(blockFile).catch((error: unknown) => {
     // If the file is missing, the replica is dropped and copied again.
     if (!hasCode(error, "NotFound")) throw error;
@@ -95,7 +95,7 @@ async function cache(
   ufs: NonNullable<CopyTask["ufs"]>,
   { blockStore, loader, client }: CopyOptions,
   signal: AbortSignal,
-): Promise<{ readonly striped?: readonly number[] }> {
+): Promise<void> {
   const { inode, writeId, size, bytesPerSecond, isJoin = false } = task;
   const blockFile = { inode, writeId };
   const { blockSizeBytes, stripes } = blockStore;
@@ -103,20 +103,22 @@ async function cache(
   const isSmall = size <= maxJoinedBytes;
   // A partial block file cannot be completed, and would keep a whole one from being made.
   const mustDrop =
-    isSmall && !isJoin && found?.kept === false && found.writers === 0 && found.soundLength < size;
-  if (mustDrop) blockStore.drop(found);
-  // The leader asks only for the missing blocks, and expects the dropped ones to be here too.
-  const { from = 0, to = Infinity } = (mustDrop ? undefined : task.blocks) ?? {};
-  const end = Math.min(to, Math.ceil(size / blockSizeBytes));
-  const blocks = Array.from({ length: end - from }, (_, i) => {
-    const blockLength = Math.min(blockSizeBytes, size - (from + i) * blockSizeBytes);
-    return { blockFile, blockIndex: from + i, blockLength };
-  });
+    isSmall && !isJoin && found?.dirty === false && found.writers === 0 && found.soundLength < size;
+  if (mustDrop) blockStore.dropClean(found);
+  // The leader asks only for the missing stripes, and expects the dropped ones to be here too.
+  const wanted =
+    (mustDrop ? undefined : task.stripes) ?? stripesIn({ from: 0, to: size }, blockSizeBytes);
   const ranges = function* () {
-    for (const block of blocks) {
-      for (let offset = 0; offset < block.blockLength; offset += stripeBytes) {
-        yield { ...block, offset, length: Math.min(stripeBytes, block.blockLength - offset) };
-      }
+    for (const { from, to } of wanted) {
+      const blockIndex = Math.floor(from / blockSizeBytes);
+      const blockLength = Math.min(blockSizeBytes, size - blockIndex * blockSizeBytes);
+      yield {
+        blockFile,
+        blockIndex,
+        blockLength,
+        offset: from % blockSizeBytes,
+        length: to - from,
+      };
     }
   };
   let dueMs = performance.now();
@@ -137,10 +139,6 @@ async function cache(
   );
   // If the stripes cannot be joined, the file is still cached. It only lacks passthrough.
   if (isSmall || isJoin) await stripes.join(blockFile, size, signal).catch(() => undefined);
-  const whole = blockStore.peek(blockFile)?.blocks;
-  if (blocks.every((each) => whole?.get(each.blockIndex)?.length === each.blockLength)) return {};
-  const indexes = blocks.map(({ blockIndex }) => blockIndex);
-  return { striped: indexes.filter((index) => stripes.pagesOf(blockFile, index).isWhole) };
 }
 
 /** Reads a range of the block file from the source workers. */

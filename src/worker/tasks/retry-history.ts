@@ -48,8 +48,12 @@ export class RetryHistory {
     const beganMs = this.#clock.monotonicMs();
     const known = this.#entries.get(op);
     const entry: Entry = known ?? {
-      ...{ mount: mount.id, attempts: 0, error: "" },
-      ...{ position: 0, advancedMs: undefined, activeMs: 0 },
+      mount: mount.id,
+      attempts: 0,
+      error: "",
+      position: 0,
+      advancedMs: undefined,
+      activeMs: 0,
     };
     const result = await run((position) => {
       if (position !== undefined && position <= entry.position) return;

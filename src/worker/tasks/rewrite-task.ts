@@ -4,6 +4,7 @@
  */
 import type { BlockClient } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { syncedToDiskBytes } from "../../rpc/protocol/durability.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { BlockFileWriters } from "../storage/sink.ts";
@@ -34,6 +35,7 @@ export async function compact(
   const range = { offset: from, length: to - from };
   const writer = await client.openBlockFile(chain, { inode, writeId }, { resumeAt: 0, signal });
   try {
+    if (task.toDisk !== undefined && range.length >= syncedToDiskBytes) writer.preferDisk?.();
     for await (const piece of readRange(layout, range, signal)) {
       signal.throwIfAborted();
       await writer.write(piece);

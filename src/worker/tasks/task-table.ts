@@ -15,7 +15,6 @@ import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
 import {
-  type BlockSpan,
   type HeartbeatReply,
   opsOf,
   type RunJobTask,
@@ -23,7 +22,6 @@ import {
   type TaskResult,
 } from "../../rpc/protocol/tasks.ts";
 import { obsolete } from "../../ufs/errors.ts";
-import type { CopyTask } from "./replicate-task.ts";
 import { RetryHistory } from "./retry-history.ts";
 import { WritebackLease } from "../writeback/lease.ts";
 import { type JobRun, RunningJobs } from "../jobs/running-jobs.ts";
@@ -69,10 +67,6 @@ export class WorkerTasks {
   readonly #running = new Map<number, Running | JobRun>();
   readonly #jobs: RunningJobs;
   readonly #writeback = new Map<WritebackOpId, WritebackEntry>();
-  /**
-   * Running replication tasks. A cancelled task stays here until it has finished its current block.
-   */
-  readonly #copyTasks = new Map<CopyTask, Running>();
   /**
    * Write-back results already delivered to the current leader, kept in case it resends the task.
    */
@@ -140,15 +134,6 @@ export class WorkerTasks {
     return true;
   }
 
-  /** The block ranges that may still be copied to this worker by tasks from an earlier leader. */
-  get arriving(): BlockSpan[] {
-    return [...this.#copyTasks]
-      .filter(([, { term }]) => term < this.#term)
-      .map(([{ inode, writeId, blocks }]) => {
-        return { inode, writeId, ...(blocks ?? { from: 0, to: Number.MAX_SAFE_INTEGER }) };
-      });
-  }
-
   /** Returns up to `limit` undelivered results. */
   results(limit: number): TaskResult[] {
     const done: TaskResult[] = [];
@@ -212,9 +197,7 @@ export class WorkerTasks {
     }
     const result =
       task.kind === "writebackOp" ? this.#runWriteback(task, running) : this.#run(task, running);
-    if (task.kind === "copyBlockFile") this.#copyTasks.set(task, running);
     void result.then((answer) => {
-      if (task.kind === "copyBlockFile") this.#copyTasks.delete(task);
       running.result = answer;
       this.#onResult();
     });

@@ -149,7 +149,9 @@ export class UfsMounts {
     const { uri, readOnly } = target;
     const inFlight = uri.startsWith("file:") ? localInFlight : remoteInFlight;
     const options = {
-      ...{ uri, readOnly, clock },
+      uri,
+      readOnly,
+      clock,
       open: () => open(target),
       onWritten: (bytes: number) => void (this.writtenBytes += bytes),
       limits: { ...defaultLimits, inFlight, ...limits },

@@ -6,11 +6,12 @@
  *    The balancer does such moves in the background.
  * 2. Pinned replicas are evicted only to make space for dirty data.
  */
+import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
-import type { BlockFile, Tier } from "../storage/block-file.ts";
+import type { BlockFile, NewBlockFile, Tier } from "../storage/block-file.ts";
 import type { BlockFileIndex } from "../storage/block-file-index.ts";
 import { chooseVictims, isEvictable, isMovable, type Watermarks } from "../eviction/eviction.ts";
 
@@ -32,7 +33,7 @@ export interface CapacityOptions {
   readonly index: BlockFileIndex;
   readonly watermarks: WatermarkParts;
   readonly clock: Clock;
-  readonly drop: (blockFile: BlockFile) => void;
+  readonly dropClean: (blockFile: BlockFile) => void;
   readonly logger: Logger;
 }
 
@@ -42,7 +43,7 @@ export class Capacity {
   readonly #options: CapacityOptions;
   /** Per tier, the size of the last failed allocation and when eviction may be tried again. */
   readonly #backoff = {
-    kept: new Map<Tier, { bytes: number; untilMs: number }>(),
+    dirty: new Map<Tier, { bytes: number; untilMs: number }>(),
     cached: new Map<Tier, { bytes: number; untilMs: number }>(),
   };
   #evictions = 0;
@@ -59,6 +60,11 @@ export class Capacity {
   watermarksOf({ limitBytes }: Tier): Watermarks {
     const { high, low } = this.#options.watermarks;
     return { highBytes: high * limitBytes, lowBytes: low * limitBytes };
+  }
+
+  /** Returns whether a pin of its file protects this replica. */
+  isPinned({ id, isSecondCopy }: BlockFile): boolean {
+    return !isSecondCopy && this.pinned.has(id.inode);
   }
 
   /** Returns whether the tier can take `bytes` more without exceeding its high watermark. */
@@ -88,11 +94,15 @@ export class Capacity {
     return this.#coldestOf(tiers, (tier) => this.demotable(tier));
   }
 
-  /** Evicts a tier's coldest unpinned replicas until they have freed `bytes`, and returns them. */
-  evictColdest(tier: Tier, bytes: number): readonly BlockFile[] {
+  /**
+   * Evicts a tier's coldest unpinned replicas until they have freed `bytes`, and returns them. If the
+   * space is for a second copy, only second copies are evicted.
+   */
+  evictColdest(tier: Tier, bytes: number, isSecondCopy = false): readonly BlockFile[] {
     const victims: BlockFile[] = [];
     let left = bytes;
     for (const victim of this.#evictable(tier)) {
+      if (isSecondCopy && !victim.isSecondCopy) break;
       victims.push(victim);
       left -= victim.bytes;
       if (left <= 0) break;
@@ -114,10 +124,12 @@ export class Capacity {
    * fastest tier with free space, then the fastest in which enough can be evicted. Returns
    * undefined if all are full.
    */
-  find(inode: InodeId, { bytes, kept }: { bytes: number; kept: boolean }): Tier | undefined {
+  find(inode: InodeId, options: Omit<NewBlockFile, "loaded">): Tier | undefined {
     const { tiers } = this.#options;
+    const { bytes, dirty, isSecondCopy } = options;
+    if (isSecondCopy === true) return tiers.find((tier) => this.fitsBelowWatermark(tier, bytes));
     const medium = this.pinned.get(inode);
-    const canHave = (tier: Tier) => this.make(tier, bytes, kept);
+    const canHave = (tier: Tier) => this.make(tier, bytes, dirty);
     return (
       tiers.find((tier) => tier.medium === medium && canHave(tier)) ??
       tiers.find((tier) => this.fitsBelowWatermark(tier, bytes)) ??
@@ -126,18 +138,18 @@ export class Capacity {
   }
 
   /**
-   * Evicts replicas until the tier has `bytes` free, and returns whether it succeeded. Set `kept`
+   * Evicts replicas until the tier has `bytes` free, and returns whether it succeeded. Set `dirty`
    * if the space is for dirty data, which may displace pinned replicas too.
    */
-  make(tier: Tier, bytes: number, kept: boolean): boolean {
+  make(tier: Tier, bytes: number, dirty: boolean): boolean {
     const { clock } = this.#options;
     const beganMs = clock.monotonicMs();
-    const backoff = this.#backoff[kept ? "kept" : "cached"];
+    const backoff = this.#backoff[dirty ? "dirty" : "cached"];
     const known = backoff.get(tier);
     const isAsMuch = known !== undefined && bytes >= known.bytes;
     const fits = tier.usedBytes + bytes <= tier.limitBytes;
     if (isAsMuch && !fits && beganMs < known.untilMs) return false;
-    if (this.#make(tier, bytes, this.#candidates(tier, kept), kept)) return true;
+    if (this.#make(tier, bytes, this.#candidates(tier, dirty), dirty)) return true;
     if (this.#options.index.countIn(tier) > longSearchCount) {
       const untilMs = beganMs + 11 * (clock.monotonicMs() - beganMs);
       backoff.set(tier, { bytes, untilMs });
@@ -172,9 +184,10 @@ export class Capacity {
   }
 
   evict(blockFile: BlockFile): void {
+    assert(blockFile.leases === 0 && blockFile.writers === 0, "a block file in use is evicted");
     this.#evictions += 1;
     this.#options.logger.debug({ blockFile: blockFile.key, bytes: blockFile.bytes }, "evicted");
-    this.#options.drop(blockFile);
+    this.#options.dropClean(blockFile);
   }
 
   #coldestOf(
@@ -196,14 +209,14 @@ export class Capacity {
     }
   }
 
-  /** Yields possible victims in order. Only dirty data (`kept`) may displace pinned replicas. */
-  *#candidates(tier: Tier, kept: boolean): Iterable<BlockFile> {
+  /** Yields possible victims in order. Only dirty data may displace pinned replicas. */
+  *#candidates(tier: Tier, dirty: boolean): Iterable<BlockFile> {
     const { index } = this.#options;
     yield* index.coldestFirst(tier, ["free"]);
-    if (kept && index.pinnedCount > 0) yield* index.coldestFirst(tier, ["held"]);
+    if (dirty && index.pinnedCount > 0) yield* index.coldestFirst(tier, ["held"]);
   }
 
-  #make(tier: Tier, bytes: number, coldestFirst: Iterable<BlockFile>, kept: boolean): boolean {
+  #make(tier: Tier, bytes: number, coldestFirst: Iterable<BlockFile>, dirty: boolean): boolean {
     if (!tier.isInService) return false;
     const { usedBytes, limitBytes } = tier;
     const needed = usedBytes + bytes - limitBytes;
@@ -211,8 +224,8 @@ export class Capacity {
     if (bytes > limitBytes) return false;
     const victims = chooseVictims(coldestFirst, needed, {
       // Replicas that the index knows to be pinned already come last.
-      isPinned: (each) => this.pinned.has(each.id.inode) && !this.#options.index.isPinned(each),
-      giveWay: kept,
+      isPinned: (each) => this.isPinned(each) && !this.#options.index.isPinned(each),
+      giveWay: dirty,
     });
     for (const victim of victims ?? []) this.evict(victim);
     return victims !== undefined;

@@ -29,7 +29,7 @@ import type { Medium } from "../../rpc/protocol/namespace.ts";
 import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk-calls.ts";
 import { isDiskError, isFullDisk } from "../integrity/disk-errors.ts";
 import { batched } from "../storage/group-commit.ts";
-import { openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
+import { countWrites, openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
 import { syncPath, ignoring } from "../../lib/os/file-io.ts";
 import { once } from "node:events";
@@ -53,6 +53,8 @@ export class TierDirectory {
   readonly #calls: DiskCalls;
   /** Bytes used or reserved by block files. */
   usedBytes = 0;
+  /** Bytes written to data files since the start. */
+  writtenBytes = 0;
   /** Whether the file system was out of space or inodes when it was last measured. */
   isDiskFull = false;
   /** Capacity for block files, as of the last statfs or ENOSPC. */
@@ -147,16 +149,19 @@ export class TierDirectory {
   /** Opens a file whose operations all time out and throw like `call`. */
   async openFile(path: string, flags: "r" | "r+" | "w" | "w+"): Promise<TierFile> {
     this.#requireEnabled();
-    return await (this.persistent
-      ? openGuarded(this.#calls, path, flags)
-      : open(path, flags, 0o600));
+    const file = this.persistent ? openGuarded(this.#calls, path, flags) : open(path, flags, 0o600);
+    return this.#counted(await file, flags);
   }
 
   /** Like `openFile`, for chunked I/O. Memory tiers bypass the thread pool. */
   async openForPieces(path: string, flags: "r" | "r+" | "w+"): Promise<TierFile> {
     if (this.persistent) return await this.openFile(path, flags);
     this.#requireEnabled();
-    return new MemoryFile(path, flags);
+    return this.#counted(new MemoryFile(path, flags), flags);
+  }
+
+  #counted(file: TierFile, flags: string): TierFile {
+    return flags === "r" ? file : countWrites(file, (bytes) => (this.writtenBytes += bytes));
   }
 
   #requireEnabled(): void {

@@ -5,7 +5,7 @@
 import { hasCode } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
-import type { BlockFileMoves, Rewrite } from "../storage/moves.ts";
+import type { BlockFileMoves, MoveOptions, Rewrite } from "../storage/moves.ts";
 import type { ReplicaChecks } from "../integrity/replica-checks.ts";
 import { isFullDisk } from "../integrity/disk-errors.ts";
 import { isEvictable, isMovable } from "../eviction/eviction.ts";
@@ -47,18 +47,31 @@ export class Placement {
    * @param options.pack Stores it in a pack file. It must be small and complete.
    */
   async moveToDisk(blockFile: BlockFile, { pack = false } = {}): Promise<boolean> {
-    const disks = this.#options.tiers.filter(({ medium }) => medium !== "MEM");
-    return await this.#moveToFirst(disks, blockFile, { bytes: 0, pack });
+    return await this.#moveToFirst(this.#disks, blockFile, { bytes: 0, pack });
+  }
+
+  /**
+   * Like `moveToDisk`, for a block file that will grow by `bytes`, which it reserves. It does not
+   * sync, so the block file may return to memory if the disk fills up.
+   */
+  async continueOnDisk(blockFile: BlockFile, bytes: number): Promise<boolean> {
+    const isPinned = this.#options.space.pinned.get(blockFile.id.inode) === "MEM";
+    if (blockFile.directory.persistent || isPinned) return false;
+    return await this.#moveToFirst(this.#disks, blockFile, { bytes, isLazy: true });
+  }
+
+  get #disks(): readonly Tier[] {
+    return this.#options.tiers.filter(({ medium }) => medium !== "MEM");
   }
 
   async #moveToFirst(
     inOrder: readonly Tier[],
     blockFile: BlockFile,
-    { bytes, pack = false }: { readonly bytes: number; readonly pack?: boolean },
+    options: Pick<MoveOptions, "bytes" | "pack" | "isLazy">,
   ): Promise<boolean> {
     const { space, moves } = this.#options;
-    const { kept } = blockFile;
-    const all = blockFile.bytes + bytes;
+    const { dirty } = blockFile;
+    const all = blockFile.bytes + options.bytes;
     // Dirty data that was synced to disk must not move to memory. Data that was never synced may,
     // because nobody relies on it surviving a reboot.
     const isAllowed = (tier: Tier) =>
@@ -66,13 +79,13 @@ export class Placement {
       (blockFile.syncedRevision === 0 || isAllowedMedium(blockFile, tier.medium));
     const hasSpace = (tier: Tier) =>
       isAllowed(tier) &&
-      space.make(tier, all, kept) &&
+      space.make(tier, all, dirty) &&
       (tier.directoryFor(blockFile)?.freeBytes ?? 0) >= all;
     for (const tier of inOrder) {
       while (hasSpace(tier)) {
         try {
           await this.exclusively(blockFile, () =>
-            moves.move(blockFile, tier, { bytes, salvage: false, pack }),
+            moves.move(blockFile, tier, { ...options, salvage: false }),
           );
           return true;
         } catch (error) {
@@ -93,6 +106,7 @@ export class Placement {
     const medium = this.#options.space.pinned.get(blockFile.id.inode);
     const isFine =
       medium === undefined ||
+      blockFile.isSecondCopy ||
       // Do not move a corrupt replica until it is repaired, because the copy would fail.
       blockFile.damaged.size > 0 ||
       medium === blockFile.directory.medium ||
@@ -113,7 +127,7 @@ export class Placement {
     const tier = tiers.find(
       (each) =>
         each.medium === medium &&
-        each.directoryFor(blockFile) !== undefined &&
+        this.#canTake(each, blockFile) &&
         space.make(each, blockFile.bytes, false),
     );
     return this.#moveTo(tier, blockFile);
@@ -226,7 +240,7 @@ export class Placement {
   async leave(blockFile: BlockFile): Promise<boolean> {
     const { space } = this.#options;
     if (await this.demote(blockFile)) return true;
-    if (!isEvictable(blockFile) || space.pinned.has(blockFile.id.inode)) return false;
+    if (!isEvictable(blockFile) || space.isPinned(blockFile)) return false;
     if (!blockFile.dropped) space.evict(blockFile);
     return true;
   }
@@ -258,6 +272,6 @@ export class Placement {
 }
 
 /** Dirty data on disk must not move to memory, where a reboot would destroy it. */
-function isAllowedMedium({ kept, directory }: BlockFile, medium: Medium): boolean {
-  return !kept || medium !== "MEM" || directory.medium === "MEM";
+function isAllowedMedium({ dirty, directory }: BlockFile, medium: Medium): boolean {
+  return !dirty || medium !== "MEM" || directory.medium === "MEM";
 }

@@ -11,42 +11,47 @@
  * 3. A disk that is full, failing or hung never fails a read of data that is in the UFS.
  * 4. A worker's read, which names no UFS object, never waits for a fetch that is queued or reading
  *    from other workers. Two workers that miss the same page would wait for each other.
+ * 5. For the same reason, no remote read waits for a fetch that was forwarded to the stripe's owner,
+ *    or queues behind one. Two workers may each take the other for the owner.
  */
 import { setMaxListeners } from "node:events";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockRead, blockFileName, type Demand, type UfsSource } from "../../blocks/types.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import type { InodeId, MountId } from "../../lib/ids.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { unlinkedPath } from "../../lib/reserved-names.ts";
-import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
+import type { MissReason } from "../eviction/cache-uses.ts";
+import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import { Fetch, FetchQueue } from "./fetch.ts";
+import type { BlockFile } from "../storage/block-file.ts";
+import { Fetch, FetchQueue, follow } from "./fetch.ts";
+import type { Peers } from "./peers.ts";
+import { type Source, UfsReads, type UfsReadsOptions } from "./ufs-reads.ts";
 
-export interface BlockLoaderOptions {
+export interface BlockLoaderOptions extends UfsReadsOptions {
   readonly blockStore: BlockStore;
-  readonly mounts: { get(id: MountId): Promise<UnderFileSystem> };
-  readonly clusterId: () => string;
+  /** Without peers, this worker owns every stripe. */
+  readonly peers?: Pick<Peers, "refresh" | "owns" | "read">;
   readonly logger: Logger;
 }
 
 /** How long a short-circuit reader waits for the disk. It then gets the pages from memory. */
 const storeWaitMs = 3000;
-/** The largest chunk that is copied out of a fetch. */
-const pieceBytes = 512 * 1024;
+/** Memory for fetches in flight. */
+const maxBytes = { own: 512 * 1024 ** 2, forwarded: 256 * 1024 ** 2 };
 
-/** `isPreload` is set if no client is reading, so that the fetch does not count as a cache miss. */
-type Source = UfsSource & Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: boolean };
 type Range = Pick<BlockRead, "offset" | "length">;
 type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
 /** Reads a range of a block from other workers. The stream may end early. */
 export type Others = (range: Range, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 
-interface Miss {
-  readonly reason: Parameters<BlockStore["admits"]>[2];
+interface Miss extends Pick<BlockRead, "holders" | "purpose"> {
+  readonly reason: Exclude<MissReason, "secondCopy">;
+  /** Replaces the choice of `Peers`. */
   readonly others?: Others | undefined;
+  /** The reader is on this machine, so it has not asked the stripe's owner. */
+  readonly mayForward?: boolean | undefined;
   readonly signal: AbortSignal;
   /** The reader takes the bytes from the fetch, not from the disk. */
   readonly isStreamed?: boolean;
@@ -59,24 +64,25 @@ export class BlockLoader {
   readonly #running = new Set<Promise<void>>();
   /** Refused misses of short-circuit readers, who then stream them. That is no second use. */
   readonly #refused = lru<string, true>(4096);
-  readonly #queue = new FetchQueue();
+  readonly #queue = new FetchQueue(maxBytes.own);
+  readonly #forwardQueue = new FetchQueue(maxBytes.forwarded);
+  readonly #ufs: UfsReads;
   readonly #closing = new AbortController();
-  #ufsBytes = 0;
-  #missBytes = 0;
 
   constructor(options: BlockLoaderOptions) {
     this.#options = options;
+    this.#ufs = new UfsReads(options);
     setMaxListeners(0, this.#closing.signal);
   }
 
   /** Total bytes that this worker has read from any UFS since it started. */
   get storeBytes(): number {
-    return this.#ufsBytes;
+    return this.#ufs.bytes;
   }
 
   /** Bytes read from a UFS because of cache misses, which excludes preloading. */
   get missBytes(): number {
-    return this.#missBytes;
+    return this.#ufs.missBytes;
   }
 
   /**
@@ -87,10 +93,15 @@ export class BlockLoader {
   async *read(
     request: BlockRead,
     signal: AbortSignal,
-    options: { demand?: Demand | undefined; staged?: () => Promise<UfsSource | undefined> } = {},
+    options: Pick<Miss, "mayForward"> & {
+      demand?: Demand | undefined;
+      staged?: () => Promise<UfsSource | undefined>;
+    } = {},
   ): AsyncIterable<Uint8Array> {
-    const { blockStore } = this.#options;
-    const { ufs } = request;
+    const { blockStore, peers } = this.#options;
+    const { ufs, holders, purpose } = request;
+    const { mayForward } = options;
+    const miss: Miss = { reason: "read", signal, isStreamed: true, holders, purpose, mayForward };
     const end = request.offset + request.length;
     let at = request.offset;
     let source = ufs;
@@ -107,31 +118,37 @@ export class BlockLoader {
       } catch (error) {
         [failure, failedAt] = [error as Error, at];
       }
+      if (ufs !== undefined && this.#needsPeers(request, at, stop)) await peers!.refresh();
       if (isCaching && at >= triedUpTo && failedAt !== at) {
-        this.#start(request, { from: at, to: stop }, ufs, {
-          reason: "read",
-          signal,
-          isStreamed: true,
-        });
+        this.#start(request, { from: at, to: stop }, ufs, miss);
         triedUpTo = stop;
       }
       const cached = failedAt === at ? undefined : blockStore.stripes.find(request, at, end);
       const fetch = this.#fetchAt(request, at);
+      const mayWait = ufs !== undefined && (mayForward === true || fetch?.isForwarded !== true);
       let pieces: AsyncIterable<Uint8Array>;
       if (cached !== undefined) {
         const range = { offset: cached.offset, length: cached.end - at };
         pieces = blockStore.read(cached.blockFile.id, cached.index, range, options.demand);
         if (request.promote === true) blockStore.promoteSoon(cached.blockFile);
-      } else if (fetch !== undefined && (ufs !== undefined || fetch.isPastPeers)) {
+        if (ufs !== undefined) this.#claim(cached.blockFile, request, at);
+        if (purpose === "handover")
+          this.#handOver(cached.blockFile, { ...request, offset: at, length: range.length });
+      } else if (fetch !== undefined && (mayWait || fetch.isPastPeers)) {
         pieces = follow(fetch, { from: at, to: Math.min(end, fetch.to) }, signal, options.demand);
         void this.#noteRead(request, fetch);
       } else {
         // A source that the reader did not know of is not cached: its block length may be outdated.
         source ??= await options.staged?.();
         if (source === undefined) throw failure ?? notHere(request);
-        const to = failedAt === at ? stop : this.#missingUpTo(request, at, isCaching ? stop : end);
-        const range = { offset: source.blockOffset + at, length: to - at };
-        pieces = this.#fromUfs(request.blockFile.inode, source, range, signal);
+        const to =
+          failedAt === at || fetch !== undefined ? stop : this.#missingUpTo(request, at, stop);
+        const others = ufs && this.#othersFor(request, ufs, miss, { cache: request.cache });
+        pieces = this.#uncached(
+          request,
+          { offset: at, length: to - at },
+          { source, others, signal },
+        );
       }
       try {
         for await (const piece of pieces) {
@@ -151,7 +168,7 @@ export class BlockLoader {
   }
 
   /**
-   * Caches a range of a block, reading from `others` first and the remainder from the UFS.
+   * Caches a range of a block, reading from other workers first and the remainder from the UFS.
    * @throws WeirError `NoSpace` if the range is not admitted or does not fit; UFS and disk errors
    */
   async hold(block: Block & Range, source: Source, miss: Miss): Promise<void> {
@@ -162,6 +179,11 @@ export class BlockLoader {
     for (let from = block.offset; from < end; ) {
       const to = Math.min(end, from - (from % stripeBytes) + stripeBytes);
       await this.#lookUp(block, from);
+      const { blockStore, peers } = this.#options;
+      if (this.#needsPeers(block, from, to)) await peers!.refresh();
+      const known = blockStore.stripes.find(block, from, from + 1)?.blockFile;
+      if (known !== undefined && reason === "load") markSecondCopy(known, false);
+      else if (known !== undefined) this.#claim(known, block, from);
       const started = this.#start(block, { from, to }, counted, miss);
       if (started === undefined) throw noSpace(block);
       fetches.push(...started);
@@ -177,6 +199,11 @@ export class BlockLoader {
 
   async close(): Promise<void> {
     this.#closing.abort(new WeirError("Unavailable", "The worker is stopping"));
+    await this.settle();
+  }
+
+  /** Waits until the fetches in flight have ended and their pages are stored. */
+  async settle(): Promise<void> {
     await Promise.all(this.#running);
   }
 
@@ -185,6 +212,46 @@ export class BlockLoader {
     const { blockStore } = this.#options;
     await blockStore.lookUp(block.blockFile);
     await blockStore.lookUp(blockStore.stripes.idOf(block, offset));
+  }
+
+  /** Returns whether it matters who owns a range, as it does not for a hit of a sole copy. */
+  #needsPeers(block: Block, from: number, to: number): boolean {
+    const { blockStore, peers } = this.#options;
+    const cached = peers && blockStore.stripes.find(block, from, to);
+    return peers !== undefined && (cached?.end !== to || cached.blockFile.isSecondCopy);
+  }
+
+  #owns({ blockFile, blockIndex }: Block, offset: number): boolean {
+    return this.#options.peers?.owns({ blockFile, blockIndex, offset }) ?? true;
+  }
+
+  /** Makes a second copy a sole copy, if this worker has since become its owner. */
+  #claim(stored: BlockFile, block: Block, offset: number): void {
+    if (stored.isSecondCopy && this.#owns(block, offset)) markSecondCopy(stored, false);
+  }
+
+  /** Notes that an owner copies a range. A worker in another zone may be an owner as well. */
+  #handOver(stored: BlockFile, range: Block & Range): void {
+    const { blockStore, peers } = this.#options;
+    void peers?.refresh().then(() => {
+      if (this.#owns(range, range.offset) || blockStore.space.isPinned(stored)) return;
+      noteHandover(stored, range.length);
+    });
+  }
+
+  /** `isKept` means that this worker stores the bytes, and `cache` that the stripe's owner may. */
+  #othersFor(block: Block, source: UfsSource, miss: Miss, { cache = true, isKept = false }) {
+    const { peers } = this.#options;
+    if (miss.others !== undefined || peers === undefined) return miss.others;
+    const { blockFile, blockIndex, blockLength } = block;
+    const { mountId, path, fingerprint, blockOffset } = source;
+    const forward = { ufs: { mountId, path, fingerprint, blockOffset }, cache };
+    const read = { blockFile, blockIndex, blockLength, holders: miss.holders };
+    return (range: Range, signal: AbortSignal) => {
+      const isOwner = this.#owns(block, range.offset);
+      const route = miss.mayForward === true && !isOwner && { forward };
+      return peers.read({ ...read, ...range, ...route, isHandover: isOwner && isKept }, signal);
+    };
   }
 
   /** Records an access to the pages of a fetch, once they are stored. */
@@ -224,7 +291,11 @@ export class BlockLoader {
   #start(block: Block, range: { from: number; to: number }, source: Source, miss: Miss) {
     const { blockStore } = this.#options;
     const length = range.to - range.from;
-    const isPadded = miss.reason === "read" && length >= pageBytes / 2 && length < 4 * pageBytes;
+    const isPadded =
+      miss.reason === "read" &&
+      miss.purpose !== "forward" &&
+      length >= pageBytes / 2 &&
+      length < 4 * pageBytes;
     const padded = range.to + (isPadded ? pageBytes : 0);
     const stripeEnd = range.from - (range.from % stripeBytes) + stripeBytes;
     const end = Math.min(block.blockLength, stripeEnd, Math.ceil(padded / pageBytes) * pageBytes);
@@ -244,20 +315,31 @@ export class BlockLoader {
     }
     if (miss.reason === "load") for (const fetch of joined) fetch.reason = "load";
     if (missing.length === 0) return joined;
-    const isAdmitted = this.#admits(block, missing, miss);
+    const isSecondCopy = miss.reason !== "load" && !this.#owns(block, range.from);
+    const reason = isSecondCopy ? "secondCopy" : miss.reason;
+    const isAdmitted = this.#admits(block, missing, reason, miss);
     // Readers of a small block share one request even if the block is not stored.
     if (!isAdmitted && !(miss.isStreamed === true && block.blockLength <= pageBytes))
       return undefined;
+    // The decision to forward must match the queue, even if the owner changes meanwhile.
+    const mayForward = isSecondCopy && miss.mayForward === true;
+    const others = this.#othersFor(block, source, { ...miss, mayForward }, { isKept: isAdmitted });
     for (const fetch of missing) {
-      if (isAdmitted) fetch.reason = miss.reason;
-      const running = this.#run(fetch, block, source, miss.others);
+      if (isAdmitted) fetch.reason = reason;
+      fetch.isForwarded = mayForward;
+      const running = this.#run(fetch, block, source, others);
       this.#running.add(running);
       void running.then(() => this.#running.delete(running));
     }
     return [...joined, ...missing];
   }
 
-  #admits(block: Block, missing: readonly Fetch[], { reason, isStreamed }: Miss): boolean {
+  #admits(
+    block: Block,
+    missing: readonly Fetch[],
+    reason: MissReason,
+    { isStreamed }: Miss,
+  ): boolean {
     const { blockStore } = this.#options;
     const bytes = missing.reduce((sum, { from, to }) => sum + to - from, 0);
     const first = missing[0]!;
@@ -275,7 +357,7 @@ export class BlockLoader {
   }
 
   /** A load must fit beside the rest of its object, or it would evict that and report success. */
-  #fits({ blockFile }: Block, bytes: number, reason: Miss["reason"]): boolean {
+  #fits({ blockFile }: Block, bytes: number, reason: MissReason): boolean {
     const { stripes, tiers, dirtyBytes } = this.#options.blockStore;
     const ownBytes = reason === "load" ? stripes.bytesOf(blockFile) : 0;
     return dirtyBytes + ownBytes + bytes <= tiers.reduce((sum, tier) => sum + tier.limitBytes, 0);
@@ -296,10 +378,11 @@ export class BlockLoader {
     const fetches = this.#fetches.get(key) ?? new Set();
     this.#fetches.set(key, fetches.add(fetch));
     const length = fetch.to - fetch.from;
-    await this.#queue.run({ mountId: source.mountId, inode: blockFile.inode, length }, async () => {
+    const queue = fetch.isForwarded ? this.#forwardQueue : this.#queue;
+    await queue.run({ mountId: source.mountId, inode: blockFile.inode, length }, async () => {
       try {
         if ([...fetch.signals].some(({ aborted }) => !aborted)) {
-          await this.#fill(fetch, blockFile.inode, source, others);
+          await this.#fill(fetch, block, source, others);
           fetch.state = "fetched";
           fetch.wake();
           await this.#store(fetch, block);
@@ -320,77 +403,48 @@ export class BlockLoader {
     });
   }
 
-  async #fill(fetch: Fetch, inode: InodeId, source: Source, others?: Others): Promise<void> {
+  async #fill(fetch: Fetch, block: Block, source: Source, others?: Others): Promise<void> {
     const { signal } = this.#closing;
     signal.throwIfAborted();
+    const range = { offset: fetch.from, length: fetch.to - fetch.from };
+    const onUfs = () => (fetch.isPastPeers = true);
+    for await (const chunk of this.#uncached(block, range, { source, others, signal, onUfs }))
+      fetch.add(chunk);
+  }
+
+  /** Reads a range from other workers as far as they have it, and the rest from the UFS. */
+  async *#uncached(
+    { blockFile: { inode } }: Block,
+    range: Range,
+    from: { source: Source; others: Others | undefined; signal: AbortSignal; onUfs?: () => void },
+  ): AsyncIterable<Uint8Array> {
+    const { source, others, signal } = from;
+    let got = 0;
     try {
-      const all = { offset: fetch.from, length: fetch.to - fetch.from };
-      for await (const chunk of others?.(all, signal) ?? []) fetch.add(chunk);
+      for await (const chunk of others?.(range, signal) ?? []) {
+        got += chunk.length;
+        yield chunk;
+      }
     } catch (err) {
       signal.throwIfAborted();
       this.#options.logger.debug({ err, inode }, "replica read failed; the UFS supplies the rest");
     }
-    fetch.isPastPeers = true;
-    const rest = { offset: source.blockOffset + fetch.end, length: fetch.to - fetch.end };
-    for await (const chunk of this.#fromUfs(inode, source, rest, signal)) fetch.add(chunk);
+    from.onUfs?.();
+    const rest = { offset: source.blockOffset + range.offset + got, length: range.length - got };
+    yield* this.#ufs.read(inode, source, rest, signal);
   }
 
   async #store(fetch: Fetch, block: Block): Promise<void> {
     const { blockStore } = this.#options;
     const { chunks, reason, from, to } = fetch;
     if (reason === undefined || !this.#fits(block, to - from, reason)) throw noSpace(block);
-    if (!this.#isObject(block, fetch)) return blockStore.stripes.put(block, fetch.from, chunks);
+    const isSecondCopy = reason === "secondCopy";
+    if (!this.#isObject(block, fetch))
+      return blockStore.stripes.put({ ...block, isSecondCopy }, from, chunks);
     const bytes = chunks.length === 1 ? chunks[0]! : Buffer.concat(chunks);
-    if (await blockStore.put(block.blockFile, bytes, { loaded: true })) return;
+    if (await blockStore.put(block.blockFile, bytes, { loaded: true, isSecondCopy })) return;
     const operation = `Cannot cache "${blockFileName(block.blockFile)}"`;
     throw new WeirError("Unavailable", `${operation}: the write to the tier failed`);
-  }
-
-  /**
-   * Reads from the UFS. If the file was deleted, tries the hidden UFS copy that Weir keeps for
-   * clients that still have the file open.
-   */
-  async *#fromUfs(
-    inode: InodeId,
-    source: Source,
-    range: Range,
-    signal: AbortSignal,
-  ): AsyncIterable<Uint8Array> {
-    if (range.length === 0) return;
-    const ufs = await this.#options.mounts.get(source.mountId);
-    const { fingerprint, onAttributes } = source;
-    const buffered = range.length <= pageBytes;
-    const options = { fingerprint, signal, buffered, onAttributes, ...range };
-    let got = 0;
-    const count = (bytes: number) => {
-      this.#ufsBytes += bytes;
-      if (source.isPreload !== true) this.#missBytes += bytes;
-    };
-    const readAt = async function* (path: string) {
-      for await (const chunk of ufs.read(path, options)) {
-        got += chunk.length;
-        count(chunk.length);
-        yield chunk;
-      }
-    };
-    try {
-      yield* readAt(source.path);
-    } catch (thrown) {
-      const aside = unlinkedPath(inode, this.#options.clusterId());
-      if (got > 0 || source.path === aside || !hasCode(thrown, "NotFound", "Stale")) throw thrown;
-      try {
-        yield* readAt(aside);
-      } catch (other) {
-        // If there is no hidden copy either, report the original error.
-        throw got === 0 && hasCode(other, "NotFound", "Stale") ? thrown : other;
-      }
-    }
-    if (got !== range.length) {
-      throw new WeirError(
-        "Stale",
-        `Cannot read "${source.path}" of ${ufs.uri}: got ${got} bytes at ${range.offset}, expected ${range.length}`,
-      );
-    }
   }
 }
 
@@ -402,31 +456,4 @@ function notHere({ blockFile, blockIndex }: Block): WeirError {
 function noSpace({ blockFile, blockIndex }: Block): WeirError {
   const operation = `Cannot cache block ${blockIndex} of "${blockFileName(blockFile)}"`;
   return new WeirError("NoSpace", `${operation}: the tiers have no space for it`);
-}
-
-/** Yields bytes [from, to) of a block as they arrive. Ends early if the fetch releases them. */
-async function* follow(
-  fetch: Fetch,
-  { from, to }: { readonly from: number; readonly to: number },
-  signal: AbortSignal,
-  demand?: Demand,
-): AsyncIterable<Uint8Array> {
-  fetch.signals.add(signal);
-  let buffer = Buffer.alloc(0);
-  for (let at = from; at < to; ) {
-    // A UFS sends small chunks, and each piece costs a message.
-    await fetch.until(
-      () => fetch.end >= Math.min(to, at + pageBytes) || fetch.state === "over",
-      signal,
-    );
-    const max = Math.min(pieceBytes, (await demand?.()) ?? pieceBytes);
-    if (fetch.chunks.length === 0) return;
-    const length = Math.min(to, fetch.end, at + max) - at;
-    // With `demand`, the reader is done with a piece when it asks for the next one.
-    if (demand === undefined || buffer.length < length) buffer = Buffer.allocUnsafeSlow(length);
-    const piece = buffer.subarray(0, length);
-    fetch.copy(piece, at);
-    at += piece.length;
-    yield piece;
-  }
 }

@@ -1,14 +1,16 @@
 /** Fetches of adjacent pages, and the queue that bounds their memory. */
 import { setMaxListeners } from "node:events";
+import { pageBytes } from "../../blocks/pages.ts";
+import type { Demand } from "../../blocks/types.ts";
 import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { MissReason } from "../eviction/cache-uses.ts";
 
 const MiB = 1024 * 1024;
-/** Memory for fetches in flight. One UFS gets only half, so that a slow one cannot stall the rest. */
-const maxBytes = 512 * MiB;
-const maxMountBytes = maxBytes / 2;
 /** A small fetch counts as this much, which limits the number of requests. */
 const minBytes = MiB;
+/** The largest chunk that is copied out of a fetch. */
+const pieceBytes = 512 * 1024;
 
 /** Bytes [from, to) of a block. Readers follow them in memory until the fetch releases them. */
 export class Fetch {
@@ -17,7 +19,9 @@ export class Fetch {
   /** The signals of all who have joined. A queued fetch is skipped if they have all left. */
   readonly signals = new Set<AbortSignal>();
   /** Why the pages are stored. Undefined if they are not admitted. */
-  reason: "read" | "prefetch" | "load" | undefined;
+  reason: MissReason | undefined;
+  /** The bytes are requested from the stripe's owner, until `isPastPeers`. */
+  isForwarded = false;
   isPastPeers = false;
   chunks: Uint8Array[] = [];
   /** The block offset up to which bytes have arrived. */
@@ -78,6 +82,33 @@ export class Fetch {
   }
 }
 
+/** Yields bytes [from, to) of a block as they arrive. Ends early if the fetch releases them. */
+export async function* follow(
+  fetch: Fetch,
+  { from, to }: { readonly from: number; readonly to: number },
+  signal: AbortSignal,
+  demand?: Demand,
+): AsyncIterable<Uint8Array> {
+  fetch.signals.add(signal);
+  let buffer = Buffer.alloc(0);
+  for (let at = from; at < to; ) {
+    // A UFS sends small chunks, and each piece costs a message.
+    await fetch.until(
+      () => fetch.end >= Math.min(to, at + pageBytes) || fetch.state === "over",
+      signal,
+    );
+    const max = Math.min(pieceBytes, (await demand?.()) ?? pieceBytes);
+    if (fetch.chunks.length === 0) return;
+    const length = Math.min(to, fetch.end, at + max) - at;
+    // With `demand`, the reader is done with a piece when it asks for the next one.
+    if (demand === undefined || buffer.length < length) buffer = Buffer.allocUnsafeSlow(length);
+    const piece = buffer.subarray(0, length);
+    fetch.copy(piece, at);
+    at += piece.length;
+    yield piece;
+  }
+}
+
 interface Mount {
   usedBytes: number;
   /** The waiting fetches of each file. Files take turns, so a scan does not delay a small read. */
@@ -86,7 +117,13 @@ interface Mount {
 
 export class FetchQueue {
   readonly #mounts = new Map<MountId, Mount>();
+  readonly #maxBytes: number;
   #usedBytes = 0;
+
+  /** One UFS gets only half of `maxBytes`, so that a slow one cannot stall the rest. */
+  constructor(maxBytes: number) {
+    this.#maxBytes = maxBytes;
+  }
 
   /** Runs `work` when there is memory for `length` bytes. A UFS can always run one fetch. */
   async run(
@@ -114,9 +151,10 @@ export class FetchQueue {
   }
 
   #serve(mount: Mount): void {
+    const maxBytes = this.#maxBytes;
     for (const [inode, waiting] of mount.files) {
       const { bytes, start } = waiting[0]!;
-      const fits = mount.usedBytes + bytes <= maxMountBytes && this.#usedBytes + bytes <= maxBytes;
+      const fits = mount.usedBytes + bytes <= maxBytes / 2 && this.#usedBytes + bytes <= maxBytes;
       if (!fits && mount.usedBytes > 0) return;
       this.#usedBytes += bytes;
       mount.usedBytes += bytes;

@@ -31,6 +31,7 @@ import {
 import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { isHdfsFingerprint, isSameFile } from "../../ufs/file-ids.ts";
+import { entryPages } from "../../ufs/entry-pages.ts";
 
 /** A UFS object's path and the result of a recent `stat`. */
 export interface Seen extends UfsStat {
@@ -253,23 +254,21 @@ export class BaseChecks {
     if ((source.kind === "directory") !== (target.kind === "directory")) return true;
     if (source.kind !== "directory") return !(await this.isCopy(target, source));
     if (source.hasDefaultRights !== true && !(await this.hasRights(target, source))) return true;
-    const { signal } = this.#attempt;
-    for (let after: string | undefined; ; ) {
-      const range = { after, limit: pageLength, signal };
-      const page = await this.#ufs.list(target.path, range);
+    const options = { limit: pageLength, signal: this.#attempt.signal };
+    for await (const { entries, range } of entryPages(this.#ufs, target.path, options)) {
       const sources = await this.#ufs.list(source.path, range).catch(undefinedOn("NotFound"));
       const prints = new Map(sources?.entries.map(({ name, fingerprint }) => [name, fingerprint]));
-      for (const entry of page.entries) {
+      for (const entry of entries) {
         // The listings show most copies of an interrupted rename, without a request for each.
         if (entry.kind === "file" && prints.get(entry.name) === entry.fingerprint) continue;
-        if (sources?.last === true && after === undefined && !prints.has(entry.name)) continue;
+        if (sources?.last === true && range.after === undefined && !prints.has(entry.name))
+          continue;
         const ours = await this.look(`${source.path}/${entry.name}`);
         const theirs = { ...entry, path: `${target.path}/${entry.name}` };
         if (ours !== undefined && (await this.wouldOverwrite(ours, theirs))) return true;
       }
-      if (page.last) return false;
-      after = page.after ?? page.entries.at(-1)?.name;
     }
+    return false;
   }
 
   /** Returns whether this version of the object is definitely gone, not merely unreachable. */

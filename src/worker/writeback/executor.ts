@@ -179,6 +179,7 @@ export class WritebackExecutor {
             keep,
             fingerprint,
             isSourceTime: timeTestOf(action.base),
+            original: action.base?.object,
             clientProperties,
             ...attempt,
           }),

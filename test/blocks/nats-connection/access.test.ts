@@ -5,28 +5,21 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import * as tls from "node:tls";
-import { createBlockClient } from "../../../src/blocks/client.ts";
-import {
-  type BlockConnection,
-  connectBlocks,
-} from "../../../src/blocks/nats-connection/connection.ts";
-import type { NatsAccess } from "../../../src/blocks/nats-connection/access.ts";
-import { serveBlocks } from "../../../src/blocks/server.ts";
-import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
+import { connect } from "nats";
+import { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
+import { type NatsAccess, natsOptions } from "../../../src/blocks/nats-connection/access.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
+import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type Config, loadConfig } from "../../../src/lib/config/config.ts";
 import { ensureCredentials, issueCertificate } from "../../../src/security/tls/authority.ts";
 import { certsLayout, Credentials, loadSecret } from "../../../src/security/tls/credentials.ts";
 import { NatsAccount } from "../../../src/security/nats-logins/account.ts";
 import { natsServerConfig } from "../../../src/security/nats-logins/config.ts";
-import { certificateRoles } from "../../../src/security/principal.ts";
-import { clientTlsOptions } from "../../../src/security/tls/tls.ts";
+import type { CertificateRole } from "../../../src/security/principal.ts";
+import { poolOf } from "../../support/block-connection.ts";
 import { eventually } from "../../support/eventually.ts";
-import { freePorts } from "../../support/free-ports.ts";
 import { startNatsServer, type TestNatsServer } from "../../support/servers/nats-server.ts";
-import { MemoryBlockService } from "../memory-service.ts";
 
 describe("a NATS connection", () => {
   const opened: { close(): Promise<void> }[] = [];
@@ -35,30 +28,47 @@ describe("a NATS connection", () => {
   let config: Config;
   let account: NatsAccount;
 
+  const accountOf = (server: string) =>
+    new NatsAccount(loadSecret(config)!, { clusterName, server });
+  const configOf = (name = "one", role: CertificateRole = "nats") => {
+    const pem = certsLayout(config.security.certsDir).certificate(role);
+    const security = { secret: loadSecret(config)!, certFile: pem, keyFile: pem };
+    return natsServerConfig({ clusterName, name, listen: "127.0.0.1:-1", security });
+  };
+
   before(async () => {
     const certsDir = mkdtempSync(join(tmpdir(), "weir-nats-certs-"));
     await ensureCredentials(certsDir, clusterName);
     const layout = certsLayout(certsDir);
-    const request = { clusterName, role: "nats", hosts: ["127.0.0.1"] } as const;
+    const request = { clusterName, role: "nats", name: "one" } as const;
     const pem = await issueCertificate(readFileSync(layout.caKey, "utf8"), request);
     writeFileSync(layout.certificate("nats"), pem);
     config = loadConfig({ flags: { "security.certsDir": certsDir } });
-    account = new NatsAccount(loadSecret(config)!, clusterName);
+    account = accountOf("one");
   });
 
   after(() => rmSync(config.security.certsDir, { recursive: true }));
 
   const secure = (
-    urls: string[],
+    url: string,
     login = () => account.clientLogin("ann", Date.now() + 600_000),
-  ): NatsAccess => ({ urls, security: { credentials: new Credentials(config, "admin"), login } });
+    name = "one",
+  ): NatsAccess => ({
+    server: { url, name },
+    security: { credentials: new Credentials(config, "admin"), login },
+  });
   const server = async (text: string): Promise<TestNatsServer> => {
     const started = await startNatsServer({ config: text });
     servers.push(started);
     return started;
   };
   const enter = async (access: NatsAccess): Promise<BlockConnection> => {
-    const connection = await connectBlocks({ ...access, name: "test", logger: silentLogger });
+    const connection = new BlockConnection({
+      ...access,
+      staysConnected: true,
+      name: "test",
+      logger: silentLogger,
+    });
     opened.push(connection);
     return connection;
   };
@@ -74,18 +84,20 @@ describe("a NATS connection", () => {
   });
 
   it("is refused with an expired login, or one from another cluster secret", async () => {
-    const { url } = await server(await natsServerConfig(config));
+    const { url } = await server(await configOf());
     const expired = () => account.clientLogin("ann", Date.now() - 5000);
     const foreign = () =>
-      new NatsAccount(createSecretKey(randomBytes(32)), clusterName).workerLogin("w");
-    for (const login of [expired, foreign]) await isRefused(secure([url], login), /authoriz/i);
+      new NatsAccount(createSecretKey(randomBytes(32)), { clusterName, server: "one" }).workerLogin(
+        "w",
+      );
+    for (const login of [expired, foreign]) await isRefused(secure(url, login), /authoriz/i);
   });
 
   it("gets a new login after expiry, but not after a restart of the server", async () => {
-    const nats = await server(await natsServerConfig(config));
+    const nats = await server(await configOf());
     let logins = 0;
     const login = () => account.clientLogin("ann", Date.now() + (++logins > 1 ? 600_000 : 1200));
-    const connection = await enter(secure([nats.url], login));
+    const connection = await enter(secure(nats.url, login));
     await eventually("the second login", () => logins === 2 && connection.connected);
     await nats.kill();
     await eventually("the disconnect", () => !connection.connected);
@@ -94,11 +106,68 @@ describe("a NATS connection", () => {
     assert.equal(logins, 2);
   });
 
+  it("needs no master to return to a server after an idle time, and reuses no subject", async () => {
+    const { url } = await server(await configOf());
+    let logins = 0;
+    const login = () =>
+      ++logins === 1
+        ? account.clientLogin("ann", Date.now() + 600_000)
+        : Promise.reject(new Error("no master responds"));
+    const { security } = secure(url, login);
+    const pool = poolOf(() => ({ url, name: "one" }), { security, idleMs: 50 });
+    opened.push(pool);
+    const handler = { message: () => {}, noResponders: () => {}, disconnected: () => {} };
+    const subjects = new Set<string>();
+    for (let round = 0; round < 3; round++) {
+      const inbox = (await pool.connect(1 as WorkerId, 30_000)).openInbox("weir.weir.r", handler);
+      subjects.add(inbox.subject);
+      inbox.close();
+      await eventually("the idle connection to close", () => pool.size === 0);
+    }
+    assert.equal(subjects.size, 3);
+  });
+
+  it("is refused with any login that was issued for another server", async () => {
+    const { url } = await server(await configOf("two", "worker"));
+    const loginsAt = (name: string) => [
+      () => accountOf(name).clientLogin("ann", Date.now() + 600_000),
+      () => accountOf(name).workerLogin("w"),
+    ];
+    for (const login of loginsAt("one")) await isRefused(secure(url, login, "two"), /authoriz/i);
+    for (const login of loginsAt("two"))
+      await (await enter(secure(url, login, "two"))).ready(10_000);
+  });
+
   it("rejects a server whose certificate has another role", async () => {
-    const { url } = await server(
-      (await natsServerConfig(config)).replaceAll("nats.pem", "mount.pem"),
-    );
-    await isRefused(secure([url]), /not that of a nats/);
+    for (const role of ["mount", "gateway"] as const) {
+      await isRefused(
+        secure((await server(await configOf("one", role))).url),
+        /not that of a worker/,
+      );
+    }
+  });
+
+  it("shows no login to a NATS server whose certificate has another name", async () => {
+    const { url } = await server(await configOf("two"));
+    const login = () => accountOf("two").clientLogin("ann", Date.now() + 600_000);
+    await isRefused(secure(url, login, "two"), /not that of .* server "two"/);
+  });
+
+  it("cannot receive requests or send replies with a client's login", async () => {
+    const { url } = await server(await configOf());
+    const { server: one, security } = secure(url);
+    const login = await account.clientLogin("peer", Date.now() + 600_000);
+    const nats = await connect(natsOptions(one, security!.credentials, login));
+    opened.push(nats);
+    const statuses = nats.status()[Symbol.asyncIterator]();
+    for (const attempt of [
+      () => nats.subscribe("weir.weir.w.1.>", { callback: () => undefined }),
+      () => nats.publish(`weir.weir.r.${login.connectionId}.1`),
+    ]) {
+      attempt();
+      const status = (await statuses.next()).value as { error?: Error };
+      assert.match(String(status.error), /Permissions Violation/);
+    }
   });
 
   for (const info of ["{}", '{"tls_available":1}', '{"tls_required":true}\r\nPONG']) {
@@ -111,71 +180,8 @@ describe("a NATS connection", () => {
       opened.push({ close: async () => void forger.close() });
       await once(forger, "listening");
       const { port } = forger.address() as AddressInfo;
-      await isRefused(secure([`nats://127.0.0.1:${port}`]), /weir cert nats-config/);
+      await isRefused(secure(`nats://127.0.0.1:${port}`), /weir cert nats-config/);
       assert.equal(receivedBytes, 0);
     });
   }
-
-  it("is accepted as a route only with a certificate of the nats role", async () => {
-    const [port] = (await freePorts(1)) as [number];
-    const listen = `127.0.0.1:${port}`;
-    await server(await natsServerConfig(config, { cluster: { listen, routes: [] } }));
-    for (const role of certificateRoles) {
-      const options = clientTlsOptions(new Credentials(config, role), "nats");
-      const socket = tls.connect({ host: "127.0.0.1", port, ...options });
-      const hello = { name: role, cluster: clusterName, user: "weir://weir/nats/nats" };
-      socket.write(`CONNECT ${JSON.stringify(hello)}\r\nPING\r\n`);
-      let answer = "";
-      for await (const bytes of socket) {
-        answer += String(bytes);
-        if (/^(PONG|-ERR.*)\r/m.test(answer)) break;
-      }
-      assert.match(answer, role === "nats" ? /^PONG/m : /Authorization Violation/);
-    }
-  });
-
-  it("fails over when one of three servers dies", async () => {
-    const routes = (await freePorts(3)).map((port) => `127.0.0.1:${port}`);
-    const cluster = await Promise.all(
-      routes.map(async (listen) =>
-        server(await natsServerConfig(config, { cluster: { listen, routes } })),
-      ),
-    );
-    const [first, second, third] = cluster as [TestNatsServer, TestNatsServer, TestNatsServer];
-    const worker = 1 as WorkerId;
-    const blockFile = { inode: 1 as InodeId, writeId: 1 as WriteId };
-    const bytes = randomBytes(3_000_000);
-    const service = new MemoryBlockService();
-    service.put(blockFile, bytes);
-    const own = await enter(secure([second.url, third.url], () => account.workerLogin("w")));
-    const options = { clusterName, logger: silentLogger, deadlineMs: 2000 };
-    opened.push(serveBlocks(own, { ...options, worker, service }));
-    const reader = await enter(secure([first.url, third.url]));
-    const client = createBlockClient(reader, options);
-    const signal = AbortSignal.timeout(30_000);
-    const of = { blockFile, blockIndex: 0, blockLength: bytes.length, cache: false };
-    const readAll = async (): Promise<Buffer> => {
-      const parts: Uint8Array[] = [];
-      for (let at = 0; at < bytes.length; ) {
-        try {
-          const rest = { ...of, offset: at, length: bytes.length - at };
-          for await (const chunk of client.read(worker, rest, { signal })) {
-            parts.push(chunk);
-            at += chunk.length;
-          }
-        } catch (error) {
-          // If the worker misses the server's failure, the stream times out and the reader resumes
-          // at its offset.
-          if (!hasCode(error, "Unavailable")) throw error;
-        }
-      }
-      return Buffer.concat(parts);
-    };
-    assert.ok((await readAll()).equals(bytes));
-    await first.kill();
-    assert.ok((await readAll()).equals(bytes));
-    await first.start();
-    await second.kill();
-    assert.ok((await readAll()).equals(bytes));
-  });
 });

@@ -2,17 +2,17 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, createServer, type Server, type Socket } from "node:net";
+import { setImmediate } from "node:timers/promises";
 import type { NatsConnection } from "nats";
-import { connectBlocks } from "../../../src/blocks/nats-connection/connection.ts";
-import { connectInBulk, publishInPlace } from "../../../src/blocks/nats-connection/transport.ts";
+import { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
+import { messageBuffer, recycle } from "../../../src/blocks/nats-connection/message-buffers.ts";
+import { connectInBulk } from "../../../src/blocks/nats-connection/transport.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { startNatsServer, type TestNatsServer } from "../../support/servers/nats-server.ts";
 
 describe("the NATS transport", () => {
   let server: TestNatsServer;
   let nats: NatsConnection | undefined;
-  const publish = (body: Uint8Array, reply?: string) =>
-    new Promise<void>((resolve) => publishInPlace(nats!, { subject: "a", reply, body }, resolve));
 
   beforeEach(async () => {
     server = await startNatsServer();
@@ -22,14 +22,11 @@ describe("the NATS transport", () => {
     await nats?.close();
   });
 
-  it("preserves message order and replies across both ways of publishing", async () => {
+  it("preserves message order and replies for messages of any size", async () => {
     nats = await connectInBulk({ servers: server.url, reconnect: false });
     const bodies = [10, 500_000, 0, 70_000, 3].map((length) => randomBytes(length));
     const subscription = nats.subscribe("a", { max: bodies.length });
-    for (const [i, body] of bodies.entries()) {
-      if (i % 2 === 0) nats.publish("a", body, { reply: `r${i}` });
-      else void publish(body, `r${i}`);
-    }
+    for (const [i, body] of bodies.entries()) nats.publish("a", body, { reply: `r${i}` });
     const got: [string | undefined, Buffer][] = [];
     for await (const { reply, data } of subscription) got.push([reply, Buffer.from(data)]);
     assert.deepEqual(
@@ -44,10 +41,44 @@ describe("the NATS transport", () => {
     server.pause();
     const body = Buffer.alloc(500_000);
     // This is more than both socket buffers can hold.
-    await Promise.all(Array.from({ length: 200 }, () => publish(body)));
+    for (let i = 0; i < 200; i++) nats.publish("a", body);
     await nats.closed();
-    await publish(body);
   });
+
+  it("receives a large message into a buffer of the transport's own", async () => {
+    nats = await connectInBulk({ servers: server.url, reconnect: false });
+    const subscription = nats.subscribe("a", { max: 1 });
+    nats.publish("a", Buffer.alloc(500_000));
+    for await (const { data } of subscription) {
+      recycle(data);
+      assert.equal(messageBuffer(data.buffer.byteLength).buffer, data.buffer);
+    }
+  });
+
+  for (const chunkBytes of [10_000, 500_000]) {
+    it(`holds back chunks of ${chunkBytes} bytes while 8 MiB are unconfirmed`, async () => {
+      const options = { server: { url: server.url, name: "test" }, name: "test" };
+      const connection = new BlockConnection({ ...options, logger: silentLogger });
+      await connection.ready(5000);
+      const header = { kind: "chunk", offset: 0, crc: 0, last: false } as const;
+      const payload = Buffer.alloc(chunkBytes);
+      let sentBytes = 0;
+      server.pause();
+      const sending = (async () => {
+        for (; sentBytes < 20 * 2 ** 20; sentBytes += chunkBytes) {
+          await connection.sendChunk("a", header, payload);
+        }
+      })();
+      try {
+        await setImmediate();
+        assert.equal(Math.round(sentBytes / 2 ** 20), 8);
+        server.resume();
+        await sending;
+      } finally {
+        await connection.close();
+      }
+    });
+  }
 });
 
 describe("a NATS connection attempt", () => {
@@ -73,7 +104,11 @@ describe("a NATS connection attempt", () => {
         else socket.write("PONG\r\n");
       });
     });
-    const connection = await connectBlocks({ urls: [url], name: "test", logger: silentLogger });
+    const connection = new BlockConnection({
+      server: { url, name: "test" },
+      name: "test",
+      logger: silentLogger,
+    });
     await connection.ready(5000);
     await connection.close();
     assert.equal(connections, 2);

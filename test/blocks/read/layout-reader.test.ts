@@ -56,12 +56,14 @@ async function read(
   range: { offset: number; length: number },
   client: BlockClient,
   anyWorker: WorkerId[] = [],
+  near: WorkerId[] = [],
 ): Promise<Buffer> {
   const parts: Uint8Array[] = [];
   const signal = new AbortController().signal;
   for await (const part of readLayout(layout, range, {
     client,
     anyWorker: () => anyWorker,
+    isNear: (worker) => near.includes(worker),
     signal,
   })) {
     parts.push(Buffer.from(part));
@@ -136,6 +138,19 @@ describe("the layout reader", () => {
       ),
     );
     assert.ok(asked.some(({ worker, ufs }) => worker === w(7) && ufs));
+  });
+
+  it("asks a holder on its own machine before the owner of data that is in the UFS", async () => {
+    const askedWith = async (holders: number[], near: number[], broken = {}) => {
+      const { client, asked } = fakeClient(broken);
+      const layout = layoutOf(100, holders.map(w), [], true);
+      await read(layout, { offset: 0, length: 100 }, client, [w(7)], near.map(w));
+      return asked.map(({ worker, ufs }) => `${worker}${ufs ? " may load" : ""}`);
+    };
+    assert.deepEqual(await askedWith([1, 2], [2]), ["2"]);
+    assert.deepEqual(await askedWith([1, 2], [2], { 2: 0 }), ["2", "7 may load"]);
+    assert.deepEqual(await askedWith([1, 2], [3]), ["7 may load"]);
+    assert.deepEqual(await askedWith([1, 7], [1, 7]), ["7 may load"]);
   });
 
   it("passes on a denial by the UFS after it has tried every worker", async () => {

@@ -1,12 +1,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import {
-  parseDuration,
-  parseMode,
-  parseNumber,
-  parseSize,
-  spanText,
-} from "../../../src/cli/format/units.ts";
+import { parseDuration, parseMode, parseNumber, parseSize } from "../../../src/cli/format/units.ts";
+import { spanText } from "../../../src/lib/units.ts";
 
 describe("numeric arguments", () => {
   it("are parsed with their units", () => {

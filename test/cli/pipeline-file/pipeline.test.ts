@@ -49,9 +49,16 @@ jobs:
       ],
     );
     assert.deepEqual(jobs[0]!.job, {
-      ...{ argv: ['split -n l/2 "$WEIR_IN_0"'], shell: true, directory: "parts" },
-      ...{ environment: { LC_ALL: "C", N: "2" }, timeoutMs: 120_000, captureStdout: false },
-      ...{ deterministic: false, attempts: 5, cpuMillis: 1500, memoryBytes: 2 ** 31 },
+      argv: ['split -n l/2 "$WEIR_IN_0"'],
+      shell: true,
+      directory: "parts",
+      environment: { LC_ALL: "C", N: "2" },
+      timeoutMs: 120_000,
+      captureStdout: false,
+      deterministic: false,
+      attempts: 5,
+      cpuMillis: 1500,
+      memoryBytes: 2 ** 31,
       checkpoint: undefined,
       labels: { job: "split", of: "logs" },
     });

@@ -150,9 +150,9 @@ describe("the port check", () => {
       const free = await autoPorts(3);
       await requireFree(free);
       await assert.rejects(
-        requireFree({ ...free, nats: port }),
+        requireFree({ ...free, masters: [{ rpc: port, raft: free.masters[0]!.raft }] }),
         new RegExp(
-          `Cannot start nats-server: port ${String(port)} is taken by .*process ${String(process.pid)}.*--ports auto`,
+          `Cannot start master-1: port ${String(port)} is taken by .*process ${String(process.pid)}.*--ports auto`,
         ),
       );
     } finally {
@@ -265,6 +265,11 @@ describe("a supervised process", () => {
   it("is not ready until its readiness line is complete", () => {
     assert.equal(parseReadiness('READY {"por', /^READY (\{.*\})$/m), undefined);
     assert.deepEqual(parseReadiness("[1] Server is ready", /Server is ready/), { port: undefined });
+  });
+
+  it("reports the addresses in its readiness line", () => {
+    const report = { port: 1, url: "https://host:1", s3Url: "https://host:2" };
+    assert.deepEqual(parseReadiness(`READY ${JSON.stringify(report)}`, /^READY (.*)$/), report);
   });
 });
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { Output } from "../../../src/cli/format/output.ts";
 import { failedRecord, stepText, summaryText } from "../../../src/cli/tour/report.ts";
-import { StepFailure } from "../../../src/cli/tour/run.ts";
+import { StepFailure } from "../../../src/cli/tour/step.ts";
 
 const plain: Output = { json: false, colour: false, write: () => undefined };
 
@@ -12,17 +12,14 @@ describe("the tour's output", () => {
     const record = { ...step, passed: true, figures: ["4,367 files", "no difference"] };
     assert.equal(
       stepText(record, plain),
-      " 2 ✓ A real tree, read back         8.42 s  4,367 files · no difference\n",
+      " 2 ✓ A real tree, read back             8.42 s\n     4,367 files\n     no difference\n",
     );
   });
 
   it("shows the expected value, actual value and log of a failed step", () => {
-    const text = stepText(
-      failedRecord(step, new StepFailure("a", "b", "/logs/x.log"), "/logs"),
-      plain,
-    );
+    const text = stepText(failedRecord(step, new StepFailure("a", "b"), "/logs"), plain);
     assert.match(text, /^ 2 ✗ A real tree, read back/);
-    assert.match(text, /\n {5}expected {2}a\n {5}got {7}b\n {5}log {7}\/logs\/x\.log\n$/);
+    assert.match(text, /\n {5}expected {2}a\n {5}got {7}b\n {5}log {7}\/logs\n$/);
   });
 
   it("shows any other error that a step throws", () => {
@@ -41,12 +38,12 @@ describe("the tour's output", () => {
     );
     assert.match(
       failed,
-      /^ 3 ✗ Summary .* 1 passed, 1 failed: Leader killed · logs \/logs · left out: the mount\n$/,
+      /^ 3 ✗ Summary .*\n {5}1 passed, 1 failed: Leader killed\n {5}logs \/logs\n {5}left out: the mount\n$/,
     );
     const gone = summaryText([good], { ...about, once: true }, plain);
-    assert.match(gone, /all 1 steps passed · logs and state are removed\n$/);
+    assert.match(gone, /all 1 steps passed\n {5}logs and state are removed\n$/);
     const passed = summaryText([good], { ...about, once: false }, plain);
-    assert.match(passed, /^ 3 ✓ Summary .* all 1 steps passed/);
+    assert.match(passed, /^ 3 ✓ Summary .*\n {5}all 1 steps passed/);
     assert.match(passed, /npx weir status/);
   });
 });

@@ -46,7 +46,7 @@ describe("the commit queue", () => {
     ["a fast stream within 100 ms", 40, 50, 2],
     ["a slow stream as one batch within 750 ms", 1, 50, 15],
   ] as const) {
-    it(`sends ${claim} with writeback`, async () => {
+    it(`sends ${claim} with deferCommits`, async () => {
       const { sizes, step } = queueOf({ isOrdered: true });
       for (let i = 0; i < steps; i++) await step(count, gapMs);
       assert.deepEqual(sizes, [count * steps]);

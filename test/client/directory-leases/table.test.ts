@@ -68,6 +68,17 @@ describe("the lease table", () => {
     assert.ok(isTrusted());
   });
 
+  it("releases all older leases after a user recall, even one whose grant is late", async () => {
+    const [late, newer] = [9, 10] as [InodeId, InodeId];
+    grant(1);
+    grant(6, { directory: newer });
+    table.onRecall({ ...recallOf(5), directory: other, user: 0 });
+    grant(2, { directory: late });
+    assert.deepEqual([directory, late, newer].map(isTrusted), [false, false, true]);
+    await pass(0);
+    assert.deepEqual(sent.flat(), [recallOf(1), { ...recallOf(2), directory: late }]);
+  });
+
   it("never extends the sync interval", () => {
     grant(1, { freshForMs: 500, createsForMs: 200 });
     assert.ok(table.promise(directory, 1000) <= 500);

@@ -68,7 +68,8 @@ describe("an open file", () => {
     const synced: number[] = [];
     let status = { inode, size: 9, version: 3, persistence: "none" } as FileStatus;
     const host = {
-      ...{ reads: {}, writes: { synced: lru<InodeId, number>(100) } },
+      reads: {},
+      writes: { synced: lru<InodeId, number>(100) },
       freshStatus: async () => status,
       syncDirtyData: async () => {
         synced.push(status.version);

@@ -49,7 +49,7 @@ describe("the lineage client", () => {
       return { path: input, inode, version };
     });
     const record = { kind: "recordLineage", inputs, outputs, job, uid: 0, gid: 0 } as const;
-    const lineage = machine.done(record).id as LineageId;
+    const lineage = machine.done(record).lineage!;
     const worker = machine.worker("w");
     const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
     const { id: inode } = machine.at(path);

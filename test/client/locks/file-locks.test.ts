@@ -30,7 +30,15 @@ function clientOf(masters: MasterConnection, clientName: string) {
   const config = loadConfig({ flags: { "client.writeType": "MUST_CACHE" } });
   const session = new Session({ ...common, masters, clientName, operationTimeoutMs: 5000 });
   const cache = new MetadataCache(systemClock);
-  const files = new InodeClient({ ...common, masters, session, cache, blocks, config });
+  const files = new InodeClient({
+    caller: "superuser",
+    ...common,
+    masters,
+    session,
+    cache,
+    blocks,
+    config,
+  });
   files.onLive(true);
   return { session, files };
 }

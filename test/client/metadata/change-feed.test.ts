@@ -1,216 +1,284 @@
-/** Tests the change feed with in-memory connections and a manual clock. */
+/** Tests the change feed against the masters' feed, with in-memory links and a manual clock. */
 import assert from "node:assert/strict";
-import { ChangeFeed } from "../../../src/client/metadata/change-feed.ts";
+import { ChangeFeed, type ChangeListener } from "../../../src/client/metadata/change-feed.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
-import type { InodeId } from "../../../src/lib/ids.ts";
-import { silentLogger } from "../../../src/lib/logger.ts";
-import type { RpcClient } from "../../../src/rpc/tcp/client.ts";
+import { Watches } from "../../../src/client/metadata/watches.ts";
+import { seededRandom } from "../../../src/lib/clock.ts";
+import type { InodeId, SessionId } from "../../../src/lib/ids.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import {
+  ChangeFeed as MasterFeed,
+  type Subscription,
+} from "../../../src/master/reads/change-feed.ts";
+import { ReaderChoice } from "../../../src/rpc/leader-discovery/reader-choice.ts";
+import {
+  directoryTopic,
+  inodeTopic,
+  type TopicChanges,
+} from "../../../src/rpc/protocol/master/feed.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import type { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
 const inode = 7 as InodeId;
-const status = (version: number) => ({ inode, size: version, version }) as FileStatus;
+const directory = 3 as InodeId;
+const status = (version: number) => ({ inode, kind: "file", nlink: 1, version }) as FileStatus;
 type Feeding = Pick<RpcClient, "address" | "call" | "stream">;
+type Limits = { signal: AbortSignal };
 
-/** A fake master whose connection can stop responding without closing. */
+let index = 10;
+
+/** A master whose connections can stop responding without closing. */
 class Master implements Feeding {
-  readonly address: string;
+  readonly address = "master";
+  readonly feed = new MasterFeed({ get: () => undefined, read: () => undefined }, index);
   /** The connection delivers nothing. */
   isCut = false;
   /** Backpressure: changes queue on the master because the client has not consumed earlier ones. */
   isFull = false;
   /** The master responds, but no quorum confirms its reads. */
   isAlone = false;
-  /** The start index of each subscription. */
-  readonly subscribed: number[] = [];
+  refusesTopics = false;
+  subscribed = 0;
   asked = 0;
-  appliedIndex = 10;
-  feedIndex = 10;
-  #items: object[] = [];
-  #wake: () => void = () => undefined;
+  readonly #subscriptions = new Map<number, Subscription>();
 
-  constructor(address: string) {
-    this.address = address;
-  }
-
-  /** Commits a change. */
-  change(): void {
-    this.feedIndex = ++this.appliedIndex;
-    this.#items.push({ kind: "change", index: this.appliedIndex, inodes: [inode] });
-    if (!this.isCut) this.#wake();
-  }
-
-  mend(): void {
-    this.isCut = false;
-    this.isFull = false;
-    this.#wake();
-  }
-
-  call = ((_method: unknown, _request: unknown, { signal }: { signal: AbortSignal }) => {
+  call = (async (_: unknown, request: { id?: number } & TopicChanges, { signal }: Limits) => {
     this.asked++;
-    if (this.isAlone) return Promise.reject(new Error("no majority"));
-    const { appliedIndex, feedIndex } = this;
-    if (!this.isCut) return Promise.resolve({ appliedIndex, feedIndex });
-    return new Promise((_resolve, reject) => {
-      signal.addEventListener("abort", () => reject(new Error("cancelled")));
-    });
+    if (this.isCut) await new Promise((resolve) => signal.addEventListener("abort", resolve));
+    if (this.isAlone || signal.aborted) throw new Error("no response");
+    if (request.id === undefined) return {};
+    return this.feed.confirm(this.#subscriptions.get(request.id)!, request, index);
   }) as unknown as Feeding["call"];
 
-  stream = async function* (
-    this: Master,
-    _method: unknown,
-    { after }: { after: number },
-    { signal }: { signal: AbortSignal },
-  ) {
-    this.subscribed.push(after);
-    signal.addEventListener("abort", () => this.#wake());
-    while (!signal.aborted) {
-      while (!this.isCut && !this.isFull && this.#items.length > 0) yield this.#items.shift();
-      await new Promise<void>((resolve) => {
-        this.#wake = resolve;
-      });
+  stream = async function* (this: Master, _: unknown, { id }: { id: number }, { signal }: Limits) {
+    this.subscribed++;
+    const subscriber = { user: 0, mayWatch: () => !this.refusesTopics, isHidden: () => false };
+    const subscription = this.feed.subscribe(subscriber, signal);
+    this.#subscriptions.set(id, subscription);
+    for await (const item of this.feed.itemsOf(subscription)) {
+      while ((this.isCut || this.isFull) && !signal.aborted) await turn();
+      yield item;
     }
-    throw new Error("cancelled");
   } as unknown as Feeding["stream"];
 }
 
 describe("the change feed of a client", () => {
   let clock: ManualClock;
   let masters: Master[];
+  let first: Master;
   let cache: MetadataCache;
-  let feed: ChangeFeed;
+  let watches: Watches;
+  let feeds: ChangeFeed[];
 
   beforeEach(async () => {
     clock = new ManualClock();
-    masters = [new Master("a"), new Master("b")];
-    cache = new MetadataCache(clock);
-    feed = new ChangeFeed({ masters, listener: cache, clock, logger: silentLogger });
+    masters = [(first = new Master()), new Master(), new Master()];
+    watches = new Watches(clock);
+    cache = new MetadataCache(clock, 100, watches);
+    feeds = [new ChangeFeed({ masters, watches, listener: cache, clock, logger })];
     await turn();
   });
-  afterEach(async () => {
-    for (const master of masters) master.mend();
-    await feed.close();
-  });
+  afterEach(() => Promise.all(feeds.map((feed) => feed.close())));
 
-  /** Advances the clock in steps much shorter than any timer. */
-  async function pass(ms: number): Promise<void> {
-    for (let passed = 0; passed < ms; passed += 50) {
-      clock.advance(50);
+  async function pass(ms: number, stepMs = 25): Promise<void> {
+    for (let passed = 0; passed < ms; passed += stepMs) {
+      clock.advance(stepMs);
       await turn();
     }
   }
 
-  const at = (index: number) => ({ index, requestedAtMs: clock.monotonicMs() });
-  const put = () => cache.putStatus(status(1), at(masters[0]!.appliedIndex));
+  function change(changes: object = { inodes: [inode] }): Promise<unknown> {
+    index++;
+    for (const { feed } of masters)
+      feed.publish(index, { size: 1, inodes: [], links: [], ...changes });
+    return turn().then(turn);
+  }
+
+  const now = () => ({ index, requestedAtMs: clock.monotonicMs() });
+  const put = () => cache.putStatus(status(1), now());
+  const isCached = () => cache.status(inode) !== undefined;
 
   it("keeps the cache valid as long as the feed is confirmed", async () => {
     put();
     for (let seconds = 0; seconds < 8; seconds++) {
       await pass(1000);
-      assert.equal(cache.status(inode)?.version, 1, `after ${seconds} s`);
+      await change({ inodes: [inode + 1] });
+      assert(isCached(), `after ${seconds} s`);
     }
-    masters[0]!.change();
-    await turn();
-    assert.equal(cache.status(inode), undefined);
-    assert.deepEqual(masters[0]!.subscribed, [10]);
+    await change();
+    assert(!isCached());
+    assert.equal(first.subscribed, 1);
   });
 
-  it("bounds staleness to one second whenever a master stops", async () => {
-    for (const afterMs of [0, 50, 150, 250, 300, 350, 1000]) {
-      await pass(3000);
-      const [master] = masters.filter(({ isCut }) => !isCut);
-      put();
-      await pass(1500 + afterMs);
-      assert.equal(cache.status(inode)?.version, 1);
-      for (const each of masters) each.isCut = true;
-      master!.change();
-      const cutMs = clock.monotonicMs();
-      while (cache.status(inode) !== undefined) await pass(50);
-      assert(clock.monotonicMs() - cutMs <= 1000, `${clock.monotonicMs() - cutMs} ms`);
-      // This holds even if the client was so slow that no feed timer has fired.
-      for (const each of masters) each.mend();
-      await pass(3000);
+  it("misses no change between a read and the start of its watch", async () => {
+    const read = now();
+    await change();
+    cache.putStatus(status(1), read);
+    await pass(300);
+    assert(!isCached());
+  });
+
+  it("does not trust a watch for a response that is older", async () => {
+    const read = now();
+    await change({ links: [[directory, inode]] });
+    cache.putName(directory, "other", (inode + 1) as InodeId, now());
+    await pass(300);
+    cache.putName(directory, "f", inode, read);
+    await pass(700);
+    assert.deepEqual([cache.name(directory, "f"), cache.name(directory, "other")], [undefined, 8]);
+  });
+
+  it("watches a directory's files with one topic, until they leave it", async () => {
+    cache.putName(directory, "f", inode, now());
+    put();
+    await pass(2000);
+    assert.deepEqual([isCached(), first.feed.topicCount], [true, 1]);
+    // A status from after the move overtakes the notification.
+    cache.putStatus(status(2), { ...now(), index: index + 1 });
+    await change({ links: [[directory, inode]] });
+    assert(!isCached());
+    await pass(16_000, 100);
+    assert.equal(first.feed.topicCount, 0);
+  });
+
+  it("keeps an entry for only a second if its topic is refused", async () => {
+    first.refusesTopics = true;
+    cache.putName(directory, "f", inode, now());
+    await pass(975);
+    assert.equal(cache.name(directory, "f"), inode);
+    await pass(25);
+    assert.equal(cache.name(directory, "f"), undefined);
+  });
+
+  it("does not trust a retried directory for a file that may have left it", async () => {
+    watches.isNeeded = () => true;
+    first.refusesTopics = true;
+    cache.putName(directory, "f", inode, now());
+    await pass(3800);
+    await change({ links: [[directory, inode]] });
+    put();
+    first.refusesTopics = false;
+    await pass(1500);
+    assert.deepEqual([first.feed.topicCount, isCached()], [1, false]);
+  });
+
+  it("watches an opened file only while it is open or cached", async () => {
+    const ids = [11, 12, 13, 14] as InodeId[];
+    const [brief, open, cached, cachedLater] = ids.map((id) => ({ ...status(1), inode: id }));
+    const opened = new Set([inodeTopic(open!.inode)]);
+    watches.isNeeded = (topic) => opened.has(topic);
+    cache.putStatus(cached!, now());
+    for (const each of [brief!, open!, cached!, cachedLater!]) cache.watchOpened(each, index);
+    cache.putStatus(cachedLater!, now());
+    await pass(325);
+    assert.equal(first.feed.topicCount, 3);
+    opened.clear();
+    await pass(5000);
+    assert.equal(first.feed.topicCount, 2);
+    assert(cache.status(cached!.inode) && cache.status(cachedLater!.inode));
+  });
+
+  it("takes no topics of the dropped cache to the next master", async () => {
+    watches.isNeeded = (topic) => topic === directoryTopic(directory);
+    watches.add(directoryTopic(directory), index);
+    watches.setSession((index * 1024) as SessionId);
+    put();
+    await pass(500);
+    first.isCut = true;
+    await pass(2000);
+    assert.deepEqual([masters[1]!.feed.topicCount, isCached()], [2, false]);
+    put();
+    await pass(2000);
+    assert(isCached());
+  });
+
+  for (const fault of ["isCut", "isFull", "isAlone"] as const) {
+    for (const afterMs of [0, 150, 275]) {
+      it(`bounds staleness to one second if its master ${fault} after ${afterMs} ms`, async () => {
+        put();
+        await pass(1500 + afterMs);
+        assert(isCached());
+        for (const master of masters) master[fault] = true;
+        if (fault !== "isAlone") await change();
+        await pass(1000);
+        assert(!isCached());
+      });
     }
+  }
+
+  it("bounds staleness even if the client was so slow that no timer has fired", async () => {
     put();
     await pass(1500);
-    assert.equal(cache.status(inode)?.version, 1);
     clock.advance(1000);
-    assert.equal(cache.status(inode), undefined);
+    assert(!isCached());
   });
 
-  it("bounds staleness to one second when the master is partitioned from its peers", async () => {
-    put();
-    await pass(2000);
-    masters[0]!.isAlone = true;
-    await pass(1000);
-    assert.equal(cache.status(inode), undefined);
-  });
-
-  it("switches masters after a second of silence, resuming at the new one's applied index", async () => {
-    await pass(500);
-    masters[0]!.change();
-    await turn();
-    masters[0]!.isCut = true;
-    masters[1]!.appliedIndex = 12;
-    await pass(1300);
-    assert.deepEqual(masters[1]!.subscribed, [12]);
-    cache.putStatus(status(2), at(12));
-    await pass(2000);
-    assert.equal(cache.status(inode)?.version, 2);
-    masters[1]!.change();
-    await turn();
-    assert.equal(cache.status(inode), undefined);
-  });
-
-  it("recovers from a failed request", async () => {
+  it("stays with its master after a failed request", async () => {
     put();
     await pass(1000);
-    masters[0]!.isAlone = true;
+    first.isAlone = true;
     await pass(400);
-    masters[0]!.isAlone = false;
-    await pass(400);
-    assert.equal(cache.status(inode)?.version, 1);
-    await pass(1000);
-    assert.deepEqual(masters[0]!.subscribed, [10], "the feed was not left");
-    assert.deepEqual(masters[1]!.subscribed, []);
+    first.isAlone = false;
+    await pass(1400);
+    assert.deepEqual([isCached(), masters[1]!.subscribed], [true, 0]);
   });
 
-  it("does not accept a confirmation that overtook a change", async () => {
+  /** Starts a feed whose listener records recalls and gaps. */
+  function listen(order = masters, own = new Watches(clock)) {
+    const heard: string[] = [];
+    const listener: ChangeListener = {
+      onLive: () => undefined,
+      onConfirmed: () => undefined,
+      onGap: () => heard.push("gap"),
+      onChange: ({ leaseRecalls = [] }) => heard.push(...leaseRecalls.map(() => "recall")),
+    };
+    feeds.push(new ChangeFeed({ masters: order, watches: own, listener, clock, logger }));
+    return heard;
+  }
+
+  for (const expected of ["recall", "gap"]) {
+    it(`gets a ${expected} from the next master for a recall that was lost`, async () => {
+      const [own, session] = [new Watches(clock), (index * 1024) as SessionId];
+      own.setSession(session);
+      const heard = listen(masters, own);
+      await pass(500);
+      first.isCut = true;
+      await change({ leaseRecalls: [{ session }] });
+      if (expected === "gap") masters[1]!.feed.reset(index);
+      await pass(1600);
+      assert.deepEqual(heard, [expected]);
+    });
+  }
+
+  it("confirms three times a second, and every two seconds while idle", async () => {
+    await pass(2990, 10);
+    assert.equal(first.asked, 10);
+    await pass(30_000);
+    first.asked = 0;
+    await pass(10_000);
+    assert.equal(first.asked, 5);
     put();
-    await pass(2000);
-    const [master] = masters;
-    master!.isFull = true;
-    master!.change();
-    const changedMs = clock.monotonicMs();
-    while (cache.status(inode) !== undefined) await pass(50);
-    assert(clock.monotonicMs() - changedMs <= 1000, `${clock.monotonicMs() - changedMs} ms`);
+    await pass(1500);
+    assert(isCached());
   });
 
-  it("is confirmed as of a response once it has delivered all changes in that response", async () => {
-    await pass(1000);
-    const [master] = masters;
-    master!.isFull = true;
-    master!.change();
-    await pass(600);
-    cache.putStatus(status(2), at(11));
-    master!.mend();
-    await turn();
-    await pass(2500);
-    assert.equal(cache.status(inode)?.version, 2);
-    assert.deepEqual(master!.subscribed, [10], "the feed was not left");
-  });
-
-  it("does not wait for log entries that produce no feed event", async () => {
-    const [master] = masters;
-    put();
-    master!.appliedIndex++;
-    await pass(3000);
-    assert.equal(cache.status(inode)?.version, 1);
-    assert.deepEqual(master!.subscribed, [10]);
-  });
-
-  it("requests confirmation about three times per second", async () => {
-    await pass(3000);
-    assert(masters[0]!.asked >= 8 && masters[0]!.asked <= 12, String(masters[0]!.asked));
+  it("spreads 300 clients over the masters, also after one has failed and returned", async () => {
+    await feeds.pop()!.close();
+    const [random, seeded] = [Math.random, seededRandom(1)];
+    Math.random = () => seeded.below(2 ** 20);
+    const orders = Array.from({ length: 300 }, () => new ReaderChoice(3, clock).order);
+    Math.random = random;
+    for (const order of orders) listen(order.map((place) => masters[place]!));
+    const counts = () => masters.map(({ feed }) => feed.subscriptionCount);
+    await pass(500, 250);
+    const before = counts();
+    assert(Math.max(...before) <= 0.45 * 300, before.join());
+    first.isAlone = true;
+    await pass(3000, 250);
+    assert(counts()[0] === 0 && Math.max(...counts()) <= 0.6 * 300, counts().join());
+    first.isAlone = false;
+    await pass(11_000, 250);
+    assert.deepEqual(counts(), before);
   });
 });

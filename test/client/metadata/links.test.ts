@@ -17,7 +17,9 @@ describe("symbolic links in the paths of a client", () => {
     });
     const here = { ...masters[0]!, host: "127.0.0.1", rpcPort: master.port };
     client = await WeirClient.connect({
-      ...{ config: { ...config, masters: [here] }, logger: silentLogger, name: "test" },
+      config: { ...config, masters: [here] },
+      logger: silentLogger,
+      name: "test",
       caller: { uid: 0, gid: 0, groups: [] },
     });
     await client.mkdir("/data/2026-12", { parents: true });

@@ -15,7 +15,9 @@ describe("a file whose status is cached without the name that it loses", () => {
     const { masters, ...config } = loadConfig({ flags: { "security.insecure": true } });
     const here = { ...masters[0]!, host: "127.0.0.1", rpcPort: master.port };
     client = await WeirClient.connect({
-      ...{ config: { ...config, masters: [here] }, logger: silentLogger, name: "test" },
+      config: { ...config, masters: [here] },
+      logger: silentLogger,
+      name: "test",
       caller: { uid: 0, gid: 0, groups: [] },
     });
   });

@@ -50,8 +50,11 @@ describe("a cached response", () => {
     const masters = { call } as unknown as MasterConnection;
     const shared = { masters, clock, logger: silentLogger };
     client = new InodeClient({
+      caller: "superuser",
       ...shared,
-      ...{ cache, blocks: new MemoryBlocks(1000), config: loadConfig({ environment: {} }) },
+      cache,
+      blocks: new MemoryBlocks(1000),
+      config: loadConfig({ environment: {} }),
       session: new Session({ ...shared, clientName: "test", operationTimeoutMs: 10_000 }),
     });
   });

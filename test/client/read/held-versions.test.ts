@@ -13,7 +13,9 @@ describe("refreshing an open file that has changed", () => {
     file.handles.add({} as OpenFile);
     let looks = 0;
     const held = new HeldVersions({
-      ...{ clock, logger: silentLogger, files: new Map([[file.inode, file]]) },
+      clock,
+      logger: silentLogger,
+      files: new Map([[file.inode, file]]),
       session: { mutate: () => assert.fail("nothing is to be held") },
       freshStatus: () => Promise.reject(new WeirError("Unavailable", `Cannot look ${++looks}`)),
     });

@@ -28,7 +28,9 @@ function waitingFor(times: number, leaderless = -1) {
     masters: { call } as unknown as MasterConnection,
     clock,
     cache: new MetadataCache(clock),
-    ...{ operationTimeoutMs: 3000, recoveryWaitMs: 10_000, readType: "CACHE" as const },
+    operationTimeoutMs: 3000,
+    recoveryWaitMs: 10_000,
+    readType: "CACHE" as const,
   });
   return { layouts, clock };
 }

@@ -12,7 +12,10 @@ const [first, second, third] = [1, 2, 3] as WorkerId[] as [WorkerId, WorkerId, W
 const all = [first, second, third];
 const MiB = 1024 * 1024;
 const layout = layoutInStore({
-  ...{ size: 64 * MiB, blockSizeBytes: 64 * MiB, fingerprint: "f", locations: all },
+  size: 64 * MiB,
+  blockSizeBytes: 64 * MiB,
+  fingerprint: "f",
+  locations: all,
 });
 
 /** Fake workers that respond after `delayMs`. Those in `broken` fail instead. */
@@ -25,7 +28,9 @@ class Workers {
   /** Workers with a read in flight. */
   readonly busy = new Set<WorkerId>();
   readonly replicas = new ReplicaChoice({
-    ...{ clock: this.clock, random: seededRandom(7), distrusts: () => false },
+    clock: this.clock,
+    random: seededRandom(7),
+    distrusts: () => false,
     distance: (worker) => this.distance.get(worker) ?? 2,
   });
 
@@ -159,7 +164,7 @@ describe("replica selection", () => {
     assert.ok(races >= 4 && races <= 4 + reads / 20, `${races} races`);
   });
 
-  it("spreads the readers of a file across replicas", async () => {
+  it("spreads the readers of a dirty file across replicas", async () => {
     const asked = new Set<WorkerId>();
     const blocks = {
       read: async function* (worker: WorkerId, { length }: { length: number }) {
@@ -167,7 +172,7 @@ describe("replica selection", () => {
         yield Buffer.alloc(length);
       },
     };
-    const reader = readerOf(layout, blocks, all);
+    const reader = readerOf({ ...layout, ufs: undefined }, blocks, all);
     for (let at = 0; at < 64 * MiB; at += 4 * MiB) await reader.readInto(Buffer.alloc(4096), at);
     reader.close();
     assert.deepEqual([...asked].sort(), all);

@@ -71,7 +71,8 @@ describe("a short-circuit read", () => {
         },
         clock: systemClock,
         logger: silentLogger,
-        ...{ enabled: true, diskTimeoutMs: 30_000 },
+        enabled: true,
+        diskTimeoutMs: 30_000,
       });
     storage = makeStorage();
   });
@@ -93,6 +94,29 @@ describe("a short-circuit read", () => {
     assert.equal(target.toString(), "3456");
   });
 
+  it("tests a remote worker again as soon as it has moved to another machine", async () => {
+    const own = nonce;
+    nonce = "the storage of another machine";
+    let host = "node-1";
+    const other = new LocalStorage({
+      workers: {
+        get: () => ({ id: worker, address: client.address, host }) as WorkerInfo,
+        refresh: async () => undefined,
+        connection: () => client,
+      },
+      clock: systemClock,
+      logger: silentLogger,
+      enabled: true,
+      diskTimeoutMs: 30_000,
+    });
+    assert.equal(await other.shares(worker), false);
+    nonce = own;
+    assert.equal(await other.shares(worker), false);
+    host = "node-2";
+    assert.equal(await other.shares(worker), true);
+    await other.close();
+  });
+
   it("A21: is not used if the nonce is wrong or missing, even on the same host", async () => {
     nonce = "another storage, mounted at the same path";
     assert.equal(await storage.shares(worker), false);
@@ -107,7 +131,8 @@ describe("a short-circuit read", () => {
       },
       clock: systemClock,
       logger: silentLogger,
-      ...{ enabled: true, diskTimeoutMs: 30_000 },
+      enabled: true,
+      diskTimeoutMs: 30_000,
     });
     assert.equal(await other.shares(worker), false);
     await other.close();

@@ -55,7 +55,12 @@ describe("a short-circuit write", () => {
     server = await RpcServer.listen({ host: "127.0.0.1", port, logger: silentLogger });
     const mounts = { get: () => Promise.reject(new Error("there are no mounts")) };
     serveControl(server, {
-      ...{ blockStore, writers, leases, uuid: "u", worker: () => here, counters: () => [] },
+      blockStore,
+      writers,
+      leases,
+      uuid: "u",
+      worker: () => here,
+      counters: () => [],
       logger: silentLogger,
       loader: new BlockLoader({
         clusterId: () => "cluster",
@@ -63,7 +68,6 @@ describe("a short-circuit write", () => {
         mounts,
         logger: silentLogger,
       }),
-      client: { read: () => assert.fail("no other worker is there") },
     });
   };
   const stop = async () => {
@@ -74,18 +78,23 @@ describe("a short-circuit write", () => {
   };
   const share = (diskTimeoutMs: number): void => {
     sharing = new ColocatedWorkers({
-      ...{ clock: systemClock, logger: silentLogger },
+      clock: systemClock,
+      logger: silentLogger,
       workers: {
         get: (worker) =>
           worker === here ? ({ id: worker, address: client.address } as WorkerInfo) : undefined,
         refresh: async () => undefined,
         connection: () => client,
       },
-      ...{ enabled: true, diskTimeoutMs },
+      enabled: true,
+      diskTimeoutMs,
       onLost: () => undefined,
     });
     opener = new BlockFileOpener({
-      ...{ clock: systemClock, logger: silentLogger, blocks: streamed, sharing },
+      clock: systemClock,
+      logger: silentLogger,
+      blocks: streamed,
+      sharing,
     });
   };
   const begin = (chain = [here]) => opener.openBlockFile(chain, id, { resumeAt: 0, signal: never });

@@ -39,7 +39,11 @@ describe("a verified block file", () => {
       crcsOf(blockOf(content.subarray(i * blockSizeBytes, (i + 1) * blockSizeBytes)));
     const failures: number[] = [];
     const local = new VerifiedBlockFile(files.at(-1)!, {
-      ...{ base: 0, length, firstBlock: crcs(0), blockSizeBytes, clock },
+      base: 0,
+      length,
+      firstBlock: crcs(0),
+      blockSizeBytes,
+      clock,
       fetch: async (index) => crcs(index),
       onFailure: async (index, offset) => void failures.push(index * blockSizeBytes + offset),
     });
@@ -58,7 +62,7 @@ describe("a verified block file", () => {
           const expected = content.subarray(at, at + length);
           const target = Buffer.alloc(expected.length);
           const isIntact = at >= unit + unitBytes || at + length <= unit;
-          assert.ok(!local.show(at, target.length, () => true) || isIntact);
+          assert.ok(!local.readInPlace(at, target.length, () => true) || isIntact);
           assert.equal(await local.read(target, at), isIntact);
           assert.deepEqual(failures.splice(0), isIntact ? [] : [unit]);
           if (isIntact) assert.ok(target.equals(expected));
@@ -72,7 +76,7 @@ describe("a verified block file", () => {
   it("trusts a verified unit only for a limited time", async () => {
     const { local, flip } = await opened();
     const outcomes = async () => [
-      local.show(0, 1, () => true),
+      local.readInPlace(0, 1, () => true),
       await local.read(Buffer.alloc(1), 0),
       await local.verifyAll(),
     ];

@@ -18,8 +18,11 @@ describe("the block files that fsync flushes", () => {
     const layout = { status, segments, blockSizeBytes: 100, ufs: { writeId: stored } };
     const layouts = new Layouts({
       masters: { call: async () => ({ layout, appliedIndex: 1 }) } as unknown as MasterConnection,
-      ...{ clock: systemClock, cache: new MetadataCache(systemClock), readType: "CACHE" },
-      ...{ operationTimeoutMs: 1000, recoveryWaitMs: 1000 },
+      clock: systemClock,
+      cache: new MetadataCache(systemClock),
+      readType: "CACHE",
+      operationTimeoutMs: 1000,
+      recoveryWaitMs: 1000,
     });
     const { blockFiles } = await layouts.dirtyBlockFiles(inode);
     assert.deepEqual([...blockFiles], [[7, { holders: new Set([1, 2]), end: 240 }]]);

@@ -29,9 +29,12 @@ describe("holes in an open file", () => {
     latest = versionOf(1, [1]);
     const call = () => Promise.resolve({ layout: latest, appliedIndex: latest.status.version });
     layouts = new Layouts({
-      ...{ masters: { call } as unknown as MasterConnection, clock: systemClock },
-      ...{ cache: new MetadataCache(systemClock), readType: "CACHE" },
-      ...{ operationTimeoutMs: 1000, recoveryWaitMs: 1000 },
+      masters: { call } as unknown as MasterConnection,
+      clock: systemClock,
+      cache: new MetadataCache(systemClock),
+      readType: "CACHE",
+      operationTimeoutMs: 1000,
+      recoveryWaitMs: 1000,
     });
   });
 

@@ -39,8 +39,12 @@ class FakeFile {
   /** The [previous, new] version pairs that the writer reported as its own. */
   readonly made: [number, number][] = [];
   status = {
-    ...{ inode, size: 0, version: 1, kind: "file" },
-    ...{ mtime: { sec: 1, nsec: 0 }, ctime: { sec: 1, nsec: 0 } },
+    inode,
+    size: 0,
+    version: 1,
+    kind: "file",
+    mtime: { sec: 1, nsec: 0 },
+    ctime: { sec: 1, nsec: 0 },
   } as FileStatus;
   extents: Extent[] = [];
   lease: WriteId | undefined;
@@ -86,7 +90,7 @@ class FakeFile {
         ensure: async () => this.session,
         execute: async (command, operation, options) => {
           const { results, ...at } = await this.#mutate([command], options?.session);
-          return { ...unwrap(results[0]!, operation), ...at };
+          return { ...unwrap(results[0]!, operation), ...at } as never;
         },
         mutate: (commands, options) => this.#mutate(commands, options?.session),
       },
@@ -254,6 +258,40 @@ describe("the writer of a file", () => {
     writer.abandon();
   });
 
+  it("fails a flush, and commits nothing, if an assertion fails", async () => {
+    const open = file.blocks.openBlockFile.bind(file.blocks);
+    file.blocks.openBlockFile = async (...all) => ({ ...(await open(...all)), length: 0 });
+    await writer.write(0, Buffer.from("data"));
+    await assert.rejects(writer.flush({ release: true, sync: true }), {
+      code: "Internal",
+      message: /assertion failed/,
+    });
+    assert.equal(file.commits, 0);
+    await assert.rejects(writer.write(0, Buffer.from("more")), { code: "Internal" });
+  });
+
+  it("reports only the first failure if its session ends during an upload", async () => {
+    const expired = new WeirError("SessionExpired", "Cannot: expired");
+    const open = file.blocks.openBlockFile.bind(file.blocks);
+    file.blocks.openBlockFile = (...all) => open(...all).finally(() => writer.lose(expired));
+    await writer.write(0, Buffer.from("data"));
+    await assert.rejects(writer.flush({ release: true, sync: false }), expired);
+    assert.deepEqual(file.failures, [expired]);
+  });
+
+  it("gives up a write id that arrives after it has failed", async () => {
+    const lost = new WeirError("Lost", "Cannot: a lock was lost");
+    const { targets } = file;
+    const mutate: WriteTargets["session"]["mutate"] = (...all) =>
+      targets.session.mutate(...all).finally(() => writer.lose(lost));
+    writer = new InodeWriter({ ...targets, session: { ...targets.session, mutate } }, file.status);
+    file.refused.add(1 as WorkerId);
+    await writer.write(0, Buffer.from("data"));
+    await assert.rejects(writer.flush({ release: true, sync: false }), lost);
+    await turns();
+    assert.deepEqual([file.commits, file.lease], [0, undefined]);
+  });
+
   it("reports an unknown outcome when only the first part of a long write was committed", async () => {
     const budget = Object.defineProperty(new WriteBudget(), "commitBytes", { value: 1000 });
     const onCommitted = () => (file.session = 2 as SessionId);
@@ -343,11 +381,11 @@ describe("the writer of a file", () => {
 
   it("commits the time of a write even if it is first observed during the commit", async () => {
     await writer.write(0, Buffer.from("x"));
-    const { mtime, ctime } = writer.show();
+    const { mtime, ctime } = writer.pendingStatus();
     assert.deepEqual(mtime, ctime);
     await writer.flush({ release: false, sync: false });
     assert.deepEqual(file.seenAt, mtime);
-    writer.show();
+    writer.pendingStatus();
     await writer.write(0, Buffer.from("y"));
     await writer.flush({ release: true, sync: false });
     assert.notEqual(file.seenAt, undefined);

@@ -50,8 +50,10 @@ describe("fsync of previously committed data", () => {
     const nothing = async () => [];
     const workers = { live: nothing, refresh: nothing, get: (id: number) => id, connection };
     return syncDirtyData(5 as InodeId, {
-      ...{ layouts: { dirtyBlockFiles }, workers: workers as unknown as Workers },
-      ...{ clock: systemClock, operationTimeoutMs: 1000 },
+      layouts: { dirtyBlockFiles },
+      workers: workers as unknown as Workers,
+      clock: systemClock,
+      operationTimeoutMs: 1000,
     });
   }
 

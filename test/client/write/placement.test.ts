@@ -35,6 +35,16 @@ describe("the write chain of a new block file", () => {
     assert.deepEqual(chosen(workers, 1), [3]);
   });
 
+  it("continues in another zone, also when it replaces a failed worker", () => {
+    const workers = ["a", "a", "b", "b"].map((zone, i) => {
+      const { worker, ...rest } = candidate(i + 1, 100 - i);
+      return { ...rest, worker: { ...worker, zone, host: `host ${i}` } };
+    });
+    assert.deepEqual(chosen(workers, 2), [1, 3]);
+    const afterFailure = workers.map((each, i) => ({ ...each, distrusted: i === 2 }));
+    assert.deepEqual(chosen(afterFailure, 2, { attempt: 1 }), [1, 4]);
+  });
+
   it("is shorter if workers are few, and excludes those that failed recently", () => {
     const workers = [candidate(1, 10), candidate(2, 30, { distrusted: true })];
     assert.deepEqual(chosen(workers, 2), [1]);

@@ -24,7 +24,10 @@ async function wait(
     const { status, ...rest } = tell(seconds());
     const file = { inode, nlink: 1, version: 2, size: 1, persistence: "pending", ...status };
     return {
-      ...{ storedVersion: 0, error: undefined, quietMs: 0, ...rest },
+      storedVersion: 0,
+      error: undefined,
+      quietMs: 0,
+      ...rest,
       status: { kind: "file", ...file } as FileStatus,
     };
   };

@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { Agent, fetch } from "undici";
 import { freePorts } from "../../support/free-ports.ts";
 import { runScript } from "../guide-shell.ts";
+import { natsServerPid } from "../nats-server-pid.ts";
 import { docker, example, image, run, shell, statusIn, until } from "./docker.ts";
 
 const project = "weir-compose-test";
@@ -83,12 +84,16 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
     ports = await freePorts(portVariables.length);
     const environment = {
       ...Object.fromEntries(portVariables.map((name, i) => [`WEIR_${name}`, String(ports[i])])),
-      ...{ WEIR_IMAGE: image, WEIR_SHARED_DIR: shared },
+      WEIR_IMAGE: image,
+      WEIR_SHARED_DIR: shared,
     };
     const program = `${runScript("conda.sh", "compose", "docker-compose=5.5.1")}/bin/docker-compose`;
     compose = (...args) => run([program, "-p", project, "--profile", "dask", ...args], environment);
     await compose("down", "--volumes", "--timeout", "0");
-    await compose("up", "-d", "--build");
+    await compose("up", "-d", "--build").catch(async (error: unknown) => {
+      process.stderr.write(await compose("logs", "--tail=15"));
+      throw error;
+    });
     await untilHealthy();
   });
 
@@ -107,7 +112,6 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
     for (const [service, files] of Object.entries({
       "master-1": "ca.crt master.pem secret",
       "worker-1": "ca.crt secret worker.pem",
-      "nats-1": "ca.crt nats.conf nats.pem",
       "gateway-1": "ca.crt gateway.pem",
       fuse: "ca.crt mount.pem",
       cli: "admin.pem ca.crt",
@@ -143,10 +147,14 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
     });
   });
 
-  for (const service of ["nats-1", "nats-2", "nats-3", "worker-1"]) {
-    it(`writes and reads when ${service} is killed`, () =>
-      without(service, () => writeAndRead(service)));
-  }
+  it("writes and reads when the workers' NATS servers are killed", async () => {
+    for (const worker of ["worker-1", "worker-2"]) await on(worker, `kill -KILL ${natsServerPid}`);
+    await writeAndRead("nats");
+    await untilHealthy();
+  });
+
+  it("writes and reads when a worker is killed", () =>
+    without("worker-1", () => writeAndRead("worker-1")));
 
   it("serves HTTP when a gateway is killed", () =>
     without("gateway-1", () => assertSignsIn(ports[1]!)));

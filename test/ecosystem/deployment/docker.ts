@@ -2,7 +2,7 @@
 import { execFile } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { promisify } from "node:util";
-import type { ClusterView } from "../../../src/client/monitoring/cluster-view.ts";
+import type { Cluster } from "../../../src/api/schemas/cluster.ts";
 import { eventually } from "../../support/eventually.ts";
 
 export const image = "weir:deployment-test";
@@ -34,8 +34,8 @@ export function until<T>(what: string, probe: () => Promise<T>) {
 }
 
 /** Returns the cluster's status, even if it has problems. */
-export async function statusIn(container: string): Promise<ClusterView> {
-  return JSON.parse(await shell(container, "weir status --json || true")) as ClusterView;
+export async function statusIn(container: string): Promise<Cluster> {
+  return JSON.parse(await shell(container, "weir status --json || true")) as Cluster;
 }
 
 /** Returns the first code block of a language in a page of docs/operations. */

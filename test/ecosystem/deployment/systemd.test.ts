@@ -1,9 +1,10 @@
 /** Installs the units as their guide says, in a container that boots systemd. */
 import assert from "node:assert/strict";
+import { natsServerPid } from "../nats-server-pid.ts";
 import { docker, example, image, run, shell, until } from "./docker.ts";
 
 const host = "weir-systemd-test";
-const units = "weir-nats weir-master weir-worker weir-gateway weir-mount";
+const units = "weir-master weir-worker weir-gateway weir-mount";
 const sh = (script: string) => shell(host, script);
 
 const configure = `mkdir -p /etc/weir; mkdir -m 777 /srv/ufs; cd /etc/weir
@@ -12,14 +13,14 @@ masters: [{ name: master-1 }]
 master: { rootUri: "file:///srv/ufs" }
 client: { shortCircuit: false } # so that writes depend on NATS
 worker:
+  nats: { port: 4222 } # which a leftover server would still occupy
   tiers:
     - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 2e8 }
     - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 1e9 }
 END
 weir cert init --dir ca
 weir cert issue master --dir ca --name master-1 --out certs
-for role in worker nats gateway mount admin; do weir cert issue $role --dir ca --out certs; done
-weir cert nats-config --dir ca > nats.conf`;
+for role in worker gateway mount admin; do weir cert issue $role --dir ca --out certs; done`;
 
 /** A user's service that needs the mount as soon as it starts, and writes to it while it stops. */
 const application = `${example("systemd", "ini")}
@@ -33,7 +34,7 @@ ExecStop=sh -c 'sleep 2; echo stopped >> /mnt/weir/last-words'`;
 /** Checks in the journal that each unit had stopped before the ones that it needs began to. */
 async function assertStopOrder(): Promise<void> {
   const journal = await sh("journalctl -o cat _PID=1");
-  const stages = [["weir-mount", "weir-gateway"], ["weir-worker"], ["weir-master", "weir-nats"]];
+  const stages = [["weir-mount", "weir-gateway"], ["weir-worker"], ["weir-master"]];
   for (const [i, stage] of stages.entries()) {
     for (const unit of stage) {
       const stopped = journal.lastIndexOf(`Stopped ${unit}.service`);
@@ -87,7 +88,8 @@ describe("the systemd units [needs: docker] [needs: fuse]", function () {
 
   it("keep a file open through reloads and restarts", async () => {
     await sh(`exec 3> /mnt/weir/open; echo before >&3
-      systemctl reload weir-mount weir-nats; systemctl restart weir-master; echo after >&3`);
+      systemctl reload weir-mount; systemctl restart weir-master; kill -KILL ${natsServerPid}
+      echo after >&3`);
     assert.equal(await sh("weir fs cat /open"), "before\nafter");
   });
 

@@ -1,6 +1,11 @@
 /** Tests how the chart renders and rejects values. Nothing is installed. */
 import assert from "node:assert/strict";
-import type { KubernetesObject, V1ConfigMap, V1StatefulSet } from "@kubernetes/client-node";
+import type {
+  KubernetesObject,
+  V1ConfigMap,
+  V1NetworkPolicy,
+  V1StatefulSet,
+} from "@kubernetes/client-node";
 import { parse, parseAllDocuments } from "yaml";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { chart, run, waitMs } from "./support/cluster.ts";
@@ -28,8 +33,8 @@ describe("the chart's values [needs: kubernetes]", function () {
 
   it("have no single point of failure by default, and render the same every time", async () => {
     const { text, find, config, pod } = await render({});
-    assert.deepEqual([config.masters.length, config.nats.urls.length], [3, 3]);
-    for (const name of ["master", "worker", "nats"]) {
+    assert.equal(config.masters.length, 3);
+    for (const name of ["master", "worker"]) {
       assert.ok(find("PodDisruptionBudget", name), name);
       assert.ok(pod(name).spec!.affinity!.podAntiAffinity, name);
     }
@@ -50,7 +55,9 @@ describe("the chart's values [needs: kubernetes]", function () {
     };
     const { text, find } = await render(
       mergeValues(...examples, {
-        ...{ master: common, worker: common, nats: common, cli: common },
+        master: common,
+        worker: common,
+        cli: common,
         gateway: { ...common, tlsSecret: "tls", antiAffinity: "required" },
         image: { pullSecrets: ["registry"] },
         root: { options: null, optionsSecret: "root" },
@@ -64,13 +71,41 @@ describe("the chart's values [needs: kubernetes]", function () {
   it("derive a worker's quotas, memory request and grace period", async () => {
     const { config, pod } = await render({
       worker: { memory: { size: "1.5Gi" }, storage: { size: "10T" } },
-      config: { worker: { shutdownTimeoutMs: 3_600_000 } },
+      config: { worker: { shutdownTimeoutMs: "1h" } },
     });
     const { containers, terminationGracePeriodSeconds } = pod("worker").spec!;
     const quotas = config.worker.tiers.map(({ quotaBytes }) => quotaBytes);
     assert.deepEqual(quotas, [1.5 * 2 ** 30, 8e12]);
-    assert.equal(containers[0]!.resources!.requests!["memory"], "2432Mi");
+    assert.equal(containers[0]!.resources!.requests!["memory"], "2560Mi");
     assert.equal(terminationGracePeriodSeconds, 3720);
+  });
+
+  it("open the port of a worker's NATS server, unless the workers share another", async () => {
+    const portsOf = ({ find }: Awaited<ReturnType<typeof render>>) =>
+      (find("NetworkPolicy", "worker") as V1NetworkPolicy).spec!.ingress![0]!.ports!.map(
+        ({ port }) => port,
+      );
+    const own = await render({});
+    assert.deepEqual(own.config.worker.nats, { port: 4222 });
+    assert.deepEqual(portsOf(own), [29999, 19310, 4222]);
+    const url = "nats://relay.example.com:4222";
+    const shared = await render({ worker: { sharedNats: { name: "relay", url } } });
+    assert.deepEqual(shared.config.worker.nats, { port: 0, externalName: "relay", url });
+    assert.deepEqual(portsOf(shared), [29999, 19310]);
+  });
+
+  it("need no cluster-wide right for zones, and no right at all for a fixed zone", async () => {
+    const fromNode = await render({ config: { worker: { cachePerZone: true } } });
+    assert.ok(fromNode.config.worker.cachePerZone);
+    assert.ok(fromNode.find("Role", "zone"));
+    assert.doesNotMatch(fromNode.text, /ClusterRole/);
+    const fixed = await render({
+      worker: { zoneFromNode: false },
+      config: { worker: { zone: "a" } },
+    });
+    assert.equal(fixed.config.worker.zone, "a");
+    assert.equal(fixed.find("Role", "zone"), undefined);
+    assert.equal(fixed.pod("worker").spec!.initContainers, undefined);
   });
 
   it("leave room for the memory tier beside a full disk tier", async () => {
@@ -127,6 +162,9 @@ describe("the chart's values [needs: kubernetes]", function () {
     "config.client.writeType=FAST": /MUST_CACHE/,
     "config.worker.jobSlot=1": /jobSlot'? (is )?not allowed/,
     "config.worker.engine.nodeSelector.pool=a": /needs jobs.engine/,
+    "config.worker.zone=a": /needs worker.zoneFromNode=false/,
+    "config.worker.nats.port=1": /the chart sets it/,
+    "worker.sharedNats.name=relay": /url/,
     "config.master.dataDir=/tmp": /the chart sets it/,
     "config.security.insecure=true": /the chart sets it/,
   })) {

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { ClusterView } from "../../../src/client/monitoring/cluster-view.ts";
+import type { Cluster } from "../../../src/api/schemas/cluster.ts";
 import { chart, run, until, waitMs } from "./support/cluster.ts";
 import { codeBlocks } from "./support/guide.ts";
 import { arbitraryId, useNamespace } from "./support/namespace.ts";
@@ -46,9 +46,9 @@ describe("the Helm chart [needs: kubernetes]", function () {
   }
 
   /** Waits until all pods are ready and `weir status` reports no problem. */
-  async function healthy(): Promise<ClusterView> {
+  async function healthy(): Promise<Cluster> {
     await release.ready();
-    return until("a cluster without problems", () => release.json<ClusterView>("status"));
+    return until("a cluster without problems", () => release.json<Cluster>("status"));
   }
 
   before(async () => {
@@ -59,7 +59,6 @@ describe("the Helm chart [needs: kubernetes]", function () {
       podSecurityContext: { runAsUser: arbitraryId, runAsGroup: 0, fsGroup: arbitraryId },
       master: { replicas: 3 },
       worker: { replicas: 2, extraTiers: [{ medium: "HDD", size: "1Gi" }] },
-      nats: { replicas: 3 },
       gateway: { replicas: 1 },
       // Fewer heartbeats, because all pods may share a few cores.
       config: { master: { tickMs: 100 } },
@@ -128,12 +127,13 @@ describe("the Helm chart [needs: kubernetes]", function () {
   });
 
   it("recovers data that was only in memory when it is installed again", async () => {
-    const { clusterId } = await healthy();
+    const { id } = await healthy();
+    assert.ok(id);
     await write("/dirty", "--write-type MUST_CACHE");
     await follow(...commands("Uninstalling"));
     assert.deepEqual(await namespace.pods(release.selector("worker")), []);
     await follow(commands("Installing")[1]!);
-    assert.equal((await healthy()).clusterId, clusterId);
+    assert.equal((await healthy()).id, id);
     await assertIntact();
   });
 

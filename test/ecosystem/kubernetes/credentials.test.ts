@@ -1,33 +1,39 @@
 import assert from "node:assert/strict";
 import type { V1Secret } from "@kubernetes/client-node";
+import { parse } from "yaml";
 import { connectKubernetes, loadKubeConfig, secretText } from "../../../src/kubernetes/client.ts";
 import { ensureSecrets } from "../../../src/kubernetes/credentials/run.ts";
 import { quoted } from "../../../src/lineage/sandbox/confinement.ts";
 import { dayMs } from "../../../src/security/tls/certificates.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
+import { natsServerPid } from "../nats-server-pid.ts";
 import { kubeconfig, run, until } from "./support/cluster.ts";
 import { codeBlocks } from "./support/guide.ts";
 import { useNamespace } from "./support/namespace.ts";
-import { installWeir, type Release } from "./support/release.ts";
+import { installWeir, type Release, type Values } from "./support/release.ts";
 
 describe("the credentials of a Helm release [needs: kubernetes]", function () {
   const namespace = useNamespace(this, "credentials");
-  const running = "app.kubernetes.io/component in (master,worker,nats,cli)";
+  const running = "app.kubernetes.io/component in (master,worker,cli)";
   const filesOf = async (name: string) => secretText(await namespace.get<V1Secret>("secret", name));
   const guide = (heading: string) =>
     codeBlocks("operations/kubernetes-credentials.md", heading, "sh");
   let release: Release;
 
   before(async () => {
-    release = await installWeir(namespace, { values: { nats: { replicas: 2 } } });
+    release = await installWeir(namespace);
   });
 
   function ensure(name: string, supplied?: string) {
     const config = loadKubeConfig(kubeconfig());
     config.contexts = config.contexts.map((each) => ({ ...each, namespace: namespace.name }));
     return ensureSecrets(connectKubernetes(config), {
-      ...{ release: name, clusterName: name, lifetimeMs: dayMs, hosts: {}, natsRoutes: [] },
-      ...{ caSecret: supplied ?? `${name}-ca`, isCaSupplied: supplied !== undefined },
+      release: name,
+      clusterName: name,
+      lifetimeMs: dayMs,
+      hosts: {},
+      caSecret: supplied ?? `${name}-ca`,
+      isCaSupplied: supplied !== undefined,
     });
   }
 
@@ -81,31 +87,37 @@ describe("the credentials of a Helm release [needs: kubernetes]", function () {
       assert.deepEqual(await filesOf("weir-ca"), old);
 
       await release.shell("echo hello > /tmp/file; weir fs put /tmp/file /file");
-      // The worker is connected to one NATS server, so one of these reads needs the route.
-      const readThroughEachServer = async () => {
-        for (const server of ["weir-nats-0", "weir-nats-1"]) {
-          const urls = `WEIR_NATS_URLS='["nats://${server}.weir-nats:4222"]'`;
-          assert.equal(await release.shell(`${urls} weir fs cat /file`), "hello\n");
-        }
-      };
-      for (const [index, step] of guide("Rotating the CA").entries()) {
+      const natsServer = () => namespace.shell("weir-worker-0", `echo ${natsServerPid}`);
+      const first = await natsServer();
+      assert.match(first, /^\d+\n$/);
+      for (const step of guide("Rotating the CA")) {
         await shell(directory, step + guide("Renewal")[0]!);
         await untilPodsHaveSecrets();
-        await until("both NATS servers to reload", async () => {
-          const logs = await namespace.kubectl("logs", "-l", release.selector("nats"), "--tail=-1");
-          return logs.split("Reloaded server configuration").length > 2 * (index + 1);
-        });
-        await readThroughEachServer();
+        // After the last step, this needs the worker's NATS server to have its new certificate.
+        assert.equal(await until("a read", () => release.weir("fs", "cat", "/file")), "hello\n");
       }
       assert(!(await filesOf("weir-admin"))["ca.crt"]!.includes(old["ca.crt"]!.trim()));
+      assert.equal(await natsServer(), first);
       for (const { status } of await namespace.pods(running)) {
         assert.equal(status!.containerStatuses![0]!.restartCount, 0);
       }
+    }));
 
-      await namespace.kubectl("delete", "pod", "weir-nats-1");
-      await release.ready();
-      await until("a route with the new certificates", () =>
-        readThroughEachServer().then(() => true),
-      );
+  it("let the workers use a shared NATS server, as the guide says", () =>
+    withTempDir(async (directory) => {
+      const heading = "A shared NATS server";
+      await shell(directory, guide("Backup")[0]! + guide(heading)[0]!);
+      const container = {
+        command: ["nats-server", "-c", "/etc/nats/nats.conf"],
+        volumeMounts: [{ name: "nats", mountPath: "/etc/nats" }],
+      };
+      const volumes = [{ name: "nats", secret: { secretName: "relay" } }];
+      await namespace.startPod("relay", container, { volumes });
+      await namespace.kubectl("label", "pod/relay", "app=relay");
+      await namespace.kubectl("expose", "pod/relay", "--port=4222");
+      const [values] = codeBlocks("operations/kubernetes-credentials.md", heading);
+      await release.upgrade(parse(values!.replace("relay.example.com", "relay")) as Values);
+      assert.equal(await namespace.shell("weir-worker-0", `echo ${natsServerPid}`), "\n");
+      assert.equal(await release.shell("echo hi | weir fs put - /hi >&2; weir fs cat /hi"), "hi\n");
     }));
 });

@@ -1,15 +1,18 @@
 /** The CSI driver, with the commands and manifests of its guide. The tests build on each other. */
 import assert from "node:assert/strict";
-import type { V1Pod, V1Secret, V1Volume } from "@kubernetes/client-node";
+import type { V1Node, V1Pod, V1Secret, V1Volume } from "@kubernetes/client-node";
 import { parse } from "yaml";
 import { secretText } from "../../../src/kubernetes/client.ts";
 import { sleep } from "../../../src/lib/clock.ts";
+import type { Worker } from "../../../src/api/schemas/cluster.ts";
 import { image, kubectl, run, until } from "./support/cluster.ts";
 import { runCsiSanity } from "./support/csi-sanity.ts";
 import { createVolumeSecret, driverName, inlineVolume, installDriver } from "./support/driver.ts";
 import { codeBlocks } from "./support/guide.ts";
 import { restrictedPod, useNamespace } from "./support/namespace.ts";
 import { installWeir, type Release } from "./support/release.ts";
+
+const zoneLabel = "topology.kubernetes.io/zone";
 
 describe("the CSI driver [needs: kubernetes]", function () {
   const system = useNamespace(this, "csi-system", "privileged");
@@ -67,6 +70,10 @@ describe("the CSI driver [needs: kubernetes]", function () {
   }
 
   before(async () => {
+    await kubectl("label", "nodes", `--selector=!${zoneLabel}`, `${zoneLabel}=${system.name}`);
+    system.defer(() =>
+      kubectl("label", "nodes", `--selector=${zoneLabel}=${system.name}`, `${zoneLabel}-`),
+    );
     [driver, cluster] = await Promise.all([
       installDriver(system, { maxMountsPerNamespace: 2 }),
       installWeir(servers),
@@ -87,6 +94,17 @@ describe("the CSI driver [needs: kubernetes]", function () {
     assert.equal(await cluster.weir("fs", "cat", "/reports/copy.txt"), "hello\n");
     await cluster.shell("weir fs mkdir --mode 700 /reports/private");
     await assert.rejects(team.shell("second", "ls /data/private"), /Permission denied/);
+  });
+
+  it("gives a mount the zone of its node, which a worker learns without access to nodes", async () => {
+    const zoneOf = async (node: string) =>
+      (await system.get<V1Node>("node", node)).metadata!.labels![zoneLabel]!;
+    assert.equal(await system.shell(shared, "printf %s $WEIR_CLIENT_ZONE"), await zoneOf(nodeName));
+    const [worker] = await cluster.json<Worker[]>("workers", "ls");
+    assert.equal(worker!.zone, await zoneOf(worker!.host));
+    const as = `--as=system:serviceaccount:${servers.name}:weir-worker`;
+    await assert.rejects(kubectl(as, "get", "node", nodeName), /forbidden/);
+    await servers.shell("weir-worker-0", "test ! -e /var/run/secrets/kubernetes.io");
   });
 
   it("mounts a read-only inline volume with options", async () => {
@@ -196,7 +214,12 @@ describe("the CSI driver [needs: kubernetes]", function () {
       const url = `/api/v1/namespaces/${system.name}/pods/${shared}/eviction`;
       await run(["kubectl", "create", "--raw", url, "--filename=-"], JSON.stringify(eviction));
       // Meanwhile, a pod with deferred writes comes and goes.
-      const volume = { name: "data", secret: "ann", path: "/reports", mountOptions: "writeback" };
+      const volume = {
+        name: "data",
+        secret: "ann",
+        path: "/reports",
+        mountOptions: "defer_commits",
+      };
       await start("brief", inlineVolume(driver, volume));
       await team.shell("brief", "mkdir /data/new; echo last > /data/new/last");
       await team.kubectl("delete", "pod", "brief");

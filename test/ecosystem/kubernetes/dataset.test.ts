@@ -181,7 +181,10 @@ describe("A Dataset [needs: kubernetes]", function () {
     try {
       await namespace.apply(
         ...spares.map((name) => ({
-          ...{ apiVersion: "v1", kind: "Node", metadata: { name }, status: { capacity } },
+          apiVersion: "v1",
+          kind: "Node",
+          metadata: { name },
+          status: { capacity },
           spec: { taints: [{ key: namespace.name, effect: "NoSchedule" }] },
         })),
       );
@@ -212,7 +215,7 @@ describe("A Dataset [needs: kubernetes]", function () {
   it("is deleted only after its pods are gone and all data is in the bucket", async () => {
     await namespace.kubectl("delete", "dataset/photos", "--cascade=foreground", "--wait=false");
     await reports(/^InUse/);
-    await weir.weir("path", "write-type", "/datasets/photos", "MUST_CACHE");
+    await weir.weir("policy", "set", "/datasets/photos", "--write-type", "MUST_CACHE");
     await namespace.shell("writer", "echo precious >/photos/late");
     await s3.start("ROTATED_KEY");
     await namespace.kubectl("delete", "pod/writer");
@@ -233,7 +236,9 @@ describe("A Dataset [needs: kubernetes]", function () {
   it("neither takes nor deletes another claim of its name", async () => {
     await namespace.apply(
       {
-        ...{ apiVersion: "v1", kind: "PersistentVolumeClaim", metadata: { name: "photos" } },
+        apiVersion: "v1",
+        kind: "PersistentVolumeClaim",
+        metadata: { name: "photos" },
         spec: {
           storageClassName: "none",
           accessModes: ["ReadWriteOnce"],

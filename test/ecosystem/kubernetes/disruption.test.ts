@@ -3,14 +3,15 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { V1Pod } from "@kubernetes/client-node";
-import type { ClusterView } from "../../../src/client/monitoring/cluster-view.ts";
+import type { Cluster } from "../../../src/api/schemas/cluster.ts";
+import { natsServerPid } from "../nats-server-pid.ts";
 import type { Progress } from "./support/checksum-workload.ts";
 import { nextImage, until } from "./support/cluster.ts";
 import { createVolumeSecret, inlineVolume, installDriver } from "./support/driver.ts";
 import { useNamespace } from "./support/namespace.ts";
 import { imageValues, installWeir, type Release } from "./support/release.ts";
 
-const servers = ["master", "worker", "nats", "gateway"];
+const servers = ["master", "worker", "gateway"];
 const forServers = (values: object) => Object.fromEntries(servers.map((each) => [each, values]));
 
 describe("A pod with checksummed files on a volume [needs: kubernetes]", function () {
@@ -43,7 +44,7 @@ describe("A pod with checksummed files on a volume [needs: kubernetes]", functio
 
   async function leader() {
     return until("a leader", async () => {
-      const { masters, leader } = await cluster.json<ClusterView>("status");
+      const { masters, leader } = await cluster.json<Cluster>("status");
       return masters.find(({ name }) => name === leader);
     });
   }
@@ -94,11 +95,11 @@ describe("A pod with checksummed files on a volume [needs: kubernetes]", functio
 
   it("continues while a worker's pod is deleted", () => replace(cluster, "weir-worker-0"));
 
-  it("continues while the pod of its NATS server is deleted", async () => {
-    const [mount] = await system.pods(driver.selector("mount"));
-    const log = await system.kubectl("logs", mount!.metadata!.name!);
-    const connected = log.split("\n").findLast((line) => line.includes("NATS connected"))!;
-    await replace(cluster, /weir-nats-\d/.exec(connected)![0]);
+  it("continues while the workers' NATS servers are killed", async () => {
+    for (const pod of ["weir-worker-0", "weir-worker-1"]) {
+      await namespace.shell(pod, `kill -KILL ${natsServerPid}`);
+    }
+    await assertProgress();
   });
 
   it("continues while the CSI driver's pod is deleted", () =>
@@ -108,7 +109,7 @@ describe("A pod with checksummed files on a volume [needs: kubernetes]", functio
     const selector = `app.kubernetes.io/component in (${servers.join()})`;
     const uids = async () => (await namespace.pods(selector)).map(({ metadata }) => metadata!.uid);
     const old = await uids();
-    assert.equal(old.length, 10);
+    assert.equal(old.length, 7);
     await cluster.upgrade(imageValues(nextImage()));
     await until("the old pods to end", async () => !(await uids()).some((id) => old.includes(id)));
     await assertProgress();

@@ -17,7 +17,11 @@ describe("the Kubernetes job engine [needs: kubernetes]", function () {
     await namespace.apply(readFileSync(`${suite}.yaml`, "utf8").replaceAll("$IMAGE", image()));
     const { outputFiles } = await build({
       entryPoints: [`${suite}.ts`],
-      ...{ bundle: true, packages: "external", platform: "node", format: "esm", write: false },
+      bundle: true,
+      packages: "external",
+      platform: "node",
+      format: "esm",
+      write: false,
     });
     await namespace.wait("pod/suite");
     const command = ["sh", "-c", "cat > suite.mjs && node --test-reporter=spec suite.mjs"];

@@ -5,7 +5,7 @@ import { parse } from "yaml";
 import type { ClusterStatus } from "../../../src/kubernetes/operator/cluster/status.ts";
 import type { Resource } from "../../../src/kubernetes/operator/resource.ts";
 import type { ClusterMember } from "../../../src/rpc/protocol/master/cluster.ts";
-import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { Worker } from "../../../src/api/schemas/cluster.ts";
 import { image, run, until } from "./support/cluster.ts";
 import { codeBlocks } from "./support/guide.ts";
 import { useNamespace } from "./support/namespace.ts";
@@ -98,7 +98,7 @@ describe("The operator [needs: kubernetes]", function () {
     await release.weir("workers", "drain", "weir-worker-0", "--cancel");
     await reaches("Ready");
     assert.equal((await uids("worker")).length, 1);
-    assert.equal((await release.json<WorkerInfo[]>("workers", "ls")).length, 1);
+    assert.equal((await release.json<Worker[]>("workers", "ls")).length, 1);
     await checkData();
   });
 

@@ -20,7 +20,9 @@ describe("Trino [needs: maven] [needs: s3]", function () {
     store = await s3Server();
     tap = await S3Tap.start(store.endpoint);
     const s3 = new S3Client({
-      ...{ endpoint: store.endpoint, region: "us-east-1", forcePathStyle: true },
+      endpoint: store.endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
       credentials: { accessKeyId: store.accessKey, secretAccessKey: store.secretKey },
     });
     for (const Bucket of Object.values(buckets)) await s3.send(new CreateBucketCommand({ Bucket }));

@@ -54,7 +54,9 @@ const requests: readonly (readonly [string, Body])[] = [
     "56000000 10000000 0e00000000000000 0200000000000000 0000000000000000 6a0f000000000000 0100000000000000 0000000000000000 06000000 00000000 0000000000000000 0180000000000000 68656c6c6f0a",
     {
       ...({ kind: "write", handle: 1, offset: 0, isAppended: false } as const),
-      ...{ data: Buffer.from("hello\n"), killsSetId: false, isSynchronous: false },
+      data: Buffer.from("hello\n"),
+      killsSetId: false,
+      isSynchronous: false,
     },
   ],
   [
@@ -85,11 +87,11 @@ const requests: readonly (readonly [string, Body])[] = [
   // fcntl(2) with F_SETLKW, flock(2) with LOCK_UN, and the close of a locked file.
   [
     `58000000 21000000 ${lockHead} 0500000000000000 efcdab8967452301 0a00000000000000 ffffffffffffff7f 01000000 2a000000 00000000 00000000`,
-    { ...{ ...lockBody, end: 2 ** 63, type: "write", process: 42 }, family: "fcntl", waits: true },
+    { ...lockBody, end: 2 ** 63, type: "write", process: 42, family: "fcntl", waits: true },
   ],
   [
     `58000000 20000000 ${lockHead} 0500000000000000 efcdab8967452301 0a00000000000000 1300000000000000 02000000 00000000 01000000 00000000`,
-    { ...{ ...lockBody, end: 19, type: "unlock", process: 0 }, family: "flock", waits: false },
+    { ...lockBody, end: 19, type: "unlock", process: 0, family: "flock", waits: false },
   ],
   [
     `40000000 19000000 ${lockHead} 0500000000000000 0000000000000000 efcdab8967452301`,
@@ -124,7 +126,13 @@ describe("FUSE protocol messages", () => {
   it("are decoded as Linux encodes them", () => {
     for (const [hex, body] of requests) assert.deepEqual(decodeBody(bytes(hex)), body, hex);
     assert.deepEqual(decodeHeader(bytes(requests[0]![0])), {
-      ...{ unique: 6, opcode: 1, node: 1, generation: 0, uid: 0, gid: 0, pid: 3946 },
+      unique: 6,
+      opcode: 1,
+      node: 1,
+      generation: 0,
+      uid: 0,
+      gid: 0,
+      pid: 3946,
     });
   });
 
@@ -164,7 +172,9 @@ describe("FUSE protocol messages", () => {
     const status = {
       ...statusOfFile(2 ** 33 + 5),
       ...({ kind: "charDevice", mode: 0o640, rdev: 240 * 2 ** 32 + 70_000, nlink: 3 } as const),
-      ...{ uid: 1000, gid: 1001, size: 2 ** 32 + 1 },
+      uid: 1000,
+      gid: 1001,
+      size: 2 ** 32 + 1,
       mtime: { sec: -1, nsec: 999_999_999 },
     };
     const attributes =

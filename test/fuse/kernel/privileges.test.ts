@@ -18,7 +18,7 @@ describe("Privilege removal on write", () => {
       opened: status,
       statusOfOpen: async () => status(),
       setAttributes: async (_: InodeId, changes: { mode: number }) => (mode = changes.mode),
-      getXattr: () => nextTurn(),
+      files: { getXattr: () => nextTurn() },
       removeXattr: async () => removals++,
     };
     privileges = new Privileges(operations as unknown as PosixOperations);

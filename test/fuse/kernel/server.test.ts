@@ -64,10 +64,13 @@ class ServedFiles {
     this.#server = new KernelServer({
       device: { send, sendFrom: () => false, keep: () => () => undefined },
       service: new Service(parts),
-      ...{ clock: systemClock, logger: silentLogger, areLocksShared: true },
+      clock: systemClock,
+      logger: silentLogger,
+      areLocksShared: true,
       activity: new Activity(systemClock),
       usesPassthrough: false,
-      ...{ onReady: () => undefined, onGone: () => undefined },
+      onReady: () => undefined,
+      onGone: () => undefined,
     });
   }
 
@@ -271,7 +274,13 @@ describe("The FUSE request server", () => {
   it("clears privileges on the destination of a copy, but not on the source", async () => {
     const served = new ServedFiles();
     const inodes = [await served.make("from", 0o4755), await served.make("to", 0o4755)] as const;
-    for (const inode of inodes) await served.files.setXattr(inode, "user.x", Buffer.from("x"));
+    for (const inode of inodes)
+      await served.files.update(inode, {
+        kind: "setXattr",
+        name: "user.x",
+        value: Buffer.from("x"),
+        how: "set",
+      });
     const handles = [];
     for (const inode of inodes) handles.push(await served.operations.open(inode, 2));
     const body = Buffer.alloc(56);
@@ -306,7 +315,12 @@ describe("The FUSE request server", () => {
     const served = new ServedFiles();
     const inode = await served.make("file", 0o6755);
     for (const name of ["security.capability", "user.x"]) {
-      await served.files.setXattr(inode, name, Buffer.from("x"));
+      await served.files.update(inode, {
+        kind: "setXattr",
+        name,
+        value: Buffer.from("x"),
+        how: "set",
+      });
     }
     const body = Buffer.alloc(40);
     body.writeUInt32LE(await served.operations.open(inode, 2), 0);

@@ -31,7 +31,7 @@ def create_fixtures():
         call("PUT", "/files/content?path=/dir/file&parents=true", data=b"content"),
         call("POST", "/lineage/jobs", json={**JOB, "outputs": ["/dir/output"]}),
         call("POST", "/mounts", json={"path": "/union", "layers": layers, "writeLayer": "hot"}),
-        call("PUT", "/data-policies/cool", json={"path": "/union", "from": "hot", "to": "cold"}),
+        call("PUT", "/migration-policies/cool", json={"path": "/union", "from": "hot", "to": "cold"}),
         call("POST", "/data-jobs", json={"kind": "load", "path": "/dir"}),
     ]
 
@@ -71,7 +71,7 @@ def before_call(context, case, kwargs):
     paths = PATHS
     if case.path.endswith(("/mounts", "/mkdir")) and case.method == "POST":
         paths = [f"/new-{next(serial)}"]
-    elif case.path.endswith(("/mounts", "/data-policies/{name}")):
+    elif case.path.endswith(("/mounts", "/migration-policies/{name}")):
         paths = ["/union"]
     known = {
         "path": paths,

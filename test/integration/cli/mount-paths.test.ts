@@ -96,13 +96,23 @@ describe("paths in a local mount [needs: fuse]", function () {
 
   it("never remove, move or unmount the directory behind a mount point", async () => {
     for (const line of ["fs unmount sub --force", "fs rm -r sub/", "fs mv sub /moved"]) {
-      assert.match((await run(line.split(" "))).stderr, /weir fuse umount/, line);
+      assert.match((await run(line.split(" "))).stderr, /weir fuse unmount/, line);
     }
   });
 
   it("work in options", async () => {
     await fs("touch", "mnt/in");
-    await run(["lineage", "record", "--in", "mnt/in", "--out", "link/out", "--", "cat", "mnt/in"]);
+    await run([
+      "run",
+      "--record-only",
+      "--in",
+      "mnt/in",
+      "--out",
+      "link/out",
+      "--",
+      "cat",
+      "mnt/in",
+    ]);
     assert.match((await run(["lineage", "ls"])).stdout, / \/a\/out +\/in +cat mnt\/in/);
   });
 

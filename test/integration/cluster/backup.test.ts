@@ -284,15 +284,24 @@ async function fill(cluster: MasterCluster, connection: MasterConnection): Promi
   const file = (await session.create(data, odd)).status!.inode;
   await session.do({ kind: "link", inode: file, parent: rootInodeId, name: "linked" });
   await session.do({
-    ...{ kind: "setAttributes", inode: file, mode: 0o600, uid: 7, gid: 8 },
-    ...{ atime: undefined, mtime: { sec: 5, nsec: 6 } },
+    kind: "setAttributes",
+    inode: file,
+    mode: 0o600,
+    uid: 7,
+    gid: 8,
+    atime: undefined,
+    mtime: { sec: 5, nsec: 6 },
   });
   const store = join(cluster.directory, "store");
   await mkdir(store);
   await writeFile(join(store, "below"), "text");
   await session.do({
-    ...{ kind: "mount", parent: rootInodeId, name: "mounted" },
-    ...{ uri: `file://${store}`, readOnly: true, options: {} },
+    kind: "mount",
+    parent: rootInodeId,
+    name: "mounted",
+    uri: `file://${store}`,
+    readOnly: true,
+    options: {},
   });
   const job = { argv: ["sort", "-o", "{out}", "{in}"], environment: {}, timeoutMs: 1000 };
   await session.do({

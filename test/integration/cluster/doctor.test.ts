@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { doctor, readBundle } from "../../support/doctor.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
+import { holdNatsDown } from "../../support/worker-nats.ts";
 import { configOfUser } from "../../support/users.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
 
@@ -97,11 +98,11 @@ describe("weir doctor", function () {
 
   it("finds a hung master and a dead NATS server, and keeps its time limit", async () => {
     cluster.masters[0]!.pause();
-    await cluster.nats.kill();
+    await holdNatsDown(...cluster.workers);
     assert.match((await run("--timeout", "1s")).errors[0]!.hint, /--timeout/);
     await eventually(
       "both faults",
-      async () => (await errorKinds()) === "unresponsiveMaster,nats",
+      async () => (await errorKinds()) === "unresponsiveMaster,natsDown",
       60_000,
     );
   });

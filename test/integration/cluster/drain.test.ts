@@ -53,7 +53,9 @@ describe("a decommissioned worker", function () {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-drain-"));
     cluster = await LocalCluster.start({
-      ...{ directory, workers: 3, startTimeoutMs: 60_000 },
+      directory,
+      workers: 3,
+      startTimeoutMs: 60_000,
       overrides: { master: { workerTimeoutMs: 3000 }, worker: { heartbeatMs: 500 } },
     });
     const { config } = cluster;
@@ -69,7 +71,7 @@ describe("a decommissioned worker", function () {
   it("A23: first hands off its dirty data, across leader changes, and receives no new data", async () => {
     const [leaving] = (await client.replicas.locations("/0")).segments[0]!.locations;
     const place = (await Promise.all([0, 1, 2].map(idOf))).indexOf(leaving!);
-    await ok("workers", "drain", "--no-wait", String(leaving));
+    await ok("workers", "drain", "--background", String(leaving));
     await ok("cluster", "transfer");
     await write("/new");
     assert.match(await ok("workers", "drain", String(leaving)), /holds no needed data/);

@@ -68,7 +68,7 @@ describe("A master whose journal fails", function () {
       await failJournal(session);
 
       // Start a feed, and send commands before, during and after the failing journal write.
-      const feed = client.stream(masterApi.subscribe, { after: 0 }, new AbortController());
+      const feed = client.stream(masterApi.subscribe, { id: 0 }, new AbortController());
       const held: Promise<unknown>[] = [feed[Symbol.asyncIterator]().next()];
       for (let sequence = 1000; sequence < 1200; sequence++) {
         const commands = [createCommand(rootInodeId, `f${sequence}`)];

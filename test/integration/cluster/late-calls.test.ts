@@ -43,7 +43,10 @@ describe("A master that receives delayed or oversized requests", function () {
   const mutate = (request: Request) => connection.call(masterApi.mutate, request, options);
   const requestOf = (session: SessionId, sequence: number, command: object) =>
     ({
-      ...{ session, sequence, acknowledgedBelow: 0, atomic: false },
+      session,
+      sequence,
+      acknowledgedBelow: 0,
+      atomic: false,
       commands: [command],
     }) as unknown as Request;
 
@@ -162,8 +165,12 @@ describe("A master that receives delayed or oversized requests", function () {
     const session = await open();
     const store = join(directory, "later");
     const mount = {
-      ...{ kind: "mount", parent: rootInodeId, name: "later" },
-      ...{ uri: `file://${store}`, readOnly: false, options: {} },
+      kind: "mount",
+      parent: rootInodeId,
+      name: "later",
+      uri: `file://${store}`,
+      readOnly: false,
+      options: {},
     };
     const request = requestOf(session, 0, mount);
     const first = await mutate(request);
@@ -192,8 +199,12 @@ describe("A master that receives delayed or oversized requests", function () {
     const store = join(directory, "store");
     await mkdir(store);
     const mount = requestOf(session, 0, {
-      ...{ kind: "mount", parent: rootInodeId, name: "m" },
-      ...{ uri: `file://${store}`, readOnly: false, options: {} },
+      kind: "mount",
+      parent: rootInodeId,
+      name: "m",
+      uri: `file://${store}`,
+      readOnly: false,
+      options: {},
     });
     const first = await mutate(mount);
     assert.equal(first.results[0]!.ok, true);

@@ -14,6 +14,8 @@ import {
   MasterCluster,
   TestSession,
 } from "../support/master-cluster.ts";
+import { directoryTopic } from "../../../src/rpc/protocol/master/feed.ts";
+import { watchFeed } from "../../support/feed.ts";
 
 const patient = { deadlineMs: 20_000, idempotent: true };
 
@@ -308,33 +310,25 @@ describe("Masters", function () {
   });
 
   it("stream every change in order without file names, and each serve stale reads", async () => {
-    const controller = new AbortController();
-    const seen = connection.each.map(async (master) => {
-      const made: InodeId[] = [];
-      const request = { after: 0 };
-      const items = master.stream(masterApi.subscribe, request, { signal: controller.signal });
-      for await (const item of items) {
-        if (item.kind === "gap") continue;
-        made.push(...item.links!.flatMap(([parent, child]) => (parent === home ? [child] : [])));
-        if (made.length === 4) return made;
-      }
-      return made;
-    });
-    await eventually("the subscriptions", async () => {
-      // A subscription only sees later changes, so wait for a round trip to each master.
-      await Promise.all(
-        connection.each.map((master) =>
-          master.call(masterApi.status, { exact: false }, { deadlineMs: 5000 }),
-        ),
-      );
-      return true;
-    });
+    const request = { inode: home, consistency: "linearizable" } as const;
+    const within = { deadlineMs: 10_000, idempotent: true };
+    const { appliedIndex } = await connection.call(masterApi.getStatus, request, within);
+    const feeds = await Promise.all(
+      connection.each.map((master) =>
+        despiteElections(() => watchFeed(master, [directoryTopic(home)], appliedIndex)),
+      ),
+    );
     const made: InodeId[] = [];
     for (const name of ["a", "b", "c", "d"]) {
       made.push((await session.create(home, name)).status!.inode);
     }
-    for (const told of await Promise.all(seen)) assert.deepEqual(told, made);
-    controller.abort();
+    for (const feed of feeds) {
+      const changes = await despiteElections(feed.changes).finally(feed.close);
+      assert.deepEqual(
+        changes.flatMap(({ links = [] }) => links.map(([, child]) => child)),
+        made,
+      );
+    }
     for (const master of connection.each) {
       const { status } = await master.call(
         masterApi.lookup,
@@ -356,32 +350,6 @@ describe("Masters", function () {
         );
         assert.equal(status.kind, "file");
       }
-    }
-  });
-
-  it("each return the feed index that a read reflects", async () => {
-    const request = { inode: home, consistency: "linearizable" } as const;
-    for (const master of connection.each) {
-      const before = await despiteElections(() =>
-        master.call(masterApi.getStatus, request, { deadlineMs: 10_000 }),
-      );
-      await session.create(home, `told-by-${master.address}`);
-      const after = await despiteElections(() =>
-        master.call(masterApi.getStatus, request, { deadlineMs: 10_000 }),
-      );
-      assert(after.feedIndex > before.appliedIndex, "the feed tells of the new name");
-      assert(after.feedIndex <= after.appliedIndex);
-      await despiteElections(async () => {
-        const from = { after: before.appliedIndex };
-        for await (const { index } of master.stream(
-          masterApi.subscribe,
-          from,
-          new AbortController(),
-        )) {
-          if (index >= after.feedIndex) break;
-        }
-        return true;
-      });
     }
   });
 

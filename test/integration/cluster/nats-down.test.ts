@@ -1,13 +1,15 @@
-/** Tests a cluster without NATS, which is needed only for remote data transfers. */
+/** Tests a worker without its NATS server, which is needed only for remote data transfers. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
+import { holdNatsDown } from "../../support/worker-nats.ts";
 
 const readTimeoutMs = 1500;
 
@@ -45,7 +47,7 @@ describe("A NATS outage", function () {
       assert.ok((await read(hurried)).equals(bytes));
       assert.ok((await read(patient)).equals(bytes));
 
-      await cluster.nats.kill();
+      const release = await holdNatsDown(...cluster.workers);
       await near.mkdir("/made");
       assert.equal((await patient.stat("/made")).kind, "directory");
       assert.ok((await read(near)).equals(bytes), "the storage is shared");
@@ -57,11 +59,39 @@ describe("A NATS outage", function () {
         );
       }
 
-      cluster.nats.start();
+      release();
       assert.ok((await waiting).equals(bytes), "who still waits gets it");
       assert.ok((await read(hurried)).equals(bytes));
     } finally {
       for (const client of clients) await client.close();
+      await cluster.close();
+      await rm(directory, { recursive: true, force: true });
+    }
+  });
+
+  it("does not stop a client that can reach the NATS server of another worker", async function () {
+    this.timeout(120_000);
+    const directory = await mkdtemp(join(tmpdir(), "weir-nats-closed-"));
+    const cluster = await LocalCluster.start({
+      directory,
+      masters: 1,
+      workers: 2,
+      startTimeoutMs: 90_000,
+      overrides: { client: { shortCircuit: false } },
+      environmentOf: (name): Record<string, string> =>
+        name === "worker-1" ? { WEIR_WORKER_NATS_URL: "nats://127.0.0.1:1" } : {},
+    });
+    const { config } = cluster;
+    const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
+    try {
+      const bytes = randomBytes(300_000);
+      for (let index = 0; index < 8; index++) {
+        const writeType = index % 2 === 0 ? "MUST_CACHE" : "THROUGH";
+        await client.writeFile(`/${index}`, [bytes], { writeType, writeReplicas: 2 });
+        assert.ok((await buffer(client.readFile(`/${index}`))).equals(bytes));
+      }
+    } finally {
+      await client.close();
       await cluster.close();
       await rm(directory, { recursive: true, force: true });
     }

@@ -7,7 +7,8 @@ import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
-import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { holdNatsDown } from "../../support/worker-nats.ts";
 
 describe("A file that is open for writing", function () {
   this.timeout(120_000);
@@ -30,14 +31,13 @@ describe("A file that is open for writing", function () {
     await rm(cluster.directory, { recursive: true, force: true });
   });
 
-  async function assertSurvives(server: ControlledProcess): Promise<void> {
-    const [path, part] = [`/${server.name}`, randomBytes(300_000)];
+  async function assertSurvives(name: string, restart: () => Promise<void>): Promise<void> {
+    const [path, part] = [`/${name}`, randomBytes(300_000)];
     await client.writeFile(path, []);
     const file = await client.open(path, "r+");
     await file.write(0, part);
     await file.sync();
-    await server.kill();
-    server.start();
+    await restart();
     await file.sync();
     await file.write(part.length, part);
     await file.sync();
@@ -45,10 +45,14 @@ describe("A file that is open for writing", function () {
     assert.ok((await buffer(client.readFile(path))).equals(Buffer.concat([part, part])));
   }
 
-  it("can be synced and extended while NATS restarts", () => assertSurvives(cluster.nats));
+  it("can be synced and extended while NATS restarts", () =>
+    assertSurvives("nats", async () => (await holdNatsDown(...cluster.workers))()));
 
   it("can be synced and extended while its worker restarts", () =>
-    assertSurvives(cluster.workers[0]!));
+    assertSurvives("worker", async () => {
+      await cluster.workers[0]!.kill();
+      cluster.workers[0]!.start();
+    }));
 
   it("cannot be synced if its only replica is gone after the restart", async () => {
     await client.writeFile("/lost", []);

@@ -101,7 +101,7 @@ describe("a cluster in trouble", function () {
       const kinds = await failingStatus();
       assert.deepEqual(kinds.slice(0, 3), ["noWorkers", "lostWorker", "lostFiles"]);
       await client.replicas.forget((await problemOf("lostWorker")).worker!);
-      assert.match((await problemOf("lostFiles")).hint, /weir fs revert PATH/);
+      assert.match((await problemOf("lostFiles")).hint, /weir writeback revert PATH/);
       await client.remove("/memory");
       assert.deepEqual(await failingStatus(), ["noWorkers"]);
       await client.close();

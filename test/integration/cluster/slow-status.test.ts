@@ -7,7 +7,8 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { S3 } from "@aws-sdk/client-s3";
 import { WeirClient } from "../../../src/client/client.ts";
-import { type ClusterView, viewCluster } from "../../../src/client/monitoring/cluster-view.ts";
+import type { Cluster } from "../../../src/api/schemas/cluster.ts";
+import { viewCluster } from "../../../src/client/monitoring/cluster-view.ts";
 import { checkHealth, type Health } from "../../../src/client/monitoring/problems.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { cpuStatFiles } from "../../../src/lib/os/cpu-starvation.ts";
@@ -56,7 +57,7 @@ describe("weir status on a struggling cluster", function () {
 
   async function status() {
     const { status: exitCode, stdout } = await weir(cluster.configPath, "status", "--json");
-    return { exitCode, ...(JSON.parse(stdout) as ClusterView & Health) };
+    return { exitCode, ...(JSON.parse(stdout) as Cluster & Health) };
   }
 
   it("warns of a worker at its CPU limit, and still exits with 0 [needs: root]", () =>

@@ -153,8 +153,8 @@ describe("weir start", function () {
       const start = new Start(home, "--no-fuse", "--ephemeral");
       starts.push(start);
       await start.up();
-      // supervisor, nats-server, three masters, two workers, gateway
-      assert.equal(processesOf(home).length, 8);
+      // supervisor, three masters, two workers, gateway
+      assert.equal(processesOf(home).length, 7);
       const status = JSON.parse(weir(home, "status", "--json").output) as {
         leader: string;
         workers: { state: string }[];
@@ -268,7 +268,7 @@ describe("weir start", function () {
       // The default ports may or may not be free here. Occupy the one that is checked first.
       const holder = spawn(process.execPath, [
         "-e",
-        'require("net").createServer().on("error", () => console.log("taken")).listen(4222, "127.0.0.1", () => console.log("taken"))',
+        'require("net").createServer().on("error", () => console.log("taken")).listen(19998, "127.0.0.1", () => console.log("taken"))',
       ]);
       try {
         await once(holder.stdout, "data");
@@ -276,7 +276,7 @@ describe("weir start", function () {
         assert.equal(ended.status, 69);
         assert.match(
           ended.output,
-          /^Cannot start nats-server: port 4222 is taken.*Hint: .*--ports auto\n$/,
+          /^Cannot start master-1: port 19998 is taken.*Hint: .*--ports auto\n$/,
         );
         assertNothingLeft(home, []);
       } finally {
@@ -284,15 +284,29 @@ describe("weir start", function () {
       }
     }));
 
+  it("leaves a whole cluster after the tour, without the mount of the tour's server", () =>
+    withHome(async (home, starts) => {
+      const start = new Start(home, "--no-fuse", "--tour");
+      starts.push(start);
+      await eventually("the tour", () => start.output.includes("stays up"), 100 * seconds);
+      assert.match(start.output, /all 4 steps passed/);
+      assert.equal(processesOf(home).length, 7);
+      assert.equal(weir(home, "fs", "stat", "/tour/slow").status, 2);
+      const advice = [...start.output.matchAll(/^ +npx weir (.*?) {2}/gm)];
+      assert.equal(advice.length, 4);
+      for (const [, command] of advice) {
+        const { status, output } = weir(home, ...command!.split(" "));
+        assert.equal(status, 0, output);
+      }
+    }));
+
   it("runs the tour without a mount, lists the skipped steps, and cleans up", () =>
     withHome(async (home, starts) => {
-      const data = join(home, "data");
-      makeTree(data);
-      const start = new Start(home, "--no-fuse", "--tour", "--once", "--data", "data");
+      const start = new Start(home, "--no-fuse", "--tour", "--once");
       starts.push(start);
       const [status] = (await once(start.process, "exit")) as [number];
       assert.equal(status, 0, start.output);
-      for (const number of [1, 2, 3, 4, 5, 6]) {
+      for (const number of [1, 2, 3, 4, 5]) {
         assert.match(start.output, new RegExp(`^ ${String(number)} ✓ `, "m"));
       }
       assert.match(start.output, /left out: the mount/);
@@ -303,15 +317,15 @@ describe("weir start", function () {
 describe("weir start with a mount [needs: fuse]", function () {
   this.timeout(180 * seconds);
 
-  it("runs all six steps of the tour successfully and cleans up", () =>
+  it("runs all steps of the tour successfully and cleans up", () =>
     withHome(async (home, starts) => {
-      const data = join(home, "data");
-      makeTree(data);
-      const start = new Start(home, "--tour", "--once", "--data", data);
+      const start = new Start(home, "--tour", "--once");
       starts.push(start);
       const [status] = (await once(start.process, "exit")) as [number];
       assert.equal(status, 0, start.output);
-      assert.match(start.output, /all 5 steps passed/);
+      assert.match(start.output, /first read: .*, \d+\.\d MB from the store/);
+      assert.match(start.output, /second read: .*, 0 B from the store/);
+      assert.match(start.output, /all 4 steps passed/);
       assertNothingLeft(home, []);
     }));
 
@@ -404,18 +418,6 @@ describe("weir start with a mount [needs: fuse]", function () {
     }));
 });
 
-/** Creates a small tree with directories, valid and dangling links, an empty file and odd names. */
-function makeTree(data: string): void {
-  for (let i = 0; i < 20; i++) {
-    const directory = join(data, `package-${String(i)}`);
-    mkdirSync(directory, { recursive: true });
-    writeFileSync(join(directory, "copyright"), `line ${String(i)}\n`.repeat(200 + i));
-    writeFileSync(join(directory, "grün & blau"), "x".repeat(i));
-  }
-  execFileSync("ln", ["-s", "../package-1/copyright", join(data, "package-2", "link")]);
-  execFileSync("ln", ["-s", "nowhere", join(data, "package-2", "dangling")]);
-}
-
 function assertRefusesSecond(home: string): void {
   const second = weir(home, "start", "--ports", "auto", "--no-fuse");
   assert.equal(second.status, 75);
@@ -429,7 +431,7 @@ function assertRefusesSecond(home: string): void {
 async function killSome(home: string): Promise<void> {
   writeFileSync(join(home, "text"), "hello\n");
   assert.equal(weir(home, "fs", "put", "text", "/text").status, 0);
-  for (const name of ["worker-1", "nats-server", "master-1"]) {
+  for (const name of ["worker-1", "master-1"]) {
     const { pid } = readPidFiles(layoutOf(home).run).find((each) => each.name === name)!.identity;
     process.kill(pid, "SIGKILL");
     await eventually(`${name} to run again`, () =>
@@ -443,7 +445,7 @@ async function killSome(home: string): Promise<void> {
     () => {
       const status = JSON.parse(weir(home, "status", "--json").output) as {
         masters: { role: string }[];
-        workers: { state: string; silentMs: number }[];
+        workers: { state: string }[];
       };
       return (
         status.masters.every(({ role }) => role === "leader" || role === "follower") &&
@@ -461,9 +463,9 @@ function makeAgainWhatWasLost(home: string): void {
   assert.equal(weir(home, "fs", "put", "text", "/in").status, 0);
   assert.equal(weir(home, "fs", "persist", "--wait", "/in").status, 0);
   const job = ["--", "sort", "-o", "{out}", "{in}"];
-  const recorded = weir(home, "lineage", "record", "--in", "/in", "--out", "/out", ...job);
+  const recorded = weir(home, "run", "--record-only", "--in", "/in", "--out", "/out", ...job);
   assert.equal(recorded.status, 0, recorded.output);
-  assert.equal(weir(home, "lineage", "run", "1").status, 0);
+  assert.equal(weir(home, "run", "--job", "1").status, 0);
   const { memory, run } = layoutOf(home, { ephemeral: true });
   const holders = readdirSync(memory).filter((name) => {
     // A small output shares a pack with other files.

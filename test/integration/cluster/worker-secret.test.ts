@@ -29,7 +29,9 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
     this.timeout(600_000);
     server = await s3Server();
     const direct = new S3Client({
-      ...{ endpoint: server.endpoint, region: "us-east-1", forcePathStyle: true },
+      endpoint: server.endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
       credentials: { accessKeyId: server.accessKey, secretAccessKey: server.secretKey },
       requestChecksumCalculation: "WHEN_REQUIRED",
     });
@@ -50,7 +52,8 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
   });
 
   const keys = () => ({
-    ...{ endpoint: server.endpoint, accessKey: server.accessKey },
+    endpoint: server.endpoint,
+    accessKey: server.accessKey,
     secretKey: server.secretKey,
   });
   const write = (path: string, text: string) =>
@@ -72,8 +75,17 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
         blockSizeBytes: undefined,
       };
       const beat = {
-        ...{ worker, incarnation: "stranger", sequence: 0, full: true, changed: [], removed: [] },
-        ...{ usedBytes: [], freeSlots: 8, waitMs: 100, complete: true, jobs: true },
+        worker,
+        incarnation: "stranger",
+        sequence: 0,
+        full: true,
+        changed: [],
+        removed: [],
+        usedBytes: [],
+        freeSlots: 8,
+        waitMs: 100,
+        complete: true,
+        jobs: true,
       };
       for (const master of connection.each) {
         const calls = [
@@ -145,7 +157,7 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
     await write("/s3/last", "still with the old ones");
     const secret = (await readFile(join(directory, "certs", "secret"), "utf8")).trim();
     const logs = (await readdir(directory)).filter((name) => name.endsWith(".log"));
-    assert(logs.length >= 5);
+    assert(logs.length >= cluster.masters.length + cluster.workers.length);
     const texts = await Promise.all(logs.map((name) => readFile(join(directory, name), "utf8")));
     for (const text of [...texts, ...errors]) {
       for (const hidden of [planted, server.secretKey, secret]) {

@@ -43,7 +43,9 @@ describe("Data jobs on a directory tree", function () {
     }
     await writeFile(join(directory, "store/large"), Buffer.alloc(largeBytes, "large"));
     cluster = await LocalCluster.start({
-      ...{ directory, masters: 3, workers: 2 },
+      directory,
+      masters: 3,
+      workers: 2,
       overrides: { worker: { blockSizeBytes } },
     });
     const { config } = cluster;
@@ -89,7 +91,7 @@ describe("Data jobs on a directory tree", function () {
     const options = { deadlineMs: 10_000, idempotent: true };
     const { leader } = await client.masters.call(masterApi.status, { exact: undefined }, options);
     await cluster.masters.find(({ name }) => name === leader)!.kill();
-    const { state, done, failed } = await on("tree", "wait", String(id));
+    const { state, done, failed } = await on("data-jobs", "wait", String(id));
     assert.deepEqual({ state, done, failed }, { state: "done", done: files + 1, failed: 0 });
     // The new leader may reload a few blocks that a worker had not yet reported.
     const twiceBytes = (await storeBytes()) - all;
@@ -107,7 +109,7 @@ describe("Data jobs on a directory tree", function () {
     assert.deepEqual([freed.done, freed.movedBytes], [files / 4, (files / 4) * bytes]);
     const slow = await on("fs", "load", "/s", "--limit", "20kB", "--background");
     await eventually("it to begin", async () => (await jobOf(slow.id)).done > 0);
-    await on("tree", "cancel", String(slow.id));
+    await on("data-jobs", "cancel", String(slow.id));
     await eventually("its end", async () => (await jobOf(slow.id)).openDirectories === 0);
     const cancelled = await jobOf(slow.id);
     assert.equal(cancelled.state, "cancelled");

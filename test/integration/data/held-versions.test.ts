@@ -22,7 +22,10 @@ describe("Overwritten data", function () {
     const directory = await mkdtemp(join(tmpdir(), "weir-crowded-"));
     const mib = 1024 ** 2;
     const cluster = await LocalCluster.start({
-      ...{ directory, masters: 1, workers: 1, quotaBytes: { MEM: 16 * mib, SSD: 16 * mib } },
+      directory,
+      masters: 1,
+      workers: 1,
+      quotaBytes: { MEM: 16 * mib, SSD: 16 * mib },
       overrides: { master: { sessionTimeoutMs: 3000 }, client: { writeType: "MUST_CACHE" } },
     });
     const connect = (name: string) =>

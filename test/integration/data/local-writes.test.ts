@@ -8,6 +8,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
+import { holdNatsDown } from "../../support/worker-nats.ts";
 
 const MiB = 1024 * 1024;
 
@@ -26,7 +27,10 @@ describe("a write to co-located workers", function () {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-local-"));
     cluster = await LocalCluster.start({
-      ...{ directory, masters: 1, workers: 2, startTimeoutMs: 60_000 },
+      directory,
+      masters: 1,
+      workers: 2,
+      startTimeoutMs: 60_000,
       overrides: { client: { writeType: "MUST_CACHE", writeReplicas: 2 } },
     });
     const { config } = cluster;
@@ -60,7 +64,7 @@ describe("a write to co-located workers", function () {
   });
 
   it("works without NATS", async () => {
-    await cluster.nats.kill();
+    await holdNatsDown(...cluster.workers.filter(({ running }) => running));
     const content = randomBytes(3 * MiB);
     await client.writeFile("/alone", content, { writeReplicas: 1 });
     assert.ok((await read("/alone")).equals(content));

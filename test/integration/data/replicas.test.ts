@@ -80,13 +80,16 @@ describe("replicas required by a policy", function () {
   });
 
   it("are created and reported for files that predate the policy", async () => {
-    await ok("path", "replication", "--min", "2", "/data");
+    await ok("policy", "set", "--replication-min", "2", "/data");
     await have(2);
     const { replicas } = await weirJson<{ replicas: Replicas }>(
       ...[cluster.configPath, "fs", "stat", "/data/MUST_CACHE-0"],
     );
     assert.deepEqual(replicas, { present: 2, min: 2 });
-    assert.match(await ok("path", "get", "/data/MUST_CACHE-0"), /replicas +2, expected at least 2/);
+    assert.match(
+      await ok("policy", "get", "/data/MUST_CACHE-0"),
+      /replicas +2, expected at least 2/,
+    );
   });
 
   it("are written within the operation timeout despite an unresponsive worker", async () => {
@@ -123,7 +126,7 @@ describe("replicas required by a policy", function () {
         : undefined,
     );
     assert.match(
-      await ok("path", "replicas"),
+      await ok("policy", "ls", "--under-replicated"),
       /MUST_CACHE-0 +1, expected at least 2 +no other worker/,
     );
     for (const worker of [first!, second!]) {
@@ -144,30 +147,30 @@ describe("replicas required by a policy", function () {
       return used.reduce((sum, bytes) => sum + bytes, 0);
     };
     assert.equal(await usedOf("SSD"), 0);
-    await ok("path", "pin", "/pinned", "SSD");
+    await ok("policy", "set", "/pinned", "--pin", "SSD");
     await eventually("the file to be in an SSD tier", async () =>
       (await usedOf("SSD")) === 300_000 ? true : undefined,
     );
     // Space is reserved before the data arrives.
     await eventually("the copy to be shown", async () => {
-      const shown = await ok("path", "get", "/pinned/below/x");
+      const shown = await ok("policy", "get", "/pinned/below/x");
       return /pin +in SSD.*\nreplicas +1, expected/.test(shown) ? true : undefined;
     });
-    await ok("path", "pin", "/pinned", "MEM");
+    await ok("policy", "set", "/pinned", "--pin", "MEM");
     await eventually("it to lie in memory", async () =>
       (await usedOf("SSD")) === 0 ? true : undefined,
     );
-    assert.match(await ok("path", "pin", "/pinned", "HDD"), /No worker has HDD tiers;/);
+    assert.match(await ok("policy", "set", "/pinned", "--pin", "HDD"), /No worker has HDD tiers;/);
     await eventually("the workers to say that they have no such tier", async () =>
       /has no HDD tier: 300 kB/.test((await weir(cluster.configPath, "status")).stdout)
         ? true
         : undefined,
     );
-    await ok("path", "unpin", "/pinned");
+    await ok("policy", "clear", "/pinned", "pin");
   });
 
   it("are created by the new leader when the old one is killed along with a worker", async () => {
-    await ok("path", "replication", "--min", "3", "/data");
+    await ok("policy", "set", "--replication-min", "3", "/data");
     const { members } = await weirJson<{
       members: readonly { readonly name: string; readonly isLeader: boolean }[];
     }>(cluster.configPath, "cluster", "members");
@@ -181,7 +184,7 @@ describe("replicas required by a policy", function () {
     await Promise.all([leader.ready(), worker.ready()]);
     await have(3);
     await areWhole();
-    await ok("path", "replication", "--min", "1", "--max", "1", "/data");
+    await ok("policy", "set", "--replication-min", "1", "--replication-max", "1", "/data");
     for (const path of files.keys()) if (path.includes("MUST")) files.delete(path);
     await have(1, 1);
     await areWhole();

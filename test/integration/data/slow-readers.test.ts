@@ -6,7 +6,7 @@ import { mkdtemp, readFile, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { memoryOf } from "../../../bench/process-figures.ts";
 import { createBlockClient } from "../../../src/blocks/client.ts";
-import { openBlockConnection } from "../../support/block-connection.ts";
+import { openPool } from "../../support/block-connection.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -22,7 +22,7 @@ const readers = 256;
 const stallSeconds = Number(process.env["WEIR_TEST_STALL_SECONDS"] ?? 11);
 /** Memory limit for the worker process, excluding its tiers. */
 const maxResidentMiB = 256;
-/** Limit per connection, across all its streams. */
+/** Limit per client, across all its streams. */
 const maxInFlightMiB = 24;
 
 describe("Slow readers", function () {
@@ -31,7 +31,9 @@ describe("Slow readers", function () {
   it("are served 256 at a time within 256 MiB, and a stalled one can resume", async () => {
     const directory = await mkdtemp("/dev/shm/weir-slow-");
     const cluster = await LocalCluster.start({
-      ...{ directory, masters: 1, workers: 1 },
+      directory,
+      masters: 1,
+      workers: 1,
       // `weir start` uses the same settings for workers.
       environmentOf: () => ({
         MALLOC_MMAP_THRESHOLD_: "4194304",
@@ -40,7 +42,7 @@ describe("Slow readers", function () {
     });
     const { config } = cluster;
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
-    const connection = await openBlockConnection(config, cluster.credentials());
+    const pool = openPool(config, cluster.credentials());
     try {
       const bytes = randomBytes(64 * MiB);
       const options = { writeType: "MUST_CACHE", writeReplicas: 1 } as const;
@@ -77,23 +79,28 @@ describe("Slow readers", function () {
 
       const { signal } = new AbortController();
       setMaxListeners(0, signal);
-      const blocks = createBlockClient(connection, {
-        ...{ clusterName: config.clusterName, logger: silentLogger },
+      const blocks = createBlockClient(pool, {
+        clusterName: config.clusterName,
+        logger: silentLogger,
       });
       const length = MiB;
       let maxHeld = 0;
       const read = async (place: number): Promise<void> => {
         const offset = (place % 32) * length;
         const request = {
-          ...{ blockFile: { inode, writeId: block!.writeId }, blockIndex: 0 },
-          ...{ blockLength: block!.length, offset, length, cache: false },
+          blockFile: { inode, writeId: block!.writeId },
+          blockIndex: 0,
+          blockLength: block!.length,
+          offset,
+          length,
+          cache: false,
           token: layout.tokens?.[0],
         };
         let at = offset;
         for await (const chunk of blocks.read(worker!, request, { signal })) {
           assert.ok(bytes.subarray(at, at + chunk.length).equals(chunk));
           at += chunk.length;
-          maxHeld = Math.max(maxHeld, connection.credit.heldBytes);
+          maxHeld = Math.max(maxHeld, pool.credit.heldBytes);
           await sleep(200);
         }
         assert.equal(at, offset + length);
@@ -108,7 +115,7 @@ describe("Slow readers", function () {
       assert.ok(stalledPeak <= maxResidentMiB, `the stalled reader had ${stalledPeak} MiB`);
       assert.ok(maxHeld <= maxInFlightMiB * MiB, `${maxHeld} bytes were on their way`);
     } finally {
-      await connection.close();
+      await pool.close();
       await client.close();
       await cluster.close();
       await rm(directory, { recursive: true, force: true });

@@ -1,4 +1,4 @@
-/** Tests that the masters track cached pages, with real processes and a sparse object of 1 TiB. */
+/** Tests that the masters find cached pages, with real processes and a sparse object of 1 TiB. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdir, mkdtemp, readdir, readFile, rm, truncate, writeFile } from "node:fs/promises";
@@ -86,14 +86,14 @@ describe("Cached stripes", function () {
   for (const [name, length, ...command] of [
     ["partly-read", 10, "fs", "load"],
     ["read", content.length, "fs", "load"],
-    ["pinned", content.length, "path", "pin"],
+    ["pinned", content.length, "policy", "set", "--pin"],
   ] as const) {
     it(`of a ${name} file become one block file with "${command.join(" ")}"`, async () => {
       const path = `/s/${name}`;
       const { inode } = await client.stat(path);
       await read(path, content.length - length, length);
       await untilCached(path, length === content.length ? length : pageBytes + 5);
-      await weirJson(cluster.configPath, ...command, path);
+      await weirJson(cluster.configPath, ...command.slice(0, 2), path, ...command.slice(2));
       const [file] = await eventually("one file", async () => {
         const files = await filesOf(inode);
         return files.length === 1 && /^\d+\.\d+$/.test(files[0]!) ? files : undefined;

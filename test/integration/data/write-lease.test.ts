@@ -47,7 +47,10 @@ describe("The write lease", function () {
     const logPath = join(directory, "holder.log");
     const program = fileURLToPath(new URL("held-file.ts", import.meta.url));
     holder = new ControlledProcess({
-      ...{ name: "holder", command: process.execPath, logPath, environment: {} },
+      name: "holder",
+      command: process.execPath,
+      logPath,
+      environment: {},
       args: ["--import", "tsx", program, cluster.configPath, path, text],
     });
     holder.start();

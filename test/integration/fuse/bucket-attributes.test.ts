@@ -60,7 +60,9 @@ describe("attributes of objects in a bucket [needs: fuse] [needs: s3] [needs: ro
     this.timeout(600_000);
     const server = await s3Server();
     s3 = new S3({
-      ...{ endpoint: server.endpoint, region: "us-east-1", forcePathStyle: true },
+      endpoint: server.endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
       credentials: { accessKeyId: server.accessKey, secretAccessKey: server.secretKey },
       requestChecksumCalculation: "WHEN_REQUIRED",
     });

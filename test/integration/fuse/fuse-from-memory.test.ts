@@ -30,7 +30,10 @@ describe("a mount co-located with a memory tier [needs: fuse] [needs: root]", fu
   before(async () => {
     directory = await mkdtemp("/dev/shm/weir-fuse-memory-");
     cluster = await LocalCluster.start({
-      ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
+      directory,
+      masters: 1,
+      workers: 1,
+      startTimeoutMs: 60_000,
       overrides: {
         worker: { blockSizeBytes: mebibyte },
         client: { writeType: "MUST_CACHE", writeReplicas: 1, operationTimeoutMs: 3000 },

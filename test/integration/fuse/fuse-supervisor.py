@@ -247,7 +247,7 @@ def restart():
         os.rename(f"new-{i}", "latest")
 
     # The child is forked first: it would flush the stream by closing its copy of the descriptor.
-    script = 'read _; "$@" fuse restart "$0" >/dev/null && "$@" fuse list --json'
+    script = 'read _; "$@" fuse restart "$0" >/dev/null && "$@" fuse ls --json'
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     command = subprocess.Popen(["sh", "-c", script, mount, *weir], cwd=home, **pipes)
     write("counter", b"0")

@@ -81,7 +81,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
     await writeFile(at("one/sets/single"), "s");
     await client.link("/alias", "/sets/v1/data");
     for (const path of ["/sets/v1", "/sets/single"]) {
-      const marking = ["path", "set", path, "--immutable", "--config", cluster.configPath];
+      const marking = ["policy", "set", path, "--immutable", "--config", cluster.configPath];
       assert.equal((await weirIn({}, marking)).status, 0);
     }
     await scenario("immutable");
@@ -155,7 +155,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
     process.kill(mount.servers[0]!.pid, "SIGKILL");
     await eventually("the report", async () => (await mount.log()).includes("the mount is dead"));
     await assert.rejects(writeFile(at("native/stray"), "x"), { code: "ENOTCONN" });
-    assert.equal((await weirIn({}, ["fuse", "umount", at("native")])).status, 0);
+    assert.equal((await weirIn({}, ["fuse", "unmount", at("native")])).status, 0);
     await mount.gone();
     assert.deepEqual(await readdir(at("native")), []);
   });

@@ -1,4 +1,4 @@
-/** Runs real programs on a mount of a full cluster: three masters, two workers and nats-server. */
+/** Runs real programs on a mount of a full cluster: three masters and two workers. */
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -22,13 +22,15 @@ import { promisify } from "node:util";
 import { logOfMount } from "../../../src/cli/fuse-mounts/background.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { connect } from "../../../src/client/sdk.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { hasPassthrough } from "../../support/kernel-release.ts";
 import { ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
+import { holdNatsDown } from "../../support/worker-nats.ts";
 import { weirIn } from "../support/weir-command.ts";
 
 const run = promisify(execFile);
@@ -277,7 +279,9 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       exec setpriv --reuid ${nobody} --regid ${nobody} --clear-groups --inh-caps +dac_read_search --ambient-caps +dac_read_search "$@"`;
     const program = [process.execPath, ...programOf("fuse"), "--config", cluster.configPath];
     const own = new ControlledProcess({
-      ...{ name: "unprivileged", logPath: `${home}.log`, environment: { HOME: home } },
+      name: "unprivileged",
+      logPath: `${home}.log`,
+      environment: { HOME: home },
       command: "unshare",
       args: ["--mount", "sh", "-euc", script, "sh", ...program, "--mount", join(home, "mnt")],
     });
@@ -354,14 +358,14 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
     try {
       await far.ready(60_000);
       await sh("head -c 5000000 /dev/urandom > far-away; cp far-away mnt/; ls far");
-      await cluster.nats.kill();
+      const release = await holdNatsDown(...cluster.workers);
       const programs = [
         sh("cmp far-away far/far-away"),
         sh("cp far-away far/new; cmp far-away mnt/new"),
       ];
       // Operations that need no remote data still work.
       await sh("mkdir far/made; ls far/made; rmdir far/made");
-      cluster.nats.start();
+      release();
       await Promise.all(programs);
     } finally {
       await far.stop();
@@ -436,13 +440,13 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       const { supervisorPid } = JSON.parse(stdout) as { supervisorPid: number };
       assert.equal(await sh("stat -c '%n %u' *; cat file", at), "file 1234\n1\n");
       const listed = async () => {
-        const { stdout: text } = await weirIn({}, ["fuse", "list", "--json"]);
+        const { stdout: text } = await weirIn({}, ["fuse", "ls", "--json"]);
         return (JSON.parse(text) as Listed[]).find((each) => each.directory === at);
       };
       const { state, cluster: name } = (await listed())!;
       assert.deepEqual([state, name], ["running", cluster.config.clusterName]);
 
-      const umount = () => weirIn({}, ["fuse", "umount", at]);
+      const umount = () => weirIn({}, ["fuse", "unmount", at]);
       const user = await open(join(at, "file"));
       assert.match((await umount()).stderr, /used by .*\(process \d+, at ".*\/file"\)/);
       process.kill(supervisorPid, "SIGKILL");
@@ -481,7 +485,7 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
         await sh(`mkdir ${bound}; mount --bind ${at} ${bound}; umount ${at}; ls ${bound}`);
         assert.equal(await mountedAt(at), undefined);
         const user = await open(bound);
-        const umount = await weirIn({}, ["fuse", "umount", "--lazy", bound]);
+        const umount = await weirIn({}, ["fuse", "unmount", "--lazy", bound]);
         assert.equal(umount.status, 0, umount.stderr);
         await user.close();
       } finally {

@@ -7,8 +7,8 @@ import { join } from "node:path";
 import { promisify } from "node:util";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
-import { confirmIntervalMs } from "../../../src/client/metadata/change-feed.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
@@ -45,7 +45,7 @@ describe("reads under directory leases [needs: fuse]", function () {
     const text = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
     const rows = text.matchAll(/^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm);
     const counts = [...rows].map(([, method, count]) => [method!, Number(count)] as const);
-    const periodic = /heartbeat|pinned|taskResults|keepSession|pollRelay|traffic/i;
+    const periodic = /heartbeat|pinned|taskResults|keepSession|confirmFeed|pollRelay|traffic/i;
     return new Map(counts.filter(([method]) => !periodic.test(method)));
   }
 
@@ -53,13 +53,10 @@ describe("reads under directory leases [needs: fuse]", function () {
   async function assertRequests(limit: number, work: () => Promise<unknown>): Promise<void> {
     const process = await mount("a");
     const before = await callCounts();
-    const startMs = performance.now();
     // Unmounting sends the remaining access times.
     await work().finally(() => process.stop());
-    const confirmations = Math.ceil((performance.now() - startMs) / confirmIntervalMs);
     const calls = [...(await callCounts())].flatMap(([method, total]) => {
-      const count =
-        total - (before.get(method) ?? 0) - (method === "getStatus" ? confirmations : 0);
+      const count = total - (before.get(method) ?? 0);
       return count > 0 ? [[method, count] as const] : [];
     });
     const sum = calls.reduce((all, [, count]) => all + count, 0);

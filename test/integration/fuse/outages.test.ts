@@ -95,7 +95,8 @@ describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function
       WEIR_CLIENT_OPERATION_TIMEOUT_MS: String(operationTimeoutMs),
     };
     cluster = await LocalCluster.start({
-      ...{ directory, startTimeoutMs: 60_000 },
+      directory,
+      startTimeoutMs: 60_000,
       overrides: { master: { workerTimeoutMs: 600_000, sessionTimeoutMs } },
     });
     // Not with `beside`: the mount's short timeout would have to cover the cluster's start.

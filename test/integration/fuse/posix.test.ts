@@ -7,7 +7,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { posixCases, readOnlyCases } from "./posix-cases.ts";
@@ -101,7 +102,10 @@ describe("programs on two mounts of a cluster [needs: fuse] [needs: root]", func
     directory = await mkdtemp(join(tmpdir(), "weir-posix-"));
     await chmod(directory, 0o755);
     cluster = await LocalCluster.start({
-      ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
+      directory,
+      masters: 1,
+      workers: 1,
+      startTimeoutMs: 60_000,
       overrides: { master: { sessionTimeoutMs: 3000 }, client: { writeType: "MUST_CACHE" } },
       beside: (of) => {
         const by = { WEIR_FUSE_TRANSPORT: "kernel", WEIR_FUSE_ALLOW_OTHER: "true" };

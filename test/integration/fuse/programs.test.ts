@@ -4,7 +4,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { mountBy, Trial } from "../../programs/mounts.ts";
 import { programs } from "../../programs/programs.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 
 const transports = ["kernel", "native"] as const;
@@ -23,7 +24,10 @@ describe("a mount behaves like a local disk [needs: fuse] [needs: root] [needs: 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-programs-"));
     cluster = await LocalCluster.start({
-      ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
+      directory,
+      masters: 1,
+      workers: 1,
+      startTimeoutMs: 60_000,
       // The locks of a killed mount remain until this timeout.
       overrides: { master: { sessionTimeoutMs: 3000 } },
       beside: (of) => (mounts = transports.map((transport) => mountBy(transport, of))),

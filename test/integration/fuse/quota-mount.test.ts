@@ -15,7 +15,8 @@ import {
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 
@@ -108,12 +109,16 @@ describe("quotas on a mount [needs: fuse]", function () {
     await writeFile(at("inner/2"), Buffer.alloc(4096 * 10));
     await rm(at("other"), { recursive: true });
     assert.deepEqual(await space(at("inner/2")), {
-      ...{ bytes: 4096 * 1000, free: 4096 * 990 },
-      ...{ files: 4, ffree: 0 },
+      bytes: 4096 * 1000,
+      free: 4096 * 990,
+      files: 4,
+      ffree: 0,
     });
     assert.deepEqual(await space(at("")), {
-      ...{ bytes: 4096 * 1000, free: 4096 * 990 },
-      ...{ files: 100, ffree: 95 },
+      bytes: 4096 * 1000,
+      free: 4096 * 990,
+      files: 100,
+      ffree: 95,
     });
     const whole = await space(mnt);
     assert.ok(whole.bytes > 2 ** 30 && whole.ffree > 2 ** 31 && whole.files > whole.ffree);

@@ -1,4 +1,4 @@
-/** Writes small files through real mounts, with and without the option `writeback`. */
+/** Writes small files through real mounts, with and without the option `defer_commits`. */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
@@ -8,7 +8,8 @@ import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
@@ -31,7 +32,7 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-small-"));
     cluster = await LocalCluster.start({ directory, masters: 1, startTimeoutMs: 60_000 });
-    for (const option of ["defaults", "writeback"]) {
+    for (const option of ["defaults", "defer_commits"]) {
       const mount = cluster.process(option, "fuse", ["--mount", at(option), "-o", option]);
       mounts.set(option, mount);
       mount.start();
@@ -68,8 +69,8 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
   }
 
   for (const [mount, other, limit] of [
-    ["defaults", "writeback", 1.3],
-    ["writeback", "defaults", 0.1],
+    ["defaults", "defer_commits", 1.3],
+    ["defer_commits", "defaults", 0.1],
   ] as const) {
     it(`cost at most ${limit} log entries for each untarred file with -o ${mount}`, async () => {
       const tree = `tree-${mount}`;
@@ -106,11 +107,11 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
 
   it("lose only the newest files in a crash, which the next fsync reports", async () => {
     const count = 150;
-    const pids = mounts.get("writeback")!.servers.map(({ pid }) => pid);
-    await sh(`mkdir writeback/crash; cd writeback/crash
+    const pids = mounts.get("defer_commits")!.servers.map(({ pid }) => pid);
+    await sh(`mkdir defer_commits/crash; cd defer_commits/crash
       for i in $(seq ${count}); do echo $i > $i; [ $i != 20 ] || sync .; done
       kill -9 ${pids.join(" ")}`);
-    const isSynced = await sh("sync writeback/crash").then(
+    const isSynced = await sh("sync defer_commits/crash").then(
       () => true,
       () => false,
     );
@@ -122,9 +123,9 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
 
   it("are committed when the mount stops", async () => {
     await sh(
-      "cd writeback; mkdir -p last/gone; cd last; echo kept > gone/a; mv gone/a b; rmdir gone",
+      "cd defer_commits; mkdir -p last/gone; cd last; echo kept > gone/a; mv gone/a b; rmdir gone",
     );
-    assert.equal(await mounts.get("writeback")!.stop(), 0);
+    assert.equal(await mounts.get("defer_commits")!.stop(), 0);
     assert.equal(await text(client.readFile("/last/b")), "kept\n");
     assert.equal(await client.exists("/last/gone"), false);
   });

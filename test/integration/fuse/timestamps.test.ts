@@ -38,7 +38,7 @@ const scripts = {
 
 describe("timestamps seen through a mount [needs: fuse] [needs: root]", function () {
   this.timeout(180_000);
-  const options = ["defaults", "writeback"];
+  const options = ["defaults", "defer_commits"];
   const mounts: ControlledProcess[] = [];
   const seen = new Map<string, string>();
   let directory: string;

@@ -60,7 +60,9 @@ describe("a volume's mount [needs: fuse] [needs: root]", function () {
     ];
     const tiers = [{ medium: "SSD", directories: [join(inside, "tier")] }];
     cluster = await LocalCluster.start({
-      ...{ directory: home, masters: 1, workers: 1 },
+      directory: home,
+      masters: 1,
+      workers: 1,
       overrides: { worker: { containerReads: true }, client: { containerReads: true } },
       hostOf: (name) => (name.startsWith("worker") ? { address: "127.0.0.1", command } : undefined),
       environmentOf: () => ({ WEIR_WORKER_TIERS: JSON.stringify(tiers) }),

@@ -4,7 +4,7 @@ import { readdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { PassThrough } from "node:stream";
 import { WeirClient } from "../../../src/client/client.ts";
-import { fileInfo, fileList, fileLocations } from "../../../src/gateway/http/schemas/files.ts";
+import { fileInfo, fileList, fileLocations } from "../../../src/api/schemas/files.ts";
 import { undefinedOn } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -324,5 +324,33 @@ describe("the files API", () => {
     const content = randomBytes(96 * mib + 1);
     assert.equal((await put("/huge", content)).status, 201);
     assert.ok(content.equals(Buffer.from(await (await get("/huge")).arrayBuffer())));
+  });
+});
+
+describe("the files API on the machine of a file's last holder", () => {
+  const parts = useGatewayCluster({
+    workers: 2,
+    overrides: { client: { writeReplicas: 1 }, master: { writebackDelayMs: 0 } },
+  });
+
+  it("serves an ordinary user from that worker, without a copy on the owner", async () => {
+    const { gateway, cluster, admin } = parts;
+    const { token } = (await configOfUser(cluster, { uid: 2000 })).security;
+    const workersOf = async (path: string) => {
+      const response = await gateway.fetch(`/api/v1/files/locations?path=${path}`);
+      return fileLocations.parse(await response.json()).workers.length;
+    };
+    // The holder of each file is also its owner half of the time.
+    for (let index = 0; index < 12; index++) {
+      const path = `/${index}/file`;
+      const route = `/api/v1/files/content?path=${path}`;
+      await gateway.fetch(`${route}&parents=true`, { method: "PUT", body: "content" });
+      await eventually(
+        "the file to reach the UFS",
+        async () => (await admin.stat(path)).persistence === "persisted",
+      );
+      assert.equal(await (await gateway.fetch(route, { token })).text(), "content");
+      assert.equal(await workersOf(path), 1);
+    }
   });
 });

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { PassThrough } from "node:stream";
 import { WeirClient } from "../../../src/client/client.ts";
-import type { ProblemDetails } from "../../../src/gateway/http/schemas/common.ts";
+import type { ProblemDetails } from "../../../src/api/schemas/common.ts";
 import type { ErrorCode } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";

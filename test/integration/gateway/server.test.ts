@@ -3,7 +3,7 @@ import { readFile } from "node:fs/promises";
 import { resolve } from "node:path";
 import { Agent, request } from "undici";
 import { viewCluster } from "../../../src/client/monitoring/cluster-view.ts";
-import { whoami } from "../../../src/gateway/http/schemas/whoami.ts";
+import { whoami } from "../../../src/api/schemas/whoami.ts";
 import { clientTlsOptions } from "../../../src/security/tls/tls.ts";
 import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";

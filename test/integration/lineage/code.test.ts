@@ -7,7 +7,8 @@ import { text } from "node:stream/consumers";
 import { WeirClient } from "../../../src/client/client.ts";
 import { withLocalCode } from "../../../src/client/lineage/code-snapshots/snapshot.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import type { LineageInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { LineageJob } from "../../../src/api/schemas/lineage.ts";
+import type { LineageId } from "../../../src/lib/ids.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { writeFiles } from "../../support/local-files.ts";
 import { shellJob } from "../../support/shell-job.ts";
@@ -22,7 +23,7 @@ describe("a job's code", function () {
     const common = ["run", "-c", cluster.configPath, "--json", "--attempts=1", "--checkpoint=lazy"];
     const { stdout, stderr } = await weirIn({ cwd }, [...common, ...words.split(" "), ...rest]);
     assert.equal(stderr, "");
-    return JSON.parse(stdout) as LineageInfo;
+    return JSON.parse(stdout) as LineageJob & { id: LineageId };
   }
 
   before(async () => {
@@ -75,8 +76,10 @@ describe("a job's code", function () {
       await writeFiles(project, {
         [`venv/lib/${version}/site-packages/installed.py`]: "x = 1",
         "main.py": "import installed, sibling\nopen('scratch', 'w')\nprint(installed.x, sibling.x)",
-        ...{ "sibling.py": "x = 2", "home/bin/python": "" },
-        ...{ "closed/venv/bin/python": "", "closed/venv/pyvenv.cfg": "" },
+        "sibling.py": "x = 2",
+        "home/bin/python": "",
+        "closed/venv/bin/python": "",
+        "closed/venv/pyvenv.cfg": "",
       });
       await symlink("venv", join(project, "link"));
       await chmod(join(project, "closed"), 0o700);
@@ -111,8 +114,11 @@ describe("a job's code", function () {
 
     it("may name mount paths in arguments, shell commands and scripts", async () => {
       const files = (output: string) => `--in ${mnt}/in --out ${mnt}/${output}`;
-      const { job } = await run(project, `${files("a/o")} -- sort --output=${mnt}/a/o ${point}/in`);
-      assert.deepEqual([job.argv, job.mount], [["sort", "--output={out:0}", "{in:0}"], undefined]);
+      const job = await run(project, `${files("a/o")} -- sort --output=${mnt}/a/o ${point}/in`);
+      assert.deepEqual(
+        [job.argv, job.mountPoint],
+        [["sort", "--output={out:0}", "{in:0}"], undefined],
+      );
       await run(project, `${files("b/")} --shell`, `sort ${mnt}/in > ${mnt}/b/o`);
       await writeFiles(project, { "fixed.sh": `sort ${point}/in > ${mnt}/c/o` });
       await run(project, `${files("c/o")} sh fixed.sh`);

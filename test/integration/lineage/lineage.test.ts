@@ -1,5 +1,6 @@
 /** Recorded jobs on a cluster of real processes. */
 import assert from "node:assert/strict";
+import { mock } from "node:test";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -7,9 +8,11 @@ import { dirname, join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { gunzipSync } from "node:zlib";
 import { WeirClient } from "../../../src/client/client.ts";
+import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { connect } from "../../../src/client/sdk.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import type { LineageInfo } from "../../../src/rpc/protocol/namespace.ts";
+import type { LineageJob } from "../../../src/api/schemas/lineage.ts";
+import type { LineageId } from "../../../src/lib/ids.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster, withCluster } from "../../support/local-cluster.ts";
 import { weir, weirIn, weirJson } from "../support/weir-command.ts";
@@ -40,7 +43,8 @@ describe("Recorded jobs", function () {
   };
   const record = (inputs: readonly string[], output: string, argv: readonly string[]) =>
     client.lineages.record({
-      ...{ inputs, outputs: [output] },
+      inputs,
+      outputs: [output],
       job: { argv, environment: {}, timeoutMs: 60_000, captureStdout: false },
     });
   const sort = ["sort", "-o", "{out}", "{in}"];
@@ -162,14 +166,14 @@ describe("Recorded jobs", function () {
     assert.equal(await contentOf("/sorted"), "a\nb\n");
     const later = await record(["/sorted"], "/again", sort);
     const planned = await weirJson<{ steps: { id: number }[] }>(
-      ...[cluster.configPath, "lineage", "plan", "/again"],
+      ...[cluster.configPath, "lineage", "recover", "--dry-run", "/again"],
     );
     assert.deepEqual(
       planned.steps.map((step) => step.id),
       [later],
     );
     const bound = await weirJson<{ longestMs: number; maxMs: number; slots: number }>(
-      ...[cluster.configPath, "lineage", "recovery-time"],
+      ...[cluster.configPath, "lineage", "recover", "--dry-run"],
     );
     assert.ok(bound.longestMs <= bound.maxMs && bound.slots > 0, JSON.stringify(bound));
     const refused = await command("lineage", "rm", String(id));
@@ -178,7 +182,10 @@ describe("Recorded jobs", function () {
     assert.equal(forgotten.stdout, `Removed lineage ${id}\n`, forgotten.stderr);
     assert.equal((await client.stat("/sorted")).persistence, "persisted");
     // The output is computed first, from an input whose own job was deleted.
-    assert.equal((await command("lineage", "checkpoint", "/again")).stdout, "1 file persisted\n");
+    assert.equal(
+      (await command("lineage", "recover", "--persist", "/again")).stdout,
+      "1 file persisted\n",
+    );
     assert.equal(await contentOf("/again"), "a\nb\n");
     const invalidated = await command("lineage", "invalidate", String(later));
     assert.match(invalidated.stdout, new RegExp(`lineage ${later}\n`), invalidated.stderr);
@@ -190,6 +197,20 @@ describe("Recorded jobs", function () {
     ];
     assert.deepEqual(await client.lineages.delete(first, { cascade: true }), [second, first]);
     assert.equal(await client.exists("/two"), false);
+  });
+
+  it("make a reader wait for an invalidated output before the change feed has told it", async () => {
+    const id = await record(["/in"], "/early", sort);
+    await client.lineages.run(id);
+    const onChange = mock.method(MetadataCache.prototype, "onChange", () => undefined);
+    try {
+      assert.equal(await contentOf("/early"), "a\nb\n");
+      const other = await weir(cluster.configPath, "lineage", "invalidate", String(id));
+      assert.equal(other.status, 0, other.stderr);
+      assert.equal(await contentOf("/early"), "a\nb\n");
+    } finally {
+      onChange.mock.restore();
+    }
   });
 
   it("L2: keep the tail of stdout and stderr, however much they print", async () => {
@@ -219,7 +240,8 @@ describe("Recorded jobs", function () {
     await record(["/first"], "/second", sort);
     const progress = new Set<string>();
     const reader = await connect({
-      ...{ configFile: cluster.configPath, settings: { "client.operationTimeoutMs": 6000 } },
+      configFile: cluster.configPath,
+      settings: { "client.operationTimeoutMs": 6000 },
       onRecoveryWait: (wait) => progress.add(wait.progress),
     });
     const release = async () => {
@@ -325,7 +347,7 @@ describe("Recorded jobs", function () {
         `cd ..${home}; ${script}`,
       );
       assert.equal(stderr, "");
-      const recorded = JSON.parse(stdout) as LineageInfo;
+      const recorded = JSON.parse(stdout) as LineageJob & { id: LineageId };
       await write(changes);
       const id = (await client.lineages.invalidate(recorded.id))[0]!;
       await client.lineages.run(id);
@@ -376,7 +398,7 @@ sort ${mounted("/in")} > part; tac part > 'down ü'; mv part up; chmod 600 up
       await client.writeFile("/project/build", Buffer.from(script), { mode: 0o755 });
       const { stdout, stderr } = await trace("./build");
       assert.equal(stderr, "");
-      const { id, inputs, outputs } = JSON.parse(stdout) as LineageInfo;
+      const { id, inputs, outputs } = JSON.parse(stdout) as LineageJob & { id: LineageId };
       assert.deepEqual(
         [inputs, outputs].map((files) => files.map(({ path }) => path)),
         [["/in"], ["/project/out"]],

@@ -2,13 +2,8 @@ import assert from "node:assert/strict";
 import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import type { JobFreshness, ReproStep } from "../../../src/client/lineage/incremental-runs/jobs.ts";
-import type {
-  LineageJob,
-  ManifestPage,
-  SubmittedJob,
-} from "../../../src/gateway/http/schemas/lineage.ts";
-import type { LineageStatus, ReproResult } from "../../../src/gateway/http/schemas/repro.ts";
+import type { LineageJob, ManifestPage, SubmittedJob } from "../../../src/api/schemas/lineage.ts";
+import type { LineageStatus, ReproResult } from "../../../src/api/schemas/repro.ts";
 import { AdminApi } from "../../gateway/http/routes/admin-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
@@ -32,14 +27,14 @@ describe("Incremental runs", function () {
   const local = (name: string) => join(api.cluster.directory, name);
   const put = (path: string, content: string) => api.client.writeFile(path, Buffer.from(content));
   const read = (path: string) => text(api.client.readFile(path));
-  const cli = (...args: string[]) => weir(api.cluster.configPath, "lineage", ...args);
-  const json = <T>(...args: string[]) => weirJson<T>(api.cluster.configPath, "lineage", ...args);
+  const cli = (...args: string[]) => weir(api.cluster.configPath, ...args);
+  const json = <T>(...args: string[]) => weirJson<T>(api.cluster.configPath, ...args);
   const stale = async (...args: string[]) =>
-    (await json<JobFreshness[]>("status", ...args))
+    (await json<LineageStatus["jobs"]>("repro", "--dry-run", ...args))
       .flatMap(({ name, reasons }) => reasons.map(({ message }) => `${name}: ${message}`))
       .sort();
   const repro = async (...args: string[]) =>
-    (await json<ReproStep[]>("repro", ...args))
+    (await json<ReproResult["steps"]>("repro", ...args))
       .flatMap(({ name = "", result }) => (result === "ran" ? name : []))
       .sort();
   const submit = (job: object, token?: string) =>
@@ -51,12 +46,12 @@ describe("Incremental runs", function () {
     await put("/raw/b1.txt", "9\n");
     await writeFile(local("p.yaml"), pipeline);
     await writeFile(local("sort.sh"), script);
-    await json("apply", local("p.yaml"), "--run");
+    await json("lineage", "apply", local("p.yaml"), "--run");
   });
 
   it("run nothing while nothing has changed", async () => {
     assert.equal(await read("/top"), "2\n3\n");
-    assert.equal((await cli("status")).stdout, "0 jobs stale, 3 up to date\n");
+    assert.equal((await cli("repro", "--dry-run")).stdout, "0 jobs stale, 3 up to date\n");
     assert.deepEqual(await repro("--file", local("p.yaml")), []);
   });
 
@@ -88,7 +83,7 @@ describe("Incremental runs", function () {
     assert.deepEqual(await stale("/sorted/a"), [`sort@a: changed code "${local("sort.sh")}"`]);
     assert.deepEqual(await stale("--recorded-code"), []);
     assert.match((await cli("repro")).stderr, /job "sort@." \(and 1 more\).*broken/s);
-    assert.match((await cli("show", "sort@a")).stdout, /broken/);
+    assert.match((await cli("lineage", "show", "sort@a")).stdout, /broken/);
     assert.equal(await read("/sorted/a/all"), "1\n2\n3\n");
     await writeFile(local("sort.sh"), script);
     assert.deepEqual([await repro(), await stale()], [[], []]);
@@ -97,11 +92,11 @@ describe("Incremental runs", function () {
   it("follow changed parameters, before and after they are applied", async () => {
     const changed = [local("p.yaml"), "--param", "top=5"];
     assert.deepEqual(await stale("--file", ...changed), ["top: changed command"]);
-    await json("apply", ...changed);
+    await json("lineage", "apply", ...changed);
     assert.deepEqual(await stale(), ["top: changed command"]);
     await put("/raw/c1.txt", "x\n");
     await put("/raw/b1.txt", "8\n");
-    await json("apply", ...changed, "--param", "sets=a,b,c", "--run");
+    await json("lineage", "apply", ...changed, "--param", "sets=a,b,c", "--run");
     assert.equal(await read("/top"), "1\n2\n3\n8\nx\n");
     assert.deepEqual(await stale(), []);
   });
@@ -216,7 +211,7 @@ describe("Incremental runs", function () {
       { name: "top", argv: ["id"], outputs: ["/shared/id"], code },
       api.user,
     );
-    const [step] = await json<ReproStep[]>("repro", "/shared");
+    const [step] = await json<ReproResult["steps"]>("repro", "/shared");
     assert.deepEqual([step!.id, step!.result], [id, "skipped"]);
     const { jobs } = await api.ok<LineageStatus>("GET /lineage/status", undefined, api.user);
     assert.deepEqual(
@@ -247,15 +242,15 @@ describe("Incremental runs", function () {
     await api.cluster.replaceWorkers();
     const isLost = async () => (await api.client.lineages.plan("/random")).length > 0;
     await eventually("the loss", isLost);
-    assert.match((await cli("recover", "/random")).stderr, /weir lineage accept/);
+    assert.match((await cli("lineage", "recover", "/random")).stderr, /weir lineage accept/);
     const { files } = await api.ok<ManifestPage>("GET /lineage/jobs/random/manifest?diverged=true");
     assert.deepEqual(
       files.map(({ path, size }) => [path, size]),
       [["/random/seed", 5]],
     );
-    await json("files", "random", "--diverged", "--save", local("saved"));
+    await json("lineage", "show", "random", "--diverged", "--save", local("saved"));
     assert.equal(await readFile(local("saved/random/seed"), "utf8"), "newer");
-    await json("accept", "random");
+    await json("lineage", "accept", "random");
     assert.deepEqual([await repro("/copy"), await read("/copy")], [["reader"], "newer"]);
   });
 });

@@ -45,6 +45,7 @@ tests:
       - { series: 'weir_cluster_problems{kind="deadMaster"}', values: 0x24 }
       - { series: 'weir_cluster_workers{state="suspect"}', values: 1x24 }
       - { series: 'weir_cluster_workers{state="lost"}', values: 0x24 }
+      - { series: 'weir_cluster_problems{kind="natsDown"}', values: 1x24 }
       - { series: weir_cpu_starved, values: 1x24 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -52,4 +53,5 @@ tests:
         exp_samples:
           - { labels: '{alertname="WeirMasterUnresponsive"}', value: 1 }
           - { labels: '{alertname="WeirWorkerSuspect"}', value: 1 }
+          - { labels: '{alertname="WeirNatsDown"}', value: 1 }
           - { labels: '{alertname="WeirCpuStarved"}', value: 1 }

@@ -3,7 +3,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
-import type * as Rest from "../../../src/gateway/http/schemas/processes.ts";
+import type * as Rest from "../../../src/api/schemas/processes.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { Registration } from "../../../src/rpc/protocol/process-api.ts";
@@ -75,7 +75,7 @@ describe("Process diagnostics [needs: fuse]", () => {
       assert.equal((await gateway.fetch(`/api/v1/processes/${id}/log-level`, request)).status, 200);
       const { records } = await get<Rest.LogPage>(`/processes/${id}/logs?after=${cursor}`);
       assert(records.some(({ fields }) => fields["to"] === "debug"));
-      assert.match((await weir(cluster.configPath, "log-level", id)).stdout, /: debug\n$/);
+      assert.match((await weir(cluster.configPath, "logs", id, "--level")).stdout, /: debug\n$/);
     }
     await eventually("the audit records", async () => {
       const { records } = await get<Rest.AuditTail>("/audit");
@@ -152,7 +152,7 @@ describe("Process diagnostics [needs: fuse]", () => {
       cluster.workers[0]!.start();
       await cluster.workers[0]!.ready();
       await eventually("the new port", () => admin.processes.info("worker"));
-      await weir(cluster.configPath, "log-level", "worker", "warn");
+      await weir(cluster.configPath, "logs", "worker", "--level", "warn");
       await eventually("the new line", () => shown.includes('to="warn"'));
     } finally {
       stop.abort();

@@ -8,7 +8,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parse } from "yaml";
 import { metricsEnvironments } from "../../../src/cli/start/ports.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { requestRestart } from "../../../src/lib/os/mount-control.ts";
 import { catalog, runtimeMetrics } from "../../../src/metrics/catalog.ts";
@@ -17,6 +18,7 @@ import { eventually } from "../../support/eventually.ts";
 import { freePorts } from "../../support/free-ports.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { holdNatsDown } from "../../support/worker-nats.ts";
 import {
   monitoringDirectory,
   type Prometheus,
@@ -218,7 +220,7 @@ describe("a monitored cluster [needs: prometheus] [needs: fuse]", function () {
   });
 
   it("says that a worker cannot reach NATS, and alerts when all workers are lost", async () => {
-    await cluster.nats.kill();
+    await holdNatsDown(cluster.workers[0]!);
     await untilReadiness("worker-1", /^503 .*NATS/);
     cluster.workers[0]!.pause();
     await untilAlert("WeirNoWorkers").finally(() => cluster.workers[0]!.resume());
@@ -239,7 +241,7 @@ describe("a monitored cluster [needs: prometheus] [needs: fuse]", function () {
     cluster.workers[0]!.start();
     await untilReadiness("worker-1", /^503 .*register/);
     assert.equal(await get("worker-1", "/livez"), "ok\n");
-    for (const each of [cluster.nats, ...cluster.masters.slice(1)]) each.start();
+    for (const each of cluster.masters.slice(1)) each.start();
     for (const name of ports.keys()) await untilReadiness(name, /^ok/);
   });
 });

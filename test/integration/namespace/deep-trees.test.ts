@@ -21,7 +21,10 @@ describe("trees of maximum depth", function () {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-deep-"));
     cluster = await LocalCluster.start({
-      ...{ directory, masters: 1, workers: 1, startTimeoutMs: 60_000 },
+      directory,
+      masters: 1,
+      workers: 1,
+      startTimeoutMs: 60_000,
     });
     const { config } = cluster;
     client = await WeirClient.connect({ config, logger: silentLogger, name: "test" });
@@ -53,7 +56,7 @@ describe("trees of maximum depth", function () {
     assert.equal(path.length, 2 * 1024);
     await client.writeFile(`${path}/file`, new Uint8Array(10));
     assert.equal((await json<unknown[]>("fs", "ls", "--recursive", "/d")).length, 1024);
-    const [count] = await json<{ directories: number }[]>("fs", "count", "/");
+    const [count] = await json<{ directories: number }[]>("fs", "du", "/");
     assert.equal(count?.directories, 1024);
     assert.equal((await client.sync("/d", { recursive: true })).failed, 0);
     await json("fs", "mv", "/d", "/moved");

@@ -39,7 +39,7 @@ describe("deferred changes", function () {
   });
 
   /** The layer's timers fire only in `tick`. With `isDeaf`, it is not told of recalls. */
-  async function mount({ writeback = false, isDeaf = false, operationTimeoutMs = 30_000 }) {
+  async function mount({ deferCommits = false, isDeaf = false, operationTimeoutMs = 30_000 }) {
     let session: SessionId;
     const config = { ...cluster.config, client: { ...cluster.config.client, operationTimeoutMs } };
     const client = await WeirClient.connect({
@@ -61,7 +61,7 @@ describe("deferred changes", function () {
     const files = DeferredFiles.over(client.inodes, {
       clock,
       logger,
-      writeback,
+      deferCommits,
       operationTimeoutMs,
     });
     const create = async (parent: InodeId, name: string, content: string) => {
@@ -72,7 +72,10 @@ describe("deferred changes", function () {
     const lease = (inode: InodeId) =>
       eventually("the lease", () => leases.acquire(inode, "exclusive"));
     return {
-      ...{ client, files, create, lease },
+      client,
+      files,
+      create,
+      lease,
       put: async (parent: InodeId, name: string, content: string) =>
         (await create(parent, name, content)).close(),
       tick: () => [...timers].forEach((each) => each()),
@@ -87,9 +90,9 @@ describe("deferred changes", function () {
   }
   const read = (path: string) => text(other.readFile(path));
 
-  for (const writeback of [false, true]) {
-    it(`answer like a client that defers nothing, writeback=${writeback}`, async () => {
-      const { files, directory, tick } = await mount({ writeback });
+  for (const deferCommits of [false, true]) {
+    it(`answer like a client that defers nothing, deferCommits=${deferCommits}`, async () => {
+      const { files, directory, tick } = await mount({ deferCommits });
       const calls = fc.array(fileCall, { maxLength: 40, size: "max" });
       const property = fc.asyncProperty(calls, async (calls) => {
         const { top } = await directory();
@@ -111,8 +114,8 @@ describe("deferred changes", function () {
       await fc.assert(property, { numRuns: 40 });
     });
 
-    it(`commit an open file at a recall and by age, writeback=${writeback}`, async () => {
-      const { client, create, directory, tick } = await mount({ writeback });
+    it(`commit an open file at a recall and by age, deferCommits=${deferCommits}`, async () => {
+      const { client, create, directory, tick } = await mount({ deferCommits });
       const { top, path } = await directory();
       const aged = await create(top, "aged", "old");
       await assert.rejects(client.stat(`${path}/aged`), { code: "NotFound" });
@@ -143,7 +146,7 @@ describe("deferred changes", function () {
   });
 
   it("remove no file that another client changed, and none after a failure", async () => {
-    const { files, put, directory } = await mount({ writeback: true, isDeaf: true });
+    const { files, put, directory } = await mount({ deferCommits: true, isDeaf: true });
     const { top, path } = await directory();
     for (const name of ["a", "b"]) await put(top, name, "ours");
     await files.syncDirectory(top);
@@ -156,7 +159,7 @@ describe("deferred changes", function () {
   });
 
   it("do not rename over a name that was taken after the lease was lost", async () => {
-    const { files, put, directory } = await mount({ writeback: true, isDeaf: true });
+    const { files, put, directory } = await mount({ deferCommits: true, isDeaf: true });
     const { top, path } = await directory();
     await put(top, "new", "ours");
     await files.rename({ parent: top, name: "new" }, { parent: top, name: "f" });
@@ -166,7 +169,7 @@ describe("deferred changes", function () {
   });
 
   it("keep queued files when the session has ended", async () => {
-    const { files, put, directory, expire } = await mount({ writeback: true, isDeaf: true });
+    const { files, put, directory, expire } = await mount({ deferCommits: true, isDeaf: true });
     const { top, path } = await directory();
     await put((await files.mkdir(top, "d", owner)).inode, "f", "kept");
     await expire();
@@ -175,7 +178,7 @@ describe("deferred changes", function () {
   });
 
   it("keep the permissions of what they create again", async () => {
-    const { files, put, directory, expire } = await mount({ writeback: true, isDeaf: true });
+    const { files, put, directory, expire } = await mount({ deferCommits: true, isDeaf: true });
     const { top, path } = await directory();
     await files.setAttributes(top, { mode: 0o750 });
     const { inode } = await files.mkdir(top, "d", owner);
@@ -191,7 +194,7 @@ describe("deferred changes", function () {
   describe("after a queued file has lost its data", () => {
     /** Queues a file that no worker accepts, and creates `old` in a directory without a lease. */
     async function failingCopy() {
-      const { client, files, put, directory } = await mount({ writeback: true });
+      const { client, files, put, directory } = await mount({ deferCommits: true });
       const { top } = await directory();
       const old = { parent: rootInodeId, name: `old-${count++}` };
       await other.writeFile(`/${old.name}`, Buffer.from("precious"));
@@ -249,7 +252,7 @@ describe("deferred changes", function () {
   });
 
   it("check the UFS for a new name in a directory that Weir did not create", async () => {
-    const { files, client, lease, put } = await mount({ writeback: true });
+    const { files, client, lease, put } = await mount({ deferCommits: true });
     const outside = await mkdtemp(join(cluster.directory, "outside-"));
     await other.mounts.add("/outside", `file://${outside}`);
     const { inode } = await client.stat("/outside");
@@ -262,7 +265,7 @@ describe("deferred changes", function () {
   });
 
   it("refuse a path that is too deep at the call", async () => {
-    const { files, directory } = await mount({ writeback: true });
+    const { files, directory } = await mount({ deferCommits: true });
     let { top } = await directory();
     const descend = async () => {
       for (let i = 0; i < 40; i++) top = (await files.mkdir(top, "d".repeat(250), owner)).inode;
@@ -272,7 +275,7 @@ describe("deferred changes", function () {
   });
 
   it("stay queued through an outage that is longer than the operation timeout", async () => {
-    const { files, put, directory } = await mount({ writeback: true, operationTimeoutMs: 3000 });
+    const { files, put, directory } = await mount({ deferCommits: true, operationTimeoutMs: 3000 });
     const { top, path } = await directory();
     await put(top, "f", "kept");
     await cluster.masters[0]!.kill();

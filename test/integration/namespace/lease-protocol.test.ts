@@ -11,6 +11,9 @@ import { LocalCluster } from "../../support/local-cluster.ts";
 import { configOfUser } from "../../support/users.ts";
 import { TestSession, createCommand } from "../support/master-cluster.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
+import { sessionTopic } from "../../../src/rpc/protocol/master/feed.ts";
+import { watchFeed } from "../../support/feed.ts";
+import { eventually } from "../../support/eventually.ts";
 
 const within = { deadlineMs: 30_000, idempotent: true };
 const consistency = "linearizable";
@@ -51,15 +54,10 @@ describe("The directory lease protocol", () => {
     assert.equal(page.lease?.mode, lease);
     const state = () => masters.call(masterApi.directoryLeases, { session: session.id }, within);
     const recalled = async () => {
-      const signal = AbortSignal.timeout(30_000);
-      for await (const item of masters.leader.stream(
-        masterApi.subscribe,
-        { after: page.appliedIndex },
-        { signal },
-      )) {
-        if (item.kind === "change" && item.leaseRecalls !== undefined) return item.leaseRecalls;
-      }
-      throw new Error("the feed ended");
+      const feed = await watchFeed(masters.leader, [sessionTopic(session.id)], page.appliedIndex);
+      return eventually("a recall", async () => (await feed.changes())[0]?.leaseRecalls).finally(
+        feed.close,
+      );
     };
     return { inode, session, request, page, state, recalled };
   }

@@ -6,7 +6,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { connect, type Weir } from "../../../src/client/sdk.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { isLater } from "../../../src/rpc/inode-rules/relatime.ts";
 import { aclOfMode } from "../../../src/rpc/inode-rules/acl.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -50,23 +51,26 @@ describe("a cluster's metadata layer [needs: fuse]", function () {
 
   it("keeps extended attributes through a restart of the master", async () => {
     await fs("mkdir", "/kept");
-    await fs("setfattr", "--name", "user.größe", "--value", "fünf", "/kept");
-    await fs("setfattr", "--name", "trusted.key", "--value", "0x00ff10", "/kept");
+    await fs("xattr", "--name", "user.größe", "--value", "fünf", "/kept");
+    await fs("xattr", "--name", "trusted.key", "--value", "0x00ff10", "/kept");
     const master = cluster.masters[0]!;
     await master.kill();
     master.start();
     await master.ready(60_000);
     const shown = 'trusted.key=0sAP8Q\nuser.größe="fünf"\n';
-    assert.equal(await fs("getfattr", "/kept"), shown);
-    assert.equal(await fs("getfattr", "--name", "user.größe", "/kept"), 'user.größe="fünf"\n');
-    assert.deepEqual(await weirJson(cluster.configPath, "fs", "getfattr", "/kept"), {
+    assert.equal(await fs("xattr", "/kept"), shown);
+    assert.equal(await fs("xattr", "--name", "user.größe", "/kept"), 'user.größe="fünf"\n');
+    assert.deepEqual(await weirJson(cluster.configPath, "fs", "xattr", "/kept"), {
       path: "/kept",
       attributes: { "trusted.key": "AP8Q", "user.größe": "ZsO8bmY=" },
     });
-    await fs("setfattr", "--remove", "user.größe", "/kept");
-    assert.match(await fs("getfattr", "--name", "user.größe", "/kept"), /no such attribute/);
-    assert.match(await fs("setfattr", "/kept"), /expected either --name or --remove/);
-    assert.match(await fs("setfattr", "--name", "nowhere.a", "/kept"), /in an unknown namespace/);
+    await fs("xattr", "--remove", "user.größe", "/kept");
+    assert.match(await fs("xattr", "--name", "user.größe", "/kept"), /no such attribute/);
+    assert.match(await fs("xattr", "--value", "1", "/kept"), /expected --name/);
+    assert.match(
+      await fs("xattr", "--name", "nowhere.a", "--value", "", "/kept"),
+      /in an unknown namespace/,
+    );
   });
 
   it("returns non-ASCII paths from the SDK as text", async () => {
@@ -102,8 +106,8 @@ describe("a cluster's metadata layer [needs: fuse]", function () {
 
   it("shows and changes ACLs, which new children inherit", async () => {
     await fs("mkdir", "/acl");
-    await fs("setfacl", "--modify", "u:1001:rwx,g:2000:r", "/acl");
-    await fs("setfacl", "--default", "--modify", "g:2000:rw,m::r", "/acl");
+    await fs("acl", "--modify", "u:1001:rwx,g:2000:r", "/acl");
+    await fs("acl", "--default", "--modify", "g:2000:rw,m::r", "/acl");
     const head = "# file: /acl\n# owner: 0\n# group: 0\n";
     const access = "user::rwx\nuser:1001:rwx\ngroup::r-x\ngroup:2000:r--\nmask::rwx\nother::r-x\n";
     const defaults = [
@@ -113,24 +117,24 @@ describe("a cluster's metadata layer [needs: fuse]", function () {
       "default:mask::r--",
       "default:other::r-x\n",
     ].join("\n");
-    assert.equal(await fs("getfacl", "/acl"), head + access + defaults);
+    assert.equal(await fs("acl", "/acl"), head + access + defaults);
     assert.match(await fs("ls", "/"), /drwxrwxr-x\+ .* acl\n/);
     // A default ACL overrides the umask. With libfuse, the kernel has already applied the umask to
     // the mode.
     await sh("umask 002; echo x > acl/file; mkdir acl/below; umask 077; echo x > acl/private");
-    assert.match(await fs("getfacl", "/acl/file"), /group:2000:rw-\t#effective:r--\nmask::r--\n/);
+    assert.match(await fs("acl", "/acl/file"), /group:2000:rw-\t#effective:r--\nmask::r--\n/);
     const left = process.getuid?.() === 0 ? /mask::r--\nother::r--\n/ : /mask::---\nother::---\n/;
-    assert.match(await fs("getfacl", "/acl/private"), left);
-    assert.match(await fs("getfacl", "/acl/below"), /default:group:2000:rw-/);
+    assert.match(await fs("acl", "/acl/private"), left);
+    assert.match(await fs("acl", "/acl/below"), /default:group:2000:rw-/);
     await sh("chmod 620 acl/file");
-    assert.match(await fs("getfacl", "/acl/file"), /mask::-w-\nother::---\n/);
-    await fs("setfacl", "--remove", "g:2000", "--no-mask", "/acl");
-    assert.doesNotMatch(await fs("getfacl", "/acl"), /^group:2000/m);
-    await fs("setfacl", "--remove-all", "/acl");
-    assert.equal(await fs("getfacl", "/acl"), `${head}user::rwx\ngroup::r-x\nother::r-x\n`);
-    assert.match(await fs("setfacl", "--modify", "u:me:r", "/acl"), /"me" is not a numeric/);
-    assert.match(await fs("setfacl", "--remove", "u:9", "/acl"), /no such entry/);
-    assert.match(await fs("setfacl", "/acl"), /expected --modify/);
+    assert.match(await fs("acl", "/acl/file"), /mask::-w-\nother::---\n/);
+    await fs("acl", "--remove", "g:2000", "--no-mask", "/acl");
+    assert.doesNotMatch(await fs("acl", "/acl"), /^group:2000/m);
+    await fs("acl", "--remove-all", "/acl");
+    assert.equal(await fs("acl", "/acl"), `${head}user::rwx\ngroup::r-x\nother::r-x\n`);
+    assert.match(await fs("acl", "--modify", "u:me:r", "/acl"), /"me" is not a numeric/);
+    assert.match(await fs("acl", "--remove", "u:9", "/acl"), /no such entry/);
+    assert.match(await fs("acl", "--default", "/acl"), /expected --modify/);
   });
 
   it("updates outdated access times on read, unless the client disables that", async () => {
@@ -208,7 +212,7 @@ describe("a cluster's metadata layer [needs: fuse]", function () {
 
   it("exposes FIFOs, sockets, devices and links on a mount without persisting them", async () => {
     await fs("mkdir", "/nodes");
-    await fs("mkfifo", "--mode", "600", "/nodes/pipe");
+    await fs("mknod", "--mode", "600", "/nodes/pipe", "p");
     await fs("mknod", "/nodes/null", "c", "1", "3");
     await fs("mknod", "/nodes/disk", "b", "259", "70000");
     await fs("mknod", "/nodes/socket", "s");

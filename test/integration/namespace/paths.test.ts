@@ -1,4 +1,4 @@
-/** Tests `weir path` and the space usage commands on real processes. */
+/** Tests `weir policy` and the space usage commands on real processes. */
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -51,7 +51,7 @@ describe("paths", function () {
     await client.writeFile("/count/y", bytes(500), { writeType: "MUST_CACHE" });
     const wanted = { bytes: 3500, unpersistedBytes: 500, files: 2, directories: 1 };
     const look = async () => {
-      const [line] = await json<UsageLine[]>("fs", "count", "/count");
+      const [line] = await json<UsageLine[]>("fs", "du", "/count");
       const { bytes: found, unpersistedBytes, files, directories } = line!;
       return { bytes: found, unpersistedBytes, files, directories };
     };
@@ -73,7 +73,7 @@ describe("paths", function () {
 
   it("have quotas, which are named in the error when a write exceeds them", async () => {
     await ok("fs", "mkdir", "/limited");
-    await ok("path", "quota", "set", "/limited", "--bytes", "1KiB", "--inodes", "2");
+    await ok("policy", "set", "/limited", "--quota-bytes", "1KiB", "--quota-inodes", "2");
     await client.writeFile("/limited/a", bytes(1024));
     await assert.rejects(client.writeFile("/limited/b", bytes(1)), (error: Error) => {
       assert.equal((error as Error & { code: string }).code, "QuotaExceeded");
@@ -87,19 +87,19 @@ describe("paths", function () {
       ...["fs", "quota", "/limited/a"],
     );
     assert.deepEqual([shown!.path, shown!.usedBytes, shown!.usedInodes], ["/limited", 1024, 2]);
-    await ok("path", "quota", "clear", "/limited");
+    await ok("policy", "clear", "/limited", "quota");
     await client.writeFile("/limited/c", bytes(5000));
   });
 
   it("set write and read types for their subtree, and show where each is inherited from", async () => {
     await ok("fs", "mkdir", "--parents", "/said/below");
-    await ok("path", "write-type", "/said", "CACHE_THROUGH");
-    await ok("path", "read-type", "/said", "NO_CACHE");
+    await ok("policy", "set", "/said", "--write-type", "CACHE_THROUGH");
+    await ok("policy", "set", "/said", "--read-type", "NO_CACHE");
     await client.writeFile("/said/below/x", bytes(2000));
     const status = await client.stat("/said/below/x");
     assert.deepEqual([status.writeType, status.persistence], ["CACHE_THROUGH", "persisted"]);
-    const shown = await json<Record<string, unknown>>("path", "get", "/said/below/x");
-    assert.deepEqual(shown["from"], { writeType: "/said", readType: "/said" });
+    const shown = await json<Record<string, unknown>>("policy", "get", "/said/below/x");
+    assert.deepEqual(shown["sources"], { writeType: "/said", readType: "/said" });
     const store = join(directory, "store");
     await mkdir(store);
     await writeFile(join(store, "y"), bytes(2000));
@@ -108,15 +108,15 @@ describe("paths", function () {
       (await client.replicas.locations("/said/mounted/y")).segments.flatMap(
         ({ locations }) => locations,
       );
-    assert.equal((await ok("fs", "head", "--bytes", "2000", "/said/mounted/y")).length, 2000);
+    assert.equal((await ok("fs", "cat", "--head", "2000", "/said/mounted/y")).length, 2000);
     assert.deepEqual(await replicas(), []);
-    await ok("path", "clear", "/said", "read-type");
-    await ok("path", "pin", "/said");
+    await ok("policy", "clear", "/said", "read-type");
+    await ok("policy", "set", "/said", "--pin");
     await eventually("the copies are there", async () => {
       assert.ok((await replicas()).length > 0);
       return true;
     });
-    assert.match(await ok("path", "ls", "/said"), /\/said +pin +yes/);
+    assert.match(await ok("policy", "ls", "/said"), /\/said +pin +yes/);
   });
 
   it("A18: expire by TTL across leader changes: replicas by default, files only on request", async () => {
@@ -124,8 +124,8 @@ describe("paths", function () {
     await ok("fs", "mkdir", "/scratch");
     await client.writeFile("/kept/x", bytes(100), { writeType: "CACHE_THROUGH" });
     await client.writeFile("/scratch/x", bytes(100), { writeType: "CACHE_THROUGH" });
-    await ok("path", "ttl", "/kept", "1s");
-    await ok("path", "ttl", "--action", "delete", "/scratch", "1s");
+    await ok("policy", "set", "/kept", "--ttl", "1s");
+    await ok("policy", "set", "/scratch", "--ttl-action", "delete", "--ttl", "1s");
     const below = (path: string) => existsSync(join(directory, "root", path));
     await eventually("the file is gone, in its store too", async () => {
       assert.equal(await client.exists("/scratch/x"), false);
@@ -145,15 +145,15 @@ describe("paths", function () {
       return true;
     });
     assert.equal((await client.stat("/kept/x")).size, 100);
-    assert.match(await ok("path", "clock"), /trusted +yes/);
+    assert.match(await ok("cluster", "clock"), /trusted +yes/);
   });
 
   it("can be inspected, copied and touched", async () => {
     await ok("fs", "mkdir", "--parents", "/files/d");
     await client.writeFile("/files/d/x", Buffer.from("first line\nlast line\n"));
     await client.symlink("x", "/files/d/link");
-    assert.equal(await ok("fs", "head", "--bytes", "5", "/files/d/x"), "first");
-    assert.equal(await ok("fs", "tail", "--bytes", "5", "/files/d/x"), "line\n");
+    assert.equal(await ok("fs", "cat", "--head", "5", "/files/d/x"), "first");
+    assert.equal(await ok("fs", "cat", "--tail", "5", "/files/d/x"), "line\n");
     await ok("fs", "cp", "--recursive", "--preserve", "/files/d", "/files/copy");
     assert.equal(await ok("fs", "cat", "/files/copy/x"), "first line\nlast line\n");
     assert.equal((await client.stat("/files/copy/link")).target, "x");

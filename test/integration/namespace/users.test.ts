@@ -117,7 +117,7 @@ describe("users of a cluster [needs: root]", function () {
     await refused(bob, ["fs", "cat", "/home/shared/sub/text"]);
     await refused(mate, ["fs", "chmod", "777", "/home/shared"]);
     await refused(ann, ["fs", "chown", String(bob.uid), "/home/shared"]);
-    await refused(ann, ["fs", "chgrp", String(bob.gid), "/home/shared"]);
+    await refused(ann, ["fs", "chown", `:${bob.gid}`, "/home/shared"]);
     await done(root, ["fs", "chown", "--recursive", `${bob.uid}:${bob.gid}`, "/home/shared"]);
     assert.equal(await done(bob, ["fs", "cat", "/home/shared/sub/text"]), "ours");
     await refused(ann, ["fs", "cat", "/home/shared/sub/text"]);
@@ -197,7 +197,8 @@ describe("users of a cluster [needs: root]", function () {
     assert.match(Buffer.concat(told).toString(), /^a\nb\n15004\n.*No such file or directory\n$/);
     // Resource limits cannot be enforced in this setup.
     const limited = await client.lineages.record({
-      ...{ inputs: [], outputs: ["/limited"] },
+      inputs: [],
+      outputs: ["/limited"],
       job: { ...job, argv: ["true"], memoryBytes: 2 ** 30, attempts: 1 },
     });
     await assert.rejects(

@@ -4,7 +4,8 @@ import { chmod, mkdtemp, rm, stat, statfs } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { missesPerPage } from "../../../src/client/directory-leases/demand.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import {
   type ControlledProcess,
   LocalCluster,

@@ -1,6 +1,7 @@
 /** Replaces the certificates and the CA of a running cluster. */
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import type { X509Certificate } from "node:crypto";
 import { appendFileSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -14,6 +15,7 @@ import { certificatesIn, remainingMs } from "../../../src/security/tls/certifica
 import { certificateRoles } from "../../../src/security/principal.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
+import { natsPortOf, servedFingerprint } from "../../support/worker-nats.ts";
 import { writeSecret } from "../../support/secrets.ts";
 import { weir, weirIn, weirJson } from "../support/weir-command.ts";
 
@@ -29,14 +31,19 @@ describe("A running cluster", function () {
   const cert = (...args: string[]) => weirJson(cluster.configPath, "cert", ...args);
   const issueAll = async (...args: string[]) => {
     for (const role of certificateRoles) await cert("issue", role, "--out", certs, ...args);
-    await reloadNats();
+    await untilReloaded();
   };
 
-  async function reloadNats() {
-    const reloads = async () => (await cluster.nats.log()).split("Reloaded server config").length;
-    const before = await reloads();
-    cluster.nats.signal("SIGHUP");
-    await eventually("nats-server to reload", async () => (await reloads()) > before);
+  /** The worker reloads its NATS server by itself. */
+  async function untilReloaded() {
+    const port = await natsPortOf(cluster.workers[0]!);
+    const [{ fingerprint256 }] = certificatesIn(
+      readFileSync(join(certs, "worker.pem"), "utf8"),
+    ) as [X509Certificate];
+    await eventually(
+      "nats-server to reload",
+      async () => (await servedFingerprint(port)) === fingerprint256,
+    );
   }
 
   /** Forces new Raft and RPC connections. */
@@ -142,7 +149,6 @@ describe("A running cluster", function () {
       "rotation",
       async () => {
         await cert("rotate-ca");
-        await reloadNats();
         cpSync(certs, old, { recursive: true });
         const early = await weir(cluster.configPath, "cert", "rotate-ca", "--retire");
         assert.match(early.stderr, /first run weir cert issue/);
@@ -151,7 +157,7 @@ describe("A running cluster", function () {
         await issueAll();
         assert.equal((await withOld()).stderr, "");
       },
-      () => cert("rotate-ca", "--retire").then(reloadNats),
+      () => cert("rotate-ca", "--retire"),
       restartLeader,
     );
     assert.match((await withOld()).stderr, /not trusted.*weir cert issue/);
@@ -180,7 +186,7 @@ describe("A running cluster", function () {
     await whileWriting("own", async () => {
       appendFileSync(join(certs, "ca.crt"), root);
       for (const { role, pem } of issued) replaceFile(join(certs, `${role}.pem`), pem);
-      await reloadNats();
+      await untilReloaded();
       writeFileSync(join(certs, "ca.crt"), root);
       await restartLeader();
     });

@@ -48,6 +48,7 @@ import {
   hostileStreams,
 } from "../../support/hostile-values.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
+import { natsPortOf } from "../../support/worker-nats.ts";
 import { firstReadOf } from "../../support/raw-blocks.ts";
 import { configOfUser } from "../../support/users.ts";
 
@@ -112,7 +113,8 @@ describe(`Fuzzing with seed ${seed}`, () => {
   });
 
   async function assertHealthy(): Promise<void> {
-    for (const server of [cluster.nats, ...cluster.masters, ...cluster.workers]) {
+    assert(nats.connected, "the NATS server has crashed");
+    for (const server of [...cluster.masters, ...cluster.workers]) {
       const log = await server.log();
       assert(server.running, `${server.name} crashed: ${log.slice(-2000)}\n${findings[0] ?? ""}`);
       findings.push(...(log.match(/^.*(a call failed|Warning:).*$/gm) ?? []));
@@ -225,7 +227,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
     it(`survives malformed frames ${stage}`, async () => {
       const { host, rpcPort, raftPort } = cluster.config.masters[0]!;
       const ports = [rpcPort, raftPort, worker.port];
-      if (stage === "before TLS") ports.push(Number(new URL(cluster.config.nats.urls[0]!).port));
+      if (stage === "before TLS") ports.push(await natsPortOf(cluster.workers[0]!));
       const body = encodeBody(authenticate.request, { token: credentials.token()! });
       const login = encodeFrame({
         kind: "request",
@@ -324,7 +326,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
     assert(started.ok);
     await eventually("the job to end", async () => {
       const { treeOps } = await user.masters.leader.call(masterApi.treeOps, {}, limits);
-      return treeOps.find(({ id }) => id === started.id)?.state === "done";
+      return treeOps.find(({ id }) => id === started.treeOp)?.state === "done";
     });
   });
 

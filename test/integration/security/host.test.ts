@@ -47,7 +47,9 @@ describe("A secure cluster on its host", () => {
     for (const path of ["allowed/a", "allowed/b", "other"])
       fs.mkdirSync(at(path), { recursive: true });
     cluster = await LocalCluster.start({
-      ...{ directory, masters: 1, workers: 1 },
+      directory,
+      masters: 1,
+      workers: 1,
       overrides: {
         worker: { localRoots: [at("allowed")] },
         security: { audit: { fileOperations: true } },

@@ -25,12 +25,12 @@ describe("A NATS login", () => {
       await admin.close();
 
       let connects = 0;
-      const info = (_fields: unknown, message?: string) => {
+      const debug = (_fields: unknown, message?: string) => {
         if (message === "NATS connected" && ++connects === 1) writeFileSync(tokenFile, renewed);
       };
       const user = await WeirClient.connect({
         config: { ...config, security: { ...config.security, tokenFile } },
-        logger: { ...silentLogger, info },
+        logger: { ...silentLogger, debug },
         name: "user",
       });
       const written: Buffer[] = [];

@@ -92,7 +92,7 @@ describe("Roles and tokens", () => {
     const mount = await clientOf(cluster.config, { role: "mount" });
     assert.equal((await mount.as(ann).mkdir("/home/mounted")).uid, ann.uid);
     await mount.as(root).setAttributes("/home/mounted", { uid: 7 });
-    for (const client of [mount.as(root), mount.as(undefined), admin.as(ann)]) {
+    for (const client of [mount.as(root), mount.as("superuser"), admin.as(ann)]) {
       await assert.rejects(client.users.createToken("ann"), notPermitted);
       await assert.rejects(client.users.remove("ann"), notPermitted);
       await assert.rejects(client.mounts.add("/home/etc", "file:///etc"), notPermitted);
@@ -123,7 +123,7 @@ describe("Roles and tokens", () => {
       if (event !== "expiry") await client.mkdir(`/home/${name}`);
       const feed = client.masters.leader.stream(
         masterApi.subscribe,
-        { after: 0 },
+        { id: 0 },
         new AbortController(),
       );
       const ended = assert.rejects(async () => {

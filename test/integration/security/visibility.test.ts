@@ -7,6 +7,14 @@ import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { configOfUser } from "../../support/users.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import {
+  directoryTopic,
+  inodeTopic,
+  leaseRecallsTopic,
+  sessionTopic,
+} from "../../../src/rpc/protocol/master/feed.ts";
+import { watchFeed } from "../../support/feed.ts";
 
 const within = { deadlineMs: 20_000, idempotent: true };
 
@@ -57,20 +65,24 @@ describe("An ordinary user", () => {
     assert.equal((await admin.stat("/drop/file")).size, 12);
   });
 
-  it("is told to drop its caches when it regains access after a hidden change", async () => {
-    await admin.mkdir("/reopened", { mode: 0o700 });
+  it("loses the watch of a directory that becomes private, and cannot get it back", async () => {
+    const { inode } = await admin.mkdir("/closing", { mode: 0o755 });
     const master = user.masters.leader;
     const { appliedIndex: after } = await master.call(masterApi.status, { exact: false }, within);
-    await admin.mkdir("/reopened/new");
-    const feed = master.stream(
-      masterApi.subscribe,
-      { after },
-      { signal: AbortSignal.timeout(20_000) },
+    const topics = [directoryTopic(inode)];
+    const feed = await watchFeed(master, topics, after);
+    await admin.setAttributes("/closing", { mode: 0o700 });
+    await admin.mkdir("/closing/new");
+    const changes = await feed.changes().finally(feed.close);
+    assert.deepEqual(
+      changes.map(({ inodes, links, dropped }) => [inodes, links, dropped]),
+      [[[], [], topics]],
     );
-    await feed.next();
-    await admin.setAttributes("/reopened", { mode: 0o755 });
-    for await (const { kind } of feed) if (kind === "gap") return;
-    assert.fail("the feed ended without a gap");
+    const forbidden = [...topics, inodeTopic((inode + 1000) as InodeId), leaseRecallsTopic];
+    const { session } = await admin.masters.call(masterApi.openSession, { clientName: "" }, within);
+    forbidden.push(sessionTopic(session));
+    const again = await watchFeed(master, forbidden, after);
+    assert.deepEqual([again.refused, await again.changes().finally(again.close)], [forbidden, []]);
   });
 
   it("does not see mounts in private directories", async () => {

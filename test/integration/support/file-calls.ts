@@ -112,12 +112,12 @@ export class CallRunner {
           await files.setAttributes(await inode(), { mtime: { sec: byte, nsec: 1 } }),
         );
       case "setXattr":
-        await files.setXattr(
-          await inode(),
-          "user.x",
-          data.subarray(0, 9),
-          isEven ? "set" : "create",
-        );
+        await files.update(await inode(), {
+          kind: "setXattr",
+          name: "user.x",
+          value: data.subarray(0, 9),
+          how: isEven ? "set" : "create",
+        });
         return digest(await files.getXattr(await inode(), "user.x"));
       case "list": {
         const entries = [];

@@ -85,8 +85,10 @@ export class MasterCluster {
     await mkdir(join(directory, "root"), { recursive: true });
     await ensureCredentials(join(directory, "certs"), "weir");
     const configs = Array.from({ length: count }, (_, i) => ({
-      ...{ name: `master-${String(i + 1)}`, host: "127.0.0.1" },
-      ...{ rpcPort: ports[i]!, raftPort: ports[count + i]! },
+      name: `master-${String(i + 1)}`,
+      host: "127.0.0.1",
+      rpcPort: ports[i]!,
+      raftPort: ports[count + i]!,
     }));
     const cluster = new MasterCluster(directory, {
       rootUri: `file://${directory}/root`,
@@ -227,7 +229,9 @@ export class MasterCluster {
   /** Checks the state for consistency, then kills all masters. */
   async end(): Promise<void> {
     const masters = this.addresses.map((address, place) => ({
-      ...{ ...address, dataDir: this.dataDir(place), process: this.masters[place]! },
+      ...address,
+      dataDir: this.dataDir(place),
+      process: this.masters[place]!,
     }));
     assert.deepEqual(await damageAtTheEnd(masters, this.credentials()), []);
   }

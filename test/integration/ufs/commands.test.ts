@@ -14,7 +14,7 @@ interface Named {
 }
 
 interface WritebackLine {
-  readonly op: number;
+  readonly id: number;
   readonly path: string;
 }
 
@@ -62,8 +62,8 @@ describe("The UFS commands", function () {
   });
 
   it("sync on request with a UFS that is never synced automatically", async () => {
-    await ok("fs", "sync-interval", "/m", "never");
-    assert.match(await ok("fs", "sync-interval", "/m"), /never .*set on \/m/);
+    await ok("policy", "set", "/m", "--sync-interval", "never");
+    assert.match(await ok("policy", "get", "/m", "--sync"), /never .*set on \/m/);
     await shown();
     await writeFile(at("hot", "second"), "22");
     assert.equal((await shown()).includes("second"), false);
@@ -71,18 +71,31 @@ describe("The UFS commands", function () {
     assert.equal((await shown()).includes("second"), true);
   });
 
-  it("set, list and remove path policies and data policies", async () => {
-    await ok("path", "set", "/m", "--pin", "MEM", "--bytes", "1MiB", "--inodes", "100");
-    await ok("path", "owner", "/m", "--uid", "7", "--umask", "007");
-    for (const args of [["get", "/m"], ["ls"]]) {
-      assert.match(await ok("path", "quota", ...args), /\/m +1\.05 MB .* 100 /);
+  it("set, list and remove path policies and migration policies", async () => {
+    await ok(
+      "policy",
+      "set",
+      "/m",
+      "--pin",
+      "MEM",
+      "--quota-bytes",
+      "1MiB",
+      "--quota-inodes",
+      "100",
+    );
+    await ok("policy", "set", "/m", "--uid", "7", "--umask", "007");
+    for (const args of [["/m"], []]) {
+      assert.match(await ok("fs", "quota", ...args), /\/m +1\.05 MB .* 100 /);
     }
     const rule = ["--from", "hot", "--to", "cold", "--older-than", "30d", "--every", "1d"];
-    await ok("policy", "set", "cool", "/m", ...rule);
-    assert.match(await ok("policy", "ls"), /cool +\/m +move hot → cold, older than 30 d +1 d/);
-    await ok("policy", "delete", "cool");
-    assert.deepEqual(await json("policy", "ls"), []);
-    assert.deepEqual(await json("tree", "ls"), []);
+    await ok("policy", "migration", "set", "cool", "/m", ...rule);
+    assert.match(
+      await ok("policy", "migration", "ls"),
+      /cool +\/m +move hot → cold, older than 30 d +1 d/,
+    );
+    await ok("policy", "migration", "rm", "cool");
+    assert.deepEqual(await json("policy", "migration", "ls"), []);
+    assert.deepEqual(await json("data-jobs", "ls"), []);
     assert.match(await ok("fs", "df"), /^tiers .*\n(.*\n)*not persisted/);
   });
 
@@ -95,14 +108,14 @@ describe("The UFS commands", function () {
     execFileSync("mount", ["--bind", at("single"), at("single")]);
     isBound = true;
     await ok("fs", "mount", "/s", pathToFileURL(at("single")).href);
-    await ok("fs", "sync-interval", "/s", "never");
+    await ok("policy", "set", "/s", "--sync-interval", "never");
     await ok("fs", "ls", "/s");
     execFileSync("mount", ["-o", "remount,bind,ro", at("single")]);
     for (const name of names) await ok("fs", "chmod", "600", `/s/${name}`);
     const isGivenUp = async () => (await givenUp()).length === 2;
     await eventually("both to be given up, after growing pauses", isGivenUp, 60_000);
     const dropped = (await givenUp()).find(({ path }) => path.endsWith("dropped"))!;
-    await ok("writeback", "discard", String(dropped.op));
+    await ok("writeback", "discard", String(dropped.id));
     execFileSync("mount", ["-o", "remount,bind,rw", at("single")]);
     await ok("writeback", "retry", "--all");
     await eventually("the other one to get its mode", async () => (await mode("kept")) === 0o600);

@@ -75,7 +75,7 @@ describe("A conflict with an outside change", function () {
     await settled();
     assert.equal(await read(copy), "\0\0\0\0+ours");
     await showsTheirs("uncached");
-    const { stdout } = await weir(cluster.configPath, "fs", "conflicts", "--dismiss");
+    const { stdout } = await weir(cluster.configPath, "writeback", "conflicts", "--dismiss");
     assert.match(stdout, new RegExp(`/d/${copy} .* zeros`));
     assert.deepEqual(await problems(), []);
   });

@@ -4,6 +4,7 @@ import { createHash } from "node:crypto";
 import { mkdir, mkdtemp, readdir, rm, utimes, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { DataJob } from "../../../src/api/schemas/data-jobs.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
@@ -14,20 +15,11 @@ import { weir, weirJson } from "../support/weir-command.ts";
 const files = 300;
 const bytes = 20_000;
 
-interface Run {
-  readonly state: string;
-  readonly matched: number;
-  readonly matchedBytes: number;
-  readonly done: number;
-  readonly failed: number;
-  readonly samples: readonly string[];
-}
-
 function contentOf(i: number): Buffer {
   return Buffer.alloc(bytes, `${i} `);
 }
 
-describe("Data policies on a union mount", function () {
+describe("Migration policies on a union mount", function () {
   this.timeout(180_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -70,15 +62,15 @@ describe("Data policies on a union mount", function () {
     const all = await readdir(join(directory, name), { recursive: true, withFileTypes: true });
     return all.filter((entry) => entry.isFile() && !entry.name.startsWith(".")).length;
   };
-  const on = (...args: string[]) => weirJson<Run>(cluster.configPath, ...args);
+  const on = (...args: string[]) => weirJson<DataJob>(cluster.configPath, ...args);
 
   it("preview a move in a dry run, complete it across a failover, and report the result", async () => {
     const rule = ["--from", "hot", "--to", "cold", "--older-than", "30d"];
-    const set = await weir(cluster.configPath, "policy", "set", "cool", "/u", ...rule);
+    const set = await weir(cluster.configPath, "policy", "migration", "set", "cool", "/u", ...rule);
     assert.equal(set.status, 0, set.stderr);
-    const trial = await on("policy", "run", "cool", "--dry-run");
+    const trial = await on("policy", "migration", "run", "cool", "--dry-run");
     assert.deepEqual(
-      [trial.state, trial.matched, trial.matchedBytes, trial.done],
+      [trial.state, trial.matched, trial.processedBytes, trial.done],
       ["done", files, files * bytes, 0],
     );
     assert.match(trial.samples[0]!, /^\/u\/f/);
@@ -88,7 +80,7 @@ describe("Data policies on a union mount", function () {
     for (let i = 0; i < files; i += 10) {
       versions.set(pathOf(i), (await client.stat(pathOf(i))).version);
     }
-    await on("policy", "run", "cool", "--background");
+    await on("policy", "migration", "run", "cool", "--background");
     await eventually("the first files to go", async () => (await inLayer("cold")) > 20, 60_000);
     const options = { deadlineMs: 10_000, idempotent: true };
     const { leader: name } = await client.masters.call(
@@ -116,7 +108,7 @@ describe("Data policies on a union mount", function () {
         "a file that only moved is the same",
       );
     }
-    const shown = await weir(cluster.configPath, "policy", "show", "cool");
+    const shown = await weir(cluster.configPath, "policy", "migration", "ls", "cool");
     assert.match(shown.stdout, /move hot → cold, older than 30 d/);
     assert.match(shown.stdout, /300 done/);
     leader.start();
@@ -127,10 +119,21 @@ describe("Data policies on a union mount", function () {
     await client.mkdir("/u/d");
     await client.mkdir("/u/d/below");
     await client.writeFile("/u/d/below/f", contentOf(1), { writeType: "CACHE_THROUGH" });
-    await weir(cluster.configPath, "policy", "set", "all", "/u/d", "--from", "hot", "--to", "cold");
-    assert.equal((await on("policy", "run", "all")).done, 1);
+    await weir(
+      cluster.configPath,
+      "policy",
+      "migration",
+      "set",
+      "all",
+      "/u/d",
+      "--from",
+      "hot",
+      "--to",
+      "cold",
+    );
+    assert.equal((await on("policy", "migration", "run", "all")).done, 1);
     await client.rename("/u/d", "/u/e");
-    const run = await on("policy", "run", "all");
+    const run = await on("policy", "migration", "run", "all");
     assert.deepEqual([run.done, run.failed], [1, 0]);
     assert.ok((await readdir(join(directory, "cold/e/below"))).includes("f"));
     assert.equal(await read("/u/e/below/f"), hashOf(1));
@@ -138,7 +141,7 @@ describe("Data policies on a union mount", function () {
 
   it("reject invalid settings with a specific error", async () => {
     const refused = async (wanted: RegExp, ...args: string[]) => {
-      const { status, stderr } = await weir(cluster.configPath, "policy", ...args);
+      const { status, stderr } = await weir(cluster.configPath, "policy", "migration", ...args);
       assert.notEqual(status, 0);
       assert.match(stderr, wanted);
     };
@@ -156,6 +159,6 @@ describe("Data policies on a union mount", function () {
     await refused(/expected a mount with layers/, "set", "x", "/", ...way);
     await refused(/expected a duration such as/, "set", "x", "/u", ...way, "--older-than", "soon");
     await refused(/a "\[" has no "\]"/, "set", "x", "/u", ...way, "--pattern", "[a");
-    await refused(/no data policy is named "nobody"/, "run", "nobody");
+    await refused(/no migration policy is named "nobody"/, "run", "nobody");
   });
 });

@@ -12,7 +12,7 @@ import { undefinedOn } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import { syncIntervalOption } from "../../../src/rpc/protocol/namespace.ts";
+import { type Actor, syncIntervalOption } from "../../../src/rpc/protocol/namespace.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
@@ -82,7 +82,7 @@ describe("A lookup in a bucket", function () {
     return masters.call(masterApi.resolve, request, limits);
   }
 
-  function list(inode: InodeId, caller?: typeof user, more = {}) {
+  function list(inode: InodeId, caller: Actor = "superuser", more = {}) {
     const page = { directory: inode, after: undefined, limit: 1, namesOnly: true };
     const request = { ...page, consistency: "linearizable", ...more } as const;
     return admin.masters.as(caller).call(masterApi.list, request, limits);

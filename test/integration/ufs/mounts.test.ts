@@ -36,7 +36,9 @@ describe("A cluster with several UFS mounts [needs: s3]", function () {
     const endpoint = new URL(server.endpoint);
     proxy = await SwitchableProxy.start({ host: endpoint.hostname, port: Number(endpoint.port) });
     const direct = new S3Client({
-      ...{ endpoint: server.endpoint, region: "us-east-1", forcePathStyle: true },
+      endpoint: server.endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
       credentials: { accessKeyId: server.accessKey, secretAccessKey: server.secretKey },
       requestChecksumCalculation: "WHEN_REQUIRED",
     });
@@ -77,7 +79,9 @@ describe("A cluster with several UFS mounts [needs: s3]", function () {
     await client.replicas.persist("/one/s3");
 
     await client.mounts.add("/view", `s3://${bucket}/p`, {
-      ...{ options: optionsOfBucket(), readOnly: true, overlap: true },
+      options: optionsOfBucket(),
+      readOnly: true,
+      overlap: true,
     });
 
     proxy.swallow();

@@ -40,7 +40,10 @@ describe("Long work on a bucket [needs: s3]", function () {
     const { endpoint, accessKey, secretKey } = await s3Server();
     const credentials = { accessKeyId: accessKey, secretAccessKey: secretKey };
     direct = new S3({
-      ...{ endpoint, region: "us-east-1", forcePathStyle: true, credentials },
+      endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
+      credentials,
       requestChecksumCalculation: "WHEN_REQUIRED",
     });
     await direct.createBucket({ Bucket });
@@ -137,7 +140,7 @@ describe("Long work on a bucket [needs: s3]", function () {
       weirJson<{ id: number; failed: number }>(cluster.configPath, ...args);
     const { id } = await run("fs", "load", "/s/stored", "--background");
     await faults;
-    const job = await run("tree", "wait", String(id));
+    const job = await run("data-jobs", "wait", String(id));
     assert.equal(job.failed, 0);
     const blocks = tap.requests.map(blockOf).filter((block) => block >= 0);
     assert.deepEqual(blocks, [...Array(8).keys()]);

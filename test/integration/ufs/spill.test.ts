@@ -62,7 +62,9 @@ describe("Small tiers [needs: s3]", function () {
     const server = await s3Server();
     const Bucket = `spill-${randomUUID()}`;
     const s3 = new S3Client({
-      ...{ endpoint: server.endpoint, region: "us-east-1", forcePathStyle: true },
+      endpoint: server.endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
       credentials: { accessKeyId: server.accessKey, secretAccessKey: server.secretKey },
     });
     await s3.send(new CreateBucketCommand({ Bucket }));

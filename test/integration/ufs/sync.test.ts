@@ -96,7 +96,7 @@ describe("An external change to a UFS", function () {
     await mkdir(join(store, "slow"));
     await mkdir(join(store, "fast"));
     await mount({ syncIntervalMs: "0" });
-    await client.policies.setSyncInterval(`${at}/slow`, -1);
+    await client.policies.set(`${at}/slow`, { syncIntervalMs: -1 });
     assert.deepEqual(
       await client.policies.syncInterval(`${at}/slow`).then((of) => of.setOn),
       `${at}/slow`,
@@ -114,7 +114,7 @@ describe("An external change to a UFS", function () {
     assert.equal(await text(`${at}/slow/x`), "1");
     await unlink(join(store, "fast/x"));
     await assert.rejects(client.stat(`${at}/fast/x`), (error) => hasCode(error, "NotFound"));
-    await client.policies.setSyncInterval(`${at}/slow`, undefined);
+    await client.policies.clear(`${at}/slow`, ["syncIntervalMs"]);
     await writeFile(join(store, "slow/y"), "1");
     assert.deepEqual(await names(`${at}/slow`), ["x", "y"]);
   });

@@ -57,8 +57,15 @@ describe("write-back of 1,000 files in 110 directories", function () {
       if (i % 10 === 0) parent = await client.mkdir(join(top, dirname(path)));
       await commits.commit({
         kind: "createFile",
-        ...{ reserved: await commits.reserve(), parent: parent.inode, name: String(i) },
-        ...{ mode: 0o644, uid: 0, gid: 0, data: Buffer.from(path), changes: [], times: parent },
+        reserved: await commits.reserve(),
+        parent: parent.inode,
+        name: String(i),
+        mode: 0o644,
+        uid: 0,
+        gid: 0,
+        data: Buffer.from(path),
+        changes: [],
+        times: parent,
       });
     }
     await eventually("write-back", async () => (await client.writeback.count()) === 0, 120_000);

@@ -9,7 +9,8 @@ import { text as readText } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { SessionTicket } from "../../../src/client/session/session.ts";
-import { mountedAt, unmount } from "../../../src/fuse/mount-point.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
@@ -237,7 +238,9 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
   it("fails the writes of an overwrite whose session has expired", async () => {
     const tickets: SessionTicket[] = [];
     const writer = await WeirClient.connect({
-      ...{ config: cluster.config, logger: silentLogger, name: "test" },
+      config: cluster.config,
+      logger: silentLogger,
+      name: "test",
       onSession: (ticket) => tickets.push(ticket),
     });
     const file = await writer.open(inWeir("f"), "r+");
@@ -284,7 +287,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     // The second change of a burst is held back.
     await client.writeFile(inWeir("f"), Buffer.from("lost"));
     await cluster.replaceWorkers();
-    assert.equal((await weir(cluster.configPath, "fs", "revert", inWeir("f"))).status, 0);
+    assert.equal((await weir(cluster.configPath, "writeback", "revert", inWeir("f"))).status, 0);
     assert.equal(await read("f"), "stored");
     const conflicts = await client.writeback.conflicts();
     await client.remove(conflicts.find(({ path }) => path.startsWith(inWeir("f.partial-")))!.path);

@@ -38,13 +38,18 @@ const operation = (
   [calledNs, returnedNs]: readonly [number, number],
   client = 0,
 ): BytesOperation => ({
-  ...{ client, input, result },
+  client,
+  input,
+  result,
   calledNs: BigInt(calledNs) * unitNs,
   returnedNs: BigInt(returnedNs) * unitNs,
 });
 
 const write = (content: Content): BytesInput => ({
-  ...{ kind: "write", path, content, writeType: "MUST_CACHE" },
+  kind: "write",
+  path,
+  content,
+  writeType: "MUST_CACHE",
 });
 const whole: BytesInput = { kind: "read", path, from: 0, length: wholeFile };
 const settle: BytesInput = { kind: "settle", path };

@@ -13,9 +13,12 @@ function transaction(
   const of = (wanted: string) =>
     parts.flatMap(([kind, key, ...elements]) => (kind === wanted ? [{ key, elements }] : []));
   return {
-    ...{ client, calledNs: BigInt(called), returnedNs: BigInt(returned ?? called + 1) },
+    client,
+    calledNs: BigInt(called),
+    returnedNs: BigInt(returned ?? called + 1),
     outcome: returned === undefined ? "unknown" : "ok",
-    ...{ appends: of("append"), reads: of("read") },
+    appends: of("append"),
+    reads: of("read"),
   };
 }
 

@@ -8,7 +8,9 @@ import {
 /** An operation that takes 10 ms. It has failed if there is no output. */
 function at(ms: number, mount: number, action: Action, output?: string | null): LeaseOperation {
   return {
-    ...{ client: 0, calledNs: BigInt(ms * 1e6), returnedNs: BigInt((ms + 10) * 1e6) },
+    client: 0,
+    calledNs: BigInt(ms * 1e6),
+    returnedNs: BigInt((ms + 10) * 1e6),
     input: { ...action, mount, path: "d/f" },
     result:
       output === undefined ? { kind: "unknown", code: "EIO" } : { kind: "ok", output, position: 0 },

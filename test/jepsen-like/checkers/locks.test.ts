@@ -8,8 +8,11 @@ import {
 import { operation } from "./operations.ts";
 
 const exclusive: WantedLock = {
-  ...{ file: "x", family: "fcntl", isExclusive: true },
-  ...{ from: 0, to: 10 },
+  file: "x",
+  family: "fcntl",
+  isExclusive: true,
+  from: 0,
+  to: 10,
 };
 const done: LocksOutput = { kind: "done" };
 

@@ -13,7 +13,9 @@ type Step = readonly [client: number, OutsideInput["kind"], (OutsideOutput["kind
 function judge(steps: readonly Step[], files: Record<string, string>): string {
   const history = steps.map(
     ([client, kind, outcome = "done"], i): OutsideOperation => ({
-      ...{ client, calledNs: BigInt(2 * i), returnedNs: BigInt(2 * i + 1) },
+      client,
+      calledNs: BigInt(2 * i),
+      returnedNs: BigInt(2 * i + 1),
       input: { kind, directory: "/d", name: "shared", line: String(i) },
       result:
         outcome === "unknown"

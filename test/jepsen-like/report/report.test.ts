@@ -11,8 +11,12 @@ const ms = 1_000_000;
 const at = (client: number, from: number, to: number, output: object | string = {}, name = "a") =>
   operation<object, object>(client, [from * ms, to * ms], { kind: "write", name }, output);
 const fault = (kind: string, from: number, to: number): InflictedFault => ({
-  ...{ kind, victim: "master-1", afterMs: 0, lastsMs: to - from },
-  ...{ beganNs: BigInt(from * ms), endedNs: BigInt(to * ms) },
+  kind,
+  victim: "master-1",
+  afterMs: 0,
+  lastsMs: to - from,
+  beganNs: BigInt(from * ms),
+  endedNs: BigInt(to * ms),
 });
 
 const isWrite = () => true;
@@ -38,7 +42,12 @@ describe("the report of a fault run", () => {
     const hostile = `</script><img src=x onerror="alert(1)"><!--<script>{{data}}$&`;
     const history = [at(0, 0, 5, {}, hostile)];
     const run = {
-      ...{ workload: hostile, seed: 1, summary: hostile, isGood: false, history, isWrite },
+      workload: hostile,
+      seed: 1,
+      summary: hostile,
+      isGood: false,
+      history,
+      isWrite,
       faults: [{ ...fault("kill", 1, 2), victim: hostile }],
       violations: [{ explanation: hostile, operations: history }],
     };
@@ -89,7 +98,12 @@ describe("the report of a fault run", () => {
     const unavailability = [{ kind: "kill", faults: 2, p50Ms: 100, p99Ms: 1300, longestMs: 1300 }];
     const operations = { ok: 12_000, failed: 3, unknown: 4 };
     const summary = {
-      ...{ workload: "bank", seed: 1, isGood: true, operations, faults: 2, violations: 0 },
+      workload: "bank",
+      seed: 1,
+      isGood: true,
+      operations,
+      faults: 2,
+      violations: 0,
       unavailability,
       pooled: { kind: "all", faults: 2, p50Ms: 100, p99Ms: 1300, longestMs: 1300 },
     };

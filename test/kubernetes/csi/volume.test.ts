@@ -16,7 +16,6 @@ const cluster = loadConfig({
       host,
       rpcPort: 1000 + index,
     })),
-    "nats.urls": ["nats://a:4222", "nats://b:4222"],
   },
 });
 const token = `e30.${Buffer.from('{"sub":"ann"}').toString("base64url")}.c2ln`;
@@ -55,7 +54,7 @@ describe("a CSI volume", () => {
         environment: { WEIR_CLIENT_OPERATION_TIMEOUT_MS: "120000" },
       }).client.outageTimeoutMs;
     assert.equal(limitOf(), 300_000);
-    assert.equal(limitOf(capability(5, "outage_timeout=900")), 900_000);
+    assert.equal(limitOf(capability(5, "outage_timeout=15min")), 900_000);
   });
 
   it("is read-only if the pod, the access mode or an option says so", () => {
@@ -96,7 +95,6 @@ describe("a CSI volume", () => {
       [{ secrets: { token: "password" } }, /not a Weir token/],
       [{ secrets: { "ca.crt": "x".repeat(40_000) } }, /exceeds/],
       [{ secrets: { masters: "/run/docker.sock" } }, /masters/],
-      [{ secrets: { nats: "host:4222" } }, /nats:\/\/HOST:PORT/],
     ];
     for (const [changes, message] of cases) {
       assert.throws(() => volumeOf(changes), { code: "InvalidArgument", message });

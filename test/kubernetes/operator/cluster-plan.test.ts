@@ -29,21 +29,31 @@ function cluster({ pods = {}, leader = "master-1", learner, lastWorker }: Change
     isRunning: true,
     unreadyMs: undefined,
   };
-  const sizes = Object.entries({ master: 3, worker: 2, nats: 1 });
+  const sizes = Object.entries({ master: 3, worker: 2 });
   const workloads = sizes.map(([component, replicas]) => ({
-    ...{ component, replicas, availableCount: replicas, isObserved: true },
+    component,
+    replicas,
+    availableCount: replicas,
+    isObserved: true,
     pods: Array.from({ length: replicas }, (_, i) => `${component}-${i}`).flatMap((name) => {
       const own = pods[name];
       return own === "absent" ? [] : { name, uid: name, isCurrent: false, ...running, ...own };
     }),
   }));
   const members = ["master-0", "master-1", "master-2"].map((name) => ({
-    ...{ name, nodeId: name, isLeader: name === leader, isActive: true },
+    name,
+    nodeId: name,
+    isLeader: name === leader,
+    isActive: true,
     role: name === learner ? ("learner" as const) : ("voter" as const),
   }));
   const workers = [{}, lastWorker].map((own, ordinal) => ({
-    ...{ id: (ordinal + 1) as WorkerId, pod: `worker-${ordinal}`, ordinal },
-    ...{ isLive: true, isDraining: false, ...own },
+    id: (ordinal + 1) as WorkerId,
+    pod: `worker-${ordinal}`,
+    ordinal,
+    isLive: true,
+    isDraining: false,
+    ...own,
   }));
   return { workloads, weir: { clusterId: "id", members, workers }, hasFormed: true };
 }
@@ -63,7 +73,7 @@ describe("The operator's rollout", () => {
 
   it("replaces the leader last, after a transfer", () => {
     const pods: Pods = {};
-    for (const name of ["nats-0", "worker-0", "worker-1", "master-0", "master-2"]) {
+    for (const name of ["worker-0", "worker-1", "master-0", "master-2"]) {
       assert.equal(stepOf(cluster({ pods })), `replace ${name}`);
       pods[name] = { isCurrent: true };
     }

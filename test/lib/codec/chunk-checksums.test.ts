@@ -1,7 +1,12 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { crc32 } from "node:zlib";
+import fc from "fast-check";
+import { BlockChecksums } from "../../../src/blocks/block-checksums.ts";
+import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
 import {
+  checksummed,
+  partOf,
   rememberChunkChecksums,
   bufferChecksumOf,
   unitBytes,
@@ -17,6 +22,31 @@ describe("chunk checksums", () => {
       rememberChunkChecksums(bytes, checksums);
       assert.equal(bufferChecksumOf(bytes), crc32(bytes), `${String(length)} bytes`);
     }
+  });
+
+  it("are right for any part of a buffer at any position, and for blocks made of such parts", () => {
+    const all = randomBytes(5 * unitBytes);
+    const near = fc.tuple(fc.nat(4), fc.oneof(fc.nat(2), fc.nat(unitBytes)));
+    const offset = near.map(([units, bytes]) => Math.max(0, units * unitBytes + bytes - 1));
+    fc.assert(
+      fc.property(fc.tuple(offset, offset, offset, offset), (offsets) => {
+        const [start = 0, from = 0, to = 0, end = 0] = offsets.toSorted((a, b) => a - b);
+        const whole = checksummed(all.subarray(start, end), start);
+        const part = partOf(whole, from - start, to - start);
+        const before = checksummedBytes();
+        assert.equal(bufferChecksumOf(part), crc32(all.subarray(from, to)));
+        const block = new BlockChecksums();
+        block.add(all.subarray(0, from));
+        block.add(part);
+        assert.equal(checksummedBytes() - before, from, "only the uncached bytes are read");
+        assert.deepEqual(block.info().crcs, chunkChecksumsOf(all.subarray(0, to)));
+      }),
+    );
+  });
+
+  it("are not reused at another position", () => {
+    const bytes = checksummed(randomBytes(2 * unitBytes), 5);
+    assert.deepEqual(chunkChecksumsOf(bytes), chunkChecksumsOf(bytes.subarray()));
   });
 
   it("are reused when already known", () => {

@@ -1,17 +1,16 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { crc32 as zlibs } from "node:zlib";
-import { crc32, crc32c, portableCrc32c } from "../../../src/lib/codec/crc32.ts";
+import { crc32c } from "@node-rs/crc32";
+import { crc32 } from "../../../src/lib/codec/crc32.ts";
 
 describe("CRC checksums", () => {
   it("match the specifications", () => {
     const digits = Buffer.from("123456789");
     assert.equal(crc32(digits), 0xcbf43926);
-    for (const sum of [crc32c, portableCrc32c]) {
-      assert.equal(sum(digits), 0xe3069283);
-      assert.equal(sum(new Uint8Array(32)), 0x8a9136aa);
-      assert.equal(sum(digits.subarray(4), sum(digits.subarray(0, 4))), 0xe3069283);
-    }
+    assert.equal(crc32c(digits), 0xe3069283);
+    assert.equal(crc32c(new Uint8Array(32)), 0x8a9136aa);
+    assert.equal(crc32c(digits.subarray(4), crc32c(digits.subarray(0, 4))), 0xe3069283);
   });
 
   it("match zlib for any length and alignment, also incrementally", () => {

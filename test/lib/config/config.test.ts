@@ -5,6 +5,24 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 const load = (text: string) => loadConfig({ file: { path: "weir.yaml", text } });
 
 describe("config", () => {
+  it("reads durations and sizes with units, from the file and from variables", () => {
+    const text = `
+master: { syncIntervalMs: never, multipartExpiryMs: 2w }
+worker: { tiers: [{ medium: MEM, directories: [/m], quotaBytes: 1.5GB }] }
+client: { operationTimeoutMs: 2min }`;
+    const environment = { WEIR_WORKER_BLOCK_SIZE_BYTES: "1MiB", WEIR_FUSE_KERNEL_CACHE_MS: "0.5s" };
+    const { master, worker, client, fuse } = loadConfig({ file: { path: "w", text }, environment });
+    assert.deepEqual(
+      [master.syncIntervalMs, master.multipartExpiryMs, client.outageTimeoutMs, fuse.kernelCacheMs],
+      [-1, 1_209_600_000, 120_000, 500],
+    );
+    assert.deepEqual([worker.tiers[0]!.quotaBytes, worker.blockSizeBytes], [1.5e9, 2 ** 20]);
+    const withTick = (tick: unknown) => () => loadConfig({ flags: { "master.tickMs": tick } });
+    assert.throws(withTick("5 m"), /"master.tickMs" is "5 m": expected a duration such as/);
+    assert.throws(withTick(true), /"master.tickMs" is true: expected a duration such as/);
+    assert.throws(withTick("2d"), /"master.tickMs" is .*<=86400000/);
+  });
+
   it("has a default for every key", () => {
     assert.equal(loadConfig({}).masters[0]!.rpcPort, 19998);
   });
@@ -31,11 +49,16 @@ describe("config", () => {
     assert.throws(() => load("master: { electionTicks: 4 }"), /expected at least 3 × master.heart/);
     for (const url of ["nats://", "host:4222", "nats://a b:1", "nats://u:p@host"]) {
       assert.throws(
-        () => load(`nats: { urls: ["${url}"] }`),
-        /"nats.urls.*expected nats:\/\/HOST:PORT/,
+        () => load(`worker: { nats: { url: "${url}" } }`),
+        /"worker.nats.url.*expected nats:\/\/HOST:PORT/,
       );
     }
-    assert.equal(load('nats: { urls: ["nats://[::1]:4222"] }').nats.urls.length, 1);
+    const { nats } = load('worker: { nats: { url: "nats://[::1]:4222" } }').worker;
+    assert.equal(nats.url, "nats://[::1]:4222");
+    assert.throws(
+      () => load("worker: { nats: { externalName: a } }"),
+      /"worker.nats.url".*externalName is set/,
+    );
   });
 
   it("validates the mapping of users", () => {
@@ -58,7 +81,7 @@ describe("config", () => {
       "master: { rootOptions: { secretKey=987654 } }",
       "master: { rootOptions: { endpoint: 'http://a:987654@host' } }",
       "master: { rootUri: 's3://a:b/987654@bucket' }",
-      "nats: { urls: ['http://a:987654@host'] }",
+      "worker: { nats: { url: 'http://a:987654@host' } }",
     ]) {
       assert.throws(
         () => load(text),

@@ -7,7 +7,7 @@ const configOf = (options: string) => loadConfig({ flags: settingsOfOptions(opti
 describe("mount options", () => {
   it("set configuration values, and later ones win", () => {
     const { fuse, client } = configOf(
-      'rw,ro,allow_other,subdir="/a,b",uid=1000,gid=0,cache=0.5,passthrough=off,locks=mount,write_type=THROUGH,read_type=NO_CACHE,noexec',
+      'rw,ro,allow_other,subdir="/a,b",uid=1000,gid=0,cache=0.5s,passthrough=off,locks=mount,write_type=THROUGH,read_type=NO_CACHE,noexec',
     );
     assert.deepEqual(
       [fuse.readOnly, fuse.allowOther, fuse.subdirectory, fuse.uid, fuse.gid, fuse.kernelCacheMs],
@@ -17,10 +17,12 @@ describe("mount options", () => {
     assert.deepEqual([client.writeType, client.readType], ["THROUGH", "NO_CACHE"]);
   });
 
-  it("set cache sizes, with the data cache in MiB", () => {
-    const { client } = configOf("cache_entries=5000,read_ahead=0.5");
+  it("set cache sizes", () => {
+    const { client } = configOf("cache_entries=5000,read_ahead=0.5MiB");
     assert.deepEqual([client.cacheEntries, client.readAheadBytes], [5000, 512 * 1024]);
     assert.throws(() => configOf("cache_entries=many"), /client\.cacheEntries/);
+    assert.throws(() => configOf("read_ahead=128"), /readAheadBytes" is .*65536/);
+    assert.throws(() => configOf("cache=5"), /kernelCacheMs" is "5": expected a duration such as/);
   });
 
   it("limit the wait during an outage, which otherwise follows an explicit timeout", () => {
@@ -33,7 +35,7 @@ describe("mount options", () => {
     };
     assert.equal(limitOf(""), 300_000);
     assert.equal(limitOf("", 4000), 4000);
-    assert.equal(limitOf("outage_timeout=60", 4000), 60_000);
+    assert.equal(limitOf("outage_timeout=60s", 4000), 60_000);
   });
 
   it("name credential files, and refuse a token without repeating it", () => {
@@ -58,15 +60,14 @@ describe("mount options", () => {
       );
       assert.deepEqual(settingsOfOptions(`ro,${wrong}`, true), { "fuse.readOnly": true });
     }
-    assert.throws(() => configOf("nats=nats://me:secret@host"), /expected nats:..HOST:PORT/);
     assert.throws(() => configOf("uid=ann"), /"fuse.uid" is "ann"/);
     assert.throws(() => configOf("write_type=FAST"), /"client.writeType" is "FAST".*MUST_CACHE/);
   });
 });
 
 describe("masters as the source of a mount", () => {
-  it("define the whole cluster, with a nats-server on each host", () => {
-    const { masters, nats } = loadConfig({ flags: settingsOfMasters("a:7,b,[::1]:8") });
+  it("define the whole cluster", () => {
+    const { masters } = loadConfig({ flags: settingsOfMasters("a:7,b,[::1]:8") });
     assert.deepEqual(
       masters.map(({ host, rpcPort }) => [host, rpcPort]),
       [
@@ -75,7 +76,6 @@ describe("masters as the source of a mount", () => {
         ["::1", 8],
       ],
     );
-    assert.deepEqual(nats.urls, ["nats://a:4222", "nats://b:4222", "nats://[::1]:4222"]);
   });
 
   it("are distinguished from a mistyped path", () => {

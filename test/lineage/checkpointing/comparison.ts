@@ -30,7 +30,10 @@ export function compare(options: {
     const at = (part: number) => recoveries[Math.floor(part * (recoveries.length - 1))] ?? 0;
     const sum = (of: (figures: Figures) => number) => all.reduce((to, each) => to + of(each), 0);
     return {
-      ...{ policy, medianMs: at(0.5), p99Ms: at(0.99), longestMs: at(1) },
+      policy,
+      medianMs: at(0.5),
+      p99Ms: at(0.99),
+      longestMs: at(1),
       beyondBound: recoveries.filter((each) => each > maxMs).length / (recoveries.length || 1),
       stored: sum(({ storedBytes }) => storedBytes) / sum(({ madeBytes }) => madeBytes),
       busy: sum(({ busySeconds }) => busySeconds) / sum(({ seconds }) => seconds),

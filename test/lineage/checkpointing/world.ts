@@ -89,7 +89,12 @@ function traitsOf({ seed, jobs: count, maxMs }: WorldOptions): Traits {
     const lastsMs = spread(random, longestMs / 20, longestMs);
     const livesFor = random.below(100) < temporary ? spread(random, 10, 600) : Infinity;
     jobs.push({
-      ...{ id: id as LineageId, parents: [...parents], recordedAt, lastsMs, size, livesFor },
+      id: id as LineageId,
+      parents: [...parents],
+      recordedAt,
+      lastsMs,
+      size,
+      livesFor,
     });
     bytes += size;
     recordedAt += random.below(2 * Math.ceil(lastsMs / 1000 / slots) + 1);
@@ -122,7 +127,12 @@ class World {
   #recorded = 0;
   #storing: { readonly id: LineageId; leftBytes: number } | undefined;
   readonly #figures: Figures = {
-    ...{ recoveriesMs: [], madeBytes: 0, storedBytes: 0, busySeconds: 0, seconds: 0, doneAt: 0 },
+    recoveriesMs: [],
+    madeBytes: 0,
+    storedBytes: 0,
+    busySeconds: 0,
+    seconds: 0,
+    doneAt: 0,
   };
 
   constructor(traits: Traits, { policy, maxMs }: WorldOptions) {
@@ -241,7 +251,8 @@ class World {
     latest: () => this.#made().at(-1),
     edge: () =>
       new EdgeSurvey(this.#unstored, {
-        ...{ maxMs: this.#maxMs, slots: this.#traits.slots },
+        maxMs: this.#maxMs,
+        slots: this.#traits.slots,
         isInTransit: () => false,
         isUrgent: () => false,
         isSettled: (id) => this.#madeAt.get(id)! + settleSeconds <= this.#figures.seconds,

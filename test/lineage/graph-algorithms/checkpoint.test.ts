@@ -24,8 +24,13 @@ const job = (
   parents: readonly number[] = [],
   change: Partial<UnpersistedJob> = {},
 ): UnpersistedJob => ({
-  ...{ id: id(of), parents: parents.map(id), durationMs: 900, bytes: 10, isStorable: true },
-  ...{ readers: 0, ...change },
+  id: id(of),
+  parents: parents.map(id),
+  durationMs: 900,
+  bytes: 10,
+  isStorable: true,
+  readers: 0,
+  ...change,
 });
 const jobsOf = (...jobs: readonly UnpersistedJob[]): Map<LineageId, UnpersistedJob> =>
   new Map(jobs.map((each) => [each.id, each]));
@@ -40,7 +45,10 @@ const survey = (
   { maxMs = 10_000, slots = 1, young = [] as number[], urgent = 0 } = {},
 ) =>
   new EdgeSurvey(jobs, {
-    ...{ maxMs, slots, isInTransit: () => false, isUrgent: (each) => urgent === each },
+    maxMs,
+    slots,
+    isInTransit: () => false,
+    isUrgent: (each) => urgent === each,
     isSettled: (each) => !young.includes(each),
   }).step(Infinity)!;
 
@@ -68,7 +76,8 @@ describe("estimated recovery time", () => {
     fc.assert(
       fc.property(graphs, (jobs) => {
         const nodes = [...jobs.values()].map(({ id: each, parents }) => ({
-          ...{ id: each, inputs: parents as readonly number[] as readonly InodeId[] },
+          id: each,
+          inputs: parents as readonly number[] as readonly InodeId[],
           outputs: [each as number as InodeId],
         }));
         const last = [...jobs.keys()].at(-1)!;

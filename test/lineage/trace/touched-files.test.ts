@@ -19,8 +19,12 @@ describe("the files of a traced program", () => {
     assert.deepEqual(
       touched(run, read("/m/a) = 1"), read("/more/b"), write("/m/d/c"), write("/c")),
       {
-        ...{ inputs: ["/a) = 1", "/tool"], outputs: ["/d/c"], directories: ["/d"], changed: [] },
-        ...{ listed: [], made: [] },
+        inputs: ["/a) = 1", "/tool"],
+        outputs: ["/d/c"],
+        directories: ["/d"],
+        changed: [],
+        listed: [],
+        made: [],
       },
     );
   });

@@ -6,10 +6,11 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { authorize } from "../../../src/master/auth/gate.ts";
 import { Identities } from "../../../src/master/auth/identities.ts";
 import type { UserFiles } from "../../../src/lib/os/user-files.ts";
-import { type Caller, maxGroups } from "../../../src/rpc/protocol/namespace.ts";
+import { type Caller, maxGroups, uidOf } from "../../../src/rpc/protocol/namespace.ts";
 import { eventually } from "../../support/eventually.ts";
 import { createCommand, requestOf } from "../state/machine-fixture.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
+import type { CertificateRole } from "../../../src/security/principal.ts";
 
 const root: Caller = { uid: 0, gid: 0, groups: [] };
 const ann: Caller = { uid: 1000, gid: 1000, groups: [27, 100] };
@@ -59,21 +60,20 @@ describe("identities", () => {
 
   it("grant superuser only by uid or by group", async () => {
     const plain = await identitiesOf({});
-    assert.equal(plain.of(undefined), undefined);
-    assert.equal(plain.of(root), undefined);
-    assert.equal(plain.of({ ...ann, uid: 500 })?.uid, 500);
+    assert.equal(plain.of(root), "superuser");
+    assert.equal(uidOf(plain.of({ ...ann, uid: 500 })), 500);
     assert.deepEqual(plain.of(ann), ann);
     const named = await identitiesOf({ superusers: [1000] });
-    assert.equal(named.of(ann), undefined);
+    assert.equal(named.of(ann), "superuser");
     assert.deepEqual(named.of(root), root);
     for (const gid of [27, 1000]) {
-      assert.equal((await identitiesOf({ supergroup: gid })).of(ann), undefined);
+      assert.equal((await identitiesOf({ supergroup: gid })).of(ann), "superuser");
     }
     assert.deepEqual((await identitiesOf({ supergroup: 28 })).of(ann), ann);
   });
 
   it("treat the master's own user as superuser without security", async () => {
-    assert.equal((await identitiesOf({ insecure: true })).of({ ...ann, uid: 500 }), undefined);
+    assert.equal((await identitiesOf({ insecure: true })).of({ ...ann, uid: 500 }), "superuser");
   });
 
   it("reject invalid ids and too many groups", async () => {
@@ -98,11 +98,11 @@ describe("identities", () => {
     const noRoot = await identitiesOf({ squash: "root", superusers: [0, 1001] }, { ownUid: 0 });
     assert.deepEqual(noRoot.of({ ...root, groups: [27] }), nobody);
     assert.deepEqual(noRoot.of(ann), ann);
-    assert.equal(noRoot.of({ ...ann, uid: 1001 }), undefined);
+    assert.equal(noRoot.of({ ...ann, uid: 1001 }), "superuser");
     const all = await identitiesOf({ squash: "all", supergroup: 27, anonymousUid: 7 });
     assert.deepEqual(all.of({ ...ann, groups: [] }), { ...nobody, uid: 7 });
-    assert.equal(all.of(ann), undefined);
-    assert.equal(all.of(root), undefined);
+    assert.equal(all.of(ann), "superuser");
+    assert.equal(all.of(root), "superuser");
   });
 
   it("use a group table, and give unlisted users no groups", async () => {
@@ -133,11 +133,18 @@ describe("identities", () => {
     assert.deepEqual(identities.of(asked), { uid: 1000, gid: 1000, groups: [27] });
     assert.deepEqual(identities.of({ ...asked, uid: 7 }), { ...nobody, uid: 7 });
     files = { ...files, group: "sudo:x:27:\nwheel:x:10:ann\n" };
-    assert.deepEqual(identities.of(asked)!.groups, [27]);
+    assert.deepEqual((identities.of(asked) as Caller).groups, [27]);
     assert.equal(reads, 1);
     clock.advance(1000);
-    assert.deepEqual(identities.of(asked)!.groups, [27], "a question does not wait for files");
-    await eventually("the new groups count", () => identities.of(asked)!.groups[0] === 10);
+    assert.deepEqual(
+      (identities.of(asked) as Caller).groups,
+      [27],
+      "a question does not wait for files",
+    );
+    await eventually(
+      "the new groups count",
+      () => (identities.of(asked) as Caller).groups[0] === 10,
+    );
     assert.equal(reads, 2);
   });
 
@@ -167,9 +174,7 @@ describe("identities", () => {
     const own = createCommand(rootInodeId, "own", { uid: 0, gid: 0 });
     const other = createCommand(rootInodeId, "other", { uid: 4, gid: 5 });
     const unlink = { kind: "unlink", parent: rootInodeId, name: "x", held: false } as const;
-    const request = identities.identified(
-      requestOf([own, other, unlink], { caller: { ...root, groups: [] } }),
-    );
+    const request = identities.identified(requestOf([own, other, unlink], { caller: root }), root);
     assert.deepEqual(request.caller, nobody);
     assert.deepEqual(request.commands, [
       { ...own, uid: nobody.uid, gid: nobody.gid },
@@ -177,14 +182,20 @@ describe("identities", () => {
       unlink,
     ]);
     const kept = requestOf([own], { caller: ann });
-    assert.equal(identities.identified(kept), kept);
-    assert.equal(
-      identities.identified(requestOf([own], { caller: { ...ann, uid: 1 } })).caller,
-      undefined,
-    );
+    assert.equal(identities.identified(kept, ann), kept);
+    assert.equal(identities.identified(kept, { ...ann, uid: 1 }).caller, "superuser");
     const read = { inode: rootInodeId, caller: root };
-    assert.deepEqual(identities.identified(read), { inode: rootInodeId, caller: nobody });
-    const nameless = { inode: rootInodeId };
-    assert.equal(identities.identified(nameless), nameless);
+    assert.deepEqual(identities.identified(read, root), { inode: rootInodeId, caller: nobody });
+  });
+
+  it("do not let a mount or gateway escape root squashing by naming no user", async () => {
+    const identities = await identitiesOf({ squash: "root" });
+    const callerOf = (role: CertificateRole) => {
+      const principal = { kind: "certificate", role, name: role, expiresAtMs: 1 } as const;
+      return authorize<{ caller: unknown }>(identities, principal, "status", { caller: undefined })
+        .caller;
+    };
+    for (const role of ["mount", "gateway"] as const) assert.deepEqual(callerOf(role), nobody);
+    for (const role of ["admin", "worker"] as const) assert.equal(callerOf(role), "superuser");
   });
 });

@@ -1,9 +1,9 @@
 /** Tests read permissions by calling the master's handlers as different users. */
 import assert from "node:assert/strict";
 import { systemClock } from "../../../src/lib/clock.ts";
-import { type ErrorCode, hasCode } from "../../../src/lib/errors.ts";
+import { type ErrorCode, hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
-import type { MasterParts } from "../../../src/master/handlers/context.ts";
+import type { MasterParts, MasterServer } from "../../../src/master/handlers/context.ts";
 import { serveBackup } from "../../../src/master/handlers/backup.ts";
 import { serveCluster } from "../../../src/master/handlers/cluster.ts";
 import { serveLineage } from "../../../src/master/handlers/lineage/lineage.ts";
@@ -14,8 +14,7 @@ import { insecurePrincipal } from "../../../src/security/principal.ts";
 import { accessAclName, type Acl, encodeAcl } from "../../../src/rpc/inode-rules/acl.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { Method } from "../../../src/rpc/tcp/method.ts";
-import type { Caller } from "../../../src/rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
+import { type Actor, type Caller, uidOf } from "../../../src/rpc/protocol/namespace.ts";
 import { Machine } from "../state/machine-fixture.ts";
 
 const ann: Caller = { uid: 1, gid: 10, groups: [50] };
@@ -25,21 +24,20 @@ const stale = { consistency: "stale" } as const;
 
 type Handler = (request: unknown, call: unknown) => unknown;
 
-/** A leader's handlers on `machine`. Calls to workers return empty results. */
+/** A master's handlers on `machine`. Calls to workers return empty results. */
 class Served {
   readonly machine = Machine.make();
   readonly #handlers = new Map<string, Handler>();
   readonly #call = { principal: insecurePrincipal, signal: new AbortController().signal };
 
-  constructor() {
+  constructor({ isFollower = false } = {}) {
     const { state } = this.machine;
     const layoutOf = (inode: InodeId) => Promise.resolve({ status: { inode } });
+    const layouts = { layoutOf, isLost: () => false, awaitsObject: () => false };
     const parts = {
       metastore: state,
       config: { master: {} },
       clock: systemClock,
-      feed: { lastPublished: 0 },
-
       leadership: {
         leaderTerm: {},
         status: { role: "leader" },
@@ -48,9 +46,10 @@ class Served {
       raft: { readIndex: () => Promise.resolve(0) },
       machine: { appliedIndex: 0, waitApplied: () => Promise.resolve() },
       locations: { blockFilesOf: () => [] },
+      leading: () => ({ layouts, loader: {} }),
       leader: () =>
         Promise.resolve({
-          layouts: { layoutOf, isLost: () => false, awaitsObject: () => false },
+          layouts,
           ufsFreeSpace: { bytesOf: () => Promise.resolve(0) },
           recovery: {
             survey: { targetsOf: () => Promise.resolve([]) },
@@ -58,17 +57,24 @@ class Served {
             run: () => Promise.resolve(),
           },
         }),
+      ...(isFollower && {
+        leading: () => undefined,
+        leader: () => Promise.reject(new WeirError("NotLeader", "no")),
+        follower: { layouts: () => Promise.resolve(layouts) },
+      }),
     } as unknown as MasterParts;
     const keep = ({ name }: { name: string }, handler: Handler) =>
       this.#handlers.set(name, handler);
-    const server = { handle: keep, handleStream: keep } as unknown as RpcServer;
+    const server = { handle: keep, handleStream: keep } as unknown as MasterServer;
     for (const serve of [serveNamespace, servePaths, serveLineage, serveCluster, serveBackup]) {
       serve(server, parts);
     }
   }
 
   async call<Q, S>({ name }: Method<Q, S>, request: Q): Promise<S> {
-    return (await this.#handlers.get(name)!(request, this.#call)) as S;
+    const { caller = "superuser" } = request as { caller?: Actor };
+    const authorized = { ...request, caller };
+    return (await this.#handlers.get(name)!(authorized, this.#call)) as S;
   }
 
   async denied<Q, S>(
@@ -93,6 +99,19 @@ describe("a user's read", () => {
   const dir = (path: string, mode: number) => machine.mkdir(path, { mode, uid: 1, gid: 10 }).inode;
   const file = (path: string, mode: number) =>
     machine.create(path, { mode, uid: 1, gid: 10 }).inode;
+
+  it("gets no layout from a follower's stale state, which may lack a revocation", async () => {
+    served = new Served({ isFollower: true });
+    const { inode } = served.machine.create("/f", { mode: 0o644 });
+    const range = { inode, offset: 0, length: 1, opened: false, caller: bob };
+    const read = { ...stale, caller: bob, withLayout: true };
+    await served.denied(masterApi.layout, { ...range, ...stale }, "NotLeader");
+    await served.denied(masterApi.lookup, { parent: rootInodeId, name: "f", ...read }, "NotLeader");
+    await served.denied(masterApi.resolve, { path: "/f", forReading: true, ...read }, "NotLeader");
+    const page = { directory: rootInodeId, after: undefined, limit: 9, withLayouts: true };
+    await served.denied(masterApi.list, { ...page, ...stale }, "NotLeader");
+    await served.call(masterApi.layout, { ...range, consistency: "linearizable" });
+  });
 
   it("of a name requires search permission, even if the name is missing", async () => {
     const closed = dir("/closed", 0o766);
@@ -247,7 +266,7 @@ describe("a user's read", () => {
     assert.ok(machine.runAs(ann, start).ok);
     machine.done(start);
     const told = async (caller?: Caller) =>
-      (await served.call(masterApi.treeOps, { caller })).treeOps.map((each) => each.caller?.uid);
+      (await served.call(masterApi.treeOps, { caller })).treeOps.map((each) => uidOf(each.caller));
     assert.deepEqual(await told(ann), [ann.uid]);
     assert.deepEqual(await told(bob), []);
     assert.deepEqual(await told(), [ann.uid, undefined]);

@@ -1,16 +1,19 @@
 import assert from "node:assert/strict";
 import { setImmediate as turn } from "node:timers/promises";
-import { rootInodeId } from "../../../src/lib/ids.ts";
+import { positionOf, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import {
   RecallTimers,
   unresponsiveAfterMs,
 } from "../../../src/master/directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../../../src/master/directory-leases/recalls.ts";
+import { userHoldingsKey } from "../../../src/master/state/core/keys.ts";
 import {
+  holdingsOfUser,
   leaseSummaryOf,
   leasesOn,
   openRecalls,
+  userHoldings,
 } from "../../../src/master/state/directory-leases/table.ts";
 import { revokeAfterMs } from "../../../src/rpc/protocol/directory-leases.ts";
 import { createCommand, entryOf, Machine, pageOf, requestOf } from "../state/machine-fixture.ts";
@@ -45,6 +48,7 @@ describe("a leader with recalled directory leases", () => {
       },
       timers,
     );
+    return recalls;
   }
 
   async function leasesAfter(ms: number) {
@@ -90,6 +94,29 @@ describe("a leader with recalled directory leases", () => {
     assert.equal(await leasesAfter(400), 2);
     assert.equal(await leasesAfter(unresponsiveAfterMs - 400), 2);
     assert.equal(await leasesAfter(400), 0);
+  });
+
+  it("ends a user recall after the timeout, also one that it found in a snapshot", async () => {
+    const session = machine.openSession();
+    const command = { kind: "acquireDirectories", inodes: [rootInodeId], mode: "shared" } as const;
+    const caller = { uid: 5, gid: 5, groups: [] };
+    machine.apply(requestOf([command], { session, sequence: 1, caller, isUntrusted: true }));
+    const held = () => holdingsOfUser(machine.state, 5);
+    const recalledAt = positionOf(machine.index, 1);
+    machine.state.write(userHoldings, userHoldingsKey(5), { ...held(), recalledAt });
+    startService();
+    await leasesAfter(revokeAfterMs - 100);
+    assert.equal(held().endedAt, 0);
+    assert.deepEqual([await leasesAfter(400), held().endedAt, timers.size], [4, recalledAt, 0]);
+  });
+
+  it("times a recall that a request waits for, even if the takeover has missed it", async () => {
+    const service = startService();
+    await leasesAfter(200);
+    machine.refused("Busy", createCommand(rootInodeId, "f"));
+    void service.untilAnswered(openRecalls(leasesOn(machine.state, rootInodeId)));
+    assert.equal(await leasesAfter(revokeAfterMs - 100), 3);
+    assert.equal(await leasesAfter(400), 2);
   });
 
   async function blockListing() {

@@ -15,7 +15,9 @@ describe("a recall on behalf of a read", () => {
     const clock = new ManualClock();
     const recalls = new LeaseRecalls(
       {
-        ...{ reader, clock, logger: silentLogger },
+        reader,
+        clock,
+        logger: silentLogger,
         leaderTerm: { term: 1, sinceMs: 0, signal: term.signal },
         propose: () => {
           term.abort(notLeader(undefined));

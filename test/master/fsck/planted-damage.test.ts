@@ -100,7 +100,7 @@ function makeWhole(): Whole {
     job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
     uid: 1,
     gid: 1,
-  }).id as LineageId;
+  }).lineage!;
   const attribute = (inode: InodeId, name: string, value: Uint8Array) => {
     machine.done({ kind: "setXattr", inode, name, value, how: "set" });
   };
@@ -110,13 +110,22 @@ function makeWhole(): Whole {
   const policy = { ...noPolicy, quota, writeReplicas: 2 };
   machine.done({ kind: "setPathPolicy", inode: directory, policy });
   const change = { mode: undefined, uid: 7, gid: undefined };
-  const treeOp = machine.done({ kind: "startTreeOp", inode: directory, change }).id as TreeOpId;
+  const treeOp = machine.done({ kind: "startTreeOp", inode: directory, change }).treeOp!;
   const deletion = machine.pending().find(({ tombstone }) => tombstone?.name === "stored")!.id;
   return {
     rows: new Map(machine.state.all()),
     index: machine.state.appliedIndex,
-    ...{ file, writeId, linked, leased, held, removed, directory, below, covered, session },
-    mount: mounted.id as MountId,
+    file,
+    writeId,
+    linked,
+    leased,
+    held,
+    removed,
+    directory,
+    below,
+    covered,
+    session,
+    mount: mounted.mount!,
     worker: first,
     lineage,
     output: machine.at("/output").id,
@@ -690,7 +699,7 @@ const damages: readonly Damage[] = [
     plant: ({ rows }) => rows.set(keys.treeOpIdsKey, encode(model.treeOpIds, [])),
   },
   {
-    what: "a data policy that is listed and not there",
+    what: "a migration policy that is listed and not there",
     check: "operations",
     plant: ({ rows }) => {
       rows.set(keys.dataPolicyIdsKey, encode(model.dataPolicyIds, [7 as DataPolicyId]));
@@ -765,7 +774,7 @@ describe("The checker", () => {
       "tombstone/",
       "ufsop/",
       "parent/",
-      "kept/",
+      "dirty/",
     ]) {
       assert.ok(seen.has(word), `the state has no ${word} row`);
     }

@@ -40,7 +40,11 @@ describe("BlockFileCollector", () => {
     const layouts = new Layouts({ reader, locations, pendingRenames: () => [], silentMs: () => 0 });
     file = new OverwrittenFile(machine, "/a", able.slice(1));
     new BlockFileCollector({
-      ...{ reader, propose, leaderTerm, clock, logger: silentLogger },
+      reader,
+      propose,
+      leaderTerm,
+      clock,
+      logger: silentLogger,
       packedLayoutOf: (inode, extents) => layouts.packedLayoutOf(inode, extents),
       run: (task, placement, signal) => dispatcher.run(task, placement, signal),
       workers: () => able,

@@ -111,6 +111,14 @@ describe("Compactor", function () {
     assert.ok(tasks.every(({ to }, i) => i === 0 || to > tasks[i - 1]!.to));
   });
 
+  it("writes to different zones", async () => {
+    for (const [i, id] of able.entries()) fixture.machine.changeWorker(id, { zone: "baa"[i] });
+    scattered("/a", [able[1]!, able[2]!]);
+    start();
+    await until(() => tasks.length > 0);
+    assert.deepEqual(tasks[0]!.chain, [able[1], able[0]]);
+  });
+
   it("keeps a file on disk that may have been fsynced", async () => {
     const tiers = [{ medium: "SSD", quotaBytes: 1e9 }] as const;
     fixture.machine.done({ kind: "registerWorker", uuid: "c", host: "c", address: "c:1", tiers });

@@ -53,7 +53,10 @@ describe("LeftoverSweeper", function () {
   async function sweep(): Promise<string[]> {
     const { leader, clock, machine, moves } = world;
     const sweeper = new LeftoverSweeper({
-      ...{ reader: machine.state, clock, logger: silentLogger, leftoverAgeMs: anyAge.ageMs },
+      reader: machine.state,
+      clock,
+      logger: silentLogger,
+      leftoverAgeMs: anyAge.ageMs,
       leaderTerm: { term: leader.term, signal: AbortSignal.any([]), sinceMs: 0 },
       propose: (commands) => world.propose(leader, commands),
       run: leader.dispatcher.run.bind(leader.dispatcher),
@@ -146,7 +149,10 @@ describe("LeftoverSweeper", function () {
     machine.done({ kind: "reapGarbage", keys: machine.state.entries("garbage/").map(([k]) => k) });
     const ending = new AbortController();
     const staging = new StagingObjects({
-      ...{ reader: machine.state, clock, logger: silentLogger, workerSuspectMs: 0 },
+      reader: machine.state,
+      clock,
+      logger: silentLogger,
+      workerSuspectMs: 0,
       leaderTerm: { term: leader.term, signal: ending.signal, sinceMs: 0 },
       propose: (commands) => world.propose(leader, commands),
       run: leader.dispatcher.run.bind(leader.dispatcher),

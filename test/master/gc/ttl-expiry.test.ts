@@ -1,9 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import {
-  type CachedReplica,
-  dropReplicas,
-} from "../../../src/master/replication/cached-replicas.ts";
+import type { CachedReplica } from "../../../src/master/replication/cache-plan.ts";
+import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
 import { TtlExpiry } from "../../../src/master/gc/ttl-expiry.ts";
 import { clockOf } from "../../../src/master/state/core/queries.ts";
 import { clockToleranceMs } from "../../../src/master/state/policies/ttl.ts";
@@ -22,14 +20,14 @@ describe("TTL scans", () => {
     fixture = next;
     fixtures.push(next);
     dropped = [];
-    const { machine, locations, propose, leaderTerm, clock, dispatcher } = fixture;
+    const { machine, caches, propose, leaderTerm, clock, dispatcher } = fixture;
     new TtlExpiry({
+      ...caches,
       reader: machine.state,
-      locations,
       propose,
       drop: (replicas, signal) => {
         dropped.push(...replicas);
-        return dropReplicas(dispatcher, locations, replicas, signal);
+        return dropReplicas(dispatcher, replicas, signal);
       },
       now: () => {
         const { clusterTimeMs } = clockOf(machine.state);
@@ -122,7 +120,7 @@ describe("TTL scans", () => {
   });
 
   it("free only unpinned replicas of persisted files", async () => {
-    const { machine, locations } = fixture;
+    const { machine, cached } = fixture;
     const worker = fixture.worker("w", obey);
     const session = machine.openSession();
     machine.mkdir("/t");
@@ -133,7 +131,7 @@ describe("TTL scans", () => {
     machine.settle();
     const kept = machine.write("/t/kept", 10, { ...of, writeType: "MUST_CACHE" });
     for (const each of [stored, pinned, kept]) {
-      locations.put(worker, each.inode, each.writeId, [0], 10);
+      cached.put(worker, each, { from: 0, to: 10 });
     }
     set("/t/pinned", { pin: {} });
     set("/t", { ttl: { seconds: 5, action: "free" } });

@@ -15,7 +15,7 @@ const wholeOf = ({ inode, writeId }: Copy, length: number): Heartbeat["changed"]
   inode,
   writeId,
   blocks: [0],
-  kept: true,
+  dirty: true,
   length,
 });
 

@@ -12,7 +12,8 @@ import type { CallContext } from "../../../src/rpc/tcp/server.ts";
 import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { bootstrapCommand, createCommand } from "../state/machine-fixture.ts";
 import { commandEntry } from "../support/log-entries.ts";
-import { turn } from "../../support/manual-clock.ts";
+import { ManualClock, turn } from "../../support/manual-clock.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 
 describe("linearizable reads on a follower", () => {
   let machine: MachineHost;
@@ -21,6 +22,8 @@ describe("linearizable reads on a follower", () => {
   let confirm: (index: number) => void;
   let deadline: AbortController;
   let call: CallContext;
+
+  const clock = new ManualClock();
 
   beforeEach(async () => {
     const metastore = new MemoryMetastore();
@@ -33,11 +36,12 @@ describe("linearizable reads on a follower", () => {
     parts = {
       metastore,
       machine,
+      clock,
       raft: { readIndex: () => asked },
       leadership: {
         status: { role: "follower" },
         leaderTerm: undefined,
-        error: () => new Error("no"),
+        error: () => new WeirError("NotLeader", "no"),
       },
     } as unknown as MasterParts;
     deadline = new AbortController();
@@ -85,6 +89,14 @@ describe("linearizable reads on a follower", () => {
       await machine.apply([commandEntry(2, createCommand(rootInodeId, "a"))]);
     });
   }
+
+  it("are redirected by a follower that does not catch up", async () => {
+    confirm(3);
+    const reads = Object.values(ways).map((read) => assert.rejects(read(), { code: "NotLeader" }));
+    await turn();
+    clock.advance(1000);
+    await Promise.all(reads);
+  });
 
   it("are unblocked by a snapshot only if it reaches their index", async () => {
     let seen: number | undefined;

@@ -1,11 +1,10 @@
 /** Tests how the leader turns client requests into log entries. */
 import assert from "node:assert/strict";
 import { type Position, rootInodeId } from "../../../src/lib/ids.ts";
-import type { MasterParts } from "../../../src/master/handlers/context.ts";
+import type { MasterParts, MasterServer } from "../../../src/master/handlers/context.ts";
 import { serveSessions } from "../../../src/master/handlers/sessions.ts";
 import type { CommandResult } from "../../../src/rpc/protocol/command-result.ts";
 import type { Command, Request } from "../../../src/rpc/protocol/commands.ts";
-import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { requestOf } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 import { insecurePrincipal } from "../../../src/security/principal.ts";
@@ -54,7 +53,7 @@ describe("a mount with an unreadable UFS", () => {
     const server = {
       handle: ({ name }: { name: string }, handler: () => Promise<Answered>) =>
         handlers.set(name, handler),
-    } as unknown as RpcServer;
+    } as unknown as MasterServer;
     serveSessions(server, parts);
     const session = machine.openSession();
     const { signal } = new AbortController();

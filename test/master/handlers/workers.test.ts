@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { mock } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { loadConfig } from "../../../src/lib/config/config.ts";
-import type { WorkerId } from "../../../src/lib/ids.ts";
+import type { WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import type { MasterParts } from "../../../src/master/handlers/context.ts";
+import { ObsoleteObjects } from "../../../src/master/gc/obsolete-objects.ts";
 import { Releases } from "../../../src/master/workers/releases.ts";
 import { serveWorkers } from "../../../src/master/handlers/workers.ts";
 import { type Heartbeat, WorkerRegistry } from "../../../src/master/workers/registry.ts";
@@ -31,11 +33,17 @@ function answering(
   serveWorkers(
     server as unknown as RpcServer,
     {
-      ...{ metastore: machine.state, locations, registry, clock, config: loadConfig({}) },
+      metastore: machine.state,
+      locations,
+      registry,
+      clock,
+      config: loadConfig({}),
+      machine: machine.state,
       leadership: { leaderTerm: { term: 2 }, status: { term: 2 } },
       raft: { members: () => [], status: {}, readIndex },
       leading: () => ({
         releases,
+        obsolete: new ObsoleteObjects(0),
         replicas: { copier: { isBeingCopied: () => false } },
         dispatcher: { cancelledOf: () => [] },
       }),
@@ -47,8 +55,40 @@ function answering(
     const asked = { ...rest, complete: true, ...beat };
     return (await handlers.get("heartbeat")!(asked, call)) as HeartbeatReply;
   };
-  return { registry, answer, clock };
+  const checkCached = async (blockFiles: readonly object[]) => {
+    const checked = handlers.get("checkCached")!({ blockFiles }, call);
+    clock.advance(1000);
+    return await checked;
+  };
+  return { registry, answer, clock, checkCached };
 }
+
+describe("a worker's sweep of its cache", () => {
+  it("is told only of data that is not in the UFS, and leaves no rows in the master's cache", async () => {
+    const machine = ObservedMachine.start();
+    const options = { session: machine.openSession(), holders: [machine.worker("a")] };
+    const nameOf = (path: string, more = {}) => {
+      const { inode, writeId } = machine.write(path, 50, { ...options, ...more });
+      return { inode, writeId };
+    };
+    const stored = nameOf("/stored");
+    const dirty = nameOf("/dirty", { writeType: "MUST_CACHE" });
+    machine.settle();
+    const replaced = { ...stored, writeId: (stored.writeId - 1) as WriteId };
+    const notApplied = { ...stored, writeId: (2 ** 50) as WriteId };
+    const { mock: loaded } = mock.method(machine.state, "readAhead");
+    const { mock: evicted } = mock.method(machine.state, "evictReadAhead");
+    const { checkCached } = answering(machine, new Locations());
+    assert.deepEqual(await checkCached([stored, dirty, replaced, notApplied]), {
+      orphaned: [replaced],
+      unpersisted: [dirty],
+    });
+    assert.deepEqual(
+      evicted.calls.map((each) => each.arguments),
+      loaded.calls.map((each) => each.arguments),
+    );
+  });
+});
 
 describe("a heartbeat response", () => {
   it("releases a replica only if a holder is known to have the data", async () => {
@@ -60,7 +100,7 @@ describe("a heartbeat response", () => {
     const locations = new Locations();
     const { answer, clock } = answering(machine, locations);
     const released = async (sequence: number) => {
-      const changed = [{ inode, writeId, blocks: [0], kept: true, length: 50 }];
+      const changed = [{ inode, writeId, blocks: [0], dirty: true, length: 50 }];
       const beat = { worker: other, incarnation: "b", sequence, full: sequence === 0, changed };
       return (await answer(beat)).released;
     };
@@ -87,6 +127,33 @@ describe("a heartbeat response", () => {
     assert.deepEqual(await released(2), []);
   });
 
+  it("ends the reports of a released replica only once its data is in the UFS", async () => {
+    const machine = ObservedMachine.start();
+    const [holder, other] = ["a", "b"].map((uuid) => machine.worker(uuid)) as [WorkerId, WorkerId];
+    const written = machine.write("/x", 50, { session: machine.openSession(), holders: [holder] });
+    const { answer } = answering(machine, new Locations());
+    const changed = [{ ...written, blocks: [0], dirty: false, length: 50 }];
+    const beat = { worker: other, incarnation: "b", changed };
+    assert.deepEqual((await answer({ ...beat, sequence: 0, full: true })).untracked, []);
+    machine.settle("print");
+    assert.deepEqual((await answer({ ...beat, sequence: 1, full: false })).untracked, [written]);
+  });
+
+  it("asks for a missed replica until the report that decides its loss", async () => {
+    const machine = ObservedMachine.start();
+    const worker = machine.worker("a");
+    const written = machine.write("/x", 50, { session: machine.openSession(), holders: [worker] });
+    const { answer, registry } = answering(machine, new Locations());
+    const wanted = async (sequence: number) =>
+      (await answer({ worker, incarnation: "a", sequence, full: sequence === 0 })).wanted;
+    await wanted(0);
+    assert.equal(registry.askFor(worker, written), 2);
+    assert.deepEqual(
+      [await wanted(1), await wanted(1), await wanted(2)],
+      [[written], [written], []],
+    );
+  });
+
   it("can carry tasks for a worker that keeps reporting a released replica", async () => {
     const machine = ObservedMachine.start();
     const worker = machine.worker("a");
@@ -98,7 +165,7 @@ describe("a heartbeat response", () => {
       polls++;
       poll.answer([]);
     });
-    const changed = [{ ...written, blocks: [0], kept: true, length: 50 }];
+    const changed = [{ ...written, blocks: [0], dirty: true, length: 50 }];
     const beat = { worker, incarnation: "a", full: true, sequence: 0, waitMs: 1000, changed };
     assert.deepEqual((await answer(beat)).released, [written]);
     assert.equal(polls, 1);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type LineageId, rootInodeId } from "../../../src/lib/ids.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
 import { graphOf } from "../../../src/master/lineage/graph.ts";
 import { Machine } from "../state/machine-fixture.ts";
 
@@ -15,14 +15,17 @@ describe("The graph of recorded jobs", () => {
       }),
       outputs: [{ path: `/${name}`, parent: rootInodeId, name }],
       job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
-      ...{ uid: 0, gid: 0 },
-    }).id as LineageId;
+      uid: 0,
+      gid: 0,
+    }).lineage!;
   const parentsIn = async (options: Parameters<typeof graphOf>[1]) =>
     (await graphOf(machine.state, options, "admin")).map(({ id, parents }) => [id, parents]);
 
   // /in → a → b → d, a → c → d, /in → alone
   const { inode: input } = machine.write("/in", 10, {
-    ...{ holders: [machine.worker("one")], session, writeType: "CACHE_THROUGH" },
+    holders: [machine.worker("one")],
+    session,
+    writeType: "CACHE_THROUGH",
   });
   machine.settle();
   const a = record(["/in"], "a");

@@ -32,7 +32,8 @@ describe("the job scheduler", () => {
     scheduler = new JobScheduler({
       hosts: () => hosts,
       expectsWorkerFor: () => expectsWorkerFor,
-      ...{ clock, leaderTerm },
+      clock,
+      leaderTerm,
     });
     given = [];
   });

@@ -23,7 +23,10 @@ describe("merged ranges", () => {
           ...rows.filter(([key]) => from <= key && key < to).slice(0, limit),
         ];
         const ranges = wanted.map(([at, reach, length, limit]) => ({
-          ...{ since: keyOf(at - reach), from: keyOf(at), to: keyOf(at + length), limit },
+          since: keyOf(at - reach),
+          from: keyOf(at),
+          to: keyOf(at + length),
+          limit,
         }));
         for (const [each, found] of await scanNearbyRanges(ranges, read)) {
           assert.deepEqual(found, await read(each, each.limit));

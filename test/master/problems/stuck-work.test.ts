@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
-import type { TreeOpId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
+import type { WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { findFrequentElections } from "../../../src/master/problems/starvation.ts";
 import {
   failuresOfJob,
@@ -59,8 +59,12 @@ describe("work without progress", () => {
 
   it("includes a job until an attempt outlasts the failed ones", () => {
     const attempts = [undefined, "lost", "lost", "lost again"].map((error, i) => ({
-      ...{ epoch: i as WriteId, worker: 1 as WorkerId, exitCode: undefined },
-      ...{ startedMs: i * 10_000, durationMs: 10_000, error },
+      epoch: i as WriteId,
+      worker: 1 as WorkerId,
+      exitCode: undefined,
+      startedMs: i * 10_000,
+      durationMs: 10_000,
+      error,
     }));
     const stuck = { attempts: 3, forMs: 40_000, error: "lost again" };
     assert.deepEqual(failuresOfJob({ attempts }, 50_000), stuck);
@@ -73,7 +77,7 @@ describe("work without progress", () => {
     machine.mkdir("/a");
     const root = machine.at("/a").id;
     const change = { mode: { absolute: 0o700, clauses: [] }, uid: undefined, gid: undefined };
-    const id = machine.done({ kind: "startTreeOp", inode: root, change }).id as TreeOpId;
+    const id = machine.done({ kind: "startTreeOp", inode: root, change }).treeOp!;
     const failures = new StepFailures({ reader: machine.state, clock });
     const examples = () => stuckTreeOps(machine.state, failures.list())[0]?.examples;
     for (let i = 0; i < 3; i++) {

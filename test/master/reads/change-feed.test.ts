@@ -1,151 +1,161 @@
 import assert from "node:assert/strict";
-import type { InodeId } from "../../../src/lib/ids.ts";
-import { ChangeFeed, type FeedItem } from "../../../src/master/reads/change-feed.ts";
-
-const change = (index: number) => ({ index, inodes: [index as InodeId], links: [] });
-
-function publish(feed: ChangeFeed, { index, ...lists }: ReturnType<typeof change>): void {
-  feed.publish(index, { size: 1, ...lists });
-}
-
-/** Large enough to leave no space for other entries. */
-const size = 4096;
-
-/** The next `count` items of a subscription. */
-async function take(feed: ChangeFeed, after: number, count: number): Promise<FeedItem[]> {
-  const controller = new AbortController();
-  const items: FeedItem[] = [];
-  for await (const item of feed.subscribe(after, controller.signal)) {
-    items.push(item);
-    if (items.length === count) controller.abort();
-  }
-  return items;
-}
+import { setMaxListeners } from "node:events";
+import { setImmediate as turn } from "node:timers/promises";
+import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
+import { ChangeFeed } from "../../../src/master/reads/change-feed.ts";
+import type { Command } from "../../../src/rpc/protocol/commands.ts";
+import {
+  directoryTopic,
+  type FeedItem,
+  inodeTopic,
+  sessionTopic,
+  type Topic,
+} from "../../../src/rpc/protocol/master/feed.ts";
+import { createCommand, Machine } from "../state/machine-fixture.ts";
 
 describe("ChangeFeed", () => {
-  it("gives every change after an index, in order", async () => {
-    const feed = new ChangeFeed(10);
-    for (let index = 11; index <= 40; index++) feed.publish(index, { ...change(index), size });
-    const items = await take(feed, 20, 20);
+  let machine: Machine;
+  let feed: ChangeFeed;
+  let over: AbortController;
+  let [mine, other] = [rootInodeId, rootInodeId];
+  let index: number;
+
+  beforeEach(() => {
+    machine = Machine.make();
+    [mine, other] = [machine.mkdir("/mine").inode, machine.mkdir("/other").inode];
+    feed = new ChangeFeed(machine.state, machine.index, { perSubscription: 50, total: 200 });
+    over = new AbortController();
+    setMaxListeners(0, over.signal);
+    index = machine.index;
+  });
+  afterEach(() => over.abort());
+
+  function run(command: Command, session?: SessionId) {
+    const result = machine.run(command, session);
+    feed.publish((index = machine.index), machine.applied.at(-1)!.changes);
+    return result.ok ? result.status?.inode : undefined;
+  }
+  /** Publishes a change of `mine` that counts as `size` records. */
+  const touch = (size = 1) => feed.publish(++index, { size, inodes: [mine], links: [] });
+  const truncate = (inode: InodeId) => run({ kind: "truncate", inode, size: index });
+
+  function subscribe(topics: readonly Topic[], { after = index, user = 0 } = {}) {
+    const subscriber = { user, mayWatch: () => true, isHidden: () => false };
+    const subscription = feed.subscribe(subscriber, over.signal);
+    const added = topics.map((topic) => [topic, after] as const);
+    const confirmation = feed.confirm(subscription, { added, removed: [] }, index);
+    const items = feed.itemsOf(subscription);
+    const next = async () => (await items.next()).value as FeedItem;
+    return { ...confirmation, subscription, next };
+  }
+
+  it("sends no record of unrelated trees, and does not even wake the subscriber", async () => {
+    const { subscription, next } = subscribe([rootInodeId, mine].map(directoryTopic));
+    for (let i = 0; i < 20; i++) truncate(run(createCommand(other, `f${i}`))!);
+    assert.equal(subscription.lastDue, 0);
+    const file = run(createCommand(mine, "f"))!;
+    const item = await next();
+    assert(item.kind === "change");
+    assert.deepEqual([new Set(item.inodes), item.links], [new Set([mine, file]), [[mine, file]]]);
+  });
+
+  it("reports a file through its directory until it leaves, and then through its inode", async () => {
+    const file = run(createCommand(mine, "f"))!;
+    const [byDirectory, byInode] = [directoryTopic(mine), inodeTopic(file)].map((topic) =>
+      subscribe([topic]),
+    );
+    truncate(file);
+    assert.deepEqual(await byDirectory!.next(), {
+      kind: "change",
+      index,
+      inodes: [file],
+      links: [],
+    });
+    const names = { sourceName: "f", targetName: "f", noReplace: false };
+    run({ kind: "rename", sourceParent: mine, targetParent: other, ...names });
+    truncate(file);
     assert.deepEqual(
-      items,
-      Array.from({ length: 20 }, (_, i) => ({ kind: "change", ...change(21 + i) })),
+      [byDirectory!.subscription.lastDue, byInode!.subscription.lastDue],
+      [index - 1, index],
+    );
+  });
+
+  it("sends recalls only to their sessions", () => {
+    const [holder, writer, bystander] = [1, 2, 3].map(() => machine.openSession());
+    const file = run(createCommand(other, "f", { lease: true }), writer)!;
+    run({ kind: "acquireDirectories", inodes: [mine], mode: "shared" }, holder);
+    const feeds = [holder!, writer!, bystander!].map((each) => subscribe([sessionTopic(each)]));
+    run(createCommand(mine, "f"), bystander);
+    run({ kind: "lease", inode: file }, bystander);
+    assert.deepEqual(
+      feeds.map(({ subscription }) => subscription.lastDue),
+      [index - 1, index, 0],
+    );
+  });
+
+  it("replays the changes between a read and the watch, each with its own index", () => {
+    touch();
+    const after = index;
+    touch();
+    touch();
+    const { missed } = subscribe([inodeTopic(mine)], { after });
+    assert.deepEqual(
+      missed?.map((change) => change.index),
+      [after + 1, after + 2],
     );
   });
 
   it("batches changes up to a size limit", async () => {
-    const feed = new ChangeFeed(10);
-    for (let index = 11; index <= 40; index++) publish(feed, change(index));
-    feed.publish(41, { ...change(41), links: [[1 as InodeId, 2 as InodeId]], size: size - 30 });
-    feed.publish(42, { ...change(42), size: 1 });
-    feed.publish(43, { ...change(43), size: 2 * size });
-    publish(feed, change(44));
-    const inodes = (from: number, to: number) =>
-      Array.from({ length: to - from + 1 }, (_, i) => (from + i) as InodeId);
-    assert.deepEqual(await take(feed, 10, 4), [
-      { kind: "change", index: 41, inodes: inodes(11, 41), links: [[1, 2]] },
-      { kind: "change", index: 42, inodes: inodes(42, 42), links: [] },
-      { kind: "change", index: 43, inodes: inodes(43, 43), links: [] },
-      { kind: "change", index: 44, inodes: inodes(44, 44), links: [] },
-    ]);
-  });
-
-  it("does not advance its reported index for entries without changes", async () => {
-    const feed = new ChangeFeed(10);
-    assert.equal(feed.lastPublished, 10);
-    publish(feed, change(11));
-    feed.publish(12, { size: 0, inodes: [], links: [] });
-    assert.equal(feed.lastPublished, 11);
-    assert.equal((await take(feed, 10, 1))[0]!.index, 11);
-    feed.reset(20);
-    assert.equal(feed.lastPublished, 20);
-    assert((await take(feed, 11, 1))[0]!.index >= 20);
-  });
-
-  it("starts with what comes next when no index is named", async () => {
-    const feed = new ChangeFeed(10);
-    publish(feed, change(11));
-    const items = take(feed, 0, 1);
-    publish(feed, change(12));
-    assert.deepEqual(
-      (await items).map(({ index }) => index),
-      [12],
-    );
-  });
-
-  it("wakes subscribers that wait", async () => {
-    const feed = new ChangeFeed(0);
-    const first = take(feed, 5, 2);
-    await Promise.resolve();
-    publish(feed, change(6));
-    await new Promise((resolve) => setImmediate(resolve));
-    publish(feed, change(7));
-    assert.deepEqual(
-      (await first).map(({ index }) => index),
-      [6, 7],
-    );
+    const { next } = subscribe([inodeTopic(mine)]);
+    for (const size of [1, 1, 1, 8192]) touch(size);
+    assert.deepEqual([(await next()).index, (await next()).index], [index - 1, index]);
   });
 
   it("notifies many subscribers over several event loop iterations", async () => {
-    const feed = new ChangeFeed(0);
     const seen: number[] = [];
-    const subscribers = Array.from({ length: 500 }, async () => {
-      for (const { index } of await take(feed, 0, 1)) seen.push(index);
-    });
-    publish(feed, change(1));
-    publish(feed, change(2));
-    const counts: number[] = [];
-    while (seen.length < subscribers.length) {
-      await new Promise((resolve) => setImmediate(resolve));
-      counts.push(seen.length);
+    for (let i = 0; i < 500; i++) {
+      void subscribe([inodeTopic(mine)])
+        .next()
+        .then((item) => seen.push(item.index));
     }
-    assert.deepEqual(counts, [400, 500]);
-    assert.deepEqual(new Set(seen), new Set([2]));
+    touch();
+    touch();
+    const counts: number[] = [];
+    while (seen.length < 500) counts.push(await turn().then(() => seen.length));
+    assert.deepEqual([counts, new Set(seen)], [[400, 500], new Set([index])]);
   });
 
-  it("reports a gap to a lagging subscriber, then continues", async () => {
-    const feed = new ChangeFeed(0);
-    for (let index = 1; index <= 10_000; index++) publish(feed, change(index));
-    const [gap] = await take(feed, 5, 1);
-    assert.deepEqual(gap, { kind: "gap", index: 10_000 });
-    assert.deepEqual(
-      (await take(feed, 10_000 - 8192, 2)).map(({ kind, index }) => [kind, index]),
-      [
-        ["change", 10_000 - 4096],
-        ["change", 10_000],
-      ],
-    );
-  });
+  for (const [name, count, size] of [
+    ["many", 10_000, 1],
+    ["large", 5, 100_000],
+  ] as const) {
+    it(`reports a gap after ${name} entries only to those that have missed some`, async () => {
+      const after = index;
+      const [lagging, idle] = [mine, other].map((id) => subscribe([inodeTopic(id)]));
+      for (let i = 0; i < count; i++) touch(size);
+      assert.deepEqual(await lagging!.next(), { kind: "gap", index });
+      assert.equal(subscribe([inodeTopic(mine)], { after }).missed, undefined);
+      feed.publish(++index, { size: 2, inodes: [mine, other], links: [] });
+      assert.deepEqual(
+        [(await lagging!.next()).kind, (await idle!.next()).kind],
+        ["change", "change"],
+      );
+    });
+  }
 
-  it("retains fewer entries if they are large", async () => {
-    const feed = new ChangeFeed(0);
-    const large = { size: 100_000 };
-    for (let index = 1; index <= 5; index++) feed.publish(index, { ...change(index), ...large });
-    assert.deepEqual((await take(feed, 2, 1))[0], { kind: "gap", index: 5 });
-    assert.deepEqual(
-      (await take(feed, 3, 2)).map(({ kind, index }) => [kind, index]),
-      [
-        ["change", 4],
-        ["change", 5],
-      ],
-    );
-    feed.publish(6, { ...change(6), size: 1_000_000 });
-    assert.deepEqual((await take(feed, 5, 1))[0], { kind: "change", ...change(6) });
-  });
-
-  it("has no history from before a start or reset", async () => {
-    const feed = new ChangeFeed(10);
-    assert.deepEqual((await take(feed, 3, 1))[0], { kind: "gap", index: 10 });
-    publish(feed, change(11));
+  it("has no history from before a start or reset, or from the future", async () => {
+    for (const after of [index - 1, index + 1])
+      assert.equal(subscribe([inodeTopic(mine)], { after }).missed, undefined);
+    const { next } = subscribe([]);
     feed.reset(50);
-    assert.deepEqual((await take(feed, 11, 1))[0], { kind: "gap", index: 50 });
+    assert.deepEqual(await next(), { kind: "gap", index: 50 });
   });
 
-  it("remembers entries without changes as seen", async () => {
-    const feed = new ChangeFeed(1);
-    feed.publish(2, { size: 0, inodes: [], links: [] });
-    const items = take(feed, 0, 1);
-    publish(feed, change(3));
-    assert.equal((await items)[0]!.index, 3);
+  it("limits the topics of a subscription and of a user, and frees them at the end", () => {
+    const topics = Array.from({ length: 60 }, (_, i) => inodeTopic(i as InodeId));
+    const granted = (user: number) => 60 - subscribe(topics, { user }).refused.length;
+    assert.deepEqual([1, 1, 1, 2, 3].map(granted), [50, 50, 1, 49, 25]);
+    over.abort();
+    assert.deepEqual([feed.topicCount, feed.subscriptionCount], [0, 0]);
   });
 });

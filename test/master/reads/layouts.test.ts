@@ -5,7 +5,7 @@ import { Layouts } from "../../../src/master/reads/layouts.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
 import { commitCommand, entryOf, extentsOver, pageOf } from "../state/machine-fixture.ts";
-import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
+import { LeaderFixture, obey, ObservedMachine } from "../support/leader-fixture.ts";
 
 describe("Layouts", () => {
   let fixture: LeaderFixture;
@@ -20,6 +20,7 @@ describe("Layouts", () => {
       locations: fixture.locations,
       pendingRenames: () => renames,
       silentMs: () => 0,
+      lookup: fixture.caches.lookup,
     });
     return machine;
   }
@@ -29,10 +30,10 @@ describe("Layouts", () => {
   it("shows a UFS file as blocks that any worker can load", async () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("f", { size: 250 })]));
-    const worker = machine.worker("w");
+    const worker = fixture.worker("w", obey);
     const { id, source } = machine.at("/f");
-    fixture.locations.put(worker, id, source!.writeId, [1]);
-    const { segments, ufs } = await layouts.layoutOf(id);
+    fixture.cached.put(worker, { inode: id, ...source! }, { from: 100, to: 200 });
+    const { segments, ufs } = await layouts.verified(await layouts.layoutOf(id));
     assert.deepEqual(
       segments.map(({ fileOffset, length, block, locations }) => [
         fileOffset,
@@ -64,7 +65,10 @@ describe("Layouts", () => {
     const session = machine.openSession();
     const { writeId } = machine.done({ kind: "lease", inode: id }, session);
     const extents = [1, 3, 5, 7].map((place) => ({
-      ...{ fileOffset: place * 10, length: 10, writeId: writeId!, blockIndex: 0 },
+      fileOffset: place * 10,
+      length: 10,
+      writeId: writeId!,
+      blockIndex: 0,
       offset: place * 10,
     }));
     const commit = commitCommand({ inode: id, writeId: writeId!, size: 1050, extents, holders });
@@ -95,15 +99,46 @@ describe("Layouts", () => {
     const machine = start(ObservedMachine.start({ rootLoaded: false }));
     machine.done(pageOf(rootInodeId, [entryOf("d", { kind: "directory" })]));
     machine.done(pageOf(machine.at("/d").id, [entryOf("f", { size: 150 })]));
-    const worker = machine.worker("w");
+    const worker = fixture.worker("w", obey);
     const { id, source } = machine.at("/d/f");
-    fixture.locations.put(worker, id, source!.writeId, [1]);
+    fixture.cached.put(worker, { inode: id, ...source! }, { from: 100, to: 150 });
     machine.removeTree(rootInodeId, "d");
-    const { segments, ufs } = await layouts.layoutOf(id);
+    const { segments, ufs } = await layouts.verified(await layouts.layoutOf(id));
     assert.deepEqual(
       [segments.map(({ locations }) => locations), ufs?.path],
       [[[], [worker]], "d/f"],
     );
+  });
+
+  it("names the last holders of persisted data, unless it asks the workers", async () => {
+    const machine = start();
+    const [holder, reader, silent] = ["u", "v", "w"].map((name) => fixture.worker(name, obey));
+    const file = machine.write("/f", 200, { session: machine.openSession(), holders: [holder!] });
+    machine.settle();
+    fixture.cached.put(reader!, file, { from: 0, to: 140 });
+    fixture.responding.delete(silent!);
+    const layout = await layouts.layoutOf(file.inode);
+    const places = ({ segments }: FileLayout) => segments.map(({ locations }) => locations);
+    assert.deepEqual(places(layout), [[holder], [holder]]);
+    const verified = await layouts.verified(layout);
+    assert.deepEqual(places(verified), [[reader], []]);
+    assert.deepEqual(verified.segments[1]!.partial, [{ worker: reader, bytes: 40 }]);
+    const salvaged = await layouts.verified(layout, { anyChance: true });
+    assert.deepEqual(places(salvaged), Array(2).fill([reader, silent]));
+  });
+
+  it("takes a file whose object is gone for lost only if no worker caches it", async () => {
+    const machine = start();
+    const worker = fixture.worker("w", obey);
+    const file = machine.write("/f", 100, { session: machine.openSession(), holders: [worker] });
+    machine.settle();
+    machine.done({ kind: "unlink", parent: rootInodeId, name: "f", held: false });
+    machine.settle();
+    assert.equal(await layouts.isMissing(file.inode), true);
+    fixture.cached.put(worker, file, { from: 0, to: 100 });
+    assert.equal(await layouts.isMissing(file.inode), false);
+    fixture.responding.delete(worker);
+    assert.equal(await layouts.isMissing(file.inode), false, "it is silent, but not lost");
   });
 
   it("clips to the requested range and file size", async () => {

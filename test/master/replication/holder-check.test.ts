@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { InodeId, LineageId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
+import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { HolderCheck } from "../../../src/master/replication/holder-check.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
@@ -57,7 +57,7 @@ const copy = (of: Copy, blocks: number[], length?: number) => ({
   inode: of.inode,
   writeId: of.writeId,
   blocks,
-  kept: true,
+  dirty: true,
   length,
 });
 
@@ -195,7 +195,7 @@ describe("HolderCheck", () => {
     ];
     const outputs = [{ path: "/made", parent, name: "made" }];
     const recorded = { kind: "recordLineage", inputs: [], outputs, job, uid: 0, gid: 0 } as const;
-    const lineage = machine.done(recorded).id as LineageId;
+    const lineage = machine.done(recorded).lineage!;
     const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
     const { id: inode } = machine.at("/made");
     const output = { inode, size: 150, hash: "h", extents: extentsOver(epoch, 0, 150) };

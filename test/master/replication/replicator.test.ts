@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { InodeId, MountId, WorkerId } from "../../../src/lib/ids.ts";
 import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts";
+import { storedObjectOf } from "../../../src/master/replication/cache-plan.ts";
 import { stuckCopies } from "../../../src/master/problems/stuck-work.ts";
 import { Replicator } from "../../../src/master/replication/replicator.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
@@ -10,7 +11,7 @@ import { blockFileOf, acceptsNewReplicas } from "../../../src/master/state/core/
 import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
-import { createCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
+import { blockSizeBytes, createCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 
@@ -49,16 +50,25 @@ describe("replication policies", () => {
     );
   }
 
-  function start(all: readonly WorkerId[]): Replicator {
+  function start(all: readonly WorkerId[], { dropTurns = 0 } = {}): Replicator {
     const { machine, locations, dispatcher, leaderTerm, clock, propose } = fixture;
     const replicas = new Replicator({
-      ...{ reader: machine.state, locations, propose, leaderTerm, clock, logger: silentLogger },
+      ...fixture.caches,
+      reader: machine.state,
+      locations,
+      propose,
+      leaderTerm,
+      clock,
+      logger: silentLogger,
       objectOf: (inode) => {
         const { source } = machine.inode(inode);
         return Promise.resolve(source && { mountId: 1 as MountId, path: "x", ...source });
       },
       run: (task, placement, signal) => dispatcher.run(task, placement, signal),
-      drop: (some, signal) => dropReplicas(dispatcher, locations, some, signal),
+      drop: async (some, signal) => {
+        for (let i = 0; i < dropTurns; i++) await turn();
+        return dropReplicas(dispatcher, some, signal);
+      },
       load: (directory) => {
         loaded.push(directory);
         machine.done(pageOf(directory, [entryOf("below")], { listedAtIndex: machine.index }));
@@ -73,7 +83,6 @@ describe("replication policies", () => {
             id,
             host: `host ${String(id)}`,
             freeBytes: 1000 - id,
-            arriving: [],
             media: mediaOf(id),
           })),
     });
@@ -93,41 +102,52 @@ describe("replication policies", () => {
 
   /** Creates a persisted file with cached replicas on the given workers. */
   function stored(path: string, at: readonly WorkerId[], size = 10) {
-    const { machine, locations } = fixture;
+    const { machine, cached } = fixture;
     const session = machine.openSession();
     const written = machine.write(path, size, { session, holders: at });
     machine.settle();
-    for (const worker of at) locations.put(worker, written.inode, written.writeId, [0], size);
+    for (const worker of at) cached.put(worker, written, { from: 0, to: size });
     return written;
   }
 
   /** Creates an unpersisted file. */
-  function unstored(path: string, holders: readonly WorkerId[], wanted?: number) {
+  function unstored(path: string, holders: readonly WorkerId[], wanted?: number, size = 10) {
     const { machine, locations } = fixture;
     const session = machine.openSession();
     const options = { session, holders, writeType: "MUST_CACHE" } as const;
     const written = machine.write(
       path,
-      10,
+      size,
       wanted === undefined ? options : { ...options, wanted },
     );
-    for (const worker of holders) locations.put(worker, written.inode, written.writeId, [0], 10);
+    for (const worker of holders) locations.put(worker, written.inode, written.writeId, [0], size);
     return written;
   }
 
-  const holdersOf = (inode: InodeId) =>
-    fixture.locations.blockFilesOf(inode).map(({ worker }) => worker);
+  const holdersOf = (inode: InodeId) => fixture.cached.workersOf(inode);
+  const rankOf = (inode: InodeId, offset = 0) =>
+    fixture.caches.plan().rank(storedObjectOf(fixture.machine.inode(inode))!, offset);
+  const inOrder = (ids: readonly (WorkerId | undefined)[]) => ids.toSorted((a, b) => a! - b!);
+
+  /** Creates a persisted file that its last holder has evicted. */
+  function evicted(path: string, holder: WorkerId, size = 10) {
+    const file = stored(path, [holder], size);
+    fixture.cached.stripes = fixture.cached.stripes.filter(({ inode }) => inode !== file.inode);
+    return file;
+  }
 
   it("drop excess cached replicas but never dirty ones", async () => {
     const all = workers("u", "v", "w");
     const cached = stored("/a/stored", all);
     const kept = unstored("/a/kept", all);
+    for (const worker of all) fixture.cached.put(worker, kept, { from: 0, to: 10 });
     start(all);
     await pass();
     assert.equal(holdersOf(cached.inode).length, 3);
     set({ replication: { min: 0, max: 1 } });
     await pass();
     assert.equal(holdersOf(cached.inode).length, 1);
+    assert.equal(blockFileOf(fixture.machine.state, kept.inode, kept.writeId)!.holders.length, 3);
     assert.equal(holdersOf(kept.inode).length, 3);
     assert.equal(tasks.length, 0);
   });
@@ -135,20 +155,103 @@ describe("replication policies", () => {
   it("replicate persisted files exactly to the target", async () => {
     const all = workers("u", "v", "w");
     const { inode } = stored("/a/x", [all[2]!]);
-    const nowhere = stored("/a/y", all.slice(0, 1));
-    fixture.locations.remove(all[0]!, nowhere.inode, nowhere.writeId);
+    const nowhere = evicted("/a/y", all[0]!);
     start(all);
     await pass();
     assert.equal(tasks.length, 0);
     set({ replication: { min: 2, max: undefined } });
     await pass();
-    assert.deepEqual(holdersOf(inode), [all[2], all[0]]);
-    assert.deepEqual(holdersOf(nowhere.inode), [all[0], all[1]]);
+    assert.deepEqual(holdersOf(inode), [rankOf(inode).find((id) => id !== all[2]), all[2]]);
+    assert.deepEqual(holdersOf(nowhere.inode), inOrder(rankOf(nowhere.inode).slice(0, 2)));
     assert.deepEqual(tasks.find((task) => task.inode === inode)!.from, [all[2]]);
     assert.equal(tasks.length, 3);
     set({ replication: { min: 3, max: undefined } });
     await pass();
     assert.deepEqual([holdersOf(inode).length, holdersOf(nowhere.inode).length], [3, 3]);
+  });
+
+  it("keep each stripe on its owner alone, and repair it once that is lost", async () => {
+    const all = workers("u", "v", "w");
+    const size = 40 * blockSizeBytes;
+    const file = evicted("/a/x", all[0]!, size);
+    const onOwners = () =>
+      Array.from({ length: 40 }, (_, i) => `${i}: ${rankOf(file.inode, i * blockSizeBytes)[0]}`);
+    const found = () =>
+      fixture.cached.stripes
+        .toSorted((a, b) => a.offset - b.offset)
+        .map(({ offset, worker }) => `${offset / blockSizeBytes}: ${worker}`);
+    fixture.cached.put(all[1]!, file, { from: 0, to: size / 2 });
+    set({ replication: { min: 1, max: 1 } });
+    start(all);
+    await pass(6);
+    assert.deepEqual(found(), onOwners());
+    const { length } = tasks;
+    fixture.responding.delete(all[1]!);
+    await pass();
+    assert.equal(tasks.length, length, "a stalled worker still has its stripes");
+    fixture.cached.evictAll(all[1]!);
+    fixture.machine.done({ kind: "workerLost", worker: all[1]! });
+    await pass();
+    assert.deepEqual(found(), onOwners());
+  });
+
+  for (const change of ["a restart", "a new worker"]) {
+    it(`pin each stripe once after ${change}, and leave its other copies evictable`, async () => {
+      const { machine, cached } = fixture;
+      const all = workers("u", "v", "w");
+      const files = [evicted("/a/large", all[0]!, 40 * blockSizeBytes)];
+      for (let i = 0; i < 20; i++) files.push(evicted(`/a/${i}`, all[0]!));
+      for (const { inode, writeId } of files)
+        machine.done({ kind: "setLastHolders", inode, writeId, holders: [] });
+      set({ pin: { medium: undefined } });
+      start(all);
+      await pass();
+      if (change === "a restart") {
+        machine.done({ kind: "workerLost", worker: all[1]!, mayReturn: true });
+        await pass();
+        assert.equal(machine.worker("v"), all[1]);
+      } else all.push(...workers("x"));
+      await pass(8);
+      const pinned = cached.stripes.filter(({ isSecondCopy }) => isSecondCopy !== true);
+      assert.equal(pinned.length, 60);
+      for (const { worker, inode, offset } of pinned)
+        assert.equal(worker, rankOf(inode, offset)[0]);
+      assert.ok(cached.stripes.length > 60, "the other copies still serve reads");
+    });
+  }
+
+  it("keep a stripe pinned that a stand-in for other stripes has just loaded", async () => {
+    const all = workers("u", "v");
+    const file = evicted("/a/x", all[0]!, 40 * blockSizeBytes);
+    const { inode, writeId } = file;
+    fixture.machine.done({ kind: "setLastHolders", inode, writeId, holders: [] });
+    for (let from = 0; from < 40 * blockSizeBytes; from += blockSizeBytes) {
+      if (rankOf(inode, from)[0] !== all[0]) continue;
+      for (const worker of all)
+        fixture.cached.put(worker, file, { from, to: from + blockSizeBytes });
+    }
+    set({ pin: { medium: undefined } });
+    start(all, { dropTurns: 3 });
+    await pass(1);
+    const pinned = fixture.cached.stripes.filter(({ isSecondCopy }) => isSecondCopy !== true);
+    assert.equal(pinned.length, 40);
+  });
+
+  it("keep a stand-in's copy pinned until the owner has its own", async () => {
+    const all = workers("u", "v", "w");
+    const file = evicted("/a/x", all[0]!);
+    const { inode, writeId } = file;
+    fixture.machine.done({ kind: "setLastHolders", inode, writeId, holders: [] });
+    for (const worker of rankOf(inode).slice(1))
+      fixture.cached.put(worker, file, { from: 0, to: 10 });
+    answer = ({ taskId }) => ({ kind: "failed", taskId, code: "NoSpace", message: "full" });
+    set({ pin: { medium: undefined } });
+    start(all);
+    await pass();
+    assert.deepEqual(
+      fixture.cached.stripes.map(({ isSecondCopy }) => isSecondCopy),
+      [undefined, undefined],
+    );
   });
 
   it("wait for all block reports", async () => {
@@ -425,8 +528,9 @@ describe("replication policies", () => {
   it("reassign stuck copies after a timeout that grows with size [slow]", async () => {
     const hung = fixture.worker("h", () => new Promise(() => undefined));
     const all = [hung, ...workers("u", "v")];
-    const large = stored("/a/large", [all[1]!], 10_000);
-    const small = [...Array(20).keys()].map((each) => stored(`/a/x${each}`, [all[1]!]));
+    // Dirty replicas go to the worker with the most space, which is the first.
+    const large = unstored("/a/large", [all[1]!], undefined, 10_000);
+    const small = [...Array(20).keys()].map((each) => unstored(`/a/x${each}`, [all[1]!]));
     set({ replication: { min: 2, max: undefined } });
     const replicas = start(all);
     const waitedFor = () =>
@@ -448,7 +552,9 @@ describe("replication policies", () => {
     // Skip the pause that follows a long round.
     fixture.clock.advance(60_000);
     await pass();
-    for (const { inode } of [large, ...small]) assert.deepEqual(holdersOf(inode), all.slice(1));
+    for (const { inode, writeId } of [large, ...small]) {
+      assert.deepEqual(blockFileOf(fixture.machine.state, inode, writeId)!.holders, all.slice(1));
+    }
   });
 
   it("cache a pinned file even if only the UFS had it", async () => {
@@ -465,15 +571,27 @@ describe("replication policies", () => {
     assert.deepEqual(loaded, [below]);
     const { id } = machine.at("/a/below/below");
     assert.equal(holdersOf(id).length, 1);
-    fixture.locations.removeWorker(holdersOf(id)[0]!);
+    fixture.cached.evictAll(holdersOf(id)[0]!);
     await pass();
     assert.equal(holdersOf(id).length, 1);
   });
 
+  it("do not count a second copy, which no pin protects", async () => {
+    const all = workers("u");
+    const { inode } = stored("/a/x", all);
+    fixture.cached.stripes[0]!.isSecondCopy = true;
+    set({ pin: {} });
+    start(all);
+    await pass();
+    assert.deepEqual(
+      tasks.map((task) => [task.inode, task.from]),
+      [[inode, []]],
+    );
+  });
+
   it("place replicas on the pinned medium", async () => {
     const all = workers("u", "v", "w");
-    const { inode, writeId } = stored("/a/x", [all[0]!]);
-    fixture.locations.remove(all[0]!, inode, writeId);
+    const { inode } = evicted("/a/x", all[0]!);
     set({ pin: { medium: "HDD" } });
     start(all);
     await pass();
@@ -482,23 +600,19 @@ describe("replication policies", () => {
   });
 
   it("protect pinned and required replicas from eviction", () => {
-    const { machine, locations } = fixture;
-    const all = workers("u", "v", "w");
-    const { inode, writeId } = stored("/a/x", all.slice(0, 2));
-    const pin = () => pinOf(machine.state, locations, inode);
-    assert.equal(pin(), undefined);
+    const all = workers("u", "v", "w", "x");
+    const { inode } = stored("/a/x", all.slice(0, 1));
+    const pinnedOn = () => all.filter((worker) => pinOf(fixture.caches, inode, worker));
+    assert.deepEqual(pinnedOn(), []);
     set({ replication: { min: 2, max: undefined } });
-    assert.deepEqual(pin(), { medium: undefined });
-    locations.put(all[2]!, inode, writeId, [0], 10);
-    assert.equal(pin(), undefined);
+    assert.deepEqual(pinnedOn(), inOrder([...new Set([all[0], ...rankOf(inode).slice(0, 2)])]));
     set({ pin: { medium: "SSD" } });
-    assert.equal(pin()?.medium, "SSD");
+    for (const worker of all) assert.equal(pinOf(fixture.caches, inode, worker)?.medium, "SSD");
   });
 
   it("do not reload files freed by TTL unless pinned", async () => {
     const all = workers("u", "v");
-    const { inode, writeId } = stored("/a/x", [all[0]!]);
-    fixture.locations.remove(all[0]!, inode, writeId);
+    const { inode } = evicted("/a/x", all[0]!);
     set({ replication: { min: 2, max: undefined }, ttl: { seconds: 1, action: "free" } });
     fixture.machine.wallSeconds += 10;
     start(all);

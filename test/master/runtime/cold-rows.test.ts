@@ -23,10 +23,11 @@ import { withTempDir } from "../../support/temp-dir.ts";
 import {
   commitCommand,
   entryOf as listed,
+  leader,
   Machine,
   pageOf,
-  requestOf,
 } from "../state/machine-fixture.ts";
+import { Upload } from "../state/upload-fixture.ts";
 import { entryOf } from "../support/log-entries.ts";
 
 const count = 40;
@@ -41,6 +42,8 @@ class Tree {
   readonly directory: InodeId = this.machine.mkdir("/d", { writeType: "MUST_CACHE" }).inode;
   readonly names = Array.from({ length: count }, (_, i) => `f${String(i)}`);
   readonly files: readonly { readonly inode: InodeId; readonly writeId: number }[];
+  /** The session that sends the commands under test. */
+  sender = leader;
 
   constructor() {
     const { machine, session, worker } = this;
@@ -51,6 +54,13 @@ class Tree {
 
   keys(prefix: string): string[] {
     return this.machine.state.entries(prefix).map(([key]) => key);
+  }
+
+  /** Starts a multipart upload with `count` parts. */
+  upload() {
+    const { machine, session, worker, directory } = this;
+    const upload = new Upload(machine, { session, holders: [worker], directory });
+    return { upload, parts: this.names.map((_, i) => upload.put(i + 1, 50)) };
   }
 
   /** Builds one command per file. */
@@ -80,19 +90,20 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
   },
   "a tree gets another owner": ({ machine, directory, names }) => {
     const change = { mode: undefined, uid: 7, gid: undefined };
-    const { id } = machine.done({ kind: "startTreeOp", inode: directory, change });
+    const { treeOp } = machine.done({ kind: "startTreeOp", inode: directory, change });
     const step = { after: undefined, upTo: names.at(-1), scanned: count, last: true };
-    return [
-      { kind: "stepTreeOp", treeOp: id as never, directory, names, ...step, error: undefined },
-    ];
+    return [{ kind: "stepTreeOp", treeOp: treeOp!, directory, names, ...step, error: undefined }];
   },
   "names are removed one by one": (tree) =>
     tree.each((_, name) => ({ kind: "unlink", parent: tree.directory, name, held: false })),
   "files are moved": ({ directory, ...tree }) =>
     tree.names.map((name) => ({
       kind: "rename",
-      ...{ sourceParent: directory, sourceName: name },
-      ...{ targetParent: rootInodeId, targetName: name, noReplace: false },
+      sourceParent: directory,
+      sourceName: name,
+      targetParent: rootInodeId,
+      targetName: name,
+      noReplace: false,
     })),
   "files were read": ({ files }) => {
     const reads = files.map(({ inode }) => ({
@@ -149,6 +160,23 @@ const cases: Readonly<Record<string, (tree: Tree) => readonly Command[]>> = {
     machine.done({ kind: "truncate", inode, size: 0 }, session);
     return [{ kind: "clearExtents", ...clearingOfKey(machine.state.entries("clearing/")[0]![0]) }];
   },
+  "the parts of an upload are joined": (tree) => {
+    const { upload, parts } = tree.upload();
+    upload.startJoin();
+    tree.sender = tree.session;
+    return [upload.joinStep(parts)];
+  },
+  "the parts of an upload are released": (tree) => {
+    const { upload, parts } = tree.upload();
+    tree.machine.done({ kind: "abortUpload", upload: upload.id });
+    return [upload.reap(...parts.map(({ number }) => number))];
+  },
+  "the extents of released parts are deleted": (tree) => {
+    const { upload, parts } = tree.upload();
+    tree.machine.done({ kind: "abortUpload", upload: upload.id });
+    tree.machine.done(upload.reap(...parts.map(({ number }) => number)));
+    return tree.keys("clearing/").map((key) => ({ kind: "clearExtents", ...clearingOfKey(key) }));
+  },
   "a store's directory is listed anew": ({ machine }) => {
     const entries = Array.from({ length: count }, (_, i) => listed(`s${String(i)}`));
     const { id } = machine.at("/d");
@@ -173,8 +201,7 @@ describe("uncached rows", () => {
         await host.apply(entries());
         await before.close();
 
-        const { results } = machine.apply(requestOf(commands));
-        assert.ok(results[0]!.every(({ ok }) => ok));
+        machine.allDone(commands, tree.sender);
         const metastore = await openMetastore(options);
         const cold = new MachineHost({ metastore, onApplied: ignore, onInstalled: ignore });
         await cold.apply(entries().slice(-1));

@@ -31,13 +31,11 @@ describe("garbage collection", () => {
       machine.done({ kind: "deleteTree", parent: rootInodeId, name: "many" });
       let [busyMs, taken] = [0, 0];
       new Reaper({
-        ...{
-          reader: machine.state,
-          leaderTerm,
-          clock,
-          logger: silentLogger,
-          graceMs: () => 60_000,
-        },
+        reader: machine.state,
+        leaderTerm,
+        clock,
+        logger: silentLogger,
+        graceMs: () => 60_000,
         leadership: { clusterTimeMs: () => machine.clusterTimeMs },
         isRetained: () => false,
         propose: (commands) => {
@@ -45,7 +43,8 @@ describe("garbage collection", () => {
           taken += asked;
           return fixture.propose(commands);
         },
-        ...{ busyMs: () => busyMs, requestsTaken: () => taken },
+        busyMs: () => busyMs,
+        requestsTaken: () => taken,
       });
       clock.advance(500);
       await turn();
@@ -73,7 +72,12 @@ describe("Housekeeping", () => {
     const leadership = { clusterTimeMs: () => machine.clusterTimeMs };
     const { state: reader } = machine;
     new Reaper({
-      ...{ reader, propose, leadership, leaderTerm, clock, logger: silentLogger },
+      reader,
+      propose,
+      leadership,
+      leaderTerm,
+      clock,
+      logger: silentLogger,
       graceMs: () => 60_000,
       isRetained: (inode) => retained.has(inode),
       busyMs: () => 0,
@@ -234,7 +238,7 @@ describe("Housekeeping", () => {
     const { machine, locations } = fixture;
     const dropped: string[] = [];
     const worker = fixture.worker("w", (task) => {
-      assert(task.kind === "dropBlockFiles" && task.kept);
+      assert(task.kind === "dropBlockFiles" && task.includesDirty);
       dropped.push(...task.blockFiles.map(({ inode, writeId }) => `${inode}.${writeId}`));
       for (const { inode, writeId } of task.blockFiles) locations.remove(worker, inode, writeId);
       return obey(task);

@@ -13,8 +13,18 @@ describe("the workers for jobs", () => {
 
   const heard = (worker: WorkerId, overrides: Partial<Heartbeat> = {}) =>
     fixture.registry.report({
-      ...{ worker, incarnation: "x", sequence: 0, full: true, changed: [], removed: [] },
-      ...{ usedBytes: [], freeSlots: 4, waitMs: 0, complete: true, jobs: true, ...overrides },
+      worker,
+      incarnation: "x",
+      sequence: 0,
+      full: true,
+      changed: [],
+      removed: [],
+      usedBytes: [],
+      freeSlots: 4,
+      waitMs: 0,
+      complete: true,
+      jobs: true,
+      ...overrides,
     });
   const hosts = () => jobHosts(fixture.machine.state, fixture.registry);
 

@@ -5,6 +5,8 @@ import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
 import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { bootstrapCommand, createCommand } from "../state/machine-fixture.ts";
 import { commandEntry, entryOf } from "../support/log-entries.ts";
+import { assert as invariant } from "../../../src/lib/assert.ts";
+import { failedAssertionsOf } from "../../support/assertions.ts";
 
 function hostOf(metastore = new MemoryMetastore()): {
   host: MachineHost;
@@ -40,6 +42,18 @@ describe("the state machine's host", () => {
       commandEntry(2, createCommand(rootInodeId, "f")),
     ]);
     assert.deepEqual(outcomes, [true, "an operator has skipped log entry 2"]);
+  });
+
+  it("names the entry that fails an assertion, so that an operator can skip it", async () => {
+    const { host, metastore } = hostOf();
+    metastore.write = () => invariant(false, "it is broken");
+    const failed = await failedAssertionsOf(async () => {
+      await assert.rejects(host.apply([commandEntry(1, bootstrapCommand)]), {
+        message: /log entry 1 of term .*it is broken.*weir journal skip/,
+      });
+      assert.throws(() => invariant(false, "afterwards"));
+    });
+    assert.deepEqual(failed, ["assertion failed: afterwards"]);
   });
 
   it("keeps the last committed configuration in the state, in its hash and in snapshots", async () => {

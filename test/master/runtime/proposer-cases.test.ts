@@ -12,6 +12,7 @@ const request: Request = {
   sequence: 1,
   acknowledgedBelow: 0,
   atomic: false,
+  caller: "superuser",
   commands: [{ kind: "openSession", clientName: "a", timeoutMs: 1 }],
 };
 
@@ -30,7 +31,7 @@ describe("Proposer, cases", () => {
   const apply = (place: number, term = log[place]!.term) => {
     const { index, payload } = log[place]!;
     const applied = {
-      results: [[{ ok: true as const, id: index }]],
+      results: [[{ ok: true as const, count: index }]],
       positions: [positionOf(index, 0)],
       replayed: [false],
       rows: [0],
@@ -57,7 +58,7 @@ describe("Proposer, cases", () => {
     assert.equal(log.length, 2, "the retry stands in the log itself");
     assert.equal(isAnswered, false, "answered before its entry was applied");
     apply(1);
-    assert.deepEqual((await second).results, [{ ok: true, id: 2 }]);
+    assert.deepEqual((await second).results, [{ ok: true, count: 2 }]);
   });
 
   it("advances cluster time in a second term even if the state lags", async () => {

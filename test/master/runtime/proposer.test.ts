@@ -30,6 +30,7 @@ describe("Proposer", () => {
       sequence,
       acknowledgedBelow: 0,
       atomic: false,
+      caller: "superuser",
       commands: Array.from({ length: commands }, () => ({
         kind: "openSession",
         clientName: "x".repeat(nameLength),
@@ -47,7 +48,7 @@ describe("Proposer", () => {
       payload,
       applied: {
         results: payload.requests.map(({ commands, sequence }) =>
-          commands.map(() => ({ ok: true as const, id: sequence })),
+          commands.map(() => ({ ok: true as const, count: sequence })),
         ),
         positions: payload.requests.map((_, i) => positionOf(index, i)),
         replayed: payload.requests.map(() => false),
@@ -66,7 +67,7 @@ describe("Proposer", () => {
     const outcomes = await Promise.all(answers);
     assert.deepEqual(
       outcomes.map(({ results }) => results),
-      [1, 2, 3].map((id) => [{ ok: true, id }]),
+      [1, 2, 3].map((count) => [{ ok: true, count }]),
     );
     assert.deepEqual(
       outcomes.map(({ position }) => position),
@@ -78,7 +79,7 @@ describe("Proposer", () => {
     const good = proposer.submit(request(1), never);
     await assert.rejects(proposer.submit(request(2 ** 53), never), { code: "InvalidArgument" });
     apply(0);
-    assert.deepEqual((await good).results, [{ ok: true, id: 1 }]);
+    assert.deepEqual((await good).results, [{ ok: true, count: 1 }]);
   });
 
   it("keeps changes of one file's extents apart, in their order", async () => {
@@ -152,7 +153,7 @@ describe("Proposer", () => {
     apply(0);
     assert.deepEqual(
       (await Promise.all(held)).map(({ results }) => results),
-      [1, 2].map((id) => [{ ok: true, id }]),
+      [1, 2].map((count) => [{ ok: true, count }]),
     );
   });
 

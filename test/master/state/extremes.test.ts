@@ -60,23 +60,35 @@ function clientCommand({ writes }: Known): fc.Arbitrary<unknown> {
   const extent = { fileOffset: number, length: fc.constant(50), blockIndex: number };
   const commit = fc.constantFrom(...writes, [3, 1] as const).chain(([of, writeId]) =>
     fc.record({
-      ...{ kind: is("commit"), inode: fc.constant(of), writeId: fc.constant(writeId) },
-      ...{ baseVersion: fc.constantFrom(1, 2, 3, 4), size: fc.oneof(number, fc.constant(250)) },
+      kind: is("commit"),
+      inode: fc.constant(of),
+      writeId: fc.constant(writeId),
+      baseVersion: fc.constantFrom(1, 2, 3, 4),
+      size: fc.oneof(number, fc.constant(250)),
       extents: fc.array(
         fc.record({ ...extent, writeId: fc.constant(writeId), offset: fc.constantFrom(0, 50) }),
         { maxLength: 1 },
       ),
-      ...{ holders: fc.constant([1]), mtime: maybe(time), release: flag },
+      holders: fc.constant([1]),
+      mtime: maybe(time),
+      release: flag,
     }),
   );
   const create = {
-    ...{ kind: is("create"), ...made, target: fc.constant(undefined), parent: inode, name },
-    ...{ fileKind: fc.constantFrom("file", "directory"), writeType: fc.constant(undefined) },
+    kind: is("create"),
+    ...made,
+    target: fc.constant(undefined),
+    parent: inode,
+    name,
+    fileKind: fc.constantFrom("file", "directory"),
+    writeType: fc.constant(undefined),
   };
   return fc.oneof(
     fc.record(create),
     fc.record({
-      ...{ ...create, parent: fc.constant(rootInodeId), fileKind: fc.constant("file") },
+      ...create,
+      parent: fc.constant(rootInodeId),
+      fileKind: fc.constant("file"),
       lease: fc.constant(true),
     }),
     fc.record({
@@ -89,27 +101,44 @@ function clientCommand({ writes }: Known): fc.Arbitrary<unknown> {
     fc.record({ kind: is("unlink"), ...named, held: flag }),
     fc.record({ kind: fc.constantFrom("rmdir", "deleteTree", "unmount"), ...named }),
     fc.record({
-      ...{ kind: is("rename"), sourceParent: inode, sourceName: name },
-      ...{ targetParent: inode, targetName: name, noReplace: flag },
+      kind: is("rename"),
+      sourceParent: inode,
+      sourceName: name,
+      targetParent: inode,
+      targetName: name,
+      noReplace: flag,
     }),
     fc.record({
-      ...{ kind: is("setAttributes"), inode, mode: maybe(number), uid: maybe(number) },
-      ...{ gid: maybe(number), atime: maybe(time), mtime: maybe(time) },
+      kind: is("setAttributes"),
+      inode,
+      mode: maybe(number),
+      uid: maybe(number),
+      gid: maybe(number),
+      atime: maybe(time),
+      mtime: maybe(time),
     }),
     fc.record({ kind: is("truncate"), inode, size: number }),
     fc.record({ kind: fc.constantFrom("lease", "release", "persist"), inode }),
     commit,
     commit,
     fc.record({
-      ...{ kind: is("mount"), ...named, uri: text.map((end) => `file:///${end}`) },
-      ...{ readOnly: flag, options: texts },
+      kind: is("mount"),
+      ...named,
+      uri: text.map((end) => `file:///${end}`),
+      readOnly: flag,
+      options: texts,
     }),
     fc.record({
-      ...{ kind: is("recordLineage"), inputs: fc.constant([]), uid: number, gid: number },
+      kind: is("recordLineage"),
+      inputs: fc.constant([]),
+      uid: number,
+      gid: number,
       outputs: fc.record({ path: name, ...named }).map((output) => [output]),
       job: fc.record({
-        ...{ argv: text.map((word) => [word]), environment: texts },
-        ...{ timeoutMs: number, captureStdout: flag },
+        argv: text.map((word) => [word]),
+        environment: texts,
+        timeoutMs: number,
+        captureStdout: flag,
       }),
     }),
   );
@@ -120,7 +149,10 @@ function leaderCommand({ sessions, writes }: Known): fc.Arbitrary<unknown> {
   const blockFiles = writes.slice(-2).map(([of, writeId]) => ({ inode: of, writeId }));
   return fc.oneof(
     fc.record({
-      ...{ kind: is("registerWorker"), uuid: text, host: text, address: text },
+      kind: is("registerWorker"),
+      uuid: text,
+      host: text,
+      address: text,
       tiers: number.map((quotaBytes) => [{ medium: "MEM", quotaBytes }]),
     }),
     fc.record({ kind: is("touchSessions"), sessions: fc.constant([...sessions]) }),
@@ -129,22 +161,34 @@ function leaderCommand({ sessions, writes }: Known): fc.Arbitrary<unknown> {
     fc.record({ kind: is("workerLost"), worker: id }),
     fc.record({ kind: is("holderGone"), worker: id, blockFiles: fc.constant(blockFiles) }),
     fc.record({
-      ...{ kind: is("addHolder"), worker: id },
+      kind: is("addHolder"),
+      worker: id,
       blockFiles: fc.constant(blockFiles.map((each) => ({ ...each, size: 100 }))),
     }),
     fc.record({
-      ...{ kind: is("ufsDone"), op: fc.integer({ min: 1, max: 6 }) },
-      ...{ fingerprint: maybe(text), error: maybe(text) },
+      kind: is("ufsDone"),
+      op: fc.integer({ min: 1, max: 6 }),
+      fingerprint: maybe(text),
+      error: maybe(text),
     }),
     fc.record({ kind: is("startAttempt"), lineage: id, worker: id }),
     fc.record({ kind: is("resetLineage"), lineage: id }),
     fc.record({
-      ...{ kind: is("loadPage"), directory: inode, listedAtIndex: number, last: flag },
+      kind: is("loadPage"),
+      directory: inode,
+      listedAtIndex: number,
+      last: flag,
       entries: fc
         .record({
-          ...{ name, kind: fc.constantFrom("file", "directory", "symlink"), size: number },
-          ...{ mode: number, uid: number, gid: number, mtime: time },
-          ...{ fingerprint: text, target: maybe(name) },
+          name,
+          kind: fc.constantFrom("file", "directory", "symlink"),
+          size: number,
+          mode: number,
+          uid: number,
+          gid: number,
+          mtime: time,
+          fingerprint: text,
+          target: maybe(name),
         })
         .map((entry) => [entry]),
     }),
@@ -162,16 +206,21 @@ function requestFrom(known: Known): fc.Arbitrary<unknown> {
     {
       weight: 4,
       arbitrary: fc.record({
-        ...{ session: fc.constantFrom(...known.sessions), sequence, atomic: flag },
+        session: fc.constantFrom(...known.sessions),
+        sequence,
+        atomic: flag,
         acknowledgedBelow: fc.constantFrom(0, 0, 0, 10, largest),
         commands: commands(clientCommand(known)),
+        caller: fc.constant("superuser"),
       }),
     },
     {
       weight: 1,
       arbitrary: fc.record({
-        ...{ ...leader, acknowledgedBelow: fc.constant(0) },
+        ...leader,
+        acknowledgedBelow: fc.constant(0),
         commands: commands(leaderCommand(known)),
+        caller: fc.constant("superuser"),
       }),
     },
   );
@@ -183,7 +232,7 @@ function learn(known: Known, { requests }: EntryPayload, { results }: AppliedEnt
       // A replayed response for the same sequence number may have fewer results.
       const result = results[i]![k];
       if (result?.ok !== true) continue;
-      if (command.kind === "openSession") known.sessions.push(result.id!);
+      if (command.kind === "openSession") known.sessions.push(result.session!);
       if (result.writeId === undefined || result.status === undefined) continue;
       known.writes.push([result.status.inode, result.writeId]);
     }
@@ -225,7 +274,9 @@ describe("commands with extreme values", () => {
       withTempDir(async (directory) => {
         const common = { clock: systemClock, logger: silentLogger };
         const steady = await openMetastore({
-          ...{ ...common, directory: `${directory}/a`, flushIntervalMs: 1e8 },
+          ...common,
+          directory: `${directory}/a`,
+          flushIntervalMs: 1e8,
         });
         const open = () => openMetastore({ ...common, directory: `${directory}/b` });
         let restarted = await open();

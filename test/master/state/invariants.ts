@@ -44,6 +44,7 @@ import {
   linksOf,
   mountsOf,
   referencedSourceId,
+  writerLeaseOf,
 } from "../../../src/master/state/core/queries.ts";
 import {
   accessAclName,
@@ -67,6 +68,7 @@ import { pathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { ownPolicy } from "../../../src/master/state/policies/path-policies.ts";
 import type { InspectableState } from "./inspectable-state.ts";
 import { checkRows } from "../../support/check-rows.ts";
+import { upload, uploadOf } from "../../../src/master/state/multipart/rows.ts";
 
 export function checkInvariants(state: InspectableState): void {
   const inodes = state.entries("inode/").map(([key, value]) => decode(model.inode, value, key));
@@ -76,7 +78,8 @@ export function checkInvariants(state: InspectableState): void {
   checkDepths(state, inodes);
   checkPolicies(state, inodes);
   const garbage = garbageIn(state);
-  for (const inode of inodes) checkInode(state, inode, garbage);
+  const references = referencesIn(state, inodes);
+  for (const inode of inodes) checkInode(state, inode, { garbage, references });
   checkXattrs(state, inodes);
   checkOwners(state, inodes);
   checkSyncing(state, inodes);
@@ -262,10 +265,27 @@ function checkPolicies(state: InspectableState, inodes: readonly model.Inode[]):
   assert.deepEqual(Object.fromEntries(said), counts, "policies are counted wrongly");
 }
 
+/** Counts the extents that refer to each block file, by its key. */
+function referencesIn(state: InspectableState, inodes: readonly model.Inode[]) {
+  const references = new Map<string, number>();
+  for (const inode of inodes) {
+    for (const range of allExtents(inode.id)) {
+      for (const { writeId } of state.entries(range.from).map(decodeExtent)) {
+        const key = blockFileKey(inode.partOf?.file ?? inode.id, writeId);
+        references.set(key, (references.get(key) ?? 0) + 1);
+      }
+    }
+  }
+  return references;
+}
+
 function checkInode(
   state: InspectableState,
   inode: model.Inode,
-  garbage: ReadonlySet<string>,
+  {
+    garbage,
+    references,
+  }: { garbage: ReadonlySet<string>; references: ReadonlyMap<string, number> },
 ): void {
   const present = state.entries(extentRange(inode).from.slice(0, -8)).map(decodeExtent);
   assert.equal(inode.extentCount, present.length, "extentCount is wrong");
@@ -275,19 +295,16 @@ function checkInode(
     assert.equal(present.length, 0);
     assert.equal(inode.source?.size, inode.size);
   }
-  const references = new Map<number, number>();
-  for (const range of allExtents(inode.id)) {
-    for (const { writeId } of state.entries(range.from).map(decodeExtent)) {
-      references.set(writeId, (references.get(writeId) ?? 0) + 1);
-    }
-  }
   checkClearing(state, inode);
   checkCompaction(state, inode);
   const shown = inode.form === "extents" ? inode.source?.shown : undefined;
   if (shown !== undefined) {
     assert.ok(shown > 0 && shown <= inode.size && shown <= inode.source!.size);
     assert.equal(inode.source!.named, undefined);
-    assert.ok(!references.has(inode.source!.writeId), "the source shows and is named");
+    assert.ok(
+      !references.has(blockFileKey(inode.id, inode.source!.writeId)),
+      "the source shows and is named",
+    );
   }
   let end = 0;
   for (const extent of extents) {
@@ -297,8 +314,11 @@ function checkInode(
       const place = extent.blockIndex * 100 + extent.offset;
       assert.equal(place, extent.fileOffset, "a part of the source moved");
       assert.ok(end <= inode.source.size, "a part of the source is beyond its end");
-    } else {
-      const key = blockFileKey(inode.id, extent.writeId);
+    } else if (
+      inode.partOf === undefined ||
+      uploadOf(state, inode.partOf.upload, "superuser")?.isOpen === true
+    ) {
+      const key = blockFileKey(inode.partOf?.file ?? inode.id, extent.writeId);
       assert.ok(state.get(key), `block file ${String(extent.writeId)} has no record`);
     }
   }
@@ -306,7 +326,7 @@ function checkInode(
   for (const [key, value] of state.entries(blockFileRange(inode.id).from)) {
     const blockFile = decode(model.blockFile, value, key);
     const writeId = writeIdOfBlockFile(key);
-    assert.equal(blockFile.references, references.get(writeId) ?? 0, "references are wrong");
+    assert.equal(blockFile.references, references.get(key) ?? 0, "references are wrong");
     for (const holder of blockFile.holders) {
       assert.ok(state.get(holderIndexKey(holder, inode.id, writeId)), "a holder does not know");
     }
@@ -314,7 +334,7 @@ function checkInode(
       blockFile.staged === undefined && blockFile.holders.length < (blockFile.wanted ?? 1);
     const mark = state.get(underReplicatedKey(blockFile.holders.length, inode.id, writeId));
     assert.equal(mark !== undefined, isShort, "too few holders, or enough, and nobody is told");
-    if (blockFile.references === 0 && inode.lease?.writeId !== writeId) {
+    if (blockFile.references === 0 && !writerLeaseOf(state, { inode: inode.id, writeId })) {
       assert.ok(garbage.has(garbageOf(inode.id, writeId)), "a block file leaks");
     }
   }
@@ -461,6 +481,10 @@ function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): v
   for (const [key, value] of state.entries("uploadPart/")) {
     holds.set(decode(uploadPart, value, key).inode, 1);
   }
+  for (const [key, value] of state.entries("upload/")) {
+    const { isOpen, file } = decode(upload, value, key);
+    if (isOpen) holds.set(file, 1);
+  }
   for (const [key] of state.entries("retained/")) {
     const id = inodeAtEnd(key);
     holds.set(id, (holds.get(id) ?? 0) + 1);
@@ -483,9 +507,9 @@ function checkOwners(state: InspectableState, inodes: readonly model.Inode[]): v
       assert.ok(byId.has(Number(id) as InodeId), `"${prefix}" of nobody`);
     }
   }
-  const kept = state.entries("kept/").length;
+  const indexed = state.entries("dirty/").length;
   const writeReplicas = state
     .entries("blockFile/")
     .reduce((sum, [key, value]) => sum + decode(model.blockFile, value, key).holders.length, 0);
-  assert.equal(kept, writeReplicas, "kept keys and holders differ");
+  assert.equal(indexed, writeReplicas, "dirty keys and holders differ");
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { codeFileOf } from "../../../src/client/lineage/code-snapshots/snapshot.ts";
-import { type LineageId, rootInodeId } from "../../../src/lib/ids.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
 import { lineageOf } from "../../../src/master/state/core/queries.ts";
 import { codeFilesOf } from "../../../src/master/state/job-code.ts";
 import type { CodeFile } from "../../../src/rpc/protocol/lineage/job-code.ts";
@@ -19,8 +19,8 @@ function record(name: string, ...files: CodeFile[]) {
 describe("stored code", () => {
   it("is private to its owner, and lasts until its last job is deleted", () => {
     const machine = Machine.make();
-    const first = machine.done(record("a", script, { ...script, path: "/twin" })).id as LineageId;
-    const second = machine.done(record("b", reference)).id as LineageId;
+    const first = machine.done(record("a", script, { ...script, path: "/twin" })).lineage!;
+    const second = machine.done(record("b", reference)).lineage!;
     const lineage = lineageOf(machine.state, first)!;
     const stored = (owner = lineage.owner) =>
       codeFilesOf(machine.state, { ...lineage, owner })[0]!.data;

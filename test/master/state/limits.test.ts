@@ -22,8 +22,13 @@ const largest = Number.MAX_SAFE_INTEGER;
 
 const chmod = (inode: number, mode = 0o600): Command =>
   ({
-    ...{ kind: "setAttributes", inode, mode },
-    ...{ uid: undefined, gid: undefined, atime: undefined, mtime: undefined },
+    kind: "setAttributes",
+    inode,
+    mode,
+    uid: undefined,
+    gid: undefined,
+    atime: undefined,
+    mtime: undefined,
   }) as Command;
 
 /** Results as clients receive them. */
@@ -36,7 +41,9 @@ describe("command validation", () => {
     const session = machine.openSession();
     for (const sequence of [largest, sequenceEnd]) {
       const request = requestOf([createCommand(rootInodeId, "f")], {
-        ...{ session, sequence, acknowledgedBelow: largest },
+        session,
+        sequence,
+        acknowledgedBelow: largest,
       });
       const [result] = machine.apply(request).results[0]!;
       assert.equal(!result!.ok && result!.code, "InvalidArgument");
@@ -81,7 +88,11 @@ describe("command validation", () => {
     assert.equal(new Set(ids).size, 3);
     assert.equal(machine.worker("\u0101"), ids[0]);
     machine.refused("InvalidArgument", {
-      ...{ kind: "registerWorker", uuid: "u".repeat(256), host: "h", address: "a", tiers: [] },
+      kind: "registerWorker",
+      uuid: "u".repeat(256),
+      host: "h",
+      address: "a",
+      tiers: [],
     });
   });
 
@@ -108,7 +119,12 @@ describe("command validation", () => {
     const machine = Machine.make();
     const uri = `file:///${"d".repeat(5000)}`;
     machine.refused("InvalidArgument", {
-      ...{ kind: "mount", parent: rootInodeId, name: "m", uri, readOnly: false, options: {} },
+      kind: "mount",
+      parent: rootInodeId,
+      name: "m",
+      uri,
+      readOnly: false,
+      options: {},
     });
   });
 

@@ -18,14 +18,17 @@ const step = fc.oneof(
     weight: 6,
     arbitrary: fc.record({
       kind: fc.constant("commit" as const),
-      ...{ slot, size: fc.constantFrom(50, 50, 150) },
+      slot,
+      size: fc.constantFrom(50, 50, 150),
     }),
   },
   {
     weight: 2,
     arbitrary: fc.record({
       kind: fc.constant("fail" as const),
-      ...{ slot, isFinal: fc.boolean(), blameless: fc.boolean() },
+      slot,
+      isFinal: fc.boolean(),
+      blameless: fc.boolean(),
     }),
   },
   fc.record({
@@ -104,7 +107,11 @@ class Model {
         const epoch = known?.epoch ?? (1 as WriteId);
         const how = { error: "no", exitCode: 1, durationMs: 1, blameless: step.blameless };
         const answer = driver.answer({
-          ...{ kind: "failAttempt", lineage, epoch, ...how, final: step.isFinal },
+          kind: "failAttempt",
+          lineage,
+          epoch,
+          ...how,
+          final: step.isFinal,
         });
         assert.equal(answer, wanted(known?.epoch === undefined ? "Stale" : "done"));
         if (answer !== "done") return;
@@ -161,7 +168,8 @@ class Model {
       inputs: [],
       outputs: [{ path: `/${name}`, parent: rootInodeId, name }],
       job: { argv: ["true"], environment: {}, timeoutMs: 1, captureStdout: false },
-      ...{ uid: 1, gid: 1 },
+      uid: 1,
+      gid: 1,
     });
     const code = known !== undefined || this.taken.has(slot) ? "AlreadyExists" : "done";
     assert.equal(result.ok ? "done" : result.code, code);
@@ -169,8 +177,15 @@ class Model {
     this.taken.add(slot);
     const output = this.driver.machine.child(rootInodeId, name)!;
     this.slots.set(slot, {
-      ...{ id: result.id as LineageId, output, epoch: undefined, made: undefined },
-      ...{ isFailed: false, failures: 0, isDerived: true, size: 0, isPersisted: false },
+      id: result.lineage!,
+      output,
+      epoch: undefined,
+      made: undefined,
+      isFailed: false,
+      failures: 0,
+      isDerived: true,
+      size: 0,
+      isPersisted: false,
     });
   }
 
@@ -179,7 +194,10 @@ class Model {
     const epoch = known?.epoch ?? (1 as WriteId);
     const extents = extentsOver(epoch, 0, size);
     const answer = driver.answer({
-      ...{ kind: "commitAttempt", lineage: known?.id ?? (999 as LineageId), epoch, worker },
+      kind: "commitAttempt",
+      lineage: known?.id ?? (999 as LineageId),
+      epoch,
+      worker,
       outputs: known ? [{ inode: known.output, size, hash: String(size), extents }] : [],
       durationMs: 1,
     });

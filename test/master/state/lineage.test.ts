@@ -63,7 +63,7 @@ function recordCommand(
 }
 
 function record(machine: Machine, inputs: readonly string[], outputs: readonly string[]) {
-  return machine.done(recordCommand(machine, inputs, outputs)).id as LineageId;
+  return machine.done(recordCommand(machine, inputs, outputs)).lineage!;
 }
 
 function start(machine: Machine, lineage: LineageId, worker: WorkerId): WriteId {
@@ -465,7 +465,10 @@ describe("a lineage that is invalidated", () => {
     const { inputs } = recordCommand(machine, ["/y"], []);
     const outputs = [machine.at("/x").id];
     const said = machine.refused("InvalidArgument", {
-      ...{ kind: "invalidateLineage", lineage, inputs, outputs },
+      kind: "invalidateLineage",
+      lineage,
+      inputs,
+      outputs,
     });
     assert.match(said, /"\/y" is produced by a later job/);
   });
@@ -492,7 +495,7 @@ describe("a job specification", () => {
 
   it("causes irreproducible outputs to be persisted immediately", () => {
     const { machine, workers } = prepared();
-    const lineage = machine.done(recorded(machine, { deterministic: false })).id as LineageId;
+    const lineage = machine.done(recorded(machine, { deterministic: false })).lineage!;
     assert.equal(machine.at("/x").persistence, "none");
     const epoch = start(machine, lineage, workers[0]);
     machine.done(attemptCommit(machine, { lineage, epoch, worker: workers[0] }));
@@ -506,10 +509,12 @@ describe("the list of lineages", () => {
     const ids = ["a", "b", "c"].map((name, i) => {
       const labels = { stage: i === 1 ? "map" : "reduce" };
       const command = recordCommand(machine, ["/in"], [name]);
-      return machine.done({ ...command, job: { ...job, labels } }).id as LineageId;
+      return machine.done({ ...command, job: { ...job, labels } }).lineage!;
     });
     const found = await lineagesPage(machine.state, {
-      ...{ after: undefined, limit: 2, labels: { stage: "reduce" } },
+      after: undefined,
+      limit: 2,
+      labels: { stage: "reduce" },
     });
     assert.deepEqual([found.lineages.map(({ id }) => id), found.next], [[ids[0]], ids[1]]);
   });

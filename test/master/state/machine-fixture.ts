@@ -19,11 +19,15 @@ import {
   inodeKey,
   nameOfEdge,
 } from "../../../src/master/state/core/keys.ts";
-import type { Inode, WritebackOp } from "../../../src/master/state/core/model.ts";
+import type { Inode, Worker, WritebackOp } from "../../../src/master/state/core/model.ts";
 import { inode, treeDirectory, writebackOp } from "../../../src/master/state/core/model.ts";
-import { edgeOf, inodeOf } from "../../../src/master/state/core/queries.ts";
+import { edgeOf, inodeOf, workerOf } from "../../../src/master/state/core/queries.ts";
 import { resolvePath } from "../../../src/master/state/namespace/path-walk.ts";
-import { type CommandResult, commandResult } from "../../../src/rpc/protocol/command-result.ts";
+import {
+  type CommandResult,
+  commandResult,
+  type Done,
+} from "../../../src/rpc/protocol/command-result.ts";
 import {
   type Command,
   type EntryPayload,
@@ -31,12 +35,12 @@ import {
   type Request,
 } from "../../../src/rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../src/rpc/protocol/leader-commands.ts";
-import type { Caller, Extent, FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import type { Actor, Extent, FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { UsageLedger } from "../../../src/master/state/quotas/usage-ledger.ts";
 import { checkInvariants } from "./invariants.ts";
 import { InspectableState } from "./inspectable-state.ts";
 
-export type Done = Extract<CommandResult, { ok: true }>;
+export type { Done };
 type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 
 export const leader = 0 as SessionId;
@@ -50,6 +54,7 @@ export function requestOf(commands: readonly Command[], overrides: Partial<Reque
     acknowledgedBelow: 0,
     atomic: false,
     commands,
+    caller: "superuser",
     ...overrides,
   };
 }
@@ -116,7 +121,7 @@ export class Machine {
   }
 
   /** Like `run`, but as the given user. */
-  runAs(caller: Caller, command: Command, session: SessionId = leader): CommandResult {
+  runAs(caller: Actor, command: Command, session: SessionId = leader): CommandResult {
     return this.#ask([command], { session, caller })[0]!;
   }
 
@@ -127,8 +132,12 @@ export class Machine {
     }
   }
 
-  #ask(commands: readonly Command[], by: Pick<Request, "session" | "caller">) {
-    const sequence = this.#sequences.get(by.session) ?? 0;
+  nextSequence(session: SessionId): number {
+    return this.#sequences.get(session) ?? 0;
+  }
+
+  #ask(commands: readonly Command[], by: { session: SessionId; caller?: Actor }) {
+    const sequence = this.nextSequence(by.session);
     this.#sequences.set(by.session, sequence + 1);
     const request = requestOf(commands, { ...by, sequence, acknowledgedBelow: sequence });
     const { results } = this.apply(request);
@@ -158,13 +167,17 @@ export class Machine {
   }
 
   openSession(timeoutMs = 30_000): SessionId {
-    return this.done({ kind: "openSession", clientName: "test", timeoutMs }).id as SessionId;
+    return this.done({ kind: "openSession", clientName: "test", timeoutMs }).session!;
   }
 
   worker(uuid: string): WorkerId {
     const address = "127.0.0.1:1";
-    return this.done({ kind: "registerWorker", uuid, host: "host", address, tiers: [] })
-      .id as WorkerId;
+    return this.done({ kind: "registerWorker", uuid, host: "host", address, tiers: [] }).worker!;
+  }
+
+  /** Registers a known worker again, with these changes. */
+  changeWorker(id: WorkerId, changes: Partial<Pick<Worker, "zone" | "tiers">>): void {
+    this.done({ kind: "registerWorker", ...workerOf(this.state, id)!, ...changes });
   }
 
   /** Creates an inode at an absolute path whose parent exists, and returns its status. */
@@ -215,13 +228,13 @@ export class Machine {
   }
 
   at(path: string): Inode {
-    const found = resolvePath(this.state, path);
+    const found = resolvePath(this.state, path, { caller: "superuser" });
     assert.ok(found.found, `"${path}" does not exist`);
     return found.inode;
   }
 
   exists(path: string): boolean {
-    return resolvePath(this.state, path).found;
+    return resolvePath(this.state, path, { caller: "superuser" }).found;
   }
 
   inode(id: InodeId): Inode {

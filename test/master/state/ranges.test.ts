@@ -9,11 +9,19 @@ import {
   type SessionId,
   type WorkerId,
 } from "../../../src/lib/ids.ts";
-import { contentOf, rangesOf } from "../../../src/master/state/ranges.ts";
 import { closeStepLimit } from "../../../src/master/state/sessions/commands.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { endless } from "../../../src/rpc/inode-rules/locks.ts";
-import { commitCommand, createCommand, extentsOver, leader, Machine } from "./machine-fixture.ts";
+import {
+  commitCommand,
+  createCommand,
+  extentsOver,
+  leader,
+  Machine,
+  requestOf,
+} from "./machine-fixture.ts";
+import { contentOf } from "../../../src/master/state/command-table.ts";
+import { rangesOf } from "../../../src/master/state/machine.ts";
 
 describe("prefetching for an entry", () => {
   let machine: Machine;
@@ -28,7 +36,7 @@ describe("prefetching for an entry", () => {
 
   const request = (commands: readonly Command[], of: SessionId = leader) => {
     const sequence = 1000 + machine.index;
-    return { session: of, sequence, acknowledgedBelow: 0, atomic: false, commands };
+    return requestOf(commands, { session: of, sequence });
   };
 
   it("loads a file's extents once for all commands", () => {
@@ -82,7 +90,7 @@ describe("prefetching for an entry", () => {
     const unlock = { kind: "unlock", inode: files[0]!, ...options } as const;
     const close = { kind: "closeSession", session } as const;
     const { results } = machine.apply(request([unlock], session), request([close]));
-    assert.deepEqual(results[1], [{ ok: true, id: 1 }]);
+    assert.deepEqual(results[1], [{ ok: true, hasMore: true }]);
     assert.equal(machine.state.entries("locker/").length, 1);
   });
 

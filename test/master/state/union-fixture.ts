@@ -4,12 +4,20 @@ import type { Migration, MountLayer } from "../../../src/rpc/protocol/namespace.
 import { entryOf, Machine, pageOf } from "./machine-fixture.ts";
 
 const layer = (name: string, readOnly = false): MountLayer => ({
-  ...{ name, uri: `file:///${name}`, readOnly, options: {} },
+  name,
+  uri: `file:///${name}`,
+  readOnly,
+  options: {},
 });
 
 export const migrationOf = (overrides: Partial<Migration> = {}): Migration => ({
-  ...{ from: "hot", to: "cold", keep: false },
-  ...{ olderThanMs: undefined, pattern: undefined, atLeastBytes: undefined, ...overrides },
+  from: "hot",
+  to: "cold",
+  keep: false,
+  olderThanMs: undefined,
+  pattern: undefined,
+  atLeastBytes: undefined,
+  ...overrides,
 });
 
 export const day = 86_400_000;
@@ -17,8 +25,14 @@ export const day = 86_400_000;
 /** Mounts a three-layer union at /u with four files. Ages are in days before the first command. */
 export function union(machine = Machine.make()): Machine {
   machine.done({
-    ...{ kind: "mount", parent: rootInodeId, name: "u", uri: "", readOnly: false, options: {} },
-    ...{ layers: [layer("hot"), layer("cold"), layer("frozen", true)], writeLayer: "hot" },
+    kind: "mount",
+    parent: rootInodeId,
+    name: "u",
+    uri: "",
+    readOnly: false,
+    options: {},
+    layers: [layer("hot"), layer("cold"), layer("frozen", true)],
+    writeLayer: "hot",
   });
   const entry = (name: string, layerName: string, daysAgo: number, size = 100) =>
     entryOf(name, {

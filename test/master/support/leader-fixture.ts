@@ -1,8 +1,12 @@
 /** Runs leader services on a real in-memory state machine with scripted workers. */
 import { setMaxListeners } from "node:events";
-import { type InodeId, type MountId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
+import { type InodeId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import type { LeaderTerm } from "../../../src/master/runtime/leadership.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
+import { CacheLookup } from "../../../src/master/replication/cache-lookup.ts";
+import { CachePlan } from "../../../src/master/replication/cache-plan.ts";
+import type { Caches } from "../../../src/master/replication/cached-replicas.ts";
+import { FakeCaches } from "./fake-caches.ts";
 import { fullQueue } from "../../../src/master/writeback/backlog.ts";
 import { TaskDispatcher } from "../../../src/master/workers/task-dispatcher.ts";
 import { WorkerRegistry } from "../../../src/master/workers/registry.ts";
@@ -47,6 +51,10 @@ export class LeaderFixture {
     sinceMs: this.clock.monotonicMs(),
   };
   readonly dispatcher: TaskDispatcher;
+  readonly cached = new FakeCaches();
+  readonly caches: Caches;
+  /** The scripted workers that answer cache lookups. */
+  readonly responding = new Set<WorkerId>();
   /** Proposed commands, in order. */
   readonly proposed: Command[] = [];
   /** If set, proposals fail with this error. */
@@ -61,6 +69,10 @@ export class LeaderFixture {
       isLive: (worker) => workerOf(machine.state, worker)?.state === "live",
       leaderTerm: this.leaderTerm,
     });
+    const [reader, { dispatcher, clock }] = [machine.state, this];
+    const responds = (worker: WorkerId) => this.responding.has(worker);
+    const lookup = new CacheLookup({ reader, dispatcher, clock, responds });
+    this.caches = { reader, lookup, plan: () => new CachePlan(reader) };
   }
 
   readonly propose = async (commands: readonly Command[]): Promise<CommandResult[]> => {
@@ -76,6 +88,7 @@ export class LeaderFixture {
     slots = 8,
   ): WorkerId {
     const worker = this.machine.worker(uuid);
+    this.responding.add(worker);
     let free = slots;
     const poll = async () => {
       while (!this.leaderTerm.signal.aborted) {
@@ -94,7 +107,10 @@ export class LeaderFixture {
         };
         for (const task of await this.registry.poll(beat, worker, this.leaderTerm.signal)) {
           free--;
-          void Promise.resolve(answer(task)).then((result) => {
+          const answered =
+            task.kind === "findCached" ? this.cached.find(worker, task) : answer(task);
+          void Promise.resolve(answered).then((result) => {
+            if (result.kind !== "failed") this.cached.apply(worker, task);
             free++;
             this.dispatcher.results(worker, [result]);
           });
@@ -112,9 +128,14 @@ export class LeaderFixture {
     const { machine } = this;
     machine.isChecked = false;
     const store = { uri: `file:///${name}`, readOnly: false, options: {} };
-    const { id, status } = machine.done({ kind: "mount", parent: rootInodeId, name, ...store });
+    const { mount: id, status } = machine.done({
+      kind: "mount",
+      parent: rootInodeId,
+      name,
+      ...store,
+    });
     const count = (more: number) => {
-      const mountRow = mountOf(machine.state, id as MountId)!;
+      const mountRow = mountOf(machine.state, id!)!;
       machine.state.write(mount, mountKey(mountRow.id), {
         ...mountRow,
         pendingOps: mountRow.pendingOps + more,
@@ -143,8 +164,11 @@ export function obey(task: Task): TaskResult {
     case "dropBlockFiles":
       return { kind: "dropped", taskId };
     case "copyBlockFile":
+    case "cacheJoined":
     case "refreshBlockFiles":
       return { kind: "copied", taskId };
+    case "findCached":
+      return { kind: "cached", taskId, found: [] };
     case "readProperties":
       return { kind: "properties", taskId, found: undefined };
     case "sweep":

@@ -11,6 +11,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { type InodeId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import { fencedOps } from "../../../src/master/writeback/fence.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { CachedObject } from "../../../src/master/replication/cache-lookup.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
 import { TaskDispatcher } from "../../../src/master/workers/task-dispatcher.ts";
@@ -29,6 +30,7 @@ import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
 import { MemoryUfs } from "../../support/fakes/memory-ufs.ts";
 import {
+  blockSizeBytes,
   commitCommand,
   createCommand,
   extentsOver,
@@ -90,6 +92,8 @@ class Leader {
       locations,
       pendingRenames: (file) => moves.renamesOf(file.mountId),
       silentMs: (worker) => registry.silentMs(worker),
+      // These workers cache nothing; see `bytesOf`.
+      lookup: { find: async () => new CachedObject(blockSizeBytes) },
     });
     this.queue = new WritebackQueue({
       pacer: new WritebackPacer({
@@ -172,10 +176,20 @@ class WorkerProcess {
       if (this.isCutOff) continue;
       const sentMs = world.clock.monotonicMs();
       const beat = {
-        ...{ worker: this.worker, incarnation: this.incarnation, sequence, full: sequence === 0 },
-        ...{ changed: [], removed: [], usedBytes: [], freeSlots: 8, waitMs: beatMs },
-        ...{ complete: true, jobs: false, unhealthy: undefined },
-        ...{ term: this.tasks.term, ending: this.tasks.ending },
+        worker: this.worker,
+        incarnation: this.incarnation,
+        sequence,
+        full: sequence === 0,
+        changed: [],
+        removed: [],
+        usedBytes: [],
+        freeSlots: 8,
+        waitMs: beatMs,
+        complete: true,
+        jobs: false,
+        unhealthy: undefined,
+        term: this.tasks.term,
+        ending: this.tasks.ending,
         taskIds: this.tasks.ids,
       };
       await world.steps.next();
@@ -223,7 +237,7 @@ async function* bytesOf(
   layout: FileLayout,
   lost?: number,
 ): AsyncIterable<Uint8Array> {
-  const { status, segments, ufs, blockSizeBytes } = layout;
+  const { status, segments, ufs } = layout;
   const content = Buffer.from(world.contentOf(status.inode, status.version));
   for (const { block, locations, fileOffset, length } of segments) {
     if (block === undefined || locations.length > 0) {
@@ -327,8 +341,14 @@ export class World {
       return { name, uri: `file:///${name}`, readOnly: false, options: {} };
     });
     const top = machine.done({
-      ...{ kind: "mount", parent: rootInodeId, name: "u", uri: "", readOnly: false, options: {} },
-      ...{ layers, writeLayer: layerNames[0] },
+      kind: "mount",
+      parent: rootInodeId,
+      name: "u",
+      uri: "",
+      readOnly: false,
+      options: {},
+      layers,
+      writeLayer: layerNames[0],
     }).status!.inode;
     machine.done(pageOf(top, [], { listedAtIndex: machine.index }));
     return top;

@@ -10,17 +10,18 @@ import { TreeOps } from "../../../src/master/tree-ops/runner.ts";
 import { blockFileOf, treeOpOf } from "../../../src/master/state/core/queries.ts";
 import type { DataJob } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
-import { blocksInRange } from "../../../src/master/replication/under-replicated-ranges.ts";
-import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
+import { storedObjectOf } from "../../../src/master/replication/cache-plan.ts";
 import { eventually } from "../../support/eventually.ts";
+import { turn } from "../../support/manual-clock.ts";
 import { recording } from "../state/lineage/jobs-fixture.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey } from "../support/leader-fixture.ts";
+import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 
 type CopyTask = Extract<Task, { kind: "copyBlockFile" }>;
 
-const perRange = blocksInRange(blockSizeBytes);
-const rangeBytes = perRange * blockSizeBytes;
+/** The most that one task copies. */
+const rangeBytes = 16 * blockSizeBytes;
 
 describe("data jobs", () => {
   let fixture: LeaderFixture;
@@ -56,9 +57,17 @@ describe("data jobs", () => {
   /** Starts a leader term that shares only the clock, state and workers with the previous one. */
   function leaderTerm(): void {
     const { machine, propose, locations, dispatcher, clock } = fixture;
-    const common = { reader: machine.state, locations, propose, clock, logger: silentLogger };
+    const common = {
+      ...fixture.caches,
+      reader: machine.state,
+      locations,
+      propose,
+      clock,
+      logger: silentLogger,
+    };
     const copier = new BlockFileCopier({
-      ...{ ...common, leaderTerm: fixture.leaderTerm },
+      ...common,
+      leaderTerm: fixture.leaderTerm,
       objectOf: (inode) => {
         const { source } = machine.inode(inode);
         return Promise.resolve(source && { mountId: 1 as MountId, path: "x", ...source });
@@ -70,23 +79,25 @@ describe("data jobs", () => {
           host: "h",
           freeBytes: 1000,
           media: [],
-          arriving: [],
         })),
     });
     const bulkLoader = new BulkLoader({
-      ...{ ...common, dispatcher, layouts: { objectOf: () => undefined } },
+      ...common,
+      dispatcher,
+      layouts: { objectOf: () => undefined },
       loadAttributes: () => Promise.resolve(),
-      targets: () => workers.map((id) => ({ id, freeBytes: 1000 })),
+      targets: () => workers.map((id) => ({ id })),
     });
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
-      ...{ ...common, leaderTerm: fixture.leaderTerm },
+      ...common,
+      leaderTerm: fixture.leaderTerm,
       load: (directory) => load(directory),
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
           loadAttributes: () => Promise.resolve(),
           ...common,
-          drop: (some, ending) => dropReplicas(dispatcher, locations, some, ending),
+          drop: (some, ending) => dropReplicas(dispatcher, some, ending),
           load: (directory) => load(directory),
           copier,
           bulkLoader: {
@@ -105,12 +116,13 @@ describe("data jobs", () => {
 
   /** Creates persisted files, cached only on the workers in `at`. */
   function stored(paths: readonly string[], at: readonly WorkerId[] = [], size = 10): void {
-    const { machine, locations } = fixture;
+    const { machine, cached } = fixture;
     const session = machine.openSession();
+    const holders = at.length > 0 ? at : [workers[0]!];
     machine.isChecked = false;
     for (const path of paths) {
-      const { inode, writeId } = machine.write(path, size, { session, holders: [workers[0]!] });
-      for (const worker of at) locations.put(worker, inode, writeId, [0], 10);
+      const file = machine.write(path, size, { session, holders });
+      for (const worker of at) cached.put(worker, file, { from: 0, to: size });
     }
     machine.settle();
     machine.isChecked = true;
@@ -119,19 +131,29 @@ describe("data jobs", () => {
   const start = (path: string, overrides: Partial<DataJob>) => {
     const { machine } = fixture;
     const job = {
-      ...{ what: "load", pattern: undefined, bytesPerSecond: undefined },
+      what: "load",
+      pattern: undefined,
+      bytesPerSecond: undefined,
       ...overrides,
     };
     const command = { kind: "startDataJob", inode: machine.at(path).id, job } as const;
-    return machine.done(command as Parameters<typeof machine.done>[0]).id as TreeOpId;
+    return machine.done(command as Parameters<typeof machine.done>[0]).treeOp!;
   };
   const stateOf = (id: TreeOpId) => treeOpOf(fixture.machine.state, id)!;
   const end = (id: TreeOpId) =>
     eventually("the end", () => (stateOf(id).state === "done" ? stateOf(id) : undefined));
-  const holdersOf = (path: string) =>
-    fixture.locations.blockFilesOf(fixture.machine.at(path).id).map(({ worker }) => worker);
+  const holdersOf = (path: string) => fixture.cached.workersOf(fixture.machine.at(path).id);
+  const objectAt = (path: string) => storedObjectOf(fixture.machine.at(path))!;
+  const ownerOf = (path: string, offset = 0) =>
+    fixture.caches.plan().rank(objectAt(path), offset)[0]!;
+  /** Caches bytes [from, to) of a file on their owners. */
+  function cacheOnOwners(path: string, from: number, to: number): void {
+    for (let at = from; at < to; at += blockSizeBytes) {
+      fixture.cached.put(ownerOf(path, at), objectAt(path), { from: at, to: at + blockSizeBytes });
+    }
+  }
 
-  it("load each uncached file once, spread over workers", async () => {
+  it("load each uncached file once, on its owner", async () => {
     const paths = Array.from({ length: 40 }, (_, i) => `/t/${["a", "b", "b/c"][i % 3]!}/${i}`);
     stored(paths);
     stored(["/t/there"], [workers[1]!]);
@@ -142,9 +164,7 @@ describe("data jobs", () => {
       { done: 41, failed: 0, matched: 41, matchedBytes: 410, movedBytes: 400 },
     );
     assert.equal(copied.length, 40);
-    for (const path of paths) assert.equal(holdersOf(path).length, 1, path);
-    const byFirst = paths.filter((path) => holdersOf(path)[0] === workers[0]);
-    assert.equal(byFirst.length, 20);
+    for (const path of paths) assert.deepEqual(holdersOf(path), [ownerOf(path)], path);
   });
 
   it("refresh the rank of what is already cached, in a directory or a single file", async () => {
@@ -170,41 +190,56 @@ describe("data jobs", () => {
     assert.ok(most <= 2, `${most} pages`);
   });
 
-  it("load a large file's missing ranges on all workers and count each", async () => {
+  it("load a large file's missing stripes on their owners and count each", async () => {
     const size = 20 * rangeBytes + 5;
     stored(["/t/a/large"], [], size);
-    const { id: inode, source } = fixture.machine.at("/t/a/large");
-    const there = { from: 3 * perRange, to: 5 * perRange };
-    fixture.locations.add(workers[1]!, inode, source!.writeId, there);
+    cacheOnOwners("/t/a/large", 3 * rangeBytes, 5 * rangeBytes);
     let release: () => void = () => undefined;
     const released = new Promise<void>((resolve) => {
       release = resolve;
     });
-    answer = async ({ taskId, blocks }) => {
-      if (blocks!.from >= 10 * perRange) await released;
+    let doneBytes = 0;
+    answer = async ({ taskId, stripes }) => {
+      if (copied.length > 8) await released;
+      else for (const { from, to } of stripes!) doneBytes += to - from;
       return { kind: "copied", taskId };
     };
     leaderTerm();
     const id = start("/t", {});
     const { movedBytes, matched } = await eventually("what is there to count", () =>
-      stateOf(id).matchedBytes === 10 * rangeBytes ? stateOf(id) : undefined,
+      copied.length > 10 && stateOf(id).matchedBytes === 2 * rangeBytes + doneBytes
+        ? stateOf(id)
+        : undefined,
     );
-    assert.deepEqual([movedBytes, matched], [8 * rangeBytes, 0]);
-    assert.ok(copied.length > 10, "others wait for the first ones");
+    assert.deepEqual([movedBytes, matched], [doneBytes, 0]);
     release();
     const ended = await end(id);
     assert.deepEqual(
       [ended.done, ended.matchedBytes, ended.movedBytes],
       [1, size, size - 2 * rangeBytes],
     );
-    const asked = copied.map(({ blocks }) => blocks!.from / perRange).sort((a, b) => a - b);
-    const wanted = [...Array(21).keys()].filter((range) => range !== 3 && range !== 4);
-    assert.deepEqual(asked, wanted);
+    assert.equal(copied.flatMap(({ stripes }) => stripes!).length, 18 * 16 + 1);
+    for (const { worker, offset } of fixture.cached.stripes) {
+      assert.equal(worker, ownerOf("/t/a/large", offset));
+    }
     assert.ok(copied.every(({ from }) => from.length === 0));
     assert.deepEqual(new Set(holdersOf("/t/a/large")), new Set(workers));
-    const { state } = fixture.machine;
-    const replicas = await fileReplicas(state, fixture.locations, fixture.machine.inode(inode));
+    const { machine, caches, locations } = fixture;
+    const sources = { ...caches, reader: machine.state, locations };
+    const replicas = await fileReplicas(sources, machine.at("/t/a/large"));
     assert.equal(replicas?.present, 1);
+  });
+
+  it("load a file of a few stripes whole if the workers share a host, and say where", async () => {
+    const paths = Array.from({ length: 8 }, (_, i) => `/t/a/${i}`);
+    stored(paths, [], rangeBytes);
+    leaderTerm();
+    await end(start("/t", {}));
+    for (const path of paths) {
+      assert.deepEqual(holdersOf(path), [ownerOf(path)]);
+      assert.equal(objectAt(path).lastHolders[0], ownerOf(path));
+    }
+    assert.equal((await end(start("/t", {}))).movedBytes, 0);
   });
 
   it("reach the replica count, copying between workers where possible", async () => {
@@ -222,9 +257,8 @@ describe("data jobs", () => {
       workers[0],
     ]);
     const ofStore = copied.filter(({ ufs, from }) => ufs !== undefined && from.length === 0);
-    const begins = ofStore.map(({ blocks }) => blocks!.from);
-    assert.deepEqual(new Set(begins), new Set([0, perRange]));
-    assert.equal(begins.length, 2);
+    const begins = ofStore.flatMap(({ stripes }) => stripes!.map(({ from }) => from));
+    assert.deepEqual([begins.length, new Set(begins).size], [32, 32]);
   });
 
   it("apply to matching paths or a single file", async () => {
@@ -244,14 +278,14 @@ describe("data jobs", () => {
 
   it("free cached replicas but not dirty ones", async () => {
     stored(["/t/a/1", "/t/a/2"], workers);
-    const { machine, locations } = fixture;
+    const { machine, cached } = fixture;
     const options = {
       session: machine.openSession(),
       holders: workers,
       writeType: "MUST_CACHE",
     } as const;
     const kept = machine.write("/t/kept", 10, options);
-    for (const worker of workers) locations.put(worker, kept.inode, kept.writeId, [0], 10);
+    for (const worker of workers) cached.put(worker, kept, { from: 0, to: 10 });
     leaderTerm();
     const { done, movedBytes } = await end(start("/t", { what: "free" }));
     assert.deepEqual({ done, movedBytes }, { done: 3, movedBytes: 20 });
@@ -260,22 +294,21 @@ describe("data jobs", () => {
   });
 
   it("free no replica that a pinned file needs to stay fully cached", async () => {
-    const { machine, locations } = fixture;
-    const [first, second] = workers as [WorkerId, WorkerId];
-    stored(["/t/whole", "/t/spread"], [], 2 * rangeBytes);
-    const cache = (path: string, worker: WorkerId, from: number, to: number) => {
-      const { id, source } = machine.at(path);
-      locations.add(worker, id, source!.writeId, { from: from * perRange, to: to * perRange });
-    };
-    cache("/t/whole", first, 0, 1);
-    cache("/t/whole", second, 0, 2);
-    cache("/t/spread", first, 0, 1);
-    cache("/t/spread", second, 1, 2);
+    const { machine, cached } = fixture;
+    stored(["/t/twice", "/t/spread"], [], 2 * rangeBytes);
+    for (const worker of workers)
+      cached.put(worker, objectAt("/t/twice"), { from: 0, to: 2 * rangeBytes });
+    for (const [i, worker] of workers.entries()) {
+      cached.put(worker, objectAt("/t/spread"), { from: i * rangeBytes, to: (i + 1) * rangeBytes });
+    }
     const policy = { ...noPolicy, pin: {} };
     machine.done({ kind: "setPathPolicy", inode: machine.at("/t").id, policy });
     leaderTerm();
     await end(start("/t", { what: "free" }));
-    assert.deepEqual([holdersOf("/t/whole"), holdersOf("/t/spread")], [[second], workers]);
+    for (const path of ["/t/twice", "/t/spread"]) {
+      const left = cached.stripes.filter(({ inode }) => inode === machine.at(path).id);
+      assert.deepEqual([left.length, new Set(left.map(({ offset }) => offset)).size], [32, 32]);
+    }
   });
 
   it("persist dirty files and wait for completion", async () => {
@@ -315,7 +348,7 @@ describe("data jobs", () => {
     const caller = { uid: 7, gid: 7, groups: [] };
     const started = machine.runAs(caller, { kind: "startDataJob", inode, job });
     assert.ok(started.ok);
-    assert.deepEqual((await persisted(started.id as TreeOpId)).failures, []);
+    assert.deepEqual((await persisted(started.treeOp!)).failures, []);
     assert.deepEqual(
       ["empty", "own", "file"].map((name) => machine.at(`/other/${name}`).persistence),
       ["none", "persisted", "persisted"],
@@ -346,16 +379,15 @@ describe("data jobs", () => {
   it("wait for all block reports", async () => {
     stored(["/t/a/1"], [workers[0]!]);
     isInformed = false;
-    fixture.locations.remove(workers[0]!, fixture.machine.at("/t/a/1").id, writeIdOf("/t/a/1"));
+    const scanned = fixture.cached.stripes.splice(0);
     leaderTerm();
     const id = start("/t", {});
     await new Promise((resolve) => setImmediate(resolve));
-    fixture.locations.put(workers[0]!, fixture.machine.at("/t/a/1").id, writeIdOf("/t/a/1"), [0]);
+    fixture.cached.stripes.push(...scanned);
     isInformed = true;
     await end(id);
     assert.equal(copied.length, 0);
   });
-  const writeIdOf = (path: string) => fixture.machine.at(path).source!.writeId;
 
   it("resume under the next leader and count each name once", async () => {
     const paths = Array.from({ length: 30 }, (_, i) => `/t/a/${String(i).padStart(2, "0")}`);
@@ -364,28 +396,52 @@ describe("data jobs", () => {
     const { machine } = fixture;
     const step = { kind: "stepTreeOp", treeOp: id, after: undefined, error: undefined } as const;
     machine.done({
-      ...{ ...step, directory: machine.at("/t").id, names: ["a", "b"], scanned: 0 },
-      ...{ upTo: undefined, last: true },
+      ...step,
+      directory: machine.at("/t").id,
+      names: ["a", "b"],
+      scanned: 0,
+      upTo: undefined,
+      last: true,
     });
     const two = { matched: 2, matchedBytes: 0, done: 2, movedBytes: 0, failed: 0, failures: [] };
     machine.done({
-      ...{ ...step, directory: machine.at("/t/a").id, names: [], scanned: 2 },
-      ...{ upTo: "01", last: false, files: two },
+      ...step,
+      directory: machine.at("/t/a").id,
+      names: [],
+      scanned: 2,
+      upTo: "01",
+      last: false,
+      files: two,
     });
     leaderTerm();
     assert.equal((await end(id)).done, 30);
     assert.equal(copied.length, 28);
   });
 
-  it("do not fetch again what a suspect worker has cached", async () => {
-    stored(["/t/a/large"], [], 3 * rangeBytes);
-    const { id: inode, source } = fixture.machine.at("/t/a/large");
-    const suspect = workers.pop()!;
-    fixture.locations.add(suspect, inode, source!.writeId, { from: 0, to: 2 * perRange });
-    fixture.machine.done({ kind: "workerSuspect", worker: suspect });
-    leaderTerm();
-    assert.equal((await end(start("/t", {}))).movedBytes, rangeBytes);
-  });
+  for (const returns of [true, false]) {
+    it(`wait for a stalled owner until it ${returns ? "returns" : "is suspect"}`, async () => {
+      stored(["/t/a/large"], [], 3 * rangeBytes);
+      cacheOnOwners("/t/a/large", 0, 3 * rangeBytes);
+      const stalled = workers.pop()!;
+      fixture.responding.delete(stalled);
+      leaderTerm();
+      const id = start("/t", {});
+      for (let i = 0; i < 50; i++) {
+        fixture.clock.advance(100);
+        await turn();
+      }
+      assert.deepEqual([stateOf(id).state, copied.length], ["running", 0]);
+      const own = fixture.cached.stripes.filter(({ worker }) => worker === stalled);
+      if (returns) workers.push(stalled);
+      if (returns) fixture.responding.add(stalled);
+      else fixture.machine.done({ kind: "workerSuspect", worker: stalled });
+      await eventually("the load to end", () => {
+        fixture.clock.advance(500);
+        return stateOf(id).state === "done";
+      });
+      assert.equal(stateOf(id).movedBytes, returns ? 0 : own.length * blockSizeBytes);
+    });
+  }
 
   it("wait while all workers are silent", async () => {
     stored(["/t/a/1"]);

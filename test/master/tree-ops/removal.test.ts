@@ -61,7 +61,11 @@ describe("a tree that a user removes", () => {
     const { machine, propose, clock } = of;
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
-      ...{ reader: machine.state, propose, leaderTerm: of.leaderTerm, clock, logger: silentLogger },
+      reader: machine.state,
+      propose,
+      leaderTerm: of.leaderTerm,
+      clock,
+      logger: silentLogger,
       load: () => assert.fail("all is loaded"),
       runDataJob: () => assert.fail("no job was begun"),
     });
@@ -95,7 +99,7 @@ describe("a tree that a user removes", () => {
     const command = { kind: "deleteTree", parent: rootInodeId, name: at, inSteps: true } as const;
     const result = fixture.machine.runAs(ann, command);
     assert.ok(result.ok);
-    return result.id as TreeOpId | undefined;
+    return result.treeOp;
   };
   const ended = async (id: TreeOpId) => {
     const { state } = fixture.machine;
@@ -109,8 +113,13 @@ describe("a tree that a user removes", () => {
   it("loses the same entries as with rm, and the rest is reported [slow]", async () => {
     leaderTerm();
     fixture.machine.done({
-      ...{ kind: "setAttributes", inode: rootInodeId, mode: 0o777 },
-      ...{ uid: undefined, gid: undefined, atime: undefined, mtime: undefined },
+      kind: "setAttributes",
+      inode: rootInodeId,
+      mode: 0o777,
+      uid: undefined,
+      gid: undefined,
+      atime: undefined,
+      mtime: undefined,
     });
     const root = { isAnns: false, mode: 0o777 };
     let trees = 0;
@@ -135,8 +144,13 @@ describe("a tree that a user removes", () => {
     const files = Object.fromEntries(Array.from({ length: 300 }, (_, i) => [`f${i}`, open]));
     const kept = { isAnns: false, mode: 0o755, below: { a: open } };
     machine.done({
-      ...{ kind: "setAttributes", inode: rootInodeId, mode: 0o777 },
-      ...{ uid: undefined, gid: undefined, atime: undefined, mtime: undefined },
+      kind: "setAttributes",
+      inode: rootInodeId,
+      mode: 0o777,
+      uid: undefined,
+      gid: undefined,
+      atime: undefined,
+      mtime: undefined,
     });
     make("/d", {
       ...open,
@@ -165,16 +179,25 @@ describe("a tree that a user removes", () => {
     const { machine } = fixture;
     const open = { isAnns: true, mode: 0o755 };
     machine.done({
-      ...{ kind: "setAttributes", inode: rootInodeId, mode: 0o777 },
-      ...{ uid: undefined, gid: undefined, atime: undefined, mtime: undefined },
+      kind: "setAttributes",
+      inode: rootInodeId,
+      mode: 0o777,
+      uid: undefined,
+      gid: undefined,
+      atime: undefined,
+      mtime: undefined,
     });
     for (const at of ["a", "b"])
       make(`/${at}`, { ...open, below: { c: { ...open, below: { d: open } } } });
     const [a, b] = [remove("a")!, remove("b")!];
     machine.done({ kind: "cancelTreeOp", treeOp: a });
     machine.done({
-      ...{ kind: "rename", sourceParent: rootInodeId, sourceName: "b", noReplace: true },
-      ...{ targetParent: rootInodeId, targetName: "c" },
+      kind: "rename",
+      sourceParent: rootInodeId,
+      sourceName: "b",
+      noReplace: true,
+      targetParent: rootInodeId,
+      targetName: "c",
     });
     leaderTerm();
     assert.deepEqual([(await ended(a)).state, (await ended(b)).state], ["cancelled", "done"]);

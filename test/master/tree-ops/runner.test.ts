@@ -44,7 +44,7 @@ describe("operations on trees", () => {
   const start = (path: string) => {
     const change = { mode: undefined, uid: 9, gid: undefined };
     const { machine } = fixture;
-    return machine.done({ kind: "startTreeOp", inode: machine.at(path).id, change }).id as TreeOpId;
+    return machine.done({ kind: "startTreeOp", inode: machine.at(path).id, change }).treeOp!;
   };
   const isOver = (id: TreeOpId) =>
     eventually("the end", () => treeOpOf(fixture.machine.state, id)?.state === "done");
@@ -107,8 +107,14 @@ describe("operations on trees", () => {
     const [{ directory, after } = assert.fail()] = machine.openTreeDirectories();
     machine.done({
       kind: "stepTreeOp",
-      ...{ treeOp: id, directory, after, error: undefined },
-      ...{ names: ["0", "1", "10"], upTo: "10", scanned: 3, last: false },
+      treeOp: id,
+      directory,
+      after,
+      error: undefined,
+      names: ["0", "1", "10"],
+      upTo: "10",
+      scanned: 3,
+      last: false,
     });
     leaderTerm();
     await isOver(id);
@@ -159,7 +165,7 @@ describe("operations on trees", () => {
   });
 });
 
-describe("runs of data policies", () => {
+describe("runs of migration policies", () => {
   let fixture: LeaderFixture;
 
   beforeEach(() => {
@@ -181,8 +187,13 @@ describe("runs of data policies", () => {
     const { machine, propose, clock, leaderTerm } = fixture;
     const service = new TreeOps({
       loadAttributes: () => Promise.resolve(),
-      ...{ reader: machine.state, propose, load: () => Promise.resolve(), runDataJob: noJobs },
-      ...{ leaderTerm, clock, logger: silentLogger },
+      reader: machine.state,
+      propose,
+      load: () => Promise.resolve(),
+      runDataJob: noJobs,
+      leaderTerm,
+      clock,
+      logger: silentLogger,
     });
     machine.onApplied = ({ events }) => service.applied(events);
   };
@@ -191,11 +202,10 @@ describe("runs of data policies", () => {
     const { machine, clock } = fixture;
     serve();
     set({ bytesPerSecond: 10 });
-    const { id } = machine.done({ kind: "runDataPolicy", name: "cool", isDryRun: false });
+    const id = machine.done({ kind: "runDataPolicy", name: "cool", isDryRun: false }).treeOp!;
     const isQueued = (files: number) =>
       eventually("files to go", () => machine.pending().length === files);
-    const of = () =>
-      treeOpInfoOf(machine.state, id as TreeOpId, treeOpOf(machine.state, id as TreeOpId)!);
+    const of = () => treeOpInfoOf(machine.state, id, treeOpOf(machine.state, id)!);
     // 100 bytes take 10 s, 1,000 bytes 100 s.
     await isQueued(1);
     clock.advance(9000);
@@ -205,7 +215,7 @@ describe("runs of data policies", () => {
     assert.deepEqual([of().movedBytes, of().matchedBytes], [100, 100]);
     clock.advance(1000);
     await isQueued(1);
-    machine.done({ kind: "cancelTreeOp", treeOp: id as TreeOpId });
+    machine.done({ kind: "cancelTreeOp", treeOp: id });
     await eventually("no directory to be left", () => of().openDirectories === 0);
     assert.equal(of().matched, 2);
   });
@@ -233,7 +243,10 @@ describe("runs of data policies", () => {
     set({}, day);
     void scheduleDataPolicies({
       reader: machine.state,
-      ...{ propose, leaderTerm, clock, logger: silentLogger },
+      propose,
+      leaderTerm,
+      clock,
+      logger: silentLogger,
     });
     const passes = async (ms: number) => {
       clock.advance(ms);

@@ -86,7 +86,7 @@ describe("the UFS check before mounting", () => {
 
   it("rechecks a mount with its new options", async () => {
     withWorker(obey);
-    const id = fixture.machine.done(mount).id as MountId;
+    const id = fixture.machine.done(mount).mount!;
     const update = { ...mountUpdate(id), set: { other: "2" }, unset: ["key"] };
     await check(update);
     const [task] = asked;
@@ -101,7 +101,7 @@ describe("the UFS check before mounting", () => {
 
   it("is skipped if the options are unchanged", async () => {
     withWorker(obey);
-    const id = fixture.machine.done(mount).id as MountId;
+    const id = fixture.machine.done(mount).mount!;
     await check({ ...mountUpdate(id), set: { key: "value" }, readOnly: true });
     await check(mountUpdate(77 as MountId));
     assert.deepEqual(asked, []);

@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
-import type { WorkerId } from "../../../src/lib/ids.ts";
+import type { InodeId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { workerOf } from "../../../src/master/state/core/queries.ts";
+import { workerOf, workersOf } from "../../../src/master/state/core/queries.ts";
 import { FailureDetector } from "../../../src/master/workers/failure-detector.ts";
 import { isAbsent } from "../../../src/master/workers/process-probe.ts";
 import { fencedOps } from "../../../src/master/writeback/fence.ts";
+import { Placement } from "../../../src/rpc/placement.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 
 const timeouts = { workerRestartMs: 10_000, workerSuspectMs: 30_000, workerTimeoutMs: 600_000 };
@@ -25,7 +26,13 @@ describe("A worker that falls silent", () => {
     worker = machine.worker("one");
     registry.watch(worker, { id: 1, onClose: (callback) => (close = callback) });
     detector = new FailureDetector({
-      ...{ reader: machine.state, registry, dispatcher, propose, leaderTerm, clock, ...timeouts },
+      reader: machine.state,
+      registry,
+      dispatcher,
+      propose,
+      leaderTerm,
+      clock,
+      ...timeouts,
       logger: silentLogger,
       isAbsent: () => Promise.resolve(!isListening),
     });
@@ -61,6 +68,17 @@ describe("A worker that falls silent", () => {
     assert.equal(fenced(), undefined);
     assert.equal(await after(20), "lost, suspect");
     assert.deepEqual(fenced(), new Set());
+  });
+
+  it("owns its stripes for the whole grace period, also if it has exited", async () => {
+    const stripe = { inode: 7 as InodeId, offset: 0, blockSizeBytes: 1024 };
+    const owner = () => new Placement(workersOf(fixture.machine.state)).owner(stripe);
+    close(true);
+    assert.equal(await after(600), "lost, suspect");
+    assert.equal(owner(), worker);
+    await after(5);
+    assert.equal(owner(), undefined);
+    assert.equal(fixture.proposed.length, 3);
   });
 
   it("has not exited while its port is open", async () => {

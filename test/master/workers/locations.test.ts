@@ -21,13 +21,6 @@ const step = fc.oneof(
       length: fc.option(fc.integer({ min: 0, max: 400 }), { nil: undefined }),
     }),
   },
-  {
-    weight: 3,
-    arbitrary: fc.record({
-      ...{ kind: fc.constant("add"), worker, inode, writeId },
-      ...{ from: fc.integer({ min: 0, max: 4 }), count: fc.integer({ min: 1, max: 3 }) },
-    }),
-  },
   { weight: 2, arbitrary: fc.record({ kind: fc.constant("remove"), worker, inode, writeId }) },
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("forget"), worker }) },
 );
@@ -71,20 +64,6 @@ describe("Locations", () => {
               const known = replicas.find(is);
               if (known === undefined) replicas.push({ ...step });
               else Object.assign(known, { blocks, length });
-            } else if ("from" in step) {
-              const { from, count } = step;
-              locations.add(
-                step.worker as WorkerId,
-                step.inode as InodeId,
-                step.writeId as WriteId,
-                {
-                  ...{ from, to: from + count },
-                },
-              );
-              const added = Array.from({ length: count }, (_, i) => from + i);
-              const known = replicas.find(is);
-              if (known === undefined) replicas.push({ ...step, blocks: added, length: undefined });
-              else Object.assign(known, { blocks: [...known.blocks, ...added], length: undefined });
             } else if ("inode" in step) {
               locations.remove(
                 step.worker as WorkerId,
@@ -125,7 +104,7 @@ describe("Locations", () => {
         inode: (from + i + 1) as InodeId,
         writeId: (from + i + 1024) as WriteId,
         blocks: [0],
-        kept: true,
+        dirty: true,
         length: 1000,
       }));
       const of = { worker: 1 as WorkerId, incarnation, sequence, full: true, changed, removed: [] };
@@ -168,6 +147,7 @@ function byBlockFile(one: { writeId: number }, other: { writeId: number }): numb
 }
 
 function compare(locations: Locations, replicas: readonly Copy[]): void {
+  assert.equal(locations.size, replicas.length);
   const inodes = new Set(replicas.map((copy) => copy.inode));
   assert.deepEqual(new Set([undefined, ...locations.inodes()]), new Set([undefined, ...inodes]));
   for (const of of [1, 2, 3, 4, 5, 6, 2 ** 32 + 1, 2 ** 40]) {
@@ -202,47 +182,3 @@ function compare(locations: Locations, replicas: readonly Copy[]): void {
     }
   }
 }
-
-describe("locations of stripes", () => {
-  const [one, two] = [1 as WorkerId, 2 as WorkerId];
-  const id = { inode: 5 as InodeId, writeId: 7 as WriteId };
-
-  it("follows the reports of single blocks, beside an ordinary block file", () => {
-    const report = fc.record({ blockIndex: fc.nat(3), bytes: fc.constantFrom(0, 40, 100) });
-    const property = fc.property(fc.array(report), fc.nat(4), (reports, written) => {
-      const locations = new Locations();
-      const model = [0, 0, 0, 0];
-      locations.put(one, id.inode, id.writeId, [...Array(written).keys()], 100 * written);
-      for (const { blockIndex, bytes } of reports) {
-        locations.putPages(one, id, { blockIndex, bytes, isWhole: bytes === 100 });
-        model[blockIndex] = bytes;
-      }
-      const check = (prefix: number) => {
-        const whole = model.map((bytes, i) => bytes === 100 || i < prefix);
-        for (const [i, bytes] of model.entries()) {
-          assert.deepEqual(locations.workersWith(id.inode, id.writeId, i), whole[i] ? [one] : []);
-          assert.deepEqual(
-            locations.workersWithPart(id, i),
-            bytes === 40 ? [{ worker: one, bytes }] : [],
-          );
-        }
-        assert.equal(locations.holds(one, id, 400, 100), whole.every(Boolean));
-      };
-      check(written);
-      assert.deepEqual(locations.blockFilesOf(id.inode), [{ worker: one, writeId: id.writeId }]);
-      locations.remove(one, id.inode, id.writeId, { keepsStripes: true });
-      check(0);
-      assert.deepEqual(locations.workersOf(id), model.some((bytes) => bytes > 0) ? [one] : []);
-      locations.remove(one, id.inode, id.writeId);
-      assert.deepEqual(locations.blockFilesOf(id.inode), []);
-    });
-    fc.assert(property);
-  });
-
-  it("does not count a worker with a few pages as a holder", () => {
-    const locations = new Locations();
-    locations.addStriped(one, id, [0]);
-    locations.putPages(two, id, { blockIndex: 0, bytes: 1, isWhole: false });
-    assert.equal(locations.holderCount(id.inode), 1);
-  });
-});

@@ -25,7 +25,7 @@ function beat(overrides: Partial<Heartbeat> = {}): Heartbeat {
   };
 }
 const has = (...blocks: number[]) => [
-  { inode, writeId, blocks, kept: undefined, length: undefined },
+  { inode, writeId, blocks, dirty: undefined, length: undefined },
 ];
 
 describe("WorkerRegistry", () => {
@@ -84,7 +84,7 @@ describe("WorkerRegistry", () => {
           full: true,
           sequence: 1,
           changed: [
-            { inode: 8 as InodeId, writeId, blocks: [2], kept: undefined, length: undefined },
+            { inode: 8 as InodeId, writeId, blocks: [2], dirty: undefined, length: undefined },
           ],
         }),
       ),

@@ -42,7 +42,7 @@ describe("TaskDispatcher", () => {
   function run(placement: Partial<Placement> = {}, signal = new AbortController().signal) {
     const blockFiles = [{ inode: 1 as InodeId, writeId: 1 as WriteId }];
     return dispatcher.run(
-      { kind: "dropBlockFiles", blockFiles, kept: false },
+      { kind: "dropBlockFiles", blockFiles, includesDirty: false },
       { urgent: false, ...placement },
       signal,
     );
@@ -155,8 +155,17 @@ describe("TaskDispatcher", () => {
   it("prefers workers that reach the UFS, and probes with one task if none do", async () => {
     const report = (worker: WorkerId, unhealthy: number[]) =>
       registry.report({
-        ...{ worker, incarnation: "first", sequence: 0, full: true, changed: [], removed: [] },
-        ...{ usedBytes: [], freeSlots: 4, waitMs: 0, complete: true, jobs: false },
+        worker,
+        incarnation: "first",
+        sequence: 0,
+        full: true,
+        changed: [],
+        removed: [],
+        usedBytes: [],
+        freeSlots: 4,
+        waitMs: 0,
+        complete: true,
+        jobs: false,
         unhealthy: unhealthy.map((mount) => ({
           mount: mount as MountId,
           forMs: 1,
@@ -233,10 +242,13 @@ describe("TaskDispatcher", () => {
 
   it("counts job slots separately from task slots", async () => {
     const job = {
-      ...{ kind: "runJob" as const, lineage: 3 as LineageId, epoch: 9 as WriteId },
+      kind: "runJob" as const,
+      lineage: 3 as LineageId,
+      epoch: 9 as WriteId,
       owner: { uid: 0, gid: 0, groups: [], isAdmin: true },
       job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
-      ...{ inputs: [], outputs: [] },
+      inputs: [],
+      outputs: [],
     };
     const kinds = (tasks: readonly Task[]) => tasks.map(({ kind }) => kind);
     const runJob = () => {

@@ -17,7 +17,9 @@ describe("coalescing of write-back", () => {
     clock = new ManualClock();
     isCrowded = false;
     delay = new WritebackDelay({
-      ...{ reader: machine.state, clock, delayMs: 5000 },
+      reader: machine.state,
+      clock,
+      delayMs: 5000,
       isCrowded: () => isCrowded,
       onDue: () => undefined,
     });
@@ -41,8 +43,12 @@ describe("coalescing of write-back", () => {
     machine.done({ kind: "truncate", inode, size: machine.inode(inode).size + 1 });
   const renameTo = (targetName: string) =>
     machine.done({
-      ...{ kind: "rename", sourceParent: rootInodeId, sourceName: "log" },
-      ...{ targetParent: rootInodeId, targetName, noReplace: false },
+      kind: "rename",
+      sourceParent: rootInodeId,
+      sourceName: "log",
+      targetParent: rootInodeId,
+      targetName,
+      noReplace: false,
     });
 
   it("uploads a file that keeps changing periodically, and once more when it is quiet", () => {

@@ -121,7 +121,9 @@ for (const kind of ["a bucket", "a union's write layer", "a union's lower layer"
     async function namesIn(path: string): Promise<string[]> {
       const { machine, leader, clock, moves } = world;
       const lister = new UfsLister({
-        ...{ reader: machine.state, clock, dispatcher: leader.dispatcher },
+        reader: machine.state,
+        clock,
+        dispatcher: leader.dispatcher,
         appliedIndex: () => machine.index,
         moveOf: (mount, at) => moves.moveOf(mount, at),
         renamesOf: (mount) => moves.renamesOf(mount),

@@ -18,15 +18,29 @@ describe("write-back from earlier leader terms", () => {
   const ending = () => {
     const { machine, registry, leaderTerm, clock } = fixture;
     const found = fencedOps({
-      ...{ reader: machine.state, registry, leaderTerm, clock, workerSuspectMs },
+      reader: machine.state,
+      registry,
+      leaderTerm,
+      clock,
+      workerSuspectMs,
     });
     return found && [...found];
   };
   const says = (ops: number[]) =>
     fixture.registry.report({
-      ...{ worker, incarnation: "first", sequence: 0, full: true, changed: [], removed: [] },
-      ...{ usedBytes: [], freeSlots: 4, waitMs: 0, complete: true, jobs: false },
-      ...{ term: fixture.leaderTerm.term, ending: ops as WritebackOpId[] },
+      worker,
+      incarnation: "first",
+      sequence: 0,
+      full: true,
+      changed: [],
+      removed: [],
+      usedBytes: [],
+      freeSlots: 4,
+      waitMs: 0,
+      complete: true,
+      jobs: false,
+      term: fixture.leaderTerm.term,
+      ending: ops as WritebackOpId[],
     });
 
   it("is unknown until every live worker reports or times out", () => {

@@ -17,8 +17,15 @@ function remove(id: number, path: string): WritebackOp {
 function opOf(id: number, action: WritebackOpAction): WritebackOp {
   const none = { tombstone: undefined, arrival: undefined, tombstoneChain: undefined };
   return {
-    ...{ id: id as WritebackOpId, mountId: 1 as MountId, action, directories: [], moves: false },
-    ...{ ...none, queuedMs: 0, failed: undefined, arrivalChain: undefined },
+    id: id as WritebackOpId,
+    mountId: 1 as MountId,
+    action,
+    directories: [],
+    moves: false,
+    ...none,
+    queuedMs: 0,
+    failed: undefined,
+    arrivalChain: undefined,
   };
 }
 

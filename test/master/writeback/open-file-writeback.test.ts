@@ -45,7 +45,12 @@ describe("files kept open for writing", () => {
     const layouts = new Layouts({ reader, locations, pendingRenames, silentMs: () => 0 });
     const queue = new WritebackQueue({
       resync: () => undefined,
-      ...{ reader, dispatcher, propose, clock, leaderTerm, logger: silentLogger },
+      reader,
+      dispatcher,
+      propose,
+      clock,
+      leaderTerm,
+      logger: silentLogger,
       layoutOf: (op) => {
         if (op.action.kind === "persist" && movesOn) append("/log");
         return layouts.layoutToPersist(op);

@@ -5,7 +5,7 @@
  */
 import assert from "node:assert/strict";
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
-import type { InodeId, TreeOpId } from "../../../src/lib/ids.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
 import { unlinkedDirectory, unlinkedPath } from "../../../src/lib/reserved-names.ts";
 import { namesBelow } from "../../../src/master/reads/listings.ts";
 import {
@@ -177,15 +177,21 @@ class Client {
     const name = ["down", "up", "copy"][this.#random.below(3)]!;
     const run = machine.run({ kind: "runDataPolicy", name, isDryRun: false });
     if (!run.ok) return;
-    const treeOp = run.id as TreeOpId;
+    const treeOp = run.treeOp!;
     for (const { directory, after } of openDirectories(machine)) {
       const below = machine.state
         .entries(edgeRange(directory).from)
         .map(([key]) => nameOfEdge(key));
       machine.done({
         kind: "stepTreeOp",
-        ...{ treeOp, directory, after, names: below, upTo: below.at(-1), scanned: below.length },
-        ...{ last: true, error: undefined },
+        treeOp,
+        directory,
+        after,
+        names: below,
+        upTo: below.at(-1),
+        scanned: below.length,
+        last: true,
+        error: undefined,
       });
     }
     if (this.#random.below(10) === 0) machine.run({ kind: "cancelTreeOp", treeOp });

@@ -1,13 +1,7 @@
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import type {
-  InodeId,
-  LineageId,
-  TreeOpId,
-  WritebackOpId,
-  WorkerId,
-} from "../../../src/lib/ids.ts";
+import type { InodeId, WritebackOpId, WorkerId } from "../../../src/lib/ids.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
@@ -350,7 +344,7 @@ describe("WritebackQueue", () => {
     const job = { argv: ["make"], environment: {}, timeoutMs: 1000, captureStdout: false };
     const outputs = [{ path: "/made", parent: machine.at("/").id, name: "made" }];
     const record = { kind: "recordLineage", inputs: [], outputs, job, uid: 0, gid: 0 } as const;
-    const lineage = machine.done(record).id as LineageId;
+    const lineage = machine.done(record).lineage!;
     const { id: inode, mountId } = machine.at("/made");
     const make = (on: WorkerId) => {
       const epoch = machine.done({ kind: "startAttempt", lineage, worker: on }).writeId!;
@@ -678,11 +672,17 @@ describe("WritebackQueue", () => {
     const inode = machine.at("/u").id;
     const migration = migrationOf();
     machine.done({ kind: "setDataPolicy", name: "p", inode, migration, everyMs: undefined });
-    const treeOp = machine.done({ kind: "runDataPolicy", name: "p", isDryRun: false })
-      .id as TreeOpId;
+    const treeOp = machine.done({ kind: "runDataPolicy", name: "p", isDryRun: false }).treeOp!;
     machine.done({
-      ...{ kind: "stepTreeOp", treeOp, directory: inode, after: undefined, names: ["new", "old"] },
-      ...{ upTo: "old", scanned: 2, last: false, error: undefined },
+      kind: "stepTreeOp",
+      treeOp,
+      directory: inode,
+      after: undefined,
+      names: ["new", "old"],
+      upTo: "old",
+      scanned: 2,
+      last: false,
+      error: undefined,
     });
     await eventually("both to go", () => seen.length === 2);
     machine.done({ kind: "cancelTreeOp", treeOp });

@@ -18,7 +18,11 @@ async function admit(wasMember: boolean | undefined) {
   await before.append({ hardState: { term: 1 as Term, vote: undefined }, entries: [] });
   const journal = before.crash();
   const forming = new Bootstrapper({
-    ...{ name: "master-4", clusterName: "weir", peers: [], journal, logger: silentLogger },
+    name: "master-4",
+    clusterName: "weir",
+    peers: [],
+    journal,
+    logger: silentLogger,
     onStartupMode: () => undefined,
     wasMember: () => wasMember,
   });

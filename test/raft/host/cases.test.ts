@@ -164,8 +164,12 @@ describe("raft driver", () => {
         if (tick === ticks && hears) {
           driver.receive(
             message({
-              ...{ kind: "heartbeat", from: "n2", to: "n1", term: 1 },
-              ...{ commit: 0 as Index, readToken: 0 },
+              kind: "heartbeat",
+              from: "n2",
+              to: "n1",
+              term: 1,
+              commit: 0 as Index,
+              readToken: 0,
             }),
           );
         }

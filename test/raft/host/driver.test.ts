@@ -150,7 +150,13 @@ describe("raft host", () => {
     const { driver, sent } = drive(follower(), loop, { journal });
     driver.receive(
       message({
-        ...{ kind: "append", from: "n2", to: "n1", term: 1, prevIndex: 0, prevTerm: 0, commit: 0 },
+        kind: "append",
+        from: "n2",
+        to: "n1",
+        term: 1,
+        prevIndex: 0,
+        prevTerm: 0,
+        commit: 0,
         entries: [entry(1, 1)],
       }),
     );
@@ -173,7 +179,13 @@ describe("raft host", () => {
     const { driver, sent, fatal } = drive(follower(), loop, { journal });
     driver.receive(
       message({
-        ...{ kind: "append", from: "n2", to: "n1", term: 1, prevIndex: 0, prevTerm: 0, commit: 0 },
+        kind: "append",
+        from: "n2",
+        to: "n1",
+        term: 1,
+        prevIndex: 0,
+        prevTerm: 0,
+        commit: 0,
         entries: [entry(1, 1)],
       }),
     );
@@ -214,7 +226,13 @@ describe("raft host", () => {
     journal.diskFull = true;
     driver.receive(
       message({
-        ...{ kind: "append", from: "n2", to: "n1", term: 1, prevIndex: 0, prevTerm: 0, commit: 0 },
+        kind: "append",
+        from: "n2",
+        to: "n1",
+        term: 1,
+        prevIndex: 0,
+        prevTerm: 0,
+        commit: 0,
         entries: [entry(1, 1)],
       }),
     );

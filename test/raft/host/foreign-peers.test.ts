@@ -23,7 +23,12 @@ const members = [
   { name: "b", nodeId: "node-b" },
 ];
 const identityOf = (name: string): Identity => ({
-  ...{ name, clusterName: "test", stage: "member", nodeId: `node-${name}`, clusterId, members },
+  name,
+  clusterName: "test",
+  stage: "member",
+  nodeId: `node-${name}`,
+  clusterId,
+  members,
 });
 const roster = {
   boundTo: (name: string) => `node-${name}`,
@@ -152,7 +157,13 @@ describe("raft transport with foreign peers", function () {
       const entry = { index: 8, term: 4, kind: "command", payload: new Uint8Array(2 ** 20) };
       const append = (from: string, to: string) =>
         ({
-          ...{ kind: "append", from, to, term: 4, prevIndex: 7, prevTerm: 2, commit: 6 },
+          kind: "append",
+          from,
+          to,
+          term: 4,
+          prevIndex: 7,
+          prevTerm: 2,
+          commit: 6,
           entries: [entry],
         }) as unknown as Message;
       other.send([append("node-b", "node-a")]);

@@ -106,16 +106,25 @@ describe("raft: a full disk", () => {
   });
 
   const voteReply = message({
-    ...{ kind: "voteReply", from: "n1", to: "n2", term: 2 },
-    ...{ preVote: false, granted: true },
+    kind: "voteReply",
+    from: "n1",
+    to: "n2",
+    term: 2,
+    preVote: false,
+    granted: true,
   });
 
   it("drops blocked entries and their acknowledgements when a reset supersedes them", async () => {
     const { journal, persister, done, sent } = await fullDisk();
     const none = { hardState: undefined, reset: undefined };
     const acknowledgement = message({
-      ...{ kind: "appendReply", from: "n1", to: "n2", term: 1, ok: true, index: 11 },
-      ...{ readToken: 0 },
+      kind: "appendReply",
+      from: "n1",
+      to: "n2",
+      term: 1,
+      ok: true,
+      index: 11,
+      readToken: 0,
     });
     const entries = Array.from({ length: 9 }, (_, i) => entry(3 + i, 1));
     persister.submit({ ...none, sequence: 1, entries }, [acknowledgement]);
@@ -124,8 +133,12 @@ describe("raft: a full disk", () => {
     persister.submit({ ...none, hardState, sequence: 2, entries: [] }, [voteReply]);
     const reset = { index: 10 as Index, term: 2 as Term };
     const installed = message({
-      ...{ kind: "snapshotDone", from: "n1", to: "n3", term: 2 },
-      ...{ ok: true, index: 10 },
+      kind: "snapshotDone",
+      from: "n1",
+      to: "n3",
+      term: 2,
+      ok: true,
+      index: 10,
     });
     persister.submit({ ...none, sequence: 3, reset, entries: [] }, [installed]);
     // Later entries do not fit, but block neither the reset nor its waiters.

@@ -21,7 +21,9 @@ describe("the overflow of the log", () => {
 
   const open = (at: string, maxBytes = 10_000_000) =>
     new LogOverflow({
-      ...{ directory: at, maxBytes, logger: silentLogger },
+      directory: at,
+      maxBytes,
+      logger: silentLogger,
       isDiskFull: () => isDiskFull,
     });
 

@@ -16,8 +16,11 @@ function known(commit: number, ...configurations: readonly Configuration[]) {
   const core = makeCore({ id: "n2", voters: ["n1"], configuration: start.configuration });
   let isRemoved = false;
   const members = new Members({
-    ...{ self: "n2", start, bindings: [] },
-    ...{ onActive: () => undefined, onCommitted: () => undefined },
+    self: "n2",
+    start,
+    bindings: [],
+    onActive: () => undefined,
+    onCommitted: () => undefined,
     onRemoved: () => {
       isRemoved = true;
     },
@@ -39,7 +42,9 @@ describe("raft: a node that reads its configurations in one batch", () => {
   it("is a member only once another configuration follows the one that added it", () => {
     assert.deepEqual(known(0, added), { isRemoved: false, knownAt: undefined, wasMember: false });
     assert.deepEqual(known(0, added, learning("n2", "n3")), {
-      ...{ isRemoved: false, knownAt: 1, wasMember: true },
+      isRemoved: false,
+      knownAt: 1,
+      wasMember: true,
     });
   });
 

@@ -6,7 +6,8 @@ import { eventually } from "../../support/eventually.ts";
 import { freePorts } from "../../support/free-ports.ts";
 import { decodeConfiguration } from "../../../src/raft/membership/configuration-codec.ts";
 import { idleTimeouts } from "../../../src/raft/host/participant.ts";
-import type { Peer, RaftNode, RaftNodeOptions } from "../../../src/raft/host/node.ts";
+import type { Peer } from "../../../src/raft/host/network/transport.ts";
+import type { RaftNode, RaftNodeOptions } from "../../../src/raft/host/node.ts";
 import type { Index, Term } from "../../../src/raft/types.ts";
 import { MemoryJournal } from "../../support/fakes/memory-journal.ts";
 import { LoopbackCluster } from "../support/loopback-cluster.ts";
@@ -409,7 +410,8 @@ describe("raft node: members", function () {
     let looks = 0;
     const electionTicks = 6;
     const clock: Clock = {
-      ...{ monotonicMs: () => systemClock.monotonicMs(), wallMs: () => systemClock.wallMs() },
+      monotonicMs: () => systemClock.monotonicMs(),
+      wallMs: () => systemClock.wallMs(),
       after: (delayMs, callback) =>
         systemClock.after(delayMs, () => {
           if (delayMs === idleTimeouts * electionTicks * 10) looks++;

@@ -63,11 +63,11 @@ describe("access by mode", () => {
 
   it("lets the superuser do everything except execute a file with no execute bit", () => {
     const nobody = file(0);
-    assert.ok(mayAccess(undefined, nobody, 6));
-    assert.ok(!mayAccess(undefined, nobody, 1));
-    assert.ok(!mayAccess(undefined, file(0o666), 5));
-    assert.ok(mayAccess(undefined, file(0o001), 7));
-    assert.ok(mayAccess(undefined, { ...nobody, kind: "directory" }, 7));
+    assert.ok(mayAccess("superuser", nobody, 6));
+    assert.ok(!mayAccess("superuser", nobody, 1));
+    assert.ok(!mayAccess("superuser", file(0o666), 5));
+    assert.ok(mayAccess("superuser", file(0o001), 7));
+    assert.ok(mayAccess("superuser", { ...nobody, kind: "directory" }, 7));
   });
 });
 
@@ -198,7 +198,7 @@ describe("access", () => {
 describe("ownership", () => {
   it("applies to the owner and the superuser, but not to groups", () => {
     assert.ok(isOwner(owner, file(0)));
-    assert.ok(isOwner(undefined, file(0)));
+    assert.ok(isOwner("superuser", file(0)));
     assert.ok(!isOwner(member, file(0)));
   });
 
@@ -213,14 +213,14 @@ describe("ownership", () => {
     assert.ok(isDeniedBySticky(stranger, directory, { uid: 2 }));
     assert.ok(!isDeniedBySticky(stranger, directory, { uid: 3 }));
     assert.ok(!isDeniedBySticky(owner, directory, { uid: 2 }));
-    assert.ok(!isDeniedBySticky(undefined, directory, { uid: 2 }));
+    assert.ok(!isDeniedBySticky("superuser", directory, { uid: 2 }));
     assert.ok(!isDeniedBySticky(stranger, { ...directory, mode: 0o777 }, { uid: 2 }));
   });
 
   it("setgid requires membership in the group", () => {
     assert.equal(chmodMode(owner, 0o6755, 10), 0o6755);
     assert.equal(chmodMode(owner, 0o6755, 11), 0o4755);
-    assert.equal(chmodMode(undefined, 0o6755, 11), 0o6755);
+    assert.equal(chmodMode("superuser", 0o6755, 11), 0o6755);
   });
 
   it("a change by another user clears setuid and setgid", () => {

@@ -11,6 +11,8 @@ import { method } from "../../../src/rpc/tcp/method.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { notLeader } from "../../../src/rpc/tcp/wire.ts";
 import { eventually } from "../../support/eventually.ts";
+import { readsAfterRedirect } from "../../../src/rpc/leader-discovery/reader-choice.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
 
 const who = method("who", struct({}), struct({ name: text }));
 
@@ -269,7 +271,8 @@ describe("MasterConnection", () => {
       reading = new MasterConnection({
         masters: servers.map(({ port }) => ({ host: "127.0.0.1", port })),
         logger: silentLogger,
-        clock: systemClock,
+        // Time stands still, so that a busy machine does not make a redirect look slow.
+        clock: new ManualClock(),
         reader: 1,
       });
     });
@@ -286,8 +289,10 @@ describe("MasterConnection", () => {
     it("falls back to the leader when its preferred master cannot serve a read", async () => {
       assert.equal((await reading.call(who, {}, options)).name, "2");
       assert.deepEqual(calls, [1, 1, 1]);
+      for (let i = 0; i < readsAfterRedirect; i++) await reading.call(who, {}, options);
+      assert.deepEqual(calls, [1, 1, 1 + readsAfterRedirect]);
       assert.equal((await reading.call(who, {}, options)).name, "2");
-      assert.deepEqual(calls, [1, 2, 2]);
+      assert.deepEqual(calls, [1, 2, 2 + readsAfterRedirect]);
     });
 
     it("picks another master when its preferred one is down", async () => {

@@ -26,8 +26,9 @@ describe("the wait during an outage", () => {
     workers = [];
     outages = {
       clock: { monotonicMs: () => nowMs },
-      ...{ operationTimeoutMs: 30, limitMs: 300, leaderlessAtMs: Number.NEGATIVE_INFINITY },
-      isNatsDown: () => false,
+      operationTimeoutMs: 30,
+      limitMs: 300,
+      leaderlessAtMs: Number.NEGATIVE_INFINITY,
       workers: async () => workers as WorkerInfo[],
     };
     wait = new OutageWait(outages);
@@ -59,10 +60,11 @@ describe("the wait during an outage", () => {
     assert.equal(wait.leftMs, 0);
   });
 
-  it("is extended by a NATS outage, unless it waits for the leader's tasks", async () => {
-    outages.isNatsDown = () => true;
+  it("is extended by a needed worker's NATS outage, unless it waits for the leader's tasks", async () => {
+    workers = [{ id: first, state: "live", silentMs: 0, natsProblem: "it is down" }];
     assert.equal(await wait.extendIfSilent("all"), false);
-    assert.equal(await wait.extendIfSilent([]), true);
+    assert.equal(await wait.extendIfSilent([second]), false);
+    assert.equal(await wait.extendIfSilent([first]), true);
   });
 
   it("is extended only by the silence of a worker that the operation needs", async () => {
@@ -89,10 +91,14 @@ describe("a call to the masters during an outage", () => {
     const clock = { ...systemClock, monotonicMs: () => nowMs };
     server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
     connection = new MasterConnection({
-      ...{ masters: [{ host: "127.0.0.1", port: server.port }], logger: silentLogger, clock },
+      masters: [{ host: "127.0.0.1", port: server.port }],
+      logger: silentLogger,
+      clock,
       outages: {
-        ...{ clock, operationTimeoutMs: 30_000, limitMs: 300_000, leaderlessAtMs: -Infinity },
-        isNatsDown: () => false,
+        clock,
+        operationTimeoutMs: 30_000,
+        limitMs: 300_000,
+        leaderlessAtMs: -Infinity,
         workers: async () => [{ state: "live", silentMs: 60_000 } as WorkerInfo],
       },
     });

@@ -17,8 +17,9 @@ function payloadOf(...commands: Command[]): Buffer {
   const request = { session: 1 as SessionId, sequence: 1, acknowledgedBelow: 0, atomic: false };
   const wallTime = { sec: 1, nsec: 0 };
   return encode(entryPayload, {
-    ...{ clusterTimeMs: 5, wallTime },
-    requests: [{ ...request, commands }],
+    clusterTimeMs: 5,
+    wallTime,
+    requests: [{ ...request, commands, caller: "superuser" }],
   });
 }
 
@@ -32,13 +33,22 @@ describe("UFS credentials", () => {
     const layer = { name: "hot", uri: "s3://b", readOnly: false };
     const mount = { kind: "mount" as const, parent: rootInodeId, name: "m", readOnly: false };
     const update = {
-      ...{ kind: "updateMount" as const, mount: 2 as MountId, unset: ["secretKey"] },
-      ...{ readOnly: undefined, shared: true, overlap: undefined },
+      kind: "updateMount" as const,
+      mount: 2 as MountId,
+      unset: ["secretKey"],
+      readOnly: undefined,
+      shared: true,
+      overlap: undefined,
     };
     const change = { name: "hot", uri: undefined, readOnly: undefined, unset: [] };
     const found = {
-      ...{ kind: "bootstrap" as const, clusterId: "c", clusterName: "w", blockSizeBytes: 1 },
-      ...{ rootUri: "s3://b", uid: 0, gid: 0 },
+      kind: "bootstrap" as const,
+      clusterId: "c",
+      clusterName: "w",
+      blockSizeBytes: 1,
+      rootUri: "s3://b",
+      uid: 0,
+      gid: 0,
     };
     const payload = payloadOf(
       { ...mount, uri: "s3://b", options },
@@ -60,8 +70,14 @@ describe("UFS credentials", () => {
   it("are encrypted in every command and decrypt only with the same secret", () => {
     const [secret, other] = [1, 2].map((byte) => createSecretKey(Buffer.alloc(32, byte)));
     const update: Command = {
-      ...{ kind: "updateMount", mount: 2 as MountId, set: options, unset: [] },
-      ...{ readOnly: undefined, shared: undefined, overlap: undefined, layers: undefined },
+      kind: "updateMount",
+      mount: 2 as MountId,
+      set: options,
+      unset: [],
+      readOnly: undefined,
+      shared: undefined,
+      overlap: undefined,
+      layers: undefined,
     };
     const sealed = withSealedCredentials(update, secret!);
     assert(!JSON.stringify(sealed).includes("hush"));

@@ -14,6 +14,7 @@ import {
 } from "../../../src/security/tls/authority.ts";
 import { certificatesIn, dayMs, remainingMs } from "../../../src/security/tls/certificates.ts";
 import { Credentials } from "../../../src/security/tls/credentials.ts";
+import { eventually } from "../../support/eventually.ts";
 
 describe("Credentials", () => {
   let config: Config;
@@ -79,11 +80,12 @@ describe("Credentials", () => {
     replaceFile(path("worker.pem"), await issue({ lifetimeMs: 100 * dayMs }));
     const timers: (() => void)[] = [];
     const clock = { after: (_: number, fire: () => void) => (timers.push(fire), () => undefined) };
-    await new Promise<void>((resolve, reject) => {
-      keepRenewing({ config, clock, onRenewed: resolve, onError: reject });
-      timers[0]!();
-    });
-    assert.ok(remainingMs(certificatesIn(read("worker.pem"))[0]!) > 364 * dayMs);
+    keepRenewing({ config, clock, onError: (message) => assert.fail(message) });
+    timers[0]!();
+    await eventually(
+      "the renewal",
+      () => remainingMs(certificatesIn(read("worker.pem"))[0]!) > 364 * dayMs,
+    );
     assert.deepEqual(kept(), before);
     assert.equal(timers.length, 2);
   });

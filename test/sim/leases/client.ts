@@ -17,12 +17,18 @@ import { require } from "../violation.ts";
 import type { Host } from "./host.ts";
 import { config, type Master } from "./master.ts";
 import { callerOf, linkTo } from "./rpc.ts";
+import { Watches } from "../../../src/client/metadata/watches.ts";
 
 const names = ["a", "b", "c"];
 const creation = {
   kind: "create",
-  ...{ mode: 0o755, uid: 0, gid: 0, target: undefined },
-  ...{ lease: false, exclusive: true, writeType: undefined },
+  mode: 0o755,
+  uid: 0,
+  gid: 0,
+  target: undefined,
+  lease: false,
+  exclusive: true,
+  writeType: undefined,
 } as const;
 
 export class Client {
@@ -45,13 +51,26 @@ export class Client {
       send(method, { ...request, holder: this.session.current, withLayouts: false }, options);
     const masters = { each, call } as unknown as MasterConnection;
     const operationTimeoutMs = 2000 + random.below(8000);
-    const session = new Session({ masters, clock, logger, clientName: "", operationTimeoutMs });
-    const holder = new LeaseHolder({ masters, session, clock, capacity: 10_000 });
+    const watches = new Watches(clock);
+    const session = new Session({
+      masters,
+      clock,
+      logger,
+      clientName: "",
+      operationTimeoutMs,
+      onOpened: (ticket) => watches.setSession(ticket.session),
+    });
+    const holder = new LeaseHolder({ masters, session, clock, capacity: 10_000, watches });
     session.observe(holder);
     session.whenExpired(() => holder.onExpired());
-    this.feed = new ChangeFeed({ masters: masters.each, listener: holder, clock, logger });
+    watches.isNeeded = () => true;
+    this.feed = new ChangeFeed({ masters: masters.each, watches, listener: holder, clock, logger });
     const options = { masters, session, clock, config, cache: new MetadataCache(clock, 100) };
-    this.#leases = new DirectoryLeases(options as unknown as InodeClientOptions, holder, undefined);
+    this.#leases = new DirectoryLeases(
+      options as unknown as InodeClientOptions,
+      holder,
+      "superuser",
+    );
     this.host = clock;
     this.session = session;
     this.holder = holder;
@@ -64,7 +83,7 @@ export class Client {
       { ...creation, parent: rootInodeId, name, fileKind: "directory", leaseDirectory },
       "Cannot create a directory",
     );
-    return status!.inode;
+    return status.inode;
   }
 
   /** Does a random operation. `committed` serves only to choose an existing file. */

@@ -47,6 +47,17 @@ describe("simulation of directory leases", function () {
     assert(Math.min(...Object.values(totals)) >= runs, `too quiet: ${JSON.stringify(totals)}`);
   });
 
+  it("never trusts a user's lease after a change of permissions above many leases", async () => {
+    let chmods = 0;
+    for (let seed = firstSeed; seed < firstSeed + runs / 2; seed++) {
+      const counts = await simulateLeases(seed, {}, true).catch((cause: unknown) => {
+        throw new Error(`${String(cause)}; again with LEASE_SEED=${seed}`, { cause });
+      });
+      chmods += counts.chmods;
+    }
+    assert(chmods >= runs / 3, `too quiet: ${chmods} changes`);
+  });
+
   it("repeats a run exactly from its seed", async () => {
     assert.deepEqual(await simulateLeases(1), await simulateLeases(1));
   });

@@ -6,7 +6,7 @@ import type { Random } from "../../../src/lib/clock.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
-import type { MasterParts } from "../../../src/master/handlers/context.ts";
+import type { MasterParts, MasterServer } from "../../../src/master/handlers/context.ts";
 import { serveDirectoryLeases } from "../../../src/master/handlers/directory-leases.ts";
 import { serveNamespace } from "../../../src/master/handlers/namespace.ts";
 import { serveSessions } from "../../../src/master/handlers/sessions.ts";
@@ -17,30 +17,36 @@ import { Leadership } from "../../../src/master/runtime/leadership.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
 import { Proposer } from "../../../src/master/runtime/proposer.ts";
 import { clockOf } from "../../../src/master/state/core/queries.ts";
-import { contentOf } from "../../../src/master/state/ranges.ts";
 import type { Input, RaftCore } from "../../../src/raft/core.ts";
 import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
-import { insecurePrincipal } from "../../../src/security/principal.ts";
+import { insecurePrincipal, type Principal } from "../../../src/security/principal.ts";
 import { makeCore } from "../../raft/support/core-cluster.ts";
 import { NamespaceMachine } from "../namespace-machine.ts";
 import type { Host } from "./host.ts";
+import { serveFeed } from "../../../src/master/handlers/feed.ts";
+import { contentOf } from "../../../src/master/state/command-table.ts";
 
 export const config = loadConfig({ environment: { WEIR_MASTER_SYNC_INTERVAL_MS: "-1" } });
 export const voters = ["0", "1", "2"];
 const tickMs = 80;
+
+const caller = { uid: 0, gid: 0, groups: [] };
+const user = { kind: "token", role: "user", name: "user", ...caller } as unknown as Principal;
 
 type Handler = (request: unknown, call: object) => unknown;
 
 export class Master {
   readonly host: Host;
   readonly metastore = new NamespaceMachine().metastore;
-  readonly feed = new ChangeFeed(0);
+  readonly feed = new ChangeFeed(this.metastore, 0);
   readonly leadership: Leadership;
   readonly proposer: Proposer;
   /** The revocation service of each term in which this master has led. */
   readonly terms: LeaseRecalls[] = [];
   /** Errors of handlers from which a client would not recover by itself. */
   readonly unexpected: unknown[] = [];
+  /** Whether the clients are those of one ordinary user, whose uid of 0 passes every check. */
+  servesUser = false;
   readonly #peers: readonly Master[];
   readonly #core: RaftCore;
   readonly #machine: MachineHost;
@@ -61,13 +67,18 @@ export class Master {
       onApplied: (event) => {
         this.leadership.applied(event.term);
         if (event.applied !== undefined) this.feed.publish(event.index, event.applied.changes);
+        // Lose the history now and then, as an overflow or a snapshot does.
+        if (random.below(10) === 0) this.feed.reset(event.index);
         timers.seen(event.applied?.changes.leaseRecalls);
         this.proposer.applied(event);
         this.#leases?.applied(event.applied?.changes.leaseRecalls);
       },
     });
     this.leadership = new Leadership({
-      ...{ clock, logger, isBootstrapped: () => true, onEmpty: () => false },
+      clock,
+      logger,
+      isBootstrapped: () => true,
+      onEmpty: () => false,
       lastClusterTimeMs: () => clockOf(metastore).clusterTimeMs,
       onLeaderTerm: (leaderTerm) => {
         const propose = this.proposer.propose.bind(this.proposer);
@@ -96,13 +107,22 @@ export class Master {
     this.#tick();
   }
 
-  async handle(method: string, request: unknown): Promise<unknown> {
-    const { signal } = new AbortController();
-    const call = { signal, aborted: false, principal: insecurePrincipal, charge: () => undefined };
+  async handle(method: string, request: object, { signal } = new AbortController()) {
+    const call = {
+      signal,
+      aborted: false,
+      principal: this.servesUser ? user : insecurePrincipal,
+      charge: () => undefined,
+      connection: { id: 0 },
+    };
     try {
-      return await this.#handlers.get(method)!(request, call);
+      const admitted = this.servesUser
+        ? { ...request, caller, isUntrusted: true }
+        : { ...request, caller: "superuser" };
+      return await this.#handlers.get(method)!(admitted, call);
     } catch (error) {
-      if (!hasCode(error, "NotLeader", "Unavailable", "Busy", "SessionExpired"))
+      const hasEnded = method === "confirmFeed" && hasCode(error, "NotFound");
+      if (!hasEnded && !hasCode(error, "NotLeader", "Unavailable", "Busy", "SessionExpired"))
         this.unexpected.push(error);
       throw error;
     }
@@ -127,15 +147,24 @@ export class Master {
     const leading = () =>
       this.#leases && { ...withoutUfs, leases: this.#leases, leaderTerm: leadership.leaderTerm };
     const parts = {
-      ...{ config, metastore, leadership, proposer, feed, clock, logger, leading },
+      config,
+      metastore,
+      leadership,
+      proposer,
+      feed,
+      clock,
+      logger,
+      leading,
       machine: this.#machine,
+      follower: { freshness: { clusterTimeMs: () => Infinity, fetch: () => Promise.resolve() } },
       raft: { readIndex: () => this.#readIndex() },
       leader: (signal: AbortSignal) => leadership.whenLeading(signal).then(leading),
     } as unknown as MasterParts;
     const handle = ({ name }: { name: string }, handler: Handler) =>
       this.#handlers.set(name, handler);
-    const server = { handle, handleStream: handle } as unknown as RpcServer;
-    for (const serve of [serveSessions, serveNamespace, serveDirectoryLeases]) serve(server, parts);
+    const server = { handle, handleStream: handle } as unknown as RpcServer & MasterServer;
+    for (const serve of [serveSessions, serveNamespace, serveDirectoryLeases, serveFeed])
+      serve(server, parts);
   }
 
   async #readIndex(): Promise<number> {
@@ -155,8 +184,15 @@ export class Master {
     const { persist, send, sendAfterPersist, apply, reads } = this.#core.take();
     const { id: nodeId, role, term, leader, commitIndex, lastIndex, appliedIndex } = this.#core;
     this.leadership.update({
-      ...{ nodeId, role, term, commitIndex, lastIndex, appliedIndex },
-      ...{ stage: "member", leaderName: leader, leaderRpcAddress: leader },
+      nodeId,
+      role,
+      term,
+      commitIndex,
+      lastIndex,
+      appliedIndex,
+      stage: "member",
+      leaderName: leader,
+      leaderRpcAddress: leader,
     });
     for (const message of [...send, ...sendAfterPersist]) {
       const to = this.#peers[Number(message.to)]!;

@@ -11,7 +11,10 @@ type Named = { readonly name: string };
 
 /** Stands in for the `RpcClient` of one master. */
 export function linkTo(host: Host, master: Master) {
+  /** A call does not overtake the start of a stream, as on one connection. */
+  let subscribing: Promise<unknown> = Promise.resolve();
   const exchange = async ({ name }: Named, request: object) => {
+    if (name === "confirmFeed") await subscribing;
     await host.send(master.host);
     return master.handle(name, request).finally(() => master.host.send(host));
   };
@@ -21,10 +24,15 @@ export function linkTo(host: Host, master: Master) {
         const cancel = host.after(deadlineMs, () => reject(lost()));
         void exchange(method, request).then(resolve, reject).finally(cancel);
       }),
-    async *stream(_method: Named, { after }: { after: number }, { signal }: AbortController) {
+    async *stream({ name }: Named, request: object, over: AbortController) {
+      const { signal } = over;
       const ended = new Promise((resolve) => signal.addEventListener("abort", resolve));
-      await Promise.race([host.send(master.host), ended]);
-      for await (const item of master.feed.subscribe(after, signal)) {
+      await (subscribing = Promise.race([host.send(master.host), ended]));
+      for await (const item of (await master.handle(
+        name,
+        request,
+        over,
+      )) as AsyncIterable<unknown>) {
         await Promise.race([master.host.send(host), ended]);
         if (signal.aborted) return;
         yield item;

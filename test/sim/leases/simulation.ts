@@ -18,6 +18,7 @@ import { require } from "../violation.ts";
 import { Client } from "./client.ts";
 import { Host } from "./host.ts";
 import { Master, voters } from "./master.ts";
+import { UserRecalls } from "./user-recalls.ts";
 
 const busyMs = 40_000;
 const longestFaultMs = 7000;
@@ -32,7 +33,7 @@ export interface LeaseBug {
 }
 
 /** Returns counts of what happened, and a hash of the final state. @throws Violation */
-export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
+export async function simulateLeases(seed: number, bug: LeaseBug = {}, withUserRecalls = false) {
   const random = seededRandom(Math.imul(seed, 0x9e3779b1));
   const timeline = new Timeline();
   // Fast masters and slow clients are the dangerous case.
@@ -42,6 +43,7 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
   };
   const masters: Master[] = [];
   for (const id of voters) masters.push(new Master(id, host(80), random, masters));
+  const users = withUserRecalls ? new UserRecalls(masters) : undefined;
   const clients = Array.from({ length: 3 }, () => new Client(host(20), random, masters));
   for (const client of clients) bug.client?.(client);
   const committed = () =>
@@ -68,6 +70,7 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
     });
   }
   repeat(timeline, 5000, () => strike(random, timeline, masters, clients));
+  if (users !== undefined) repeat(timeline, 25_000, () => users.chmod());
 
   const open = () => openRecalls(directories.flatMap((id) => leasesOn(committed(), id)));
   while (timeline.nowMs < busyMs || open().length > 0) {
@@ -78,6 +81,7 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
     for (const { unexpected } of masters) crashes.push(...unexpected);
     if (crashes.length > 0) throw crashes[0];
     const state = committed();
+    users?.check(clients, directories.slice(-2 * activeDirectories), state);
     for (const client of clients) {
       // Time alone cannot make an answer wrong.
       if (state.appliedIndex === appliedIndex && client.host.lastStep < timeline.steps) continue;
@@ -87,6 +91,7 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}) {
   const terms = masters.flatMap((master) => master.terms);
   return {
     hash: committed().hash(),
+    chmods: users?.changes ?? 0,
     failovers: terms.length - 1,
     answers: clients.reduce((sum, { answers }) => sum + answers, 0),
     recalled: terms.reduce((sum, { counts }) => sum + counts.recalled, 0),

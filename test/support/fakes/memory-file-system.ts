@@ -10,6 +10,7 @@ import type {
   DirectoryEntry,
   FileHandle,
   FileSystem,
+  NodeOptions,
   OpenOptions,
   Ownership,
   RenameOptions,
@@ -28,6 +29,7 @@ import {
 import type { FileKind, FileStatus, Timestamp } from "../../../src/rpc/protocol/namespace.ts";
 import { accessAclName, decodeAcl, modeOfAcl } from "../../../src/rpc/inode-rules/acl.ts";
 import { namespaceOf } from "../../../src/rpc/inode-rules/xattr.ts";
+import type { InodeUpdate } from "../../../src/client/metadata/inode-updates.ts";
 
 interface Node {
   status: FileStatus;
@@ -91,26 +93,14 @@ export class MemoryFileSystem implements FileSystem {
     return this.open(status.inode, { read: true, write: true, append: options.append });
   }
 
-  async makeNode(
-    parent: InodeId,
-    name: string,
-    options: Ownership & { kind: FileKind; rdev?: number | undefined },
-  ): Promise<FileStatus> {
+  async makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
     const { inode } = this.#make(parent, name, options.kind, options);
-    return this.#update(inode, { rdev: options.rdev });
+    const { rdev, target } = options;
+    return this.#update(inode, target === undefined ? { rdev } : { target, size: target.length });
   }
 
   async mkdir(parent: InodeId, name: string, options: Ownership): Promise<FileStatus> {
     return this.#make(parent, name, "directory", options);
-  }
-
-  async symlink(
-    parent: InodeId,
-    name: string,
-    options: { target: string; uid: number; gid: number },
-  ): Promise<FileStatus> {
-    const { inode } = this.#make(parent, name, "symlink", { ...options, mode: 0o777 });
-    return this.#update(inode, { target: options.target, size: options.target.length });
   }
 
   async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
@@ -167,12 +157,16 @@ export class MemoryFileSystem implements FileSystem {
     return [...this.#get(inode).xattrs.keys()].sort();
   }
 
-  async setXattr(
+  async update(inode: InodeId, change: InodeUpdate): Promise<FileStatus> {
+    if (change.kind === "setXattr") return this.#setXattr(inode, change);
+    if (change.kind === "removeXattr") return this.#removeXattr(inode, change.name);
+    return fail("NotSupported", change.kind);
+  }
+
+  #setXattr(
     inode: InodeId,
-    name: string,
-    value: Uint8Array,
-    how: "set" | "create" | "replace" = "set",
-  ): Promise<FileStatus> {
+    { name, value, how }: Extract<InodeUpdate, { kind: "setXattr" }>,
+  ): FileStatus {
     const { xattrs } = this.#get(inode);
     if (namespaceOf(name) === undefined) fail("NotSupported", name);
     if (how === "create" && xattrs.has(name)) fail("AlreadyExists", name);
@@ -186,7 +180,7 @@ export class MemoryFileSystem implements FileSystem {
     return this.#update(inode, { hasXattrs: true });
   }
 
-  async removeXattr(inode: InodeId, name: string): Promise<FileStatus> {
+  #removeXattr(inode: InodeId, name: string): FileStatus {
     const { xattrs } = this.#get(inode);
     if (!xattrs.delete(name)) fail("NoData", name);
     return this.#update(inode, {});

@@ -1,6 +1,6 @@
 /**
- * A read-only S3 endpoint on loopback whose objects are computed, so that data sets of any size need
- * no storage. It counts what a client costs. It checks no signature: correctness is tested on real
+ * A read-only S3 endpoint whose objects are computed, so that data sets of any size need no
+ * storage. It counts what a client costs. It checks no signature: correctness is tested on real
  * servers.
  *
  * The bucket of a `DataSet` holds the keys `d0000000/f000000000` and so on. Every 4 KiB of an object
@@ -17,6 +17,8 @@ export interface DataSet {
   readonly files: number;
   readonly perDirectory: number;
   readonly fileBytes: number;
+  /** The end of every key, such as `.npz`. */
+  readonly suffix?: string;
   /** User metadata of every object, without the `x-amz-meta-` prefix. */
   readonly metadata?: Readonly<Record<string, string>>;
   /** Replaces the computed content of every object. */
@@ -38,6 +40,8 @@ export interface BucketCounts {
 }
 
 export interface BucketOptions {
+  /** The address to listen on. Default: loopback. */
+  readonly host?: string;
   /** Delay before each response. */
   readonly latencyMs?: number;
   /** Rate limit of each response. */
@@ -69,12 +73,13 @@ export class SyntheticBucket {
 
   static async start(options: BucketOptions = {}): Promise<SyntheticBucket> {
     const bucket = new SyntheticBucket(options);
-    await once(bucket.#server.listen(0, "127.0.0.1"), "listening");
+    await once(bucket.#server.listen(0, options.host ?? "127.0.0.1"), "listening");
     return bucket;
   }
 
   get endpoint(): string {
-    return `http://127.0.0.1:${(this.#server.address() as AddressInfo).port}`;
+    const { address, port } = this.#server.address() as AddressInfo;
+    return `http://${address}:${port}`;
   }
 
   /** The options with which Weir mounts a bucket of this server. */
@@ -175,8 +180,9 @@ export class SyntheticBucket {
   }
 }
 
-export function keyOf({ perDirectory }: Pick<DataSet, "perDirectory">, file: number): string {
-  return `d${padded(Math.floor(file / perDirectory), 7)}/f${padded(file, 9)}`;
+export function keyOf(set: Pick<DataSet, "perDirectory" | "suffix">, file: number): string {
+  const { perDirectory, suffix = "" } = set;
+  return `d${padded(Math.floor(file / perDirectory), 7)}/f${padded(file, 9)}${suffix}`;
 }
 
 /** Returns `length` bytes of a computed object. */

@@ -17,7 +17,10 @@ class HugeBucket implements Pick<ObjectStore, "list" | "hasPrefix"> {
     const from = last === undefined ? 0 : Number(last.slice(-8)) + 1;
     const length = Math.min(limit, 1000, objects - from);
     const keys = Array.from({ length }, (_, i) => ({
-      ...{ key: prefix + nameAt(from + i), size: 1, etag: '"1"', modified: undefined },
+      key: prefix + nameAt(from + i),
+      size: 1,
+      etag: '"1"',
+      modified: undefined,
     }));
     this.requests += 1;
     this.keysGiven += length;

@@ -75,7 +75,10 @@ describe("a guarded UFS", () => {
       stubborn = new StubbornStore(await openFresh());
       opened = 0;
       guarded = new GuardedUfs({
-        ...{ uri: "file:///store", readOnly: false, clock, limits },
+        uri: "file:///store",
+        readOnly: false,
+        clock,
+        limits,
         open: () => {
           opened++;
           return Promise.resolve(stubborn.ufs);
@@ -140,7 +143,10 @@ describe("a guarded UFS", () => {
       let tell: (() => void) | undefined;
       let finish: (() => void) | undefined;
       const slow = new GuardedUfs({
-        ...{ uri: "file:///store", readOnly: false, clock, limits },
+        uri: "file:///store",
+        readOnly: false,
+        clock,
+        limits,
         open: () =>
           Promise.resolve({
             ...stubborn.ufs,
@@ -428,7 +434,10 @@ describe("a guarded UFS", () => {
       assert.equal(opened, 1);
       let fails = true;
       const late = new GuardedUfs({
-        ...{ uri: "file:///store", readOnly: false, clock, limits },
+        uri: "file:///store",
+        readOnly: false,
+        clock,
+        limits,
         open: () =>
           fails
             ? Promise.reject(new WeirError("NotFound", "Cannot use it: there is nothing"))

@@ -51,7 +51,9 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
     owner = keys;
     tap = await S3Tap.start(endpoint);
     s3 = new S3({
-      ...{ endpoint, region: "us-east-1", forcePathStyle: true },
+      endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
       credentials: { accessKeyId: keys.accessKey, secretAccessKey: keys.secretKey },
       requestChecksumCalculation: "WHEN_REQUIRED",
     });

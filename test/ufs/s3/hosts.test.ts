@@ -40,10 +40,14 @@ describe("the address of a bucket", () => {
 
   const readTwice = async (pathStyle: string) => {
     const ufs = await openUfs({
-      ...{ uri: "s3://bucket/top", readOnly: true },
+      uri: "s3://bucket/top",
+      readOnly: true,
       options: {
-        ...{ endpoint: `http://store.test:${port}`, region: "r", pathStyle },
-        ...{ accessKey: "a", secretKey: "s" },
+        endpoint: `http://store.test:${port}`,
+        region: "r",
+        pathStyle,
+        accessKey: "a",
+        secretKey: "s",
       },
     });
     try {

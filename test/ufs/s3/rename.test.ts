@@ -58,8 +58,11 @@ describe("the rename of a directory in a bucket", () => {
     for (const key of ["from/a", "from/b"]) client.etags.set(key, `"${key}"`);
     bucket = new Bucket(
       {
-        ...{ sdk, client: client as unknown as sdk.S3Client, bucket: "bucket" },
-        ...{ root: "", nowMs: Date.now },
+        sdk,
+        client: client as unknown as sdk.S3Client,
+        bucket: "bucket",
+        root: "",
+        nowMs: Date.now,
         warn: (message: string) => assert.fail(new Error(message)),
       },
       bucketOptionsOf({}, ""),

@@ -36,7 +36,10 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     server = await s3Server();
     const credentials = { accessKeyId: server.accessKey, secretAccessKey: server.secretKey };
     direct = new S3({
-      ...{ endpoint: server.endpoint, region: "us-east-1", forcePathStyle: true, credentials },
+      endpoint: server.endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
+      credentials,
       requestChecksumCalculation: "WHEN_REQUIRED",
     });
     await direct.createBucket({ Bucket });

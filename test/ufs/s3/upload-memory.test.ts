@@ -43,26 +43,24 @@ class SlowBucket {
       for (let at = 0; at < size; at += MiB) yield chunk;
     };
     const of = {
-      ...{
-        sdk,
-        client: { send: (command: unknown) => this.#send(command) },
-        bucket: "b",
-        key: "k",
-      },
-      ...{
-        properties: {},
-        size,
-        signal,
-        permit: undefined,
-        fence: new Fence(),
-        operation: "Cannot write",
-      },
+      sdk,
+      client: { send: (command: unknown) => this.#send(command) },
+      bucket: "b",
+      key: "k",
+      properties: {},
+      size,
+      signal,
+      permit: undefined,
+      fence: new Fence(),
+      operation: "Cannot write",
       uploads: {
         run: (target: object, _: unknown, use: (begun: object, onPart: () => void) => unknown) =>
           use({ upload: { ...target, UploadId: "u" }, stored: new Map() }, () => undefined),
       },
       check: async () => undefined,
-      ...{ look: async () => undefined, memory: this.memory, aside: undefined },
+      look: async () => undefined,
+      memory: this.memory,
+      aside: undefined,
     };
     return upload(of as unknown as Upload, source());
   }

@@ -70,14 +70,12 @@ describe("a union UFS", () => {
   describe("UFS contract, writing to the first of two directories", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await localStore() }),
-      ...{ namesAreBytes: true },
     });
   });
 
   describe("UFS contract, writing to the second of two directories", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await localStore() }, "cold"),
-      ...{ namesAreBytes: true },
     });
   });
 
@@ -379,7 +377,9 @@ describe("a union UFS", () => {
       it("does not report files as removed when their layer's root is missing", async () => {
         const directory = await freshDirectory();
         const gone = await openUfs({
-          ...{ uri: pathToFileURL(directory).href, readOnly: false, options: {} },
+          uri: pathToFileURL(directory).href,
+          readOnly: false,
+          options: {},
         });
         await put(gone, "f", "x");
         ufs = union({ hot, gone });
@@ -397,7 +397,8 @@ describe("a union UFS", () => {
     describe("moving an object between layers", () => {
       it("moves all of it while keeping it visible and readable", async () => {
         await ufs.write("d/f", chunksOf("content"), {
-          ...{ size: 7, attributes: { mode: 0o640, mtime: { sec: 5, nsec: 0 } } },
+          size: 7,
+          attributes: { mode: 0o640, mtime: { sec: 5, nsec: 0 } },
         });
         const before = (await ufs.stat("d/f"))!;
         const fingerprint = await ufs.relocate("d/f", { from: "hot", to: "cold" });
@@ -677,7 +678,9 @@ describe("a union with a bucket [needs: s3]", function () {
     this.timeout(600_000);
     server = await s3Server();
     const direct = new S3Client({
-      ...{ endpoint: server.endpoint, region: "us-east-1", forcePathStyle: true },
+      endpoint: server.endpoint,
+      region: "us-east-1",
+      forcePathStyle: true,
       credentials: { accessKeyId: server.accessKey, secretAccessKey: server.secretKey },
       requestChecksumCalculation: "WHEN_REQUIRED",
     });
@@ -691,14 +694,12 @@ describe("a union with a bucket [needs: s3]", function () {
   describe("UFS contract, with the bucket as lower layer", () => {
     describeUfsContract({
       open: async () => union({ hot: await localStore(), cold: await open() }),
-      ...{ namesAreBytes: true },
     });
   });
 
   describe("UFS contract, with the bucket as write layer", () => {
     describeUfsContract({
       open: async () => union({ cold: await open(), hot: await localStore() }),
-      ...{ namesAreBytes: false },
     });
   });
 

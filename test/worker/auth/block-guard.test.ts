@@ -57,6 +57,19 @@ function setUp({ size = 0 } = {}) {
   return { world, open, tokens, guard, newGuard };
 }
 
+describe("A read that claims to come from a worker", () => {
+  it("is refused with a user's token", async () => {
+    const { tokens, guard } = setUp();
+    const grants = [{ ...blockFile, size: 1, ufs: undefined }];
+    const token = tokens.issue({ mode: "read", owner: "id/1000", grants });
+    const read = { blockFile, blockIndex: 0, blockLength: 1, offset: 0, length: 1, cache: true };
+    for (const purpose of ["handover", "forward"] as const) {
+      const chunks = guard.read({ ...read, purpose, token }, new AbortController().signal);
+      await assert.rejects(chunks[Symbol.asyncIterator]().next(), denied);
+    }
+  });
+});
+
 describe("The user of a block token", () => {
   it("is the same through a token and through a mount, and cannot be forged", () => {
     const { tokens, guard } = setUp();

@@ -40,11 +40,11 @@ describe("the tier balancer", () => {
   const placeOf = (inode: number) => blockStore.peek(blockFileOf(inode))?.tier.place;
   const placesOf = (inodes: readonly number[]) => inodes.map(placeOf);
   /** Writes 1 MiB block files, one minute apart. */
-  const fill = async (inodes: readonly number[], { kept }: { kept: boolean }) => {
+  const fill = async (inodes: readonly number[], { dirty }: { dirty: boolean }) => {
     for (const inode of inodes) {
       nowMs += 60_000;
       await write(writers, blockFileOf(inode), Buffer.alloc(MiB, inode));
-      if (!kept) await blockStore.release(blockFileOf(inode));
+      if (!dirty) await blockStore.release(blockFileOf(inode));
     }
   };
   const use = (inode: number, times: number) => {
@@ -55,13 +55,13 @@ describe("the tier balancer", () => {
   };
 
   it("demotes the coldest data, dirty or not, before a tier fills, and evicts from the last", async () => {
-    await fill([1, 2], { kept: true });
-    await fill([3, 4, 5, 6, 7, 8, 9, 10], { kept: false });
+    await fill([1, 2], { dirty: true });
+    await fill([3, 4, 5, 6, 7, 8, 9, 10], { dirty: false });
     use(1, 2);
     await round();
     assert.deepEqual(placesOf([1, 2, 3, 4]), [0, 1, 0, 0]);
-    await fill([11], { kept: false });
-    await fill([12, 13, 14, 15, 16, 17, 18, 19, 20], { kept: false });
+    await fill([11], { dirty: false });
+    await fill([12, 13, 14, 15, 16, 17, 18, 19, 20], { dirty: false });
     assert.ok(blockStore.usage.every(({ usedBytes, quotaBytes }) => usedBytes === quotaBytes));
     await round();
     for (const { usedBytes } of blockStore.usage) assert.ok(usedBytes <= 9.5 * MiB);
@@ -78,16 +78,16 @@ describe("the tier balancer", () => {
     await round();
     assert.equal(placeOf(1), 0);
     blockStore.drop(blockStore.peek(blockFileOf(1))!);
-    await fill([2, 3, 4, 5, 6, 7, 8, 9, 10, 11], { kept: false });
+    await fill([2, 3, 4, 5, 6, 7, 8, 9, 10, 11], { dirty: false });
     blockStore.space.pinned.set(blockFileOf(2).inode, "SSD");
     await round();
     assert.deepEqual(placesOf([2, 3, 4]), [0, 1, 0]);
   });
 
   it("swaps reread data in a slower tier with colder data, without disturbing readers", async () => {
-    await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { kept: true });
+    await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { dirty: true });
     for (const inode of [1, 2, 3, 4, 5, 6, 7, 8]) use(inode, 3);
-    await fill([11], { kept: true });
+    await fill([11], { dirty: true });
     assert.deepEqual(placesOf([9, 10, 11]), [0, 0, 1], "there is no room for it above");
     use(11, 1);
     assert.deepEqual(
@@ -116,9 +116,9 @@ describe("the tier balancer", () => {
   });
 
   it("promotes a loaded block file on a reader's request, displacing colder data", async () => {
-    await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { kept: false });
+    await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { dirty: false });
     await round();
-    await fill([11, 12], { kept: false });
+    await fill([11, 12], { dirty: false });
     const asked = blockStore.peek(blockFileOf(12))!;
     assert.equal(
       await blockStore.placement.promote(asked),
@@ -135,7 +135,7 @@ describe("the tier balancer", () => {
   });
 
   it("retries failed moves later", async () => {
-    await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { kept: true });
+    await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { dirty: true });
     const tried: string[] = [];
     blockStore.placement.leave = ({ key }) => {
       tried.push(key);
@@ -149,7 +149,7 @@ describe("the tier balancer", () => {
   });
 
   it("never moves a block file onto itself or over a file that is still being read", async () => {
-    await fill([1], { kept: true });
+    await fill([1], { dirty: true });
     const blockFile = blockStore.peek(blockFileOf(1))!;
     // The list of misplaced block files may be stale.
     assert.equal(await blockStore.placement.place(blockFile, "SSD"), true);
@@ -171,7 +171,7 @@ describe("the tier balancer", () => {
   });
 
   it("skips a block file if a write starts while space is being freed for it", async () => {
-    await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11], { kept: true });
+    await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11], { dirty: true });
     use(11, 4);
     const promoting = blockStore.placement.promote(blockStore.peek(blockFileOf(11))!);
     const sink = await writers.open(blockFileOf(11), { resumeAt: MiB });

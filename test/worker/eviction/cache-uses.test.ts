@@ -25,7 +25,8 @@ describe("admission to a block store", () => {
 
   async function open(quotas: readonly number[]): Promise<void> {
     const tiers = quotas.map((quotaBytes, i) => ({
-      ...{ medium: i === 0 ? ("SSD" as const) : ("HDD" as const), quotaBytes },
+      medium: i === 0 ? ("SSD" as const) : ("HDD" as const),
+      quotaBytes,
       directories: [join(root.path, String(i))],
     }));
     ({ blockStore } = await openStore(tiers, 1, 64 * 1024 ** 2, clock));
@@ -43,8 +44,9 @@ describe("admission to a block store", () => {
 
   /** Reads files eight at a time, and counts the hits and all changes to the tiers. */
   async function read(files: readonly number[], durationMs = 10_000) {
-    const before = blockStore.changes.sequence;
-    let hits = 0;
+    const places = () =>
+      new Set(Array.from(blockStore.index, ({ key, tier }) => `${key} ${tier.place}`));
+    let [hits, changes, before] = [0, 0, places()];
     const readOne = async (inode: number) => {
       nowMs += durationMs / files.length;
       if (has(inode)) hits += 1;
@@ -54,8 +56,12 @@ describe("admission to a block store", () => {
     for (let i = 0; i < files.length; i += 8) {
       await Promise.all(files.slice(i, i + 8).map(readOne));
       await balance();
+      const now = places();
+      const keys = [...before, ...now].filter((each) => before.has(each) !== now.has(each));
+      changes += new Set(keys.map((each) => each.split(" ")[0])).size;
+      before = now;
     }
-    return { hits, changes: blockStore.changes.sequence - before };
+    return { hits, changes };
   }
 
   for (const [quotas, epochMs] of [

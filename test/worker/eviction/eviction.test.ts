@@ -9,7 +9,7 @@ import {
 
 const candidate = fc.record({
   bytes: fc.nat(100),
-  kept: fc.boolean(),
+  dirty: fc.boolean(),
   leases: fc.nat(1),
   writers: fc.nat(1),
 });
@@ -36,7 +36,7 @@ describe("eviction", () => {
   });
 
   it("evicts pinned data only as a last resort for required space", () => {
-    const pinnable = fc.record({ bytes: fc.nat(100), kept: fc.boolean(), pinned: fc.boolean() });
+    const pinnable = fc.record({ bytes: fc.nat(100), dirty: fc.boolean(), pinned: fc.boolean() });
     fc.assert(
       fc.property(fc.array(pinnable), fc.nat(500), fc.boolean(), (all, needed, giveWay) => {
         const candidates = all.map((each) => ({ ...each, leases: 0, writers: 0 }));

@@ -42,7 +42,10 @@ describe("a worker's block report", () => {
     const beat = reporter.next();
     const rest = { usedBytes: [], freeSlots: 1, waitMs: 0, jobs: true };
     const isTaken = registry.report({
-      ...{ worker, incarnation: "a", ...beat, ...rest },
+      worker,
+      incarnation: "a",
+      ...beat,
+      ...rest,
     });
     if (!isAnswered) return;
     if (isTaken) reporter.acknowledged();
@@ -56,9 +59,9 @@ describe("a worker's block report", () => {
     for (let inode = 1; inode <= 6_000; inode++) changes.note(inode);
     for (let inode = 20_000; inode < 120_500; inode++) changes.noteRemoval(inode);
     const report = (id: BlockFileId) =>
-      id.inode > 6_000 ? undefined : { ...id, blocks: [0], kept: false, length: 1 };
-    const dirtyReports = function* (): Generator<never, undefined> {};
-    const paged = new Reporter({ changes, isScanned: true, report, dirtyReports });
+      id.inode > 6_000 ? undefined : { ...id, blocks: [0], dirty: false, length: 1 };
+    const trackedReports = function* (): Generator<never, undefined> {};
+    const paged = new Reporter({ changes, isScanned: true, trackedReport: report, trackedReports });
     assert.equal(paged.next().slot, "wanted");
     paged.slotAnswered(true);
     const told = new Set<number>();
@@ -73,14 +76,19 @@ describe("a worker's block report", () => {
   });
 
   it("repeatedly cycles through all dirty block files", () => {
-    const dirtyReports = function* () {
+    const trackedReports = function* () {
       for (let inode = 1; inode <= 1200; inode++) {
-        yield { ...blockFileOf(inode), blocks: [0], kept: true, length: 1 };
+        yield { ...blockFileOf(inode), blocks: [0], dirty: true, length: 1 };
       }
       return undefined;
     };
     const changes = new ChangeLog(blockFileOf);
-    const turns = new Reporter({ changes, isScanned: true, report: () => undefined, dirtyReports });
+    const turns = new Reporter({
+      changes,
+      isScanned: true,
+      trackedReport: () => undefined,
+      trackedReports,
+    });
     const told = Array.from({ length: 4 }, () => {
       const { changed } = turns.next();
       turns.acknowledged();
@@ -93,6 +101,45 @@ describe("a worker's block report", () => {
       [1, 500],
     ]);
   });
+
+  it("lists a clean block file only until its data is in the UFS, or if it is asked for", async () => {
+    await blockStore.put(blockFileOf(1), Buffer.from("cached"), { loaded: true });
+    await write(2);
+    report();
+    assert.deepEqual(known(), [2]);
+    await blockStore.untrack(blockFileOf(2));
+    report();
+    assert.deepEqual(known(), [2], "it is dirty");
+    await blockStore.release(blockFileOf(2));
+    report();
+    assert.deepEqual(known(), [2], "other workers retain it");
+    await blockStore.untrack(blockFileOf(2));
+    blockStore.track(blockFileOf(1));
+    report();
+    assert.deepEqual(known(), [1]);
+    blockStore.markDirty(blockStore.peek(blockFileOf(2))!);
+    report();
+    assert.deepEqual(known(), [1, 2], "it is needed again");
+  });
+
+  for (const isPacked of [false, true]) {
+    it(`lists released ${isPacked ? "records" : "files"} after a restart, unless they are in the UFS`, async () => {
+      for (const inode of [1, 2, 3]) {
+        if (isPacked) await blockStore.put(blockFileOf(inode), Buffer.alloc(1), { loaded: false });
+        else await write(inode);
+        await blockStore.release(blockFileOf(inode), { isInUfs: inode === 3 });
+      }
+      await blockStore.untrack(blockFileOf(2));
+      await blockStore.close();
+      ({ blockStore } = await openStore(twoTiers(directory.path, [1e6, 1e6])));
+      await blockStore.scanned;
+      const { changed } = new Reporter(blockStore).next();
+      assert.deepEqual(
+        changed.map(({ inode, dirty }) => ({ inode, dirty })),
+        [{ inode: blockFileOf(1).inode, dirty: false }],
+      );
+    });
+  }
 
   for (const isEmpty of [false, true]) {
     const first = isEmpty ? "one that tells of the first block files" : "the first one";

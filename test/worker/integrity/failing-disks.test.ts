@@ -61,9 +61,9 @@ describe("failing disks", () => {
     emptyFailingDisks({ blockStore, clock: systemClock, logger: silentLogger }, ending.signal);
   /** Returns whether the directory has no data and no transfer in flight. */
   const isEmptied = (directory: TierDirectory) =>
-    [...blockStore.blockFiles].every((each) => each.directory !== directory && each.writers === 0);
+    [...blockStore.index].every((each) => each.directory !== directory && each.writers === 0);
   const inodesIn = (directory: TierDirectory) =>
-    [...blockStore.blockFiles]
+    [...blockStore.index]
       .filter((each) => each.directory === directory)
       .map(({ id }): number => id.inode);
 
@@ -115,7 +115,7 @@ describe("failing disks", () => {
     ]));
     for (const inode of [1, 2]) await write(writers, blockFileOf(inode), bytes);
     const failing = blockStore.tiers[1]!.directories[0]!;
-    const [kept] = inodesIn(failing) as [number];
+    const [dirty] = inodesIn(failing) as [number];
     failing.noteError(ioError(), "write");
     const told: string[] = [];
     const logger = { ...silentLogger, error: (_: unknown, text: string) => told.push(text) };
@@ -124,12 +124,16 @@ describe("failing disks", () => {
       () => told.some((text) => text.includes("no local space for the dirty replicas")),
       "it to be said",
     );
-    assert.equal(blockStore.peek(blockFileOf(kept))!.directory, failing);
-    assert.ok((await read(kept, 1)).equals(bytes.subarray(MiB)));
-    assert.equal(blockStore.report(blockFileOf(kept))!.isEndangered, true, "others are to keep it");
+    assert.equal(blockStore.peek(blockFileOf(dirty))!.directory, failing);
+    assert.ok((await read(dirty, 1)).equals(bytes.subarray(MiB)));
+    assert.equal(
+      blockStore.report(blockFileOf(dirty))!.isEndangered,
+      true,
+      "others are to keep it",
+    );
     const [safe] = inodesIn(blockStore.tiers[0]!.directories[0]!) as [number];
     assert.equal(blockStore.report(blockFileOf(safe))!.isEndangered, undefined);
-    await blockStore.release(blockFileOf(kept));
+    await blockStore.release(blockFileOf(dirty));
     void empty();
     await until(() => isEmptied(failing), "what others keep to go");
   });
@@ -142,15 +146,15 @@ describe("failing disks", () => {
     ({ blockStore, writers } = await openStore(tiers, 1, MiB, systemClock, limits));
     for (const inode of [1, 2, 3, 4]) await write(writers, blockFileOf(inode), bytes);
     const [hanging] = blockStore.tiers[0]!.directories as [TierDirectory];
-    const [stuck, kept] = inodesIn(hanging) as [number, number];
+    const [stuck, dirty] = inodesIn(hanging) as [number, number];
     await blockStore.release(blockFileOf(stuck));
     answer = await hang(blockStore.peek(blockFileOf(stuck))!.path);
     const isRefused = (reading: Promise<unknown>) =>
       assert.rejects(reading, (error) => hasCode(error, "Unavailable"));
     await isRefused(read(stuck, 0));
-    await isRefused(read(kept, 0));
-    await isRefused(blockStore.checks.check(blockStore.peek(blockFileOf(kept))!));
-    await isRefused(writers.open(blockFileOf(kept), { resumeAt: bytes.length }));
+    await isRefused(read(dirty, 0));
+    await isRefused(blockStore.checks.check(blockStore.peek(blockFileOf(dirty))!));
+    await isRefused(writers.open(blockFileOf(dirty), { resumeAt: bytes.length }));
     emptying = empty();
     for (const inode of [7, 8, 9]) {
       await write(writers, blockFileOf(inode), bytes.subarray(0, 1000));
@@ -159,10 +163,10 @@ describe("failing disks", () => {
     const reason = "its disk does not answer";
     const failing = [{ path: hanging.path, reason, blockFiles: 1, hangs: true }];
     assert.deepEqual(blockStore.diskTrouble, { damagedBlocks: 0, repairedBlocks: 0, failing });
-    assert.equal(blockStore.report(blockFileOf(kept))!.isEndangered, true);
+    assert.equal(blockStore.report(blockFileOf(dirty))!.isEndangered, true);
     blockStore.drop(blockStore.peek(blockFileOf(stuck))!);
     await blockStore.settle();
-    const options = { loaded: true, kept: false, bytes: 1 };
+    const options = { loaded: true, dirty: false, bytes: 1 };
     await assert.rejects(
       blockStore.create(blockFileOf(stuck), options),
       "its files are still there",
@@ -172,8 +176,8 @@ describe("failing disks", () => {
     answer = () => Promise.resolve();
     await until(() => !hanging.hangs, "the disk to answer");
     assert.equal(blockStore.diskTrouble, undefined);
-    assert.equal(blockStore.report(blockFileOf(kept))!.isEndangered, undefined);
-    assert.ok((await read(kept, 1)).equals(bytes.subarray(MiB)));
+    assert.equal(blockStore.report(blockFileOf(dirty))!.isEndangered, undefined);
+    assert.ok((await read(dirty, 1)).equals(bytes.subarray(MiB)));
     const isMade = () =>
       blockStore.create(blockFileOf(stuck), options).then(
         () => true,

@@ -117,7 +117,7 @@ describe("collecting a job's outputs", () => {
     const { hash, extents } = await run({ hash: blake3("old") });
     assert.deepEqual([hash, extents], [blake3("new"), []]);
     assert.equal(await storage.blockStore.lookUp(blockFileOf(inode)), undefined);
-    assert.equal((await storage.blockStore.lookUp(blockFileOf(1000)))?.kept, true);
+    assert.equal((await storage.blockStore.lookUp(blockFileOf(1000)))?.dirty, true);
   });
 
   it("uploads the files that do not fit in a tier together", async () => {

@@ -15,8 +15,12 @@ const view = { paths: ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc"], netwo
 async function run(directory: string, script: string, confinement: Confinement) {
   await chmod(directory, 0o711);
   const job = {
-    ...{ argv: ["./tool", "{out}"], environment: {}, timeoutMs: 60_000, captureStdout: false },
-    ...{ directory: "data", ...atMountPoint(join(directory, "mnt")) },
+    argv: ["./tool", "{out}"],
+    environment: {},
+    timeoutMs: 60_000,
+    captureStdout: false,
+    directory: "data",
+    ...atMountPoint(join(directory, "mnt")),
   };
   const files = { inputs: [{ path: "/../data/tool" }], outputs: [{ path: "/made/out" }] };
   const places = await createJobDirectories(join(directory, "7"), { job, ...files });

@@ -87,8 +87,8 @@ async function recover(world: World, kind: "process" | "machine", image: Image, 
     for (const [path, bytes] of image) writeFileSync(path, bytes);
   });
   for (const inode of owed) assert.ok(world.has(inode), `lost ${inode}`);
-  for (const { id, prefixLength, kept } of world.blockStore.blockFiles) {
-    assert.ok(kept && prefixLength >= 1000);
+  for (const { id, prefixLength, dirty } of world.blockStore.index) {
+    assert.ok(dirty && prefixLength >= 1000);
     assert.deepEqual(await world.read(id.inode), contentOf(id.inode, prefixLength));
   }
 }
@@ -99,7 +99,7 @@ describe("packs after a crash at any disk call [slow]", () => {
       for (const { cached, written, deleted } of await record(world)) {
         await recover(world, "process", cached, written);
         assert.ok(!deleted.some((inode) => world.has(inode)));
-        await world.drop([...world.blockStore.blockFiles].map(({ id }) => id.inode));
+        await world.drop([...world.blockStore.index].map(({ id }) => id.inode));
         assert.deepEqual(world.files(), []);
       }
     }));

@@ -5,7 +5,7 @@ import { maxPackedBytes } from "../../../src/worker/storage/block-file.ts";
 import { blockFileOf } from "../tools.ts";
 import { contentOf, World } from "./world.ts";
 
-type Model = Map<number, { length: number; kept: boolean }>;
+type Model = Map<number, { length: number; dirty: boolean }>;
 
 const kinds = ["drop", "drop", "release", "append", "sync", "read", "retry", "load"] as const;
 const step = fc.record({
@@ -64,7 +64,7 @@ async function apply(world: World, model: Model, inode: number, what: Step): Pro
   const id = blockFileOf(inode);
   const known = model.get(inode);
   if (known === undefined) {
-    model.set(inode, { length, kept: kind !== "load" });
+    model.set(inode, { length, dirty: kind !== "load" });
     if (kind === "load") await world.blockStore.put(id, contentOf(inode, length), { loaded: true });
     else await world.put([inode], length);
   } else if (kind === "drop") {
@@ -72,13 +72,13 @@ async function apply(world: World, model: Model, inode: number, what: Step): Pro
     await world.drop([inode]);
   } else if (kind === "release") {
     // A release is ignored during a move, and the masters repeat it.
-    if (world.get(inode).writers === 0) known.kept = false;
+    if (world.get(inode).writers === 0) known.dirty = false;
     await world.blockStore.release(id);
   } else if (kind === "sync") {
     await world.writers.sync(id, 0, { toDisk: true });
   } else if ((kind === "append" || kind === "retry") && !world.get(inode).loaded) {
     await (kind === "append" ? world.append(inode, 10) : world.put([inode], known.length));
-    model.set(inode, { length: known.length + (kind === "append" ? 10 : 0), kept: true });
+    model.set(inode, { length: known.length + (kind === "append" ? 10 : 0), dirty: true });
   } else assert.ok((await world.read(inode)).equals(contentOf(inode, known.length)));
 }
 
@@ -87,10 +87,10 @@ async function compare(world: World, model: Model): Promise<void> {
   await blockStore.settle();
   assert.equal(blockStore.count, model.size);
   let dirtyBytes = 0;
-  for (const [inode, { length, kept }] of model) {
+  for (const [inode, { length, dirty }] of model) {
     assert.ok((await world.read(inode)).equals(contentOf(inode, length)));
-    assert.equal(world.get(inode).kept, kept);
-    if (kept) dirtyBytes += length;
+    assert.equal(world.get(inode).dirty, dirty);
+    if (dirty) dirtyBytes += length;
   }
   assert.equal(blockStore.dirtyBytes, dirtyBytes);
   for (const tier of blockStore.tiers) {

@@ -11,6 +11,7 @@ import { secureDirtyData } from "../../../src/worker/shutdown.ts";
 import { restoreSaved } from "../../../src/worker/tiers/saved-memory.ts";
 import { blockFileOf, flipByte } from "../tools.ts";
 import { contentOf, range, World } from "./world.ts";
+import { encodeSlot } from "../../../src/worker/packs/slots.ts";
 
 async function assertHolds(world: World, inodes: readonly number[]): Promise<void> {
   assert.equal(world.blockStore.count, inodes.length);
@@ -78,7 +79,7 @@ describe("packed block files", () => {
       const bytes = Buffer.alloc(1000);
       assert.equal(await local.read(bytes, 1), false);
       assert.equal(
-        local.show(1, 1000, () => true),
+        local.readInPlace(1, 1000, () => true),
         false,
       );
       assert.equal(await local.idIfEndsAt(1000), undefined);
@@ -153,6 +154,17 @@ describe("packed block files", () => {
         yield contentOf(2).subarray(offset, offset + length);
       });
       await assertHolds(world, [1, 2]);
+    }));
+
+  it("count as corrupt if their slot describes no data", () =>
+    World.with(["SSD"], async (world) => {
+      await world.put([0, 1]);
+      const blockFile = world.get(1);
+      blockFile.blocks.set(0, { length: 0, crcs: new Uint32Array() });
+      const { record } = blockFile;
+      await record!.pack.writeSlot(record!, encodeSlot(blockFile, { synced: true }));
+      await world.restart("process");
+      await assertHolds(world, [0]);
     }));
 
   it("survive a neighbour's corrupt slot and a truncated tail", () =>

@@ -21,6 +21,7 @@ import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
 import { BlockLeases } from "../../../src/worker/short-circuit/leases.ts";
+import { peersOf } from "../peers-of.ts";
 import { layoutInStore, readerOf, writeId } from "../../client/reader-of.ts";
 import { blockFileOf, flipByte, openStore, temporaryDirectory, twoTiers, until } from "../tools.ts";
 
@@ -51,23 +52,23 @@ describe("an uncached file read through a co-located worker", () => {
   /** A second worker that has all blocks, and a record of the data it served. */
   const other = 2 as WorkerId;
   let copiedBytes: number;
+  let hasOther: boolean;
   const others = {
     read: async function* (from: WorkerId, { blockIndex, offset, length }: BlockRead) {
       assert.equal(from, other);
+      if (!hasOther) throw new WeirError("NotFound", "Cannot read: no replica");
       const at = blockIndex * blockBytes + offset;
       copiedBytes += length;
       yield bytes.subarray(at, at + length);
     },
   };
 
-  /**
-   * If `size` differs from the full content size, the second worker also serves streaming reads.
-   */
   const start = async (
     quotas: [number, number],
     locations: readonly WorkerId[] = [],
     size = bytes.length,
   ) => {
+    hasOther = locations.includes(other);
     const opened = await openStore(twoTiers(root.path, quotas), 1, blockBytes);
     ({ blockStore } = opened);
     const held: UnderFileSystem = Object.assign(Object.create(ufs) as UnderFileSystem, {
@@ -85,6 +86,13 @@ describe("an uncached file read through a co-located worker", () => {
       clusterId: () => "cluster",
       blockStore,
       mounts: { get: () => Promise.resolve(held) },
+      peers: peersOf({
+        own: worker,
+        others: [other],
+        client: others,
+        blockSizeBytes: blockBytes,
+        isAlone: true,
+      }),
       logger: silentLogger,
     });
     leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs: 30_000 });
@@ -94,7 +102,6 @@ describe("an uncached file read through a co-located worker", () => {
       ...opened,
       loader,
       leases,
-      client: others,
       logger: silentLogger,
       ...shown,
     });
@@ -108,16 +115,19 @@ describe("an uncached file read through a co-located worker", () => {
       },
       clock: systemClock,
       logger: silentLogger,
-      ...{ enabled: true, diskTimeoutMs: 30_000 },
+      enabled: true,
+      diskTimeoutMs: 30_000,
     });
     const { fingerprint } = (await ufs.stat("file"))!;
     const layout = layoutInStore({
-      ...{ size, blockSizeBytes: blockBytes, fingerprint, locations },
+      size,
+      blockSizeBytes: blockBytes,
+      fingerprint,
+      locations,
     });
     const blocks = {
-      read: (from: WorkerId, request: BlockRead) => {
+      read: () => {
         streamed += 1;
-        if (size < bytes.length) return others.read(from, request);
         throw new WeirError("NotSupported", "Nothing is streamed here");
       },
     };

@@ -21,6 +21,7 @@ import { serveChecksums } from "../../../src/worker/short-circuit/checksums.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
+import { peersOf } from "../peers-of.ts";
 import {
   blockFileOf,
   blockSizeBytes,
@@ -46,12 +47,13 @@ describe("locating pages for a co-located client", () => {
   let client: RpcClient;
   let fingerprint: string;
   let isLocal: boolean;
+  let hasPeer: boolean;
   /** Replaces the principal of the connection. */
   let user: Principal | undefined;
 
   beforeEach(async () => {
     root = await temporaryDirectory();
-    [isLocal, user] = [true, undefined];
+    [isLocal, hasPeer, user] = [true, false, undefined];
     const under = join(root.path, "under");
     await mkdir(under);
     await writeFile(join(under, "file"), bytes);
@@ -59,7 +61,6 @@ describe("locating pages for a co-located client", () => {
     fingerprint = (await ufs.stat("file"))!.fingerprint;
     ({ blockStore, writers } = await openStore(twoTiers(root.path, [16 * blockSizeBytes, 1])));
     const mounts = { get: () => Promise.resolve(ufs) };
-    loader = new BlockLoader({ clusterId: () => "c", blockStore, mounts, logger: silentLogger });
     server = await RpcServer.listen({ host: "127.0.0.1", port: 0, logger: silentLogger });
     const handle = server.handle.bind(server);
     server.handle = (method, handler) =>
@@ -71,11 +72,20 @@ describe("locating pages for a co-located client", () => {
       // The other worker has only the first page of each block.
       read: async function* (_: WorkerId, { blockIndex, offset }: PageRange) {
         const start = blockIndex * blockSizeBytes;
-        if (offset < pageBytes) yield bytes.subarray(start + offset, start + pageBytes);
+        if (hasPeer && offset < pageBytes) yield bytes.subarray(start + offset, start + pageBytes);
         throw new WeirError("NotFound", "Cannot read: no replica");
       },
     };
-    serveLocations(server, { blockStore, loader, client: peer, tokens }, shared);
+    const [own, other] = [1 as WorkerId, 2 as WorkerId];
+    const peers = peersOf({ own, others: [other], client: peer, blockSizeBytes, isAlone: true });
+    loader = new BlockLoader({
+      clusterId: () => "c",
+      blockStore,
+      mounts,
+      peers,
+      logger: silentLogger,
+    });
+    serveLocations(server, { blockStore, loader, tokens }, shared);
     serveChecksums(server, blockStore, shared);
     client = new RpcClient({ host: "127.0.0.1", port: server.port, logger: silentLogger });
   });
@@ -95,7 +105,7 @@ describe("locating pages for a co-located client", () => {
       { blockIndex, offset, length, blockLength },
       { path: "file", fingerprint },
     );
-    return { ...read, ufs: read.ufs, from: undefined };
+    return { ...read, ufs: read.ufs };
   };
   /** Returns the path and the located bytes of the block, after checking them and their CRCs. */
   const locate = async (range: PageRange, given: readonly BlockToken[] = []) => {
@@ -134,7 +144,8 @@ describe("locating pages for a co-located client", () => {
   });
 
   it("reads from the UFS only what other workers lack", async () => {
-    assert.ok(await locate({ ...rangeOf(1, 0, 3 * pageBytes), from: [2 as WorkerId] }));
+    hasPeer = true;
+    assert.ok(await locate({ ...rangeOf(1, 0, 3 * pageBytes), holders: [2 as WorkerId] }));
     assert.equal(loader.storeBytes, 3 * pageBytes);
   });
 

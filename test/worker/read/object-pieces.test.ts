@@ -18,7 +18,9 @@ describe("a worker's read of a partly changed object", () => {
   const segments = whole.segments.flatMap(({ fileOffset, length, block }) =>
     Array.from({ length: length / 2 ** 17 }, (_, i): Segment[] => {
       const part = (offset: number, size: number, writeId: WriteId) => ({
-        ...{ fileOffset: fileOffset + offset, length: size, locations: [] },
+        fileOffset: fileOffset + offset,
+        length: size,
+        locations: [],
         block: { ...block!, writeId, offset },
       });
       const at = i * 2 ** 17;

@@ -39,14 +39,14 @@ describe("the block file index", () => {
       const { blockStore } = world;
       const length = 200_000;
       const stateOf = (blockFile: BlockFile) => {
-        const { path, offset, revision, loaded, kept, bytes, readBlocks, tier } = blockFile;
-        const facts = [path, offset, revision, loaded, kept, bytes, readBlocks, tier.place];
+        const { path, offset, revision, loaded, dirty, bytes, readBlocks, tier } = blockFile;
+        const facts = [path, offset, revision, loaded, dirty, bytes, readBlocks, tier.place];
         return [...facts, blockFile.syncedRevision > 0, blockStore.report(blockFile.id)];
       };
       await world.put([1], length);
       await blockStore.sync(world.get(1));
       for (const change of [
-        () => blockStore.release(blockFileOf(1)),
+        () => blockStore.release(blockFileOf(1)).then(() => blockStore.untrack(blockFileOf(1))),
         () => world.read(1),
         () => blockStore.placement.place(world.get(1), "HDD"),
         () => blockStore.placement.rewrite(world.get(1), "repack"),
@@ -68,9 +68,10 @@ describe("the block file index", () => {
     World.with(["SSD"], async (world) => {
       await world.put(range(1, 4));
       for (const inode of range(1, 4)) await world.blockStore.release(blockFileOf(inode));
+      for (const inode of range(1, 4)) await world.blockStore.untrack(blockFileOf(inode));
       const held = world.get(1);
       world.get(2).leases += 1;
-      world.blockStore.keep(world.get(3));
+      world.blockStore.markDirty(world.get(3));
       await collectGarbage();
       await world.blockStore.dropCache(world.directory);
       await world.put([4]);

@@ -24,6 +24,7 @@ import {
   until,
   write,
 } from "../tools.ts";
+import { blockOf } from "../../../src/worker/storage/data-files.ts";
 
 const MiB = 1024 * 1024;
 
@@ -43,13 +44,34 @@ describe("block store", () => {
     await root.remove();
   });
 
+  it("keeps the blocks of a short-circuit flush that failed for the next flush", async () => {
+    const { blockStore, writers } = await openWith([4 * MiB, 1]);
+    const [id, bytes] = [blockFileOf(1), randomBytes(1000)];
+    const lent = (await writers.lend(id, () => true))!;
+    await writeFile((await lent.makeSpace({ min: 1000, max: 1000 })).path, bytes);
+    blockStore.peek(id)!.hasFailedSync = true;
+    const blocks = new Map([[0, blockOf(bytes)]]);
+    await assert.rejects(lent.publish(blocks, { sync: true }), { code: "Unavailable" });
+    await lent.close({ keep: true });
+    assert.deepEqual(await collect(blockStore.read(id, 0, { offset: 0, length: 1000 })), bytes);
+  });
+
+  it("stops an eviction of dirty data before it deletes anything", async () => {
+    const { blockStore, writers } = await openWith([4 * MiB, 1]);
+    await write(writers, blockFileOf(1), randomBytes(1000));
+    const blockFile = blockStore.peek(blockFileOf(1))!;
+    assert.throws(() => blockStore.space.evict(blockFile), /a dirty replica is deleted/);
+    await blockStore.settle();
+    assert.ok(existsSync(blockFile.path) && !blockFile.dropped);
+  });
+
   it("reads back what was written, across blocks and from any offset", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 16 * MiB]);
     const id = blockFileOf(1);
     const bytes = randomBytes(2 * blockSizeBytes + 123_457);
     await write(writers, id, bytes);
     const { length } = bytes;
-    assert.deepEqual(blockStore.report(id), { ...id, blocks: [0, 1, 2], kept: true, length });
+    assert.deepEqual(blockStore.report(id), { ...id, blocks: [0, 1, 2], dirty: true, length });
     for (const [blockIndex, offset, length] of [
       [0, 0, blockSizeBytes],
       [1, 65_535, 70_000],
@@ -67,8 +89,8 @@ describe("block store", () => {
   it("tracks dirty bytes as they are written, removed and released", async () => {
     const { blockStore, writers } = await openWith([MiB, 16 * MiB]);
     const summed = () => {
-      const kept = [...blockStore.blockFiles].filter((each) => each.kept);
-      return kept.reduce((sum, each) => sum + each.bytes, 0);
+      const dirty = [...blockStore.index].filter((each) => each.dirty);
+      return dirty.reduce((sum, each) => sum + each.bytes, 0);
     };
     for (const inode of [1, 2, 3]) await write(writers, blockFileOf(inode), Buffer.alloc(5000));
     assert.deepEqual([blockStore.dirtyBytes, summed()], [15_000, 15_000]);
@@ -203,14 +225,14 @@ describe("block store", () => {
     blockStore.space.pinned.set(third.inode, "SSD");
     const place = async () => {
       const placed: boolean[] = [];
-      for (const blockFile of [...blockStore.blockFiles]) {
+      for (const blockFile of [...blockStore.index]) {
         const medium = blockStore.placement.mediumFor(blockFile);
         if (medium === undefined) continue;
         placed.push(await blockStore.placement.place(blockFile, medium));
       }
       return placed;
     };
-    assert.deepEqual(await place(), [false], "the others have to be kept");
+    assert.deepEqual(await place(), [false], "the others have to be dirty");
     await blockStore.release(first);
     const reading = blockStore.read(third, 0, { offset: 0, length: MiB })[Symbol.asyncIterator]();
     const begun = await reading.next();
@@ -228,12 +250,13 @@ describe("block store", () => {
         .equals(await collect(blockStore.read(third, 0, { offset: 0, length: MiB }))),
     );
     blockStore.space.pinned.set(second.inode, "MEM");
-    assert.deepEqual(await place(), [], "what is kept on a disk stays there");
+    assert.deepEqual(await place(), [], "what is dirty on a disk stays there");
     await blockStore.release(second);
     assert.deepEqual(await place(), [false], "there is no such tier");
     blockStore.space.pinned.set(9 as InodeId, "HDD");
     assert.equal(
-      (await blockStore.create(blockFileOf(9), { loaded: true, kept: false, bytes: 1 })).tier.place,
+      (await blockStore.create(blockFileOf(9), { loaded: true, dirty: false, bytes: 1 })).tier
+        .place,
       1,
     );
   });
@@ -311,11 +334,11 @@ describe("block store", () => {
       await blockStore.release(blockFileOf(inode));
     }
     assert.deepEqual(
-      [...blockStore.blockFiles].map(({ id }) => id.inode),
+      [...blockStore.index].map(({ id }) => id.inode),
       [1, 2, 3],
     );
     for (const inode of [1, 3] as InodeId[]) blockStore.space.pinned.set(inode, undefined);
-    const load = { loaded: true, kept: false, bytes: MiB };
+    const load = { loaded: true, dirty: false, bytes: MiB };
     const loaded = await blockStore.create(blockFileOf(4), load);
     assert.equal(blockStore.report(blockFileOf(2)), undefined);
     blockStore.drop(loaded);
@@ -323,7 +346,7 @@ describe("block store", () => {
     await assert.rejects(blockStore.create(blockFileOf(6), { ...load, bytes: 2 * MiB }), (error) =>
       hasCode(error, "NoSpace"),
     );
-    await blockStore.create(blockFileOf(7), { loaded: false, kept: true, bytes: 2 * MiB });
+    await blockStore.create(blockFileOf(7), { loaded: false, dirty: true, bytes: 2 * MiB });
     assert.equal(blockStore.report(blockFileOf(1)), undefined);
     assert.ok(blockStore.report(blockFileOf(3)));
     blockStore.space.pinned.clear();
@@ -439,7 +462,7 @@ describe("block store", () => {
     assert.deepEqual(blockStore.report(id), {
       ...id,
       blocks: [0, 2],
-      kept: true,
+      dirty: true,
       length: undefined,
     });
     assert.deepEqual(
@@ -467,7 +490,7 @@ describe("block store", () => {
     await blockStore.checks.check(blockStore.peek(id)!);
     assert.deepEqual(blockStore.report(id)!.blocks, [0]);
     await sink.close({ keep: false });
-    assert.deepEqual(blockStore.report(id), { ...id, blocks: [0], kept: true, length: MiB });
+    assert.deepEqual(blockStore.report(id), { ...id, blocks: [0], dirty: true, length: MiB });
     await blockStore.release(id);
     assert.equal(blockStore.peek(id)!.blocks.size, 1);
   });
@@ -520,7 +543,7 @@ describe("block store", () => {
     assert.deepEqual(blockStore.report(id), {
       ...id,
       blocks: [0, 2],
-      kept: false,
+      dirty: false,
       length: undefined,
     });
     assert.equal(blockStore.usage[0]!.usedBytes, MiB + 300_000);
@@ -536,7 +559,7 @@ describe("block store", () => {
   it("drops a corrupt replica if it is cached, or once it is no longer dirty", async () => {
     const { blockStore, writers } = await openWith([16 * MiB, 1]);
     const ids = [1, 2].map((inode) => blockFileOf(inode));
-    const [cached, kept] = ids as [BlockFileId, BlockFileId];
+    const [cached, dirty] = ids as [BlockFileId, BlockFileId];
     for (const id of ids) {
       await write(writers, id, randomBytes(300_000));
       await flipByte(blockStore.peek(id)!.path, 5);
@@ -547,26 +570,26 @@ describe("block store", () => {
         hasCode(error, "Corrupt"),
       );
     }
-    assert.deepEqual([blockStore.peek(cached), blockStore.peek(kept)?.kept], [undefined, true]);
-    await blockStore.release(kept);
+    assert.deepEqual([blockStore.peek(cached), blockStore.peek(dirty)?.dirty], [undefined, true]);
+    await blockStore.release(dirty);
     await blockStore.settle();
-    assert.equal(blockStore.peek(kept), undefined);
+    assert.equal(blockStore.peek(dirty), undefined);
     assert.deepEqual(await readdir(blockStore.tiers[0]!.directories[0]!.blockFilesPath), []);
     assert.equal(blockStore.usage[0]!.usedBytes, 0);
   });
 
   it("recovers flushed data and its dirty state after a restart, and removes the rest", async () => {
     const first = await openWith([16 * MiB, 16 * MiB]);
-    const [kept, cached] = [randomBytes(150_000), randomBytes(2000)];
-    await write(first.writers, blockFileOf(1), kept);
+    const [dirty, cached] = [randomBytes(150_000), randomBytes(2000)];
+    await write(first.writers, blockFileOf(1), dirty);
     await write(first.writers, blockFileOf(2), cached);
     await first.blockStore.release(blockFileOf(2));
     const unfinished = await first.writers.open(blockFileOf(3), { resumeAt: 0 });
     await unfinished.append(randomBytes(5000));
     const partly = await first.writers.open(blockFileOf(4), { resumeAt: 0 });
-    await partly.append(kept.subarray(0, 1000));
+    await partly.append(dirty.subarray(0, 1000));
     await partly.flush({ sync: false });
-    await partly.append(kept.subarray(1000, 3000));
+    await partly.append(dirty.subarray(1000, 3000));
     const { blockFilesPath } = first.blockStore.tiers[0]!.directories[0]!;
     await writeFile(join(blockFilesPath, "9.9.meta.tmp"), "leftover");
     // Simulate a kill: release the directory lock without closing or aborting any writer.
@@ -575,14 +598,14 @@ describe("block store", () => {
 
     const second = await openWith([16 * MiB, 16 * MiB]);
     assert.equal(second.blockStore.count, 3);
-    assert.equal(second.blockStore.peek(blockFileOf(1))!.kept, true);
-    assert.equal(second.blockStore.peek(blockFileOf(2))!.kept, false);
+    assert.equal(second.blockStore.peek(blockFileOf(1))!.dirty, true);
+    assert.equal(second.blockStore.peek(blockFileOf(2))!.dirty, false);
     assert.equal(second.blockStore.peek(blockFileOf(3)), undefined);
     const read = (inode: number, length: number) =>
       collect(second.blockStore.read(blockFileOf(inode), 0, { offset: 0, length }));
-    assert.ok((await read(1, 150_000)).equals(kept));
+    assert.ok((await read(1, 150_000)).equals(dirty));
     assert.ok((await read(2, 2000)).equals(cached));
-    assert.ok((await read(4, 1000)).equals(kept.subarray(0, 1000)));
+    assert.ok((await read(4, 1000)).equals(dirty.subarray(0, 1000)));
     assert.deepEqual((await readdir(blockFilesPath)).sort(), [
       "1.100",
       "1.100.meta",
@@ -594,9 +617,9 @@ describe("block store", () => {
     assert.equal((await stat(join(blockFilesPath, "4.100"))).size, 1000);
     assert.equal(second.blockStore.usage[0]!.usedBytes, 153_000);
     const resumed = await second.writers.open(blockFileOf(4), { resumeAt: 1000 });
-    await resumed.append(kept.subarray(1000, 3000));
+    await resumed.append(dirty.subarray(1000, 3000));
     await resumed.close({ keep: true });
-    assert.ok((await read(4, 3000)).equals(kept.subarray(0, 3000)));
+    assert.ok((await read(4, 3000)).equals(dirty.subarray(0, 3000)));
     // The "killed" process is this one, so close the files it left open.
     await Promise.all([unfinished.abort(), partly.abort()]);
   });
@@ -655,7 +678,7 @@ describe("block store", () => {
     await truncate(path, MiB + 100_000);
     const { blockStore } = await openWith([16 * MiB, 16 * MiB]);
     const length = MiB + 64 * 1024;
-    assert.deepEqual(blockStore.report(id), { ...id, blocks: [0, 1], kept: true, length });
+    assert.deepEqual(blockStore.report(id), { ...id, blocks: [0, 1], dirty: true, length });
     const got = await collect(blockStore.read(id, 1, { offset: 0, length: 64 * 1024 }));
     assert.ok(got.equals(bytes.subarray(MiB, length)));
     assert.equal(blockStore.usage[0]!.usedBytes, length);

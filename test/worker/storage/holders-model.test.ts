@@ -34,7 +34,7 @@ function checkHolders(world: World, bare: Bare, { isWiped = false } = {}): void 
     if (having.some((each) => workerOf(state, each)!.draining !== true)) bare.delete(name);
     else if (isWiped) bare.add(name);
     else {
-      const is = `kept by ${of.holders.join()}, held by ${holders.join()}`;
+      const is = `assigned to ${of.holders.join()}, held by ${holders.join()}`;
       assert(having.length > 0 || bare.has(name), `no holder of ${name} has it: ${is}`);
     }
   }
@@ -83,7 +83,8 @@ function validationErrorOf(world: World, of: Unstored): string | undefined {
   }
   if (holders.length < Math.min(of.wanted!, staying))
     return `${name} has ${holders.length} holders`;
-  if (staying > 0 && holders.length < live.length) return `${name} is kept by one that is drained`;
+  if (staying > 0 && holders.length < live.length)
+    return `${name} is assigned to one that is drained`;
   const without = holders.filter((each) => !present.includes(each));
   return without.length === 0 ? undefined : `${name} is not at its holders ${without.join()}`;
 }

@@ -83,8 +83,15 @@ class Master {
     const clusterTimeMs = () => machine.clusterTimeMs;
     this.services = new LeaderServices({
       recallTimers: new RecallTimers(state, clock),
-      ...{ config, reader: state, proposer, locations, registry, leaderTerm, clock },
-      ...{ moves: this.#moves, logger: silentLogger },
+      config,
+      reader: state,
+      proposer,
+      locations,
+      registry,
+      leaderTerm,
+      clock,
+      moves: this.#moves,
+      logger: silentLogger,
       appliedIndex: () => state.appliedIndex,
       leadership: { clusterTimeMs } as unknown as Leadership,
     });
@@ -94,7 +101,12 @@ class Master {
     serveWorkers(
       server as unknown as RpcServer,
       {
-        ...{ metastore: state, registry, locations, proposer, config, clock },
+        metastore: state,
+        registry,
+        locations,
+        proposer,
+        config,
+        clock,
 
         leadership: { leaderTerm, status: { term }, whenLeading: () => Promise.resolve() },
         raft: { members: () => [], status: {}, readIndex: () => Promise.resolve(0) },
@@ -159,16 +171,14 @@ class WorkerProcess {
     this.directory = of.directory;
     this.writers = new BlockFileWriters(of.blockStore);
     const executor = new TaskExecutor({
-      ...{
-        blockStore: of.blockStore,
-        writers: this.writers,
-        client: this.#client,
-        logger: silentLogger,
-      },
+      blockStore: of.blockStore,
+      writers: this.writers,
+      client: this.#client,
+      logger: silentLogger,
     } as unknown as ConstructorParameters<typeof TaskExecutor>[0]);
     this.#tasks = new WorkerTasks({
       execute: async (task, attempt) =>
-        task.kind === "copyBlockFile" || task.kind === "dropBlockFiles"
+        ["copyBlockFile", "dropBlockFiles", "findCached"].includes(task.kind)
           ? await world.working(() => executor.execute(task, attempt))
           : obey(task),
       onResult: () => void this.#deliver(),
@@ -198,9 +208,17 @@ class WorkerProcess {
       const { more, ...report } = reporter.next();
       const sentMs = clock.monotonicMs();
       const beat: Heartbeat = {
-        ...{ worker: this.worker, incarnation, ...report, complete: !more, waitMs: beatMs },
-        ...{ usedBytes: [], dirtyBytes: this.blockStore.dirtyBytes, freeSlots: 8, jobs: false },
-        ...{ term: this.#tasks.term, ending: this.#tasks.ending },
+        worker: this.worker,
+        incarnation,
+        ...report,
+        complete: !more,
+        waitMs: beatMs,
+        usedBytes: [],
+        dirtyBytes: this.blockStore.dirtyBytes,
+        freeSlots: 8,
+        jobs: false,
+        term: this.#tasks.term,
+        ending: this.#tasks.ending,
       };
       await steps.next();
       const reply = await master.call(masterApi.heartbeat, connection, beat);
@@ -235,10 +253,14 @@ class WorkerProcess {
   }
 
   async #take(master: Master, reply: HeartbeatReply, sentMs: number): Promise<void> {
+    for (const id of reply.wanted ?? []) this.blockStore.track(id);
     if (reply.register) await this.#register(master);
     if (this.isDead || !reply.leader || !this.#tasks.take(reply, sentMs)) return;
     for (const id of reply.released ?? []) {
       await this.#world.working(() => this.blockStore.release(id));
+    }
+    for (const id of reply.untracked ?? []) {
+      await this.#world.working(() => this.blockStore.untrack(id));
     }
   }
 
@@ -436,7 +458,7 @@ export class World {
     const inode = 2 ** 40;
     for (let writeId = 1; ; writeId++) {
       const id = { inode, writeId } as BlockFileId;
-      const options = { loaded: true, kept: false, bytes: 100 };
+      const options = { loaded: true, dirty: false, bytes: 100 };
       const made = await blockStore.create(id, options).catch(() => undefined);
       if (made === undefined || writeId > quotaBytes / 100) break;
       made.writers++;
@@ -515,7 +537,10 @@ export class World {
     // This simulates a process crash, not a reboot.
     const tiers = await openTiers([{ medium: "MEM", directories: [directory], quotaBytes }], 1);
     const blockStore = await BlockStore.open({
-      ...{ tiers, blockSizeBytes, ...evictionOptions, logger: silentLogger },
+      tiers,
+      blockSizeBytes,
+      ...evictionOptions,
+      logger: silentLogger,
     });
     await blockStore.scanned;
     const process = new WorkerProcess(this, { uuid, worker, directory, blockStore });

@@ -134,7 +134,7 @@ describe("power cut", () => {
         assert.ok(got.length >= syncedBytes, `${got.length} of ${syncedBytes} synced bytes`);
         assert.ok(got.equals(all.subarray(0, got.length)), "other bytes than were written");
         if (got.length === 0) return;
-        assert.equal(blockStore.peek(id)!.kept, true);
+        assert.equal(blockStore.peek(id)!.dirty, true);
         const again = await writers.open(id, { resumeAt: got.length });
         await again.append(all.subarray(got.length));
         await again.close({ keep: true });

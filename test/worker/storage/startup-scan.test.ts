@@ -74,10 +74,10 @@ describe("the startup scan of many block files", () => {
         blockStore.usage[0]!.usedBytes + blockStore.usage[1]!.usedBytes,
         731_072 + count * 100,
       );
-      const kept = [...blockStore.blockFiles].filter((each) => each.kept).length;
-      assert.equal(kept, 3 + 0.9 * count);
-      const { kept: isKept, isUnverified } = blockStore.peek(released!)!;
-      assert.deepEqual({ isKept, isUnverified }, { isKept: false, isUnverified: true });
+      const dirtyCount = [...blockStore.index].filter((each) => each.dirty).length;
+      assert.equal(dirtyCount, 3 + 0.9 * count);
+      const { dirty, isUnverified } = blockStore.peek(released!)!;
+      assert.deepEqual({ dirty, isUnverified }, { dirty: false, isUnverified: true });
       assert.equal((await stat(file(2))).size, 200_000);
       assert.equal((await readdir(fast!.quarantinePath)).length, 2);
       assert.deepEqual(troubles.sort(), [

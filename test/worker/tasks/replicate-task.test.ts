@@ -12,6 +12,8 @@ import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
+import { stripesIn } from "../../../src/blocks/pages.ts";
+import { findCached } from "../../../src/worker/tasks/cache-tasks.ts";
 import { copyBlockFile } from "../../../src/worker/tasks/replicate-task.ts";
 import {
   blockSizeBytes,
@@ -92,13 +94,15 @@ describe("a replication task", () => {
     isStored: boolean,
     from: readonly WorkerId[] = [...others.keys()],
     bytesPerSecond?: number,
-    blocks?: { from: number; to: number },
+    stripes?: { from: number; to: number }[],
   ) => {
     const object = { mountId: 1 as MountId, path: "file", fingerprint, writeId: id.writeId };
     const task = {
       ...({ kind: "copyBlockFile", taskId: 1, ...id, size: bytes.length, from } as const),
       ufs: isStored ? object : undefined,
-      ...{ medium: undefined, bytesPerSecond, blocks },
+      medium: undefined,
+      bytesPerSecond,
+      stripes,
     };
     return copyBlockFile(task, { blockStore, writers, loader, client }, never);
   };
@@ -114,10 +118,10 @@ describe("a replication task", () => {
     others.set(first, MiB / 3);
     await copy(false);
     assert.ok(bytes.equals(await content(id)));
-    assert.equal(blockStore.peek(id)!.kept, true);
+    assert.equal(blockStore.peek(id)!.dirty, true);
     await blockStore.close();
     await start();
-    assert.equal(blockStore.peek(id)?.kept, true);
+    assert.equal(blockStore.peek(id)?.dirty, true);
     assert.ok(bytes.equals(await content(id)));
   });
 
@@ -125,7 +129,7 @@ describe("a replication task", () => {
     await write(writers, id, bytes);
     await blockStore.release(id);
     await copy(false);
-    assert.deepEqual([given, blockStore.peek(id)!.kept], [0, true]);
+    assert.deepEqual([given, blockStore.peek(id)!.dirty], [0, true]);
     await flipByte(blockStore.peek(id)!.path, MiB + 77);
     await flipByte(blockStore.peek(id)!.path, bytes.length - 1);
     await copy(false);
@@ -171,10 +175,25 @@ describe("a replication task", () => {
     assert.equal(blockStore.peek(id), undefined);
   });
 
-  it("fetches only the requested blocks, and keeps existing ones", async () => {
-    assert.deepEqual(await copy(true, [], undefined, { from: 2, to: 3 }), { striped: [2] });
+  it("fetches only the requested stripes, and keeps existing ones", async () => {
+    await copy(true, [], undefined, [{ from: 2 * MiB, to: bytes.length }]);
+    const objects = [{ ...id, from: 0, to: bytes.length }];
+    const cached = () => findCached({ kind: "findCached", taskId: 1, objects }, blockStore);
+    const answer = (data: object) => ({
+      kind: "cached",
+      taskId: 1,
+      found: [{ index: 0, ...data }],
+    });
+    assert.deepEqual(
+      await cached(),
+      answer({ ranges: [], stripes: [{ offset: 2 * MiB, bytes: 5000 }] }),
+    );
     assert.equal(loader.storeBytes, 5000);
-    assert.deepEqual(await copy(true, [], undefined, { from: 0, to: 2 }), {});
+    await copy(true, [], undefined, [...stripesIn({ from: 0, to: 2 * MiB }, MiB)]);
+    assert.deepEqual(
+      await cached(),
+      answer({ ranges: [{ from: 0, to: bytes.length }], stripes: [] }),
+    );
     assert.equal(loader.storeBytes, bytes.length);
     // The stripes of the complete object have become one file.
     assert.deepEqual([blockStore.count, blockStore.usage[0]!.usedBytes], [1, bytes.length]);
@@ -184,7 +203,7 @@ describe("a replication task", () => {
   it("joins the stripes in a tier that has no room for a second copy", async () => {
     await blockStore.close();
     await start([3.5 * MiB, 1]);
-    assert.deepEqual(await copy(true, []), {});
+    await copy(true, []);
     assert.deepEqual([blockStore.count, blockStore.usage[0]!.usedBytes], [1, bytes.length]);
     assert.ok(bytes.equals(await content(id)));
   });
@@ -199,7 +218,7 @@ describe("a replication task", () => {
   it("caches persisted data, and reads the UFS only for data that peers cannot supply", async () => {
     await copy(true);
     assert.ok(bytes.equals(await content(id)));
-    assert.deepEqual([loader.storeBytes, blockStore.peek(id)!.kept], [0, false]);
+    assert.deepEqual([loader.storeBytes, blockStore.peek(id)!.dirty], [0, false]);
     blockStore.drop(blockStore.peek(id)!);
     others = new Map([[first, MiB / 2]]);
     given = 0;

@@ -130,14 +130,25 @@ describe("a worker's task table", () => {
   });
 
   const job = (taskId: number, of: { epoch?: number; resume?: boolean } = {}): Task => ({
-    ...{ kind: "runJob", taskId, lineage: 3 as LineageId, epoch: (of.epoch ?? 9) as WriteId },
+    kind: "runJob",
+    taskId,
+    lineage: 3 as LineageId,
+    epoch: (of.epoch ?? 9) as WriteId,
     owner: { uid: 0, gid: 0, groups: [], isAdmin: true },
     job: { argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
-    ...{ inputs: [], outputs: [], resume: of.resume },
+    inputs: [],
+    outputs: [],
+    resume: of.resume,
   });
   const jobDone = (taskId: number): TaskResult => ({
-    ...{ kind: "jobDone", taskId, lineage: 3 as LineageId, epoch: 9 as WriteId },
-    ...{ exitCode: 0, durationMs: 5, stderrTail: "", outputs: [] },
+    kind: "jobDone",
+    taskId,
+    lineage: 3 as LineageId,
+    epoch: 9 as WriteId,
+    exitCode: 0,
+    durationMs: 5,
+    stderrTail: "",
+    outputs: [],
   });
 
   it("keeps jobs running across a leader change, and reports results to the new leader", async () => {

@@ -284,21 +284,12 @@ describe("the block loader", () => {
     await sparse(size);
     const reporter = new Reporter(blockStore);
     for (let i = 0; i < 20; i++) await hold(1, i * 2 ** 35, 1, "read", size);
-    assert.equal(reporter.next().changed.length, 20);
-    reporter.acknowledged();
     await hold(1, size - 1, 1, "read", size);
-    const pages = { blockIndex: size / blockSizeBytes - 1, bytes: pageBytes, isWhole: false };
-    assert.deepEqual(
-      reporter.next().changed.map((each) => [each.blocks, each.pages]),
-      [[[], pages]],
-    );
+    assert.deepEqual([blockStore.count, reporter.next().changed], [21, []]);
     reporter.acknowledged();
     assert.ok((await stat(`${stripeOf(1, size - stripeBytes)!.path}.meta`)).size < 200);
     await blockStore.stripes.drop(blockFileOf(1));
-    assert.deepEqual(
-      reporter.next().changed.map((each) => each.pages?.bytes),
-      Array(21).fill(0),
-    );
+    assert.deepEqual(reporter.next().removed, []);
     assert.deepEqual([blockStore.count, blockStore.stripes.bytesOf(blockFileOf(1))], [0, 0]);
   });
 
@@ -338,20 +329,21 @@ describe("the block loader", () => {
     }
   });
 
-  for (const [name, damage] of [
-    ["an unreadable stripe", failToRead],
-    ["a stripe that is missing from disk (A15)", rm],
-  ] as const) {
-    it(`falls back to the UFS for ${name}, and caches it again`, async () => {
-      await start();
-      await hold(1, 0, 1);
-      await damage(stripeOf(1)!.path);
-      await read(1, 5, 50);
-      await cached(1, pageBytes);
-      await read(1, 5, 50);
-      assert.equal(storeReads.length, 2);
-    });
+  async function recoversFrom(damage: (path: string) => unknown): Promise<void> {
+    await start();
+    await hold(1, 0, 1);
+    await damage(stripeOf(1)!.path);
+    await read(1, 5, 50);
+    await cached(1, pageBytes);
+    await read(1, 5, 50);
+    assert.equal(storeReads.length, 2);
   }
+
+  it("falls back to the UFS for an unreadable stripe, and caches it again", () =>
+    recoversFrom(failToRead));
+
+  it("A15: falls back to the UFS for a stripe that is missing from disk, and caches it again", () =>
+    recoversFrom(rm));
 
   it("does not take a short page for the end of a longer block", async () => {
     await start();

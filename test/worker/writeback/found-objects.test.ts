@@ -16,6 +16,7 @@ import { s3Server } from "../../support/servers/s3-server.ts";
 import { never } from "../tools.ts";
 
 describe("The delete of an object that a request found [needs: s3]", () => {
+  let spec: Parameters<typeof openUfs>[0];
   let ufs: UnderFileSystem;
   let withoutAttributes: UnderFileSystem;
 
@@ -27,7 +28,7 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     await client.createBucket({ Bucket });
     client.destroy();
     const options = { endpoint, accessKey, secretKey };
-    const spec = { uri: `s3://${Bucket}`, readOnly: false, options };
+    spec = { uri: `s3://${Bucket}`, readOnly: false, options };
     ufs = await openUfs(spec);
     withoutAttributes = await openUfs({ ...spec, options: { ...options, attributes: "false" } });
   });
@@ -60,39 +61,122 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     assert.equal(await ufs.stat("unowned"), undefined);
   });
 
-  for (const moment of ["before", "during"]) {
-    it(`is not helped by a move to another layer if the bytes are written again ${moment} it`, async () => {
-      const root = await mkdtemp(join(tmpdir(), "weir-layer-"));
-      const disk = await openUfs({ uri: `file://${root}`, readOnly: false, options: {} });
-      try {
-        const layers = [
-          { name: "disk", ufs: disk },
-          { name: "bucket", ufs },
-        ];
-        const union = new UnionFileSystem({ uri: "union:", layers, writeLayer: "disk" });
+  describe("in a union", () => {
+    let root: string;
+    let disk: UnderFileSystem;
+    let union: UnionFileSystem;
+    let executor: WritebackExecutor;
+
+    beforeEach(async () => {
+      root = await mkdtemp(join(tmpdir(), "weir-layer-"));
+      disk = await openUfs({ uri: `file://${root}`, readOnly: false, options: {} });
+      const layers = [
+        { name: "disk", ufs: disk },
+        { name: "bucket", ufs },
+      ];
+      union = new UnionFileSystem({ uri: "union:", layers, writeLayer: "disk" });
+      executor = new WritebackExecutor(union, {} as FileSources, { signal: never });
+    });
+    afterEach(async () => {
+      await disk.close();
+      await rm(root, { recursive: true });
+    });
+
+    /** Writes an object, and returns the tasks that move it to the disk and delete it. */
+    async function tasksOf(path: string, sec: number) {
+      const own = await write(path, sec);
+      const object = { ...own, fingerprint: `bucket:${own.fingerprint}` };
+      const laterTimes = { from: { sec: 2, nsec: 0 }, toSec: 2 ** 40 };
+      const base = { object, target: undefined, uploads: [], laterTimes };
+      const move = { path, from: "bucket", to: "disk", keep: false, base };
+      return {
+        move: () => executor.perform({ kind: "migrate", ...move, fingerprint: object.fingerprint }),
+        remove: () =>
+          executor.perform({ kind: "delete", of: "file", path, base, aside: undefined }),
+      };
+    }
+
+    /** Makes the worker fail after the disk's `nth` write, while `rewrite` replaces the source. */
+    function failAfterWrite(nth: number, rewrite: () => Promise<unknown>): void {
+      const copy = disk.write.bind(disk);
+      let writes = 0;
+      disk.write = async (...args) => {
+        const fingerprint = await copy(...args);
+        if (++writes !== nth) return fingerprint;
+        await rewrite();
+        throw new Error("killed");
+      };
+    }
+
+    const rewrites = {
+      same: (path: string) => write(path, 3),
+      other: (path: string) =>
+        ufs.write(path, Readable.from([Buffer.from("new")]), {
+          size: 3,
+          attributes: { mtime: { sec: 3, nsec: 5 } },
+        }),
+    };
+
+    for (const moment of ["before", "during"]) {
+      it(`is not helped by a move to another layer if the bytes are written again ${moment} it`, async () => {
         const path = `moved-${moment}`;
-        const own = await write(path, 1);
-        const object = { ...own, fingerprint: `bucket:${own.fingerprint}` };
-        const laterTimes = { from: { sec: 2, nsec: 0 }, toSec: 2 ** 40 };
-        const base = { object, target: undefined, uploads: [], laterTimes };
+        const { move, remove } = await tasksOf(path, 1);
         const copy = disk.write.bind(disk);
         if (moment === "before") await write(path, 3);
         else disk.write = (...args) => write(path, 3).then(() => copy(...args));
-        const executor = new WritebackExecutor(union, {} as FileSources, { signal: never });
-        const move = { path, from: "bucket", to: "disk", keep: false, base };
-        await assert.rejects(
-          executor.perform({ kind: "migrate", ...move, fingerprint: object.fingerprint }),
-          { code: "Stale" },
-        );
-        await executor.perform({ kind: "delete", of: "file", path, base, aside: undefined });
+        await assert.rejects(move(), { code: "Stale" });
+        await remove();
         assert.equal((await union.stat(path))?.mtime.sec, 3);
         assert.deepEqual(await readdir(root), []);
+      });
+    }
+
+    it("does not take a deleted object for a later version of the file that is moved", async () => {
+      const former = await write("old/f", 1);
+      await rewrites.other("new/f");
+      const layers = [
+        { name: "disk", ufs: disk },
+        { name: "bucket", ufs: await openUfs({ ...spec, readOnly: true }) },
+      ];
+      const frozen = new UnionFileSystem({ uri: "union:", layers, writeLayer: "disk" });
+      try {
+        await frozen.delete("new/f", { of: "file" });
+        await frozen.delete("new", { of: "emptyDirectory" });
+        await frozen.rename("old", "new", { of: "directory" });
+        const fingerprint = `bucket:${former.fingerprint}`;
+        const copy = { from: "bucket", to: "disk", keep: true, fingerprint };
+        await assert.rejects(frozen.relocate("new/f", copy), { code: "NotFound" });
+        assert.equal((await frozen.stat("new/f"))?.mtime.sec, 1);
       } finally {
-        await disk.close();
-        await rm(root, { recursive: true });
+        await layers[1]!.ufs.close();
       }
     });
-  }
+
+    for (const [bytes, rewrite] of Object.entries(rewrites)) {
+      for (const [index, step] of ["copy", "provenance"].entries()) {
+        it(`shows ${bytes} bytes written during a move that is retried after its ${step}`, async () => {
+          const path = `retried-${bytes}-${step}`;
+          const { move } = await tasksOf(path, 1);
+          failAfterWrite(index + 1, () => rewrite(path));
+          await assert.rejects(move(), /killed/);
+          await assert.rejects(move(), { code: "Stale" });
+          assert.equal((await union.stat(path))?.mtime.sec, 3);
+          // The source may have been deleted first, so a copy with other bytes is not discarded.
+          assert.deepEqual(await readdir(root), bytes === "same" ? [] : [`${path}.hidden-1`]);
+        });
+      }
+
+      it(`spares ${bytes} bytes that an unfinished move of a file from the future hides`, async () => {
+        const path = `future-${bytes}`;
+        const { move, remove } = await tasksOf(path, 2 ** 32 - 2);
+        failAfterWrite(2, () => rewrite(path));
+        await assert.rejects(move(), /killed/);
+        await remove();
+        assert.equal(await disk.stat(path), undefined);
+        assert.equal((await ufs.stat(path))?.mtime.sec, 3);
+      });
+    }
+  });
 
   type Uploaded = (found: ObjectVersion, ours: ObjectVersion) => Partial<BaseVersion>;
   const uploads: Record<string, Uploaded> = {

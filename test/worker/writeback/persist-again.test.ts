@@ -3,12 +3,7 @@ import { mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
-import {
-  type InodeId,
-  type MountId,
-  rootInodeId,
-  type WritebackOpId,
-} from "../../../src/lib/ids.ts";
+import { type InodeId, rootInodeId, type WritebackOpId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
@@ -49,7 +44,7 @@ describe("a persist that completed but was never reported", () => {
       readOnly: false,
       options: {},
     });
-    const mountId = mounted.id as number as MountId;
+    const mountId = mounted.mount!;
     await writeFile(join(directory, "f"), "a".repeat(250));
     const { fingerprint } = (await ufs.stat("f"))!;
     machine.done(pageOf(mounted.status!.inode, [entryOf("f", { size: 250, fingerprint })]));

@@ -75,7 +75,8 @@ def _discover(cwd: Path, environment: Mapping[str, str]) -> Settings:
     token_file = path_of("WEIR_SECURITY_TOKEN_FILE", "tokenFile")
     if file:
         urls = _gateway_of(file, config.get("gateway") or {})
-        if token_file is None and file.with_name("owner-token").exists():
+        # Outside the private state directory, another user could have planted their own token.
+        if token_file is None and _state_of(file) and file.with_name("owner-token").exists():
             token_file = file.with_name("owner-token")
     if token is None and token_file:
         token = token_file.read_text()
@@ -95,8 +96,14 @@ def _checked(url: str) -> str:
     raise WeirError("ConfigInvalid", f'Cannot use the endpoint "{url}": {reason}')
 
 
+def _state_of(file: Path) -> Path | None:
+    """Returns the state directory if `weir start` generated the configuration file."""
+    directory = file.parent.parent if file.parent.name == "ephemeral" else file.parent
+    return directory if directory.name == ".weir" else None
+
+
 def _gateway_of(file: Path, gateway: Mapping[str, Any]) -> str:
-    state = next((parent for parent in file.parents[:2] if parent.name == ".weir"), None)
+    state = _state_of(file)
     # Any local user could listen on a stopped cluster's port and collect the token.
     if state and not _is_running(state):
         reason = f'the cluster in "{state.parent}" is stopped. Hint: weir start'
@@ -115,28 +122,56 @@ def _find_config(cwd: Path, environment: Mapping[str, str]) -> Path:
     if "WEIR_CONFIG" in environment:
         return cwd / environment["WEIR_CONFIG"]
     home = _home_of(cwd)
-    state = home / ".weir"
-    own, saved = home / "weir.yaml", state / "weir.yaml"
-    running = [state / "ephemeral" / "weir.yaml", saved] if _is_running(state) else []
-    others = [own, saved] if own.exists() and "masters" in _load(own) else [saved, own]
-    for file in running + others:
-        if file.exists():
-            return file
+    file = home and _config_in(home)
+    if file:
+        return file
     raise WeirError(
         "ConfigInvalid",
-        f'Cannot find a cluster in "{home}". Hint: start one there (weir start), or set '
+        f'Cannot find a cluster from "{cwd}". Hint: start one there (weir start), or set '
         "WEIR_ENDPOINT and WEIR_TOKEN",
     )
 
 
-def _home_of(cwd: Path) -> Path:
-    """Returns `cwd`, or the directory of the local cluster whose mount contains it."""
-    for mount in weir_mounts():
-        state = mount.directory.parent / ".weir"
-        is_inside = mount.directory.name == "mnt" and cwd.is_relative_to(mount.directory)
-        if is_inside and state.exists() and state.stat().st_uid == os.getuid():
-            return state.parent
-    return cwd
+def _config_in(home: Path) -> Path | None:
+    state = home / ".weir"
+    own = home / "weir.yaml" if _exists_trusted(home / "weir.yaml") else None
+    if not _exists_trusted(state):
+        return own
+    saved = state / "weir.yaml"
+    running = [state / "ephemeral" / "weir.yaml", saved] if _is_running(state) else []
+    stopped = [] if own and "masters" in _load(own) else [saved]
+    return next((file for file in running + stopped if file.exists()), own)
+
+
+def _home_of(cwd: Path) -> Path | None:
+    """Returns the nearest directory with .weir or weir.yaml, without accessing a Weir mount."""
+    for mount in weir_mounts(any_owner=True):
+        if cwd.is_relative_to(mount.directory):
+            home = mount.directory.parent
+            return home if mount.directory.name == "mnt" and _exists_trusted(home) else None
+    for home in (cwd, *cwd.parents):
+        is_home = any(os.path.lexists(home / name) for name in (".weir", "weir.yaml"))
+        # The directory's owner could swap its entries.
+        if is_home and _exists_trusted(home):
+            return home
+        if os.path.ismount(home):
+            break
+    return None
+
+
+def _exists_trusted(path: Path) -> bool:
+    """Returns whether `path` exists. Raises unless this user, root or sudo's caller owns it."""
+    try:
+        owner = path.lstat().st_uid
+    except FileNotFoundError:
+        return False
+    if owner == 0 or str(owner) == (str(os.geteuid()) if os.geteuid() else os.getenv("SUDO_UID")):
+        return True
+    raise WeirError(
+        "ConfigInvalid",
+        f'Cannot use "{path}": it belongs to another user (uid {owner}). '
+        "Hint: run as its owner, or ask them for WEIR_ENDPOINT and WEIR_TOKEN",
+    )
 
 
 def _is_running(state: Path) -> bool:

@@ -20,12 +20,12 @@ class Mount(NamedTuple):
     root: str
 
 
-def weir_mounts() -> list[Mount]:
-    """Lists the mounts made by root or this user. Other users' mounts could serve any data."""
+def weir_mounts(*, any_owner: bool = False) -> list[Mount]:
+    """Lists the mounts, by default only root's and this user's. Others could serve any data."""
     mounts = []
     for line in _read("/proc/self/mountinfo").split("\n"):
         match = re.match(r"\d+ \d+ (\S+) ([^ ]+) ([^ ]+) .* - fuse\.weir .*\buser_id=(\d+)", line)
-        if match and _is_trusted(int(match[4])):
+        if match and (any_owner or _is_trusted(int(match[4]))):
             directory = re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), match[3])
             mounts.append(Mount(Path(directory), device=match[1], root=match[2]))
     return mounts
@@ -41,7 +41,7 @@ def find_mount(cluster_id: str) -> Path | None:
 
 
 def _describe(mount: Mount) -> dict[str, Any]:
-    """Asks a mount's process, on the abstract socket that `weir fuse list` also uses."""
+    """Asks a mount's process, on the abstract socket that `weir fuse ls` also uses."""
     for name in set(re.findall(rf"@(weir-mount-{mount.device}-\d+\.+)", _read("/proc/net/unix"))):
         with suppress(OSError, ValueError), socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(3)

@@ -158,7 +158,7 @@ class Version:
         return response.data
 
     def _is_same(self, file: io.FileIO) -> bool:
-        """Compares with the ETag (src/gateway/http/conditions.ts)."""
+        """Compares with the ETag (src/api/files.ts)."""
         stat = os.fstat(file.fileno())
         try:
             inode, _, seconds, nanoseconds = (int(n, 36) for n in self.etag.strip('"').split("-"))

@@ -4,6 +4,7 @@ It is spooled locally and uploaded when it is closed, so that another gateway ca
 """
 
 import dis
+import inspect
 import io
 import os
 import sys
@@ -15,6 +16,8 @@ from typing import IO, Any
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 _MAX_MEMORY_BYTES = 32 * 2**20
+# On a Python without this instruction, the import fails, so that no failed write gets published.
+_WITH_EXCEPT_START = dis.opmap["WITH_EXCEPT_START"]
 
 
 class WriteFile(AbstractBufferedFile):
@@ -113,6 +116,6 @@ def _failing_blocks() -> set[int]:
         return set()
     return {
         id(frame)
-        for frame, _ in traceback.walk_stack(sys._getframe())
-        if dis.opname[frame.f_code.co_code[frame.f_lasti]] == "WITH_EXCEPT_START"
+        for frame, _ in traceback.walk_stack(inspect.currentframe())
+        if frame.f_code.co_code[frame.f_lasti] == _WITH_EXCEPT_START
     }

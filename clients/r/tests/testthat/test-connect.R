@@ -18,6 +18,24 @@ test_that("the owner's token goes only to the running local cluster", {
   expect_error(weir_connect(), "is stopped", class = "weir_Unavailable")
 })
 
+test_that("the local cluster is found from a subdirectory", {
+  skip_on_os("windows")
+  local_state()
+  dir.create("a/b", recursive = TRUE)
+  expect_equal(withr::with_dir("a/b", weir_connect())$token(), "owner-secret")
+})
+
+test_that("another user's cluster is refused", {
+  skip_if_not(identical(Sys.info()[["effective_user"]], "root"))
+  local_state()
+  withr::local_envvar(SUDO_UID = NA)
+  dir.create("a")
+  system2("chown", c("15001", ".weir"))
+  expect_error(withr::with_dir("a", weir_connect()), "uid 15001", class = "weir_ConfigInvalid")
+  withr::local_envvar(SUDO_UID = "15001")
+  expect_equal(withr::with_dir("a", weir_connect())$token(), "owner-secret")
+})
+
 test_that("a client does not show its token", {
   client <- weir_connect("http://gateway", token = "secret")
   expect_no_match(capture.output(print(client), str(client)), "secret")
@@ -28,7 +46,7 @@ test_that("missing and invalid settings are explained", {
   unlink(".weir", recursive = TRUE)
   expect_error(weir_list(), "WEIR_ENDPOINT", class = "weir_ConfigInvalid")
   expect_error(weir_connect("gateway:19999"), "expected a URL")
-  expect_error(weir_s3(endpoint = ""), "weir user s3-key")
+  expect_error(weir_s3(endpoint = ""), "weir token create --s3")
   client <- weir_connect("http://127.0.0.1:1", retry_seconds = 0)
   for (path in list("a", "", NA_character_, NULL, c("/a", "/b"))) {
     expect_error(weir_remove(path, client = client), class = "weir_InvalidArgument")

@@ -65,7 +65,7 @@ export function registerCert(program: Command, context: CliContext): void {
 
   command("issue", "Write the credentials that one process needs, or renew them", [
     "issue master --dir ca --name master-1 --out master-1",
-    "issue nats --dir ca --host 10.0.0.1 --out nats-1",
+    "issue nats --dir ca --name nats-1 --out nats-1",
     "issue client --out /srv/weir-client",
   ])
     .addArgument(
@@ -76,10 +76,7 @@ export function registerCert(program: Command, context: CliContext): void {
     )
     .requiredOption("--out <dir>", "Directory to write to")
     .option("--name <name>", "Name that identifies the process in logs (default: the role)")
-    .option(
-      "--host <host...>",
-      "Host names and addresses of a NATS server or gateway, which its peers verify",
-    )
+    .option("--host <host...>", "Host names and addresses of a gateway, which its clients verify")
     .option("--ttl <duration>", "Lifetime (default: 365d)", parseDuration)
     .option(...dirOption)
     .action(async (role: CertificateRole | "client", options: IssueOptions) => {
@@ -89,11 +86,6 @@ export function registerCert(program: Command, context: CliContext): void {
         const next = `Users set WEIR_CONFIG=${out}/weir.yaml and WEIR_TOKEN (weir token create)`;
         report(options, writeClientFiles(config, out), next);
         return;
-      }
-      if (role === "nats" && (options.name ?? role) !== role) {
-        const reason =
-          'NATS servers accept each other only with certificates named "nats". Hint: omit --name';
-        throw new WeirError("InvalidArgument", `Cannot issue the certificate: ${reason}`);
       }
       const { name, host: hosts, ttl: lifetimeMs } = options;
       const request = { clusterName: config.clusterName, role, name, hosts, lifetimeMs };
@@ -128,7 +120,7 @@ export function registerCert(program: Command, context: CliContext): void {
     .option(...dirOption)
     .action(async (options: CertOptions & { retire?: true }) => {
       const { clusterName, security } = configWithDir(options);
-      const copy = "Next: copy ca.crt to every host and client, and send SIGHUP to nats-server";
+      const copy = "Next: copy ca.crt to every host and client";
       if (options.retire === true) {
         report(options, retireAuthorities(security.certsDir), copy);
         return;
@@ -140,7 +132,7 @@ export function registerCert(program: Command, context: CliContext): void {
 
 /** Writes the CA certificate and the cluster's addresses, readable by everyone. */
 function writeClientFiles(config: Config, out: string): string[] {
-  const { clusterName, masters, nats, security } = config;
+  const { clusterName, masters, security } = config;
   const { publicUrl, s3PublicUrl } = config.gateway;
   const ca = readCa(security);
   const path = join(out, "weir.yaml");
@@ -149,7 +141,7 @@ function writeClientFiles(config: Config, out: string): string[] {
   }
   if (mkdirSync(out, { recursive: true }) !== undefined) chmodSync(out, 0o755);
   const gateway = (publicUrl ?? s3PublicUrl) === undefined ? undefined : { publicUrl, s3PublicUrl };
-  const values = { clusterName, masters, nats, gateway, security: { certsDir: out } };
+  const values = { clusterName, masters, gateway, security: { certsDir: out } };
   replaceFile(certsLayout(out).ca, ca, 0o644);
   replaceFile(path, clientHeader + stringify(values), 0o644);
   return [certsLayout(out).ca, path];

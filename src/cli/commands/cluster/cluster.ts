@@ -3,6 +3,7 @@ import type { Command } from "commander";
 import { sleep } from "../../../lib/clock.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
+import { spanText } from "../../../lib/units.ts";
 import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
@@ -15,8 +16,9 @@ import {
   outputOf,
   commandsBelow,
   addGroup,
+  withClient,
 } from "../../context.ts";
-import { printResult, durationText, type Output, table } from "../../format/output.ts";
+import { printResult, durationText, type Output, sheet, table } from "../../format/output.ts";
 import { integerUpTo } from "../../format/units.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 
@@ -48,10 +50,12 @@ interface MemberView extends ClusterMember {
 }
 
 export function registerCluster(program: Command, context: CliContext): void {
-  const cluster = addGroup(program, "cluster", "List, add, remove and replace masters", [
-    "members",
-    "add master-4 --host 10.0.0.4 --wait",
-  ]);
+  const cluster = addGroup(
+    program,
+    "cluster",
+    "List, add, remove and replace masters, and check their clock",
+    ["members", "add master-4 --host 10.0.0.4 --wait"],
+  );
   const command = commandsBelow(cluster);
   const withAddress = (subcommand: Command) =>
     subcommand
@@ -82,25 +86,7 @@ export function registerCluster(program: Command, context: CliContext): void {
   )
     .option("--learner", "Add the master as a non-voting learner, to be promoted later")
     .option("--wait", "Wait until the master is a voter (with --learner: until it has caught up)")
-    .action((name: string, options: AddOptions) =>
-      withLeader(context, options, async (connection, output) => {
-        const address = addressOf(configOf(context, options), name, options);
-        const promote = options.learner !== true;
-        const { nodeId } = await attempt(["add", name], () =>
-          change(connection, masterApi.addMember, { name, ...address, promote }).catch(
-            withStartHint(name, address),
-          ),
-        );
-        if (options.wait === true) {
-          await withProgress(context, options, catchingUp, (progress) =>
-            waitFor(connection, name, promote, progress),
-          );
-        }
-        printResult(output, { name, nodeId, ...address, promote }, () =>
-          addedText(name, promote, options.wait === true),
-        );
-      }),
-    );
+    .action((name: string, options: AddOptions) => join(context, "add", name, options));
 
   command("remove <name>", "Remove a master from the cluster, even if it is down", [
     "remove master-3",
@@ -135,24 +121,7 @@ export function registerCluster(program: Command, context: CliContext): void {
     ),
   )
     .option("--wait", "Wait until the new master is a voter")
-    .action((name: string, options: AddOptions) =>
-      withLeader(context, options, async (connection, output) => {
-        const address = addressOf(configOf(context, options), name, options);
-        const { nodeId } = await attempt(["replace", name], () =>
-          change(connection, masterApi.replaceMember, { name, ...address }).catch(
-            withStartHint(name, address),
-          ),
-        );
-        if (options.wait === true) {
-          await withProgress(context, options, catchingUp, (progress) =>
-            waitFor(connection, name, true, progress),
-          );
-        }
-        printResult(output, { name, nodeId, ...address }, () =>
-          addedText(name, true, options.wait === true),
-        );
-      }),
-    );
+    .action((name: string, options: AddOptions) => join(context, "replace", name, options));
 
   command("transfer [name]", "Transfer leadership (default: to the most up-to-date master)", [
     "transfer",
@@ -171,6 +140,51 @@ export function registerCluster(program: Command, context: CliContext): void {
       );
     }),
   );
+
+  command("clock", "Show whether TTL deletion is suspended after a clock jump or a long downtime", [
+    "clock",
+    "clock --accept",
+  ])
+    .option("--accept", "Confirm that the leader's clock is correct, and resume TTL deletion")
+    .action((options: CommonOptions & { accept?: true }) =>
+      withClient(context, options, async (client, output) => {
+        if (options.accept === true) await client.policies.acceptClock();
+        printResult(output, await client.policies.clock(), ({ trusted, driftMs, toleranceMs }) =>
+          sheet([
+            ["trusted", trusted ? "yes" : "no: TTL deletion is suspended"],
+            ["drift", durationText(Math.abs(driftMs))],
+            ["tolerance", spanText(toleranceMs)],
+          ]),
+        );
+      }),
+    );
+}
+
+/** Makes a running master a member, either an additional one or in place of its namesake. */
+function join(
+  context: CliContext,
+  how: "add" | "replace",
+  name: string,
+  options: AddOptions,
+): Promise<void> {
+  return withLeader(context, options, async (connection, output) => {
+    const address = addressOf(configOf(context, options), name, options);
+    const promote = options.learner !== true;
+    const { nodeId } = await attempt([how, name], () =>
+      (how === "add"
+        ? change(connection, masterApi.addMember, { name, ...address, promote })
+        : change(connection, masterApi.replaceMember, { name, ...address })
+      ).catch(withStartHint(name, address)),
+    );
+    if (options.wait === true) {
+      await withProgress(context, options, catchingUp, (progress) =>
+        waitFor(connection, name, promote, progress),
+      );
+    }
+    printResult(output, { name, nodeId, ...address, promote }, () =>
+      addedText(name, promote, options.wait === true),
+    );
+  });
 }
 
 async function withLeader(

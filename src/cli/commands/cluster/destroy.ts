@@ -1,9 +1,9 @@
 /** `weir destroy`: deletes the state of this directory's stopped cluster, after confirmation. */
-import { existsSync } from "node:fs";
 import type { Command } from "commander";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { type CliContext, type CommonOptions, outputOf } from "../../context.ts";
 import { printResult } from "../../format/output.ts";
+import { existsTrusted } from "../../../lib/config/find-config.ts";
 import { type Layout, layoutOf } from "../../../lib/config/local-layout.ts";
 import { clearLeftovers, removeIfEmpty, wipeState } from "../../start/leftovers.ts";
 import { workerNames, workerTiers } from "../../start/local-config.ts";
@@ -20,7 +20,7 @@ export function registerDestroy(program: Command, context: CliContext): void {
     .addHelpText("after", "\nExamples:\n  $ weir destroy")
     .action(async (options: CommonOptions & { yes?: true }) => {
       const layout = layoutOf(context.cwd);
-      if (!existsSync(layout.state)) {
+      if (!existsTrusted(layout.state)) {
         throw new WeirError("NotFound", `Cannot destroy: "${layout.state}" does not exist`);
       }
       if (lockHolder(layout.lock) !== undefined) {

@@ -1,6 +1,6 @@
 /** `weir fsck`: checks all metadata for inconsistencies. */
 import { resolve } from "node:path";
-import { type Command, InvalidArgumentError } from "commander";
+import type { Command } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
 import { exitCodeOf, WeirError } from "../../../lib/errors.ts";
 import { checkOffline } from "../../../master/fsck/offline.ts";
@@ -15,6 +15,7 @@ import {
   withCommonOptions,
 } from "../../context.ts";
 import { printResult, countOf, countText } from "../../format/output.ts";
+import { parseNumber } from "../../format/units.ts";
 import { showMessage, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 
@@ -52,10 +53,10 @@ Examples:
     .option(
       "--rate <rows>",
       "Metadata records to check per second; 0 for no limit",
-      parseCount,
+      parseNumber,
       defaultRate,
     )
-    .option("--limit <findings>", "Maximum number of findings to show", parseCount, defaultLimit)
+    .option("--limit <findings>", "Maximum number of findings to show", parseNumber, defaultLimit)
     .action(async (source: string | undefined, options: FsckOptions) => {
       if (source !== undefined && options.from !== undefined) {
         throw new WeirError(
@@ -121,9 +122,4 @@ function countsOf(findings: readonly Finding[]): Map<string, number> {
   const counts = new Map<string, number>();
   for (const { check } of findings) counts.set(check, (counts.get(check) ?? 0) + 1);
   return counts;
-}
-
-function parseCount(text: string): number {
-  if (/^\d{1,9}$/.test(text)) return Number(text);
-  throw new InvalidArgumentError("expected a non-negative integer");
 }

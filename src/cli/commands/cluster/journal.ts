@@ -1,6 +1,6 @@
 /** `weir journal`: tools for the journal of a stopped master. */
 import { resolve } from "node:path";
-import { type Command, InvalidArgumentError } from "commander";
+import { type Command, Option } from "commander";
 import { openStoppedJournal, verifyJournal } from "../../../journal/inspect.ts";
 import {
   type JournalSummary,
@@ -12,24 +12,28 @@ import { exitCodeOf, toWeirError } from "../../../lib/errors.ts";
 import { decode } from "../../../lib/codec/schema.ts";
 import { entryPayload } from "../../../rpc/protocol/commands.ts";
 import { payloadWithoutCredentials } from "../../../rpc/protocol/credentials.ts";
-import { type CliContext, outputOf, addGroup, examplesText, writeStdout } from "../../context.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  outputOf,
+  addGroup,
+  examplesText,
+  writeStdout,
+} from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
+import { integerUpTo } from "../../format/units.ts";
 import { decodeConfiguration } from "../../../raft/membership/configuration-codec.ts";
 import { type SkippedEntry, skipEntry } from "../../../master/backup/skipped-entries.ts";
 
+const parseIndex = integerUpTo(1e15);
+
 type Entry = ReadableLog["entries"][number];
 
-interface JournalOptions {
-  readonly json?: true;
-}
-
-interface InspectOptions extends JournalOptions {
+interface InspectOptions extends CommonOptions {
   readonly entries?: true;
   readonly decode?: true;
-}
-
-interface ExportOptions {
+  readonly export?: true;
   readonly from?: number;
   readonly to?: number;
 }
@@ -38,12 +42,13 @@ export function registerJournal(program: Command, context: CliContext): void {
   const journal = addGroup(
     program,
     "journal",
-    "Inspect, verify, export or repair the journal of a stopped master",
+    "Inspect, verify or repair the journal of a stopped master",
     ["verify /srv/weir/master", "inspect /srv/weir/master --entries --decode"],
   );
   const command = (name: string, description: string, examples: readonly string[]) =>
     journal
       .command(`${name} <dir>`)
+      .option("--json", "Print JSON instead of text")
       .description(`${description}; <dir> is the master's data or journal directory`)
       .addHelpText("after", examplesText(journal, examples));
   const filesOf = (directory: string) => openStoppedJournal(resolve(context.cwd, directory));
@@ -51,13 +56,25 @@ export function registerJournal(program: Command, context: CliContext): void {
   command("inspect", "Show the segments, node identity, term, vote and any corruption", [
     "inspect /srv/weir/master",
     "inspect /srv/weir/master --entries --decode | tail",
+    "inspect /srv/weir/master --export --from 1000 --to 1999 > entries.jsonl",
   ])
     .option("--entries", "Also list the log entries")
-    .option("--decode", "With --entries, show the commands in each entry")
-    .option("--json", "Print JSON instead of text")
+    .addOption(new Option("--decode", "List the entries with their commands").conflicts("export"))
+    .option(
+      "--export",
+      "Print only the entries, as JSON lines: index, term, kind, payload (base64)",
+    )
+    .option("--from <index>", "First entry to list or export", parseIndex)
+    .option("--to <index>", "Last entry to list or export", parseIndex)
     .action(async (directory: string, options: InspectOptions) => {
       const { summary, entries } = await readLog(await filesOf(directory));
-      const shown = options.entries === true ? entries : [];
+      const { from = 1, to = Infinity } = options;
+      const selected = entries.filter(({ index }) => index >= from && index <= to);
+      context.setExitCode(summary.refusal === undefined ? 0 : exitCodeOf.Corrupt);
+      if (options.export === true) return exportEntries(context, selected, summary);
+      const isListed =
+        (options.entries ?? options.decode ?? options.from ?? options.to) !== undefined;
+      const shown = isListed ? selected : [];
       const rows = shown.map((entry) => ({
         index: entry.index,
         term: entry.term,
@@ -78,53 +95,31 @@ export function registerJournal(program: Command, context: CliContext): void {
           ["INDEX", "TERM", "KIND", "BYTES", options.decode ? "CONTENT" : ""],
           listed,
         );
-        return options.entries === true ? `${summaryText(summary)}\n${list}` : summaryText(summary);
+        return isListed ? `${summaryText(summary)}\n${list}` : summaryText(summary);
       });
-      context.setExitCode(summary.refusal === undefined ? 0 : exitCodeOf.Corrupt);
     });
 
   command("verify", "Check for a torn tail or corruption; exit with 65 if corrupt", [
     "verify /srv/weir/master",
-  ])
-    .option("--json", "Print JSON instead of text")
-    .action(async (directory: string, options: JournalOptions) => {
-      const files = await filesOf(directory);
-      const { state, segmentCount, frameCount, tornTails } = await verifyJournal(files);
-      const { baseIndex, entries } = state;
-      const lastIndex = baseIndex + entries.length;
-      const value = { segments: segmentCount, frames: frameCount, baseIndex, lastIndex, tornTails };
-      printResult(outputOf(context, options), value, () => {
-        const torn = tornTails.map(
-          ({ path, from, to }) =>
-            `torn tail: "${path}", bytes ${from} to ${to}: an unacknowledged write, truncated at the next start\n`,
-        );
-        const found = [
-          countOf(segmentCount, "segment"),
-          countOf(frameCount, "frame"),
-          `entries ${countText(baseIndex + 1)} to ${countText(lastIndex)}`,
-        ];
-        return `intact: ${found.join(", ")}\n${torn.join("")}`;
-      });
+  ]).action(async (directory: string, options: CommonOptions) => {
+    const files = await filesOf(directory);
+    const { state, segmentCount, frameCount, tornTails } = await verifyJournal(files);
+    const { baseIndex, entries } = state;
+    const lastIndex = baseIndex + entries.length;
+    const value = { segments: segmentCount, frames: frameCount, baseIndex, lastIndex, tornTails };
+    printResult(outputOf(context, options), value, () => {
+      const torn = tornTails.map(
+        ({ path, from, to }) =>
+          `torn tail: "${path}", bytes ${from} to ${to}: an unacknowledged write, truncated at the next start\n`,
+      );
+      const found = [
+        countOf(segmentCount, "segment"),
+        countOf(frameCount, "frame"),
+        `entries ${countText(baseIndex + 1)} to ${countText(lastIndex)}`,
+      ];
+      return `intact: ${found.join(", ")}\n${torn.join("")}`;
     });
-
-  command("export", "Print the log as JSON lines: index, term, kind, payload (base64)", [
-    "export /srv/weir/master > entries.jsonl",
-    "export /srv/weir/master --from 1000 --to 1999",
-  ])
-    .option("--from <index>", "First log index to export", parseIndex)
-    .option("--to <index>", "Last log index to export", parseIndex)
-    .action(async (directory: string, { from = 1, to = Infinity }: ExportOptions) => {
-      const { summary, entries } = await readLog(await filesOf(directory));
-      for (const { index, term, kind, payload } of entries) {
-        if (index < from || index > to) continue;
-        const shown = kind === "command" ? shownPayload(payload) : payload;
-        const line = { index, term, kind, payload: Buffer.from(shown).toString("base64") };
-        await writeStdout(context, `${JSON.stringify(line)}\n`);
-      }
-      if (summary.refusal === undefined) return;
-      context.stderr.write(`${summary.refusal}. The readable entries were exported\n`);
-      context.setExitCode(exitCodeOf.Corrupt);
-    });
+  });
 
   journal
     .command("skip <dir>")
@@ -151,6 +146,20 @@ export function registerJournal(program: Command, context: CliContext): void {
         );
       },
     );
+}
+
+async function exportEntries(
+  context: CliContext,
+  entries: readonly Entry[],
+  { refusal }: JournalSummary,
+): Promise<void> {
+  for (const { index, term, kind, payload } of entries) {
+    const shown = kind === "command" ? shownPayload(payload) : payload;
+    const line = { index, term, kind, payload: Buffer.from(shown).toString("base64") };
+    await writeStdout(context, `${JSON.stringify(line)}\n`);
+  }
+  if (refusal !== undefined)
+    context.stderr.write(`${refusal}. The readable entries were exported\n`);
 }
 
 /** Removes UFS credentials from a payload. An undecodable payload is returned unchanged. */
@@ -222,10 +231,4 @@ function spanText(span: Span): string {
   if (span === undefined) return "none";
   const { first, last } = span;
   return first === last ? countText(first) : `${countText(first)} to ${countText(last)}`;
-}
-
-function parseIndex(text: string): number {
-  const index = Number(text);
-  if (/^\d{1,15}$/.test(text) && index > 0) return index;
-  throw new InvalidArgumentError("expected a positive integer");
 }

@@ -1,5 +1,6 @@
-/** `weir processes`, `weir logs` and `weir log-level`. */
-import { Argument, type Command, InvalidArgumentError } from "commander";
+/** `weir processes` and `weir logs`. */
+import { type Command, Option } from "commander";
+import { processOf } from "../../../api/cluster.ts";
 import { connectMasters } from "../../../client/monitoring/cluster-view.ts";
 import type { LogRecord } from "../../../client/monitoring/log-records.ts";
 import { Processes } from "../../../client/monitoring/processes.ts";
@@ -14,11 +15,16 @@ import {
   outputOf,
 } from "../../context.ts";
 import { type Output, paint, printResult, table } from "../../format/output.ts";
+import { parseNumber } from "../../format/units.ts";
 
 const followEveryMs = 500;
 const pageLines = 2000;
-const processHelp =
-  "Process id from weir processes, or a kind such as gateway if only one is running";
+
+interface LogsOptions extends CommonOptions {
+  readonly follow?: true;
+  readonly lines: number;
+  readonly level?: true | LogLevel;
+}
 
 export function registerLogs(program: Command, context: CliContext): void {
   const add = commandsBelow(program);
@@ -30,37 +36,43 @@ export function registerLogs(program: Command, context: CliContext): void {
         const rows = listed.map(({ id, isUp, host, address, metricsUrl = "" }) =>
           [id, isUp ? "up" : "not responding", host, address, metricsUrl].map(printable),
         );
-        printResult(output, listed, () =>
+        printResult(output, listed.map(processOf), () =>
           table(["ID", "STATE", "HOST", "ADDRESS", "METRICS"], rows),
         );
       }),
   );
 
-  add("logs", "Print the recent log of a running process", ["logs master-1", "logs gateway -f"])
-    .argument("<process>", processHelp)
+  add("logs", "Print the recent log of a running process, or change its log level", [
+    "logs master-1",
+    "logs gateway -f",
+    "logs worker-1 --level debug",
+  ])
+    .argument(
+      "<process>",
+      "Process id from weir processes, or a kind such as gateway if only one is running",
+    )
     .option("-f, --follow", "Keep printing new lines, also after the process restarts")
-    .option("-n, --lines <count>", "Number of recent lines", parseLines, 200)
-    .action((name: string, options: CommonOptions & { follow?: true; lines: number }) =>
+    .option("-n, --lines <count>", "Number of recent lines", parseNumber, 200)
+    .addOption(
+      new Option(
+        "--level [level]",
+        "Show the process's log level instead, or change it until the process restarts",
+      )
+        .choices(logLevels)
+        .conflicts(["follow", "lines"]),
+    )
+    .action((name: string, options: LogsOptions) =>
       withProcesses(context, options, async (processes, output) => {
         const process = await processes.find(name);
+        if (options.level !== undefined) {
+          if (options.level !== true) await processes.setLogLevel(process, options.level);
+          const { level } = await processes.logs(process, { limit: 0 });
+          printResult(output, { level }, () => `${process.id}: ${level}`);
+          return;
+        }
         const { records, cursor } = await processes.logs(process, { limit: options.lines });
         printRecords(output, records);
         if (options.follow) await follow(context, processes, output, { id: process.id, cursor });
-      }),
-    );
-
-  add("log-level", "Show a process's log level, or change it until the process restarts", [
-    "log-level worker-1",
-    "log-level worker-1 debug",
-  ])
-    .argument("<process>", processHelp)
-    .addArgument(new Argument("[level]", "The new level").choices(logLevels))
-    .action((name: string, wanted: LogLevel | undefined, options: CommonOptions) =>
-      withProcesses(context, options, async (processes, output) => {
-        const process = await processes.find(name);
-        if (wanted !== undefined) await processes.setLogLevel(process, wanted);
-        const level = wanted ?? (await processes.logs(process, { limit: 0 })).level;
-        printResult(output, { process: process.id, level }, () => `${process.id}: ${level}\n`);
       }),
     );
 }
@@ -125,9 +137,4 @@ function printable(text: string): string {
     /\p{Cc}/gu,
     (each) => `\\x${each.charCodeAt(0).toString(16).padStart(2, "0")}`,
   );
-}
-
-function parseLines(text: string): number {
-  if (/^\d{1,9}$/.test(text)) return Number(text);
-  throw new InvalidArgumentError("Expected a whole number, such as 50.");
 }

@@ -1,6 +1,8 @@
-/** `weir cert nats-config`: prints the configuration file for nats-server. */
+/** `weir cert nats-config`: prints the configuration of a NATS server that no worker starts. */
 import { resolve } from "node:path";
-import { type Command, InvalidArgumentError } from "commander";
+import { type Command, InvalidArgumentError, Option } from "commander";
+import { natsNamePattern } from "../../../lib/config/nats-config.ts";
+import { certsLayout, loadSecret } from "../../../security/tls/credentials.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -14,42 +16,60 @@ interface Options extends CommonOptions {
   readonly dir?: string;
   readonly serverDir?: string;
   readonly listen: string;
-  readonly routes?: string[];
-  readonly routeListen: string;
+  readonly name: string;
+  readonly role: "nats" | "worker";
 }
 
 export function registerNatsConfig(group: Command, context: CliContext): void {
-  commandsBelow(group)("nats-config", "Print a configuration for nats-server; it has no secrets", [
-    "nats-config --dir ca --server-dir /etc/weir/certs",
-    "nats-config --dir ca --routes 10.0.0.1:6222,10.0.0.2:6222,10.0.0.3:6222",
-  ])
+  commandsBelow(group)(
+    "nats-config",
+    "Print the configuration of a sidecar or shared nats-server; it has no secrets",
+    [
+      "nats-config --dir ca --name nats-1 --server-dir /etc/weir/certs",
+      "nats-config --name worker-1 --role worker",
+    ],
+  )
+    .requiredOption(
+      "--name <name>",
+      "Name of the server, as in worker.nats.externalName",
+      serverName,
+    )
+    .addOption(
+      new Option(
+        "--role <role>",
+        "Certificate to serve with. A nats certificate must have the server's name",
+      )
+        .choices(["nats", "worker"])
+        .default("nats"),
+    )
     .option("--dir <dir>", "Directory of the cluster secret (default: security.certsDir)")
     .option(
       "--server-dir <dir>",
-      "Directory of nats.pem on the server (default: security.certsDir)",
+      "Directory of the certificate on the server (default: security.certsDir)",
     )
     .option("--listen <host:port>", "Address for clients and workers", address, "0.0.0.0:4222")
-    .option(
-      "--routes <host:port,...>",
-      "The --route-listen address of every NATS server. Each needs a certificate from: weir cert issue nats --host HOST (without --name)",
-      (text) => text.split(",").map(address),
-    )
-    .option("--route-listen <host:port>", "Address for the other servers", address, "0.0.0.0:6222")
     .action(async (options: Options) => {
       const { clusterName, security } = configOf(context, options);
-      const { listen, routes, routeListen } = options;
+      const { listen, name } = options;
       const pathOf = (directory = security.certsDir) => resolve(context.cwd, directory);
       const { natsServerConfig } = await import("../../../security/nats-logins/config.ts");
-      const text = await natsServerConfig(
-        { clusterName, security: { ...security, certsDir: pathOf(options.dir) } },
-        {
-          listen,
-          certsDir: pathOf(options.serverDir),
-          cluster: routes && { listen: routeListen, routes },
-        },
-      );
+      const own = { clusterName, security: { ...security, certsDir: pathOf(options.dir) } };
+      const pem = certsLayout(pathOf(options.serverDir)).certificate(options.role);
+      const text = await natsServerConfig({
+        clusterName,
+        name,
+        listen,
+        security: security.insecure
+          ? undefined
+          : { secret: loadSecret(own)!, certFile: pem, keyFile: pem },
+      });
       printResult(outputOf(context, options), { text }, () => text);
     });
+}
+
+function serverName(text: string): string {
+  if (natsNamePattern.test(text)) return text;
+  throw new InvalidArgumentError('Expected up to 64 letters, digits, ".", "_" or "-".');
 }
 
 function address(text: string): string {

@@ -10,6 +10,7 @@ import { silentLogger } from "../../../lib/logger.ts";
 import { type CliContext, type CommonOptions, insecureOption, outputOf } from "../../context.ts";
 import { type Output, paint } from "../../format/output.ts";
 import { EventLog } from "../../start/event-log.ts";
+import { findHome } from "../../../lib/config/find-config.ts";
 import { LocalCluster } from "../../start/local-cluster.ts";
 import { type TourOutcome, runTour } from "../../tour/tour.ts";
 import { withShutdownProgress } from "../../progress/shutdown.ts";
@@ -26,13 +27,11 @@ interface StartOptions extends CommonOptions {
   readonly once?: true;
   readonly ephemeral?: true;
   readonly insecure?: true;
-  readonly s3?: true;
   readonly fuse: boolean;
   readonly gateway: boolean;
   readonly detach?: true;
   /** Set in the background process that --detach starts. */
   readonly detachedChild?: true;
-  readonly data?: string;
   readonly ports: "default" | "auto";
 }
 
@@ -42,7 +41,7 @@ export function registerStart(program: Command, context: CliContext): void {
   program
     .command("start")
     .description(
-      "Start a local cluster (NATS, three masters, two workers, a gateway) with a mount at ./mnt and state in ./.weir",
+      "Start a local cluster (three masters, two workers, a gateway) with a mount at ./mnt and state in ./.weir",
     )
     .addOption(
       new Option(
@@ -51,13 +50,11 @@ export function registerStart(program: Command, context: CliContext): void {
       ).conflicts("once"),
     )
     .addOption(new Option("--detached-child").hideHelp())
-    .option("--tour", "Run a demonstration on real data after starting")
+    .option("--tour", "Demonstrate caching, failover and recomputation after starting")
     .option("--once", "Exit after the tour or start-up, non-zero on failure; implies --ephemeral")
     .option("--ephemeral", "Use a temporary state and delete it on exit; saved state is untouched")
-    .option("--s3", "Also start an S3 server and mount a bucket during the tour")
     .option("--no-fuse", "Do not mount; the tour uses the CLI and the SDK instead")
     .option("--no-gateway", "Do not serve the REST API, the S3 API and the dashboard")
-    .option("--data <dir>", "Directory of sample files for --tour to read")
     .option(
       "--ports <default|auto>",
       "Use the default ports, or choose free ones to run several clusters",
@@ -74,22 +71,33 @@ Examples:
   $ weir start --detach            Run in the background until weir stop
   $ weir start --tour --once       Run the tour on a temporary cluster, then exit
   $ weir start --ephemeral         Run an empty cluster that is deleted on exit
-  $ weir start --tour --data /srv/photos --no-fuse
 
 Settings are read from ./weir.yaml. For example, the tiers of each worker:
-  worker: { tiers: [{ medium: MEM, quotaBytes: 4e9 }, { medium: SSD, quotaBytes: 1e11 }] }`,
+  worker: { tiers: [{ medium: MEM, quotaBytes: 4GB }, { medium: SSD, quotaBytes: 100GB }] }`,
     )
-    .action((options: StartOptions) => (options.detach ? detach : start)(options, context));
+    .action((options: StartOptions) => {
+      if (!options.detachedChild) noteOuterCluster(context);
+      return (options.detach ? detach : start)(options, context);
+    });
+}
+
+/** Like `git init`, `weir start` acts on the working directory, which may not be what was meant. */
+function noteOuterCluster({ cwd, stderr }: CliContext): void {
+  try {
+    const home = findHome(cwd) ?? cwd;
+    if (home !== cwd) stderr.write(`Starting a new cluster here, not the one in "${home}"\n`);
+  } catch {
+    // Another user's cluster cannot have been meant.
+  }
 }
 
 async function detach(options: StartOptions, context: CliContext): Promise<void> {
-  const switches = ["tour", "ephemeral", "insecure", "s3", "json"] as const;
+  const switches = ["tour", "ephemeral", "insecure", "json"] as const;
   const started = await startDetached(context, [
     ...switches.filter((name) => options[name]).map((name) => `--${name}`),
     ...(["fuse", "gateway"] as const)
       .filter((name) => !options[name])
       .map((name) => `--no-${name}`),
-    ...(options.data === undefined ? [] : [`--data=${options.data}`]),
     `--ports=${options.ports}`,
   ]);
   context.setExitCode(started.status);
@@ -198,7 +206,7 @@ function printLink(context: CliContext, output: Output, { url, s3Url, token }: S
   const isSafe = token === undefined || !isWorldReadableFile(context.stdout);
   const link = isSafe ? signInLink(url, token) : `${url} (for a sign-in link, run: weir dashboard)`;
   printEvent(output, `Dashboard: ${link}`);
-  printEvent(output, `S3 API: ${s3Url} (for an access key, run: weir user s3-key)`);
+  printEvent(output, `S3 API: ${s3Url} (for an access key, run: weir token create --s3)`);
 }
 
 /**
@@ -225,15 +233,7 @@ async function connectAndRunTour(
     name: "weir-tour",
   });
   try {
-    return await runTour({
-      cluster,
-      client,
-      output,
-      signal,
-      data: options.data,
-      s3: options.s3 === true,
-      once: options.once === true,
-    });
+    return await runTour({ cluster, client, output, signal, once: options.once === true });
   } finally {
     await client.close().catch(() => undefined);
   }

@@ -1,14 +1,16 @@
 /** `weir status`: the cluster's problems, then its masters, its workers and the mount. */
 import type { Command } from "commander";
+import { clusterOf } from "../../../api/cluster.ts";
+import { pick } from "../../../api/fields.ts";
+import { reportCluster } from "../../../client/monitoring/cluster-report.ts";
 import { checkHealth } from "../../../client/monitoring/problems.ts";
 import { shortened } from "../../../lib/truncate-text.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { mountAt } from "../../../lib/os/mount-table.ts";
 import {
   type ClusterView,
-  connectLeader,
+  connectMasters,
   slowMasterMs,
-  viewCluster,
 } from "../../../client/monitoring/cluster-view.ts";
 import type { MisplacedPins } from "../../../rpc/protocol/namespace.ts";
 import {
@@ -21,7 +23,6 @@ import {
 import { disksText } from "../../format/disks-text.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
-import { showPath } from "../../paths.ts";
 import { stateOf } from "../../../client/admin/workers.ts";
 import { type Addresses, addressesOf } from "../../endpoints.ts";
 
@@ -41,26 +42,29 @@ export function registerStatus(program: Command, context: CliContext): void {
     .addHelpText("after", "\nExamples:\n  $ weir status\n  $ weir status --json | jq .problems")
     .action(async (options: CommonOptions) => {
       const config = configOf(context, options);
-      const [view, masters] = await Promise.all([viewCluster(config), connectLeader(config)]);
-      // Without a leader, use a short timeout so that the command reports the current state instead
-      // of waiting for an election.
-      const deadlineMs = view.leader === undefined ? 500 : slowMasterMs;
-      const [{ problems, warnings }, addresses] = await Promise.all([
-        checkHealth(masters, config, deadlineMs),
-        addressesOf(masters, config),
-      ]).finally(() => masters.close());
-      const path = config.fuse.mountPoint;
-      const mounts = view.mounts.map((each) => ({ ...each, path: showPath(each.path) }));
-      const status: Status = {
-        problems,
-        warnings,
-        ...view,
-        ...addresses,
-        mounts,
-        mount: { path, mounted: mountAt(path) !== undefined },
-      };
-      printResult(outputOf(context, options), status, statusText);
-      context.setExitCode(problems.length > 0 || status.leader === undefined ? 1 : 0);
+      const masters = connectMasters(config);
+      try {
+        const report = await reportCluster(masters, config);
+        // Without a leader, use a short timeout so that the command reports the current state
+        // instead of waiting for an election.
+        const [health, addresses] = await Promise.all([
+          checkHealth(masters, config, report.leader === undefined ? 500 : slowMasterMs),
+          addressesOf(masters, config),
+        ]);
+        const path = config.fuse.mountPoint;
+        const more = {
+          ...health,
+          ...addresses,
+          mount: { path, mounted: mountAt(path) !== undefined },
+        };
+        const hashes = report.masters.map((each) => pick(each, "name", "hashIndex", "stateHash"));
+        printResult(outputOf(context, options), { ...clusterOf(report), ...more, hashes }, () =>
+          statusText({ ...report, ...more }),
+        );
+        context.setExitCode(health.problems.length > 0 || report.leader === undefined ? 1 : 0);
+      } finally {
+        masters.close();
+      }
     });
 }
 
@@ -86,7 +90,7 @@ function misplacedText(worker: number, { medium, bytes, hasTier }: MisplacedPins
 function replicasText(count: number): string | undefined {
   return count === 0
     ? undefined
-    : `${countOf(count, "file is", "files are")} under-replicated: see weir path replicas`;
+    : `${countOf(count, "file is", "files are")} under-replicated: see weir policy ls --under-replicated`;
 }
 
 export function statusText(status: Status): string {
@@ -110,10 +114,12 @@ export function statusText(status: Status): string {
       master.appliedIndex ?? "-",
     ]),
   );
+  const hasZones = status.workers.some(({ zone }) => zone !== undefined);
   const workerTable = table(
-    ["WORKER", "ADDRESS", "STATE", "TIERS"],
+    ["WORKER", ...(hasZones ? ["ZONE"] : []), "ADDRESS", "STATE", "TIERS"],
     status.workers.map((worker) => [
       String(worker.id),
+      ...(hasZones ? [worker.zone ?? "-"] : []),
       worker.address,
       stateOf(worker),
       worker.tiers

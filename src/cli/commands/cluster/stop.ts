@@ -1,13 +1,15 @@
 /**
- * `weir stop`: asks the supervisor (the `weir start` process of this directory) to shut the cluster
- * down, and shows its progress.
+ * `weir stop`: asks the supervisor (the `weir start` process of the nearest cluster directory) to
+ * shut the cluster down, and shows its progress.
  */
+import { resolve } from "node:path";
 import type { Command } from "commander";
 import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { isAlive, signalProcess } from "../../../lib/os/process-identity.ts";
 import { type CliContext, type CommonOptions, outputOf, withCommonOptions } from "../../context.ts";
 import { printResult } from "../../format/output.ts";
+import { existsTrusted, findHome } from "../../../lib/config/find-config.ts";
 import { type Layout, layoutOf } from "../../../lib/config/local-layout.ts";
 import { lockHolder } from "../../../lib/os/pid-lock.ts";
 import { readPidFiles } from "../../../lib/os/pid-file.ts";
@@ -22,7 +24,7 @@ const longestTimeoutMs = 86_400_000;
 
 export function registerStop(program: Command, context: CliContext): void {
   withCommonOptions(program.command("stop"))
-    .description("Persist dirty data, then stop the cluster started in this directory")
+    .description("Persist dirty data, then stop the cluster started in this directory or a parent")
     .option(
       "--timeout <duration>",
       "How long to wait for write-back before saving unpersisted data to local disk (default: 60s)",
@@ -34,7 +36,14 @@ export function registerStop(program: Command, context: CliContext): void {
         "The exit status is 0 if all data is in the UFS or on a worker's disk.",
     )
     .action(async (options: CommonOptions & { timeout?: number }) => {
-      const layout = layoutOf(context.cwd);
+      const home =
+        options.config === undefined
+          ? findHome(context.cwd)
+          : resolve(context.cwd, options.config).replace(/(\.weir\/(ephemeral\/)?)?[^/]*$/, "");
+      const layout = layoutOf(home ?? context.cwd);
+      if (home === undefined || !existsTrusted(layout.state)) {
+        throw new WeirError("NotFound", "Cannot stop: no cluster runs here");
+      }
       const supervisor = lockHolder(layout.lock);
       if (supervisor === undefined) throw notRunning(layout);
       const channel = new StopChannel(layout);

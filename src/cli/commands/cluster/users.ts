@@ -3,7 +3,7 @@
  * caller's identity.
  */
 import { type Command, Option } from "commander";
-import { defaultTokenTtlMs } from "../../../client/admin/users.ts";
+import { defaultS3KeyTtlMs, defaultTokenTtlMs } from "../../../client/admin/users.ts";
 import { volumeSecretData } from "../../../lib/config/volume-secret.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
@@ -17,9 +17,16 @@ import {
   withClient,
 } from "../../context.ts";
 import { printResult, table } from "../../format/output.ts";
-import { parseDuration, spanText } from "../../format/units.ts";
+import { parseDuration } from "../../format/units.ts";
+import { spanText } from "../../../lib/units.ts";
 import { localUsers, parseCaller } from "../../users.ts";
-import { registerS3Key } from "./s3-key.ts";
+import { createS3Key } from "./s3-key.ts";
+
+interface CreateOptions extends CommonOptions {
+  readonly ttl?: number;
+  readonly volumeSecret?: string;
+  readonly s3?: true;
+}
 
 export function registerUsers(program: Command, context: CliContext): void {
   registerUser(program, context);
@@ -27,21 +34,20 @@ export function registerUsers(program: Command, context: CliContext): void {
   commandsBelow(program)("whoami", "Show the name and role of your credential", ["whoami"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
-        printResult(
-          output,
-          await client.users.whoami(),
-          ({ kind, name, role, user, expiresAtMs }) => {
-            if (expiresAtMs === undefined) return `${name}: the cluster runs without security`;
-            const ids = user === undefined ? "" : `, ids ${idsText(user)}`;
-            return `${name}: role ${role}${ids}, ${kind} valid until ${timeText(expiresAtMs)}`;
-          },
-        );
+        const { kind, user, ...identity } = await client.users.whoami();
+        const { clusterName } = configOf(context, options);
+        const cluster = { insecure: kind === "insecure", clusterName, hasQuorum: true };
+        printResult(output, { ...identity, ...user, ...cluster }, ({ name, role, expiresAtMs }) => {
+          if (expiresAtMs === undefined) return `${name}: the cluster runs without security`;
+          const ids = user === undefined ? "" : `, ids ${idsText(user)}`;
+          return `${name}: role ${role}${ids}, ${kind} valid until ${timeText(expiresAtMs)}`;
+        });
       }),
   );
 }
 
 function registerUser(program: Command, context: CliContext): void {
-  const group = addGroup(program, "user", "Manage users and their S3 keys", ["add ann", "ls"]);
+  const group = addGroup(program, "user", "Manage users", ["add ann", "ls"]);
   const command = commandsBelow(group);
 
   command("add <name>", "Add a user, who can then be given tokens", [
@@ -82,24 +88,47 @@ function registerUser(program: Command, context: CliContext): void {
       printResult(output, { name }, () => `Removed user ${name}`);
     }),
   );
-
-  registerS3Key(group, context);
 }
 
 function registerToken(program: Command, context: CliContext): void {
   const command = commandsBelow(
-    addGroup(program, "token", "Create, list and revoke users' tokens", ["create ann", "ls"]),
+    addGroup(program, "token", "Create, list and revoke users' tokens and S3 keys", [
+      "create ann",
+      "ls",
+    ]),
   );
 
-  command("create <user>", "Print a new token, for WEIR_TOKEN or security.tokenFile", [
-    "create ann",
-    "create ann --ttl 12h",
-    "create ann --volume-secret ann-weir",
-  ])
-    .option("--ttl <duration>", `Lifetime (default: ${spanText(defaultTokenTtlMs)})`, parseDuration)
+  command(
+    "create [user]",
+    "Print a new token, for WEIR_TOKEN or security.tokenFile, or an S3 key",
+    [
+      "create ann",
+      "create ann --ttl 12h",
+      "create ann --volume-secret ann-weir",
+      "create ann --s3",
+    ],
+  )
+    .option(
+      "--ttl <duration>",
+      `Lifetime (default: ${spanText(defaultTokenTtlMs)}; with --s3, ${spanText(defaultS3KeyTtlMs)})`,
+      parseDuration,
+    )
     .option("--volume-secret <name>", "Print a Kubernetes Secret for the CSI driver instead")
-    .action((name: string, options: CommonOptions & { ttl?: number; volumeSecret?: string }) =>
+    .addOption(
+      new Option("--s3", "Print an S3 access key as shell variables instead").conflicts(
+        "volumeSecret",
+      ),
+    )
+    .addHelpText(
+      "after",
+      `
+Without a user, an S3 key belongs to the admin "weir-owner". To use it in this shell, run
+eval "$(weir token create --s3)".`,
+    )
+    .action((name: string | undefined, options: CreateOptions, create: Command) =>
       withClient(context, options, async (client, output) => {
+        if (options.s3 === true) return createS3Key({ client, context, output }, name, options);
+        if (name === undefined) return create.error("missing required argument 'user'");
         const ca = client.masters.credentials?.tls().options.ca;
         if (options.volumeSecret !== undefined && ca === undefined) {
           const reason = "the CSI driver does not mount clusters that run with --insecure";

@@ -1,13 +1,9 @@
 /** `weir workers`: lists workers and removes them from the cluster without losing data. */
 import type { Command } from "commander";
+import { workerOf } from "../../../api/cluster.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import type { Unpersisted } from "../../../client/admin/replicas.ts";
-import {
-  findNamedWorker,
-  forgetWorker,
-  soleReplicaText,
-  stateOf,
-} from "../../../client/admin/workers.ts";
+import { findNamedWorker, forgetWorker, soleReplicaText } from "../../../client/admin/workers.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
@@ -22,7 +18,7 @@ import {
 import { disksText } from "../../format/disks-text.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, table } from "../../format/output.ts";
-import { limitOption } from "../policy/data-jobs.ts";
+import { limitOption } from "../policy/load-free-persist.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 
 /**
@@ -31,14 +27,7 @@ import { type Progress, withProgress } from "../../progress/progress.ts";
  */
 const pollMs = 500;
 
-/** A row of `workers ls`. Live workers do not list their unpersisted data. */
-type WorkerRow = Omit<WorkerInfo, "state"> & {
-  readonly state: ReturnType<typeof stateOf>;
-  readonly unpersisted: Unpersisted | undefined;
-};
-
 interface DrainOptions extends CommonOptions {
-  readonly wait: boolean;
   readonly background?: true;
   readonly cancel?: true;
   /** Maximum rate at which data is moved off the worker, in bytes per second. */
@@ -60,7 +49,7 @@ export function registerWorkers(program: Command, context: CliContext): void {
     withClient(context, options, async (client, output) => {
       const all = await client.replicas.workers();
       const shown = await Promise.all(all.map((each) => rowOf(client, each)));
-      printResult(output, shown, workersText);
+      printResult(output, shown, () => workersText(shown) + disksText(all));
     }),
   );
 
@@ -71,20 +60,20 @@ export function registerWorkers(program: Command, context: CliContext): void {
   ])
     .option(...limitOption)
     .option("--background", "Do not wait; weir workers ls shows the progress")
-    .option("--no-wait", "Same as --background")
     .option("--cancel", "Cancel the drain and return the worker to service")
     .action((name: string, options: DrainOptions) =>
       withPaths(context, options, ["drain", name], async (client, output) => {
         const { id } = findNamedWorker(name, await client.replicas.workers());
         const end = options.cancel === true;
         await client.replicas.drain(id, { end, bytesPerSecond: options.limit });
-        const isWaitedFor = options.wait && options.background !== true && !end;
+        const isWaitedFor = options.background !== true && !end;
         const unpersisted = await (isWaitedFor
           ? withProgress(context, options, { label: "Draining", unit: "bytes" }, (progress) =>
               drained(context, client, name, progress),
             )
           : client.replicas.unpersistedOn(id));
-        printResult(output, { id, draining: !end, unpersisted }, () =>
+        const worker = workerOf(findNamedWorker(String(id), await client.replicas.workers()));
+        printResult(output, { ...worker, unpersisted }, () =>
           end
             ? `Worker ${id} is back in service`
             : `Worker ${id} holds ${unpersistedText(unpersisted)}`,
@@ -100,9 +89,8 @@ export function registerWorkers(program: Command, context: CliContext): void {
     .action((name: string, options: CommonOptions & { force?: true }) =>
       withPaths(context, options, ["forget", name], async (client, output) => {
         const worker = findNamedWorker(name, await client.replicas.workers());
-        const { id } = worker;
         const lost = await forgetWorker(client.replicas, worker, { force: options.force === true });
-        printResult(output, { id, lost }, () => `Worker ${id} is forgotten`);
+        printResult(output, { lostBlockFiles: lost }, () => `Worker ${worker.id} is forgotten`);
       }),
     );
 }
@@ -140,26 +128,29 @@ async function drained(
   }
 }
 
-async function rowOf(client: WeirClient, worker: WorkerInfo): Promise<WorkerRow> {
-  const state = stateOf(worker);
-  const unpersisted = state === "live" ? undefined : await client.replicas.unpersistedOn(worker.id);
-  return { ...worker, state, unpersisted };
+/** Describes a worker for `workers ls`. Live workers do not list their unpersisted data. */
+async function rowOf(client: WeirClient, info: WorkerInfo) {
+  const worker = workerOf(info);
+  const isLive = worker.state === "live";
+  return {
+    ...worker,
+    unpersisted: isLive ? undefined : await client.replicas.unpersistedOn(info.id),
+  };
 }
 
-function workersText(workers: readonly WorkerRow[]): string {
-  const all = table(
-    ["WORKER", "HOST", "ADDRESS", "STATE", "UNPERSISTED"],
-    workers.map(
-      ({ id, host, address, state, unpersisted, dirtyBytes = 0, drainBytesPerSecond }) => [
-        String(id),
-        host,
-        address,
-        drainBytesPerSecond === undefined ? state : `${state}, ${bytesText(drainBytesPerSecond)}/s`,
-        unpersisted === undefined ? bytesText(dirtyBytes) : unpersistedText(unpersisted),
-      ],
-    ),
+function workersText(workers: readonly Awaited<ReturnType<typeof rowOf>>[]): string {
+  const hasZones = workers.some(({ zone }) => zone !== undefined);
+  return table(
+    ["WORKER", "HOST", ...(hasZones ? ["ZONE"] : []), "ADDRESS", "STATE", "UNPERSISTED"],
+    workers.map(({ state, unpersisted, drainBytesPerSecond, ...worker }) => [
+      String(worker.id),
+      worker.host,
+      ...(hasZones ? [worker.zone ?? "-"] : []),
+      worker.address,
+      drainBytesPerSecond === undefined ? state : `${state}, ${bytesText(drainBytesPerSecond)}/s`,
+      unpersisted === undefined ? bytesText(worker.unpersistedBytes) : unpersistedText(unpersisted),
+    ]),
   );
-  return `${all}${disksText(workers)}`;
 }
 
 function unpersistedText({ blockFiles, bytes, soleReplicas, more }: Unpersisted): string {

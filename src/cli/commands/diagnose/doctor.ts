@@ -26,7 +26,7 @@ export function registerDoctor(program: Command, context: CliContext): void {
     .option("--strict", "Exit with status 1 after a warning too")
     .addOption(
       new Option(
-        "--timeout <time>",
+        "--timeout <duration>",
         "Time limit for the checks; collecting the --bundle gets the same time again",
       )
         .argParser((text) => Math.min(parseDuration(text), maxTimeoutMs))

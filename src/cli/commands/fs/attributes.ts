@@ -1,4 +1,5 @@
-/** `weir fs getfattr|setfattr|getfacl|setfacl`: extended attributes and ACLs. */
+/** `weir fs xattr|acl`: extended attributes and ACLs. */
+import { Option } from "commander";
 import { fromText } from "../../../client/path-names.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { AccessLists } from "../../../client/metadata/acls.ts";
@@ -13,52 +14,64 @@ import {
 } from "../../format/acl-text.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
-import { printResult } from "../../format/output.ts";
+import { type Output, printResult } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
+interface XattrOptions extends CommonOptions {
+  readonly name?: string;
+  readonly value?: string;
+  readonly remove?: string;
+}
+
 export function registerXattrs(command: AddCommand, context: CliContext): void {
-  command("getfattr <path>", "Show the extended attributes of a file or directory", [
-    "getfattr /data/a.txt",
-    "getfattr --name user.comment /data/a.txt",
+  command("xattr <path>", "Show, set or remove extended attributes", [
+    "xattr /data/a.txt",
+    'xattr --name user.comment --value "first draft" /data/a.txt',
+    "xattr --remove user.comment /data/a.txt",
   ])
-    .option("-n, --name <name>", "Show only this attribute")
-    .action((path: string, options: CommonOptions & { name?: string }) =>
-      withPaths(context, options, ["read the attributes of", path], async (client, output) => {
-        const at = parsePath(path);
-        const names =
-          options.name === undefined ? await client.listXattrs(at) : [fromText(options.name)];
-        const values: [string, Uint8Array][] = [];
-        for (const name of names) values.push([name, await client.getXattr(at, name)]);
-        const base64 = (value: Uint8Array) => Buffer.from(value).toString("base64");
-        const attributes = Object.fromEntries(
-          values.map(([name, value]) => [showPath(name), base64(value)]),
-        );
-        printResult(output, { path, attributes }, () =>
-          values.map(([name, value]) => `${showPath(name)}=${shownValue(value)}\n`).join(""),
-        );
-      }),
-    );
-  command("setfattr <path>", "Set or remove an extended attribute", [
-    'setfattr --name user.comment --value "first draft" /data/a.txt',
-    "setfattr --name user.key --value 0x00ff /data/a.txt",
-    "setfattr --remove user.comment /data/a.txt",
-  ])
-    .option("-n, --name <name>", "Attribute to set, including its namespace")
-    .option("-v, --value <value>", "Text, hex after 0x, or base64 after 0s (default: empty)")
-    .option("-x, --remove <name>", "Attribute to remove")
-    .action(
-      (path: string, options: CommonOptions & { name?: string; value?: string; remove?: string }) =>
-        withPaths(context, options, ["change the attributes of", path], async (client, output) => {
-          const { name, value = "", remove } = options;
-          if ((name === undefined) === (remove === undefined)) {
-            throw new WeirError("InvalidArgument", "expected either --name or --remove");
-          }
+    .option("-n, --name <name>", "Attribute to show or set, including its namespace")
+    .option("-v, --value <value>", "Value to set: text, hex after 0x, or base64 after 0s")
+    .addOption(
+      new Option("-x, --remove <name>", "Attribute to remove").conflicts(["name", "value"]),
+    )
+    .action((path: string, options: XattrOptions) => {
+      const { name, value, remove } = options;
+      const verb = (value ?? remove) === undefined ? "read" : "change";
+      return withPaths(
+        context,
+        options,
+        [`${verb} the attributes of`, path],
+        async (client, output) => {
           const at = parsePath(path);
-          if (remove !== undefined) await client.removeXattr(at, fromText(remove));
-          else await client.setXattr(at, fromText(name!), valueOf(value));
+          if (remove !== undefined)
+            await client.update(at, { kind: "removeXattr", name: fromText(remove) });
+          else if (value === undefined) return showXattrs(client, output, path, options);
+          else if (name === undefined) throw new WeirError("InvalidArgument", "expected --name");
+          else
+            await client.update(at, {
+              kind: "setXattr",
+              name: fromText(name),
+              value: valueOf(value),
+              how: "set",
+            });
           printResult(output, { path, name: name ?? remove }, () => "");
-        }),
-    );
+        },
+      );
+    });
+}
+
+async function showXattrs(client: WeirClient, output: Output, path: string, options: XattrOptions) {
+  const at = parsePath(path);
+  const names = options.name === undefined ? await client.listXattrs(at) : [fromText(options.name)];
+  const values: [string, Uint8Array][] = [];
+  for (const name of names) values.push([name, await client.getXattr(at, name)]);
+  const base64 = (value: Uint8Array) => Buffer.from(value).toString("base64");
+  const attributes = Object.fromEntries(
+    values.map(([name, value]) => [showPath(name), base64(value)]),
+  );
+  printResult(output, { path, attributes }, () =>
+    values.map(([name, value]) => `${showPath(name)}=${shownValue(value)}\n`).join(""),
+  );
 }
 
 /** Formats a value like getfattr(1): as text if it is printable, otherwise as base64. */
@@ -96,29 +109,12 @@ interface SetAclOptions {
 }
 
 export function registerAcls(command: AddCommand, context: CliContext): void {
-  command("getfacl <path>", "Show the access control lists (ACLs) of a path", [
-    "getfacl /data",
-  ]).action((path: string, options: CommonOptions) =>
-    withPaths(context, options, ["read the access list of", path], async (client, output) => {
-      const { status, access, defaults } = await client.getAcls(parsePath(path));
-      const { uid, gid } = status;
-      printResult(output, { path, uid, gid, access, defaults: defaults ?? [] }, () =>
-        [
-          `# file: ${path}`,
-          `# owner: ${uid}`,
-          `# group: ${gid}`,
-          ...aclLines(access),
-          ...aclLines(defaults ?? [], "default:"),
-          "",
-        ].join("\n"),
-      );
-    }),
-  );
-  command("setfacl <path>", "Change the access control lists (ACLs) of a path", [
-    "setfacl --modify u:1001:rw,g:2000:r /data/a.txt",
-    "setfacl --default --modify g:2000:rwx /data",
-    "setfacl --remove u:1001 /data/a.txt",
-    "setfacl --remove-all /data/a.txt",
+  command("acl <path>", "Show or change the access control lists (ACLs) of a path", [
+    "acl /data",
+    "acl --modify u:1001:rw,g:2000:r /data/a.txt",
+    "acl --default --modify g:2000:rwx /data",
+    "acl --remove u:1001 /data/a.txt",
+    "acl --remove-all /data/a.txt",
   ])
     .option("-m, --modify <entries>", "Add or change entries, such as u:1001:rw,g:2000:r")
     .option("-x, --remove <entries>", "Remove entries, such as u:1001,g:2000")
@@ -126,22 +122,38 @@ export function registerAcls(command: AddCommand, context: CliContext): void {
     .option("-k, --remove-default", "Remove the default ACL of a directory")
     .option("-d, --default", "Apply the entries to the default ACL, which new files inherit")
     .option("-n, --no-mask", "Do not recalculate the mask")
-    .action((path: string, options: CommonOptions & SetAclOptions) =>
-      withPaths(context, options, ["change the access list of", path], async (client, output) => {
-        await changeAcls(client, path, options);
-        printResult(output, { path }, () => "");
-      }),
-    );
+    .action((path: string, options: CommonOptions & SetAclOptions) => {
+      const { modify, remove, removeAll, removeDefault, mask } = options;
+      const isChange = (modify ?? remove ?? removeAll ?? removeDefault) !== undefined;
+      const verb = isChange ? "change the access list of" : "read the access list of";
+      return withPaths(context, options, [verb, path], async (client, output) => {
+        if (isChange) {
+          await changeAcls(client, path, options);
+          printResult(output, { path }, () => "");
+        } else if (options.default === true || !mask) {
+          throw new WeirError("InvalidArgument", "expected --modify or --remove");
+        } else await showAcls(client, output, path);
+      });
+    });
+}
+
+async function showAcls(client: WeirClient, output: Output, path: string): Promise<void> {
+  const { status, access, defaults } = await client.getAcls(parsePath(path));
+  const { uid, gid } = status;
+  printResult(output, { path, uid, gid, access, defaults: defaults ?? [] }, () =>
+    [
+      `# file: ${path}`,
+      `# owner: ${uid}`,
+      `# group: ${gid}`,
+      ...aclLines(access),
+      ...aclLines(defaults ?? [], "default:"),
+      "",
+    ].join("\n"),
+  );
 }
 
 async function changeAcls(client: WeirClient, path: string, options: SetAclOptions): Promise<void> {
   const { modify, remove, removeAll, removeDefault } = options;
-  if (modify === undefined && remove === undefined && !removeAll && !removeDefault) {
-    throw new WeirError(
-      "InvalidArgument",
-      "expected --modify, --remove, --remove-all or --remove-default",
-    );
-  }
   const isDefault = options.default === true;
   const added = modify === undefined ? none : parseAclText(modify, { isDefault, isRemoval: false });
   const removed =

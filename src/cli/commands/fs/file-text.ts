@@ -1,24 +1,24 @@
 /** Formats the output of `weir fs ls`, `stat` and `locations`. */
-import { cachedByWorker } from "../../../rpc/protocol/cached-bytes.ts";
+import { epochMsOf } from "../../../api/fields.ts";
+import { fileInfoOf } from "../../../api/files.ts";
+import { toApiPath } from "../../../api/paths.ts";
+import type { FileInfo, FileLocations } from "../../../api/schemas/files.ts";
 import type { DirectoryEntry } from "../../../client/file-system.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import type { FileLocations } from "../../../client/admin/replicas.ts";
 import { hasCode } from "../../../lib/errors.ts";
-import type { FileReplicas, FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type {
+  FileReplicas,
+  FileStatus,
+  Timestamp,
+  WorkerInfo,
+} from "../../../rpc/protocol/namespace.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { type Output, sheet, table, joinParts } from "../../format/output.ts";
 import { joinPath, lastPart, showPath } from "../../paths.ts";
 
-/** Converts a file status for JSON output: names as UTF-8, times as ISO 8601. */
-export function statusValue(status: FileStatus): Record<string, unknown> {
-  return {
-    ...status,
-    target: status.target === undefined ? undefined : showPath(status.target),
-    atime: isoTime(status.atime),
-    mtime: isoTime(status.mtime),
-    ctime: isoTime(status.ctime),
-    ...(status.attributesPending === true ? { mode: null, uid: null, gid: null, mtime: null } : {}),
-  };
+/** Converts a file's status for `--json`. `path` is a namespace path. */
+export function fileJson(path: string, status: FileStatus): FileInfo {
+  return fileInfoOf(toApiPath(path), status);
 }
 
 /** Details that `stat` shows in addition to the file's status. */
@@ -91,9 +91,9 @@ export async function listTo(
   let next = await entries.next();
   if (output.json) output.write("[");
   for (let first = true; next.done !== true; first = false) {
-    const { name, status } = next.value;
+    const { name, status, at } = next.value;
     if (output.json) {
-      const value = JSON.stringify({ name: showPath(name), ...statusValue(status) });
+      const value = JSON.stringify(fileJson(at ?? joinPath(path, name), status));
       output.write(`${first ? "" : ","}\n${value}`);
     } else output.write(`${listLine(name, status)}\n`);
     next = await entries.next();
@@ -121,11 +121,11 @@ async function* entriesOf(
   client: WeirClient,
   path: string,
   { recursive = false, long = false }: ListFlags,
-): AsyncGenerator<DirectoryEntry> {
+): AsyncGenerator<DirectoryEntry & { readonly at?: string }> {
   const status = await client.stat(path);
   const isDirectory = status.kind === "directory" || (await leadsToDirectory(client, path, status));
   if (!isDirectory) {
-    yield { name: lastPart(path), status };
+    yield { name: lastPart(path), status, at: path };
     return;
   }
   if (!recursive) {
@@ -173,47 +173,23 @@ export function modeText({ kind, mode }: Pick<FileStatus, "kind" | "mode">): str
   return kindLetters[kind] + bits.join("");
 }
 
-function isoTime({ sec, nsec }: Timestamp): string {
-  const milliseconds = sec * 1000 + Math.floor(nsec / 1_000_000);
+function isoTime(time: Timestamp): string {
+  const milliseconds = epochMsOf(time);
   // A valid file timestamp can exceed the range of Date, so print such a value in seconds.
-  if (Math.abs(milliseconds) > 8.64e15) return `${sec} s since 1970`;
+  if (Math.abs(milliseconds) > 8.64e15) return `${time.sec} s since 1970`;
   return new Date(milliseconds).toISOString();
 }
 
-/** Totals the bytes of the file that each worker holds. */
-export function locationsOf({ status, segments, ufs, workers }: FileLocations) {
-  const bytesAt = new Map<number, number>();
-  for (const [worker, bytes] of segments.flatMap(cachedByWorker)) {
-    bytesAt.set(worker, (bytesAt.get(worker) ?? 0) + bytes);
-  }
-  return {
-    size: status.size,
-    persistence: status.persistence,
-    locations: [...bytesAt]
-      .sort(([a], [b]) => a - b)
-      .map(([worker, bytes]) => {
-        const info = workers.find(({ id }) => id === worker);
-        return {
-          worker,
-          address: info?.address ?? "unknown",
-          state: info?.state ?? "unknown",
-          bytes,
-        };
-      }),
-    ufs: ufs && { mount: ufs.mountId, path: showPath(joinPath("/", ufs.path)) },
-  };
-}
-
-export function locationsText(value: ReturnType<typeof locationsOf>): string {
-  const rows = value.locations.map(({ worker, address, state, bytes }) => [
-    String(worker),
+export function locationsText(value: FileLocations, all: readonly WorkerInfo[]): string {
+  const rows = value.workers.map(({ id, address, bytes }) => [
+    String(id),
     address,
-    state,
+    all.find((worker) => worker.id === id)!.state,
     `${bytesText(bytes)} of ${bytesText(value.size)}`,
   ]);
   const ufsLine =
     value.ufs === undefined
       ? `in the UFS: not yet (${value.persistence})`
-      : `in the UFS: mount ${value.ufs.mount}, ${value.ufs.path}`;
+      : `in the UFS: mount ${value.ufs.mountId}, ${value.ufs.path}`;
   return `${table(["WORKER", "ADDRESS", "STATE", "BYTES"], rows)}${ufsLine}\n`;
 }

@@ -1,29 +1,19 @@
-/** `weir fs head|tail|test|touch|cp`: equivalents of the POSIX tools. */
+/** `weir fs test|touch|cp`: equivalents of the POSIX tools. */
 import { Option } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
-import { WeirError } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { withPaths, forEachOperand, ignoreMissing } from "../../attempt.ts";
-import {
-  type CliContext,
-  type CommonOptions,
-  withClient,
-  type AddCommand,
-  writeStdout,
-} from "../../context.ts";
+import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { printResult } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
-import { parseSize, writeTypes } from "../../format/units.ts";
+import { writeTypes } from "../../format/units.ts";
 import { copyTree } from "./copy-tree.ts";
 import { type Move, resolveMoveTargets } from "./mkdir-mv-rm.ts";
 import { type WriteOptions, transferredText } from "./transfer.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { readingTask } from "../../progress/tasks.ts";
 
-const shownBytes = 1024;
-
 export function registerFiles(command: AddCommand, context: CliContext): void {
-  registerHeadAndTail(command, context);
   registerTest(command, context);
   command("touch <path...>", "Create empty files, or update the timestamps of existing ones", [
     "touch /data/done",
@@ -75,35 +65,6 @@ export function registerFiles(command: AddCommand, context: CliContext): void {
           printResult(output, { files: sum("files"), bytes: sum("bytes") }, transferredText);
         }),
     );
-}
-
-function registerHeadAndTail(command: AddCommand, context: CliContext): void {
-  const ends = (name: "head" | "tail", which: string) =>
-    command(`${name} <path>`, `Print the ${which} bytes of a file`, [
-      `${name} /logs/today.log`,
-      `${name} --bytes 4KiB /logs/today.log`,
-    ])
-      .option("-n, --bytes <size>", "Number of bytes to print", parseSize, shownBytes)
-      .action((path: string, options: CommonOptions & { bytes: number }) =>
-        withPaths(context, options, ["read", path], async (client, output) => {
-          const at = parsePath(path);
-          const { size, kind } = await client.stat(at, { follow: true });
-          if (kind === "directory") {
-            throw new WeirError("IsDirectory", "it is a directory");
-          }
-          const offset = name === "head" ? 0 : Math.max(0, size - options.bytes);
-          const chunks: Uint8Array[] = [];
-          for await (const chunk of client.readFile(at, { offset, length: options.bytes })) {
-            if (output.json) chunks.push(chunk);
-            else await writeStdout(context, chunk);
-          }
-          if (!output.json) return;
-          const base64 = Buffer.concat(chunks).toString("base64");
-          printResult(output, { path, offset, size, base64 }, () => "");
-        }),
-      );
-  ends("head", "first");
-  ends("tail", "last");
 }
 
 const tests: Readonly<Record<string, (status: FileStatus) => boolean>> = {

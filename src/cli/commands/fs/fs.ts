@@ -2,8 +2,9 @@
 import { fstatSync } from "node:fs";
 import { createHash } from "node:crypto";
 import { type Command, Option } from "commander";
+import { locationsOf } from "../../../api/files.ts";
+import { bytesOf } from "../../../client/files/file-streams.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -15,22 +16,21 @@ import {
   writeStdout,
 } from "../../context.ts";
 import { withPaths, forEachOperand } from "../../attempt.ts";
-import { printResult } from "../../format/output.ts";
+import { type Output, printResult } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
-import { parseReplicas, writeTypes } from "../../format/units.ts";
+import { parseReplicas, parseSize, writeTypes } from "../../format/units.ts";
 import { registerAcls, registerXattrs } from "./attributes.ts";
-import { registerDataJobs } from "../policy/data-jobs.ts";
-import { registerConflicts } from "../mounts/writeback.ts";
+import { registerCaching } from "../policy/load-free-persist.ts";
+import { registerQuota } from "../policy/quota.ts";
 import { registerFiles } from "./files.ts";
 import { registerUsage } from "./usage.ts";
 import {
+  fileJson,
   type ListFlags,
   listTo,
-  locationsOf,
   locationsText,
   type StateOfFile,
   statusSheet,
-  statusValue,
 } from "./file-text.ts";
 import { registerMounts } from "../mounts/mounts.ts";
 import { registerMkdirMvRm } from "./mkdir-mv-rm.ts";
@@ -72,12 +72,11 @@ export function registerFs(program: Command, context: CliContext): void {
   fs.commandsGroup("Under file systems (UFS):");
   registerMounts(command, context);
   registerSync(command, context);
-  registerConflicts(command, context);
   fs.commandsGroup("Caching and persistence:");
-  registerDataJobs(command, context);
-  registerPlacement(command, context);
+  registerCaching(command, context);
   fs.commandsGroup("Space usage:");
   registerUsage(command, context);
+  registerQuota(command, context);
 }
 
 function registerReading(command: AddCommand, context: CliContext): void {
@@ -96,20 +95,38 @@ function registerReading(command: AddCommand, context: CliContext): void {
         listTo(output, client, parsePath(path ?? "/"), options),
       ),
     );
-  command("cat <path...>", "Print the contents of files", ["cat /data/a.txt | head"]).action(
-    (paths: string[], options: CommonOptions) =>
+  command("cat <path...>", "Print the contents of files", [
+    "cat /data/a.txt",
+    "cat --tail 4KiB /logs/today.log",
+  ])
+    .option("--head <size>", "Print only the first bytes of each file", parseSize)
+    .addOption(
+      new Option("--tail <size>", "Print only the last bytes")
+        .argParser(parseSize)
+        .conflicts("head"),
+    )
+    .action((paths: string[], options: CommonOptions & { head?: number; tail?: number }) =>
       withClient(context, options, async (client, output) => {
         const reading = (path: string) => ["read", path] as const;
         await forEachOperand(context, paths, reading, async (path) => {
-          if (!output.json) return copyOut(context, client, parsePath(path));
-          const buffers: Uint8Array[] = [];
-          for await (const chunk of client.readFile(parsePath(path))) buffers.push(chunk);
-          const content = Buffer.concat(buffers);
-          const base64 = content.toString("base64");
-          printResult(output, { path, size: content.length, base64 }, () => "");
+          const at = parsePath(path);
+          const { head, tail } = options;
+          const length = head ?? tail;
+          if (!output.json && length === undefined) return copyOut(context, client, at);
+          // Open first: a job's output has its size only once the open has computed it.
+          const handle = await client.open(at);
+          const { size } = handle.status;
+          const offset = Math.max(0, size - (tail ?? size));
+          const chunks: Uint8Array[] = [];
+          for await (const chunk of bytesOf(handle, { offset, length: length ?? size })) {
+            if (output.json) chunks.push(chunk);
+            else await writeStdout(context, chunk);
+          }
+          const base64 = Buffer.concat(chunks).toString("base64");
+          printResult(output, { path, offset, size, base64 }, () => "");
         });
       }),
-  );
+    );
   command(
     "get <path> <local>",
     "Copy a file, or a whole tree, to the local disk (- is standard output)",
@@ -136,18 +153,23 @@ function registerReading(command: AddCommand, context: CliContext): void {
         printResult(output, done, transferredText);
       }),
     );
-  command("stat <path>", "Show the metadata of a file or directory", ["stat /data/a.txt"]).action(
-    (path: string, options: CommonOptions) =>
+  command("stat <path>", "Show the metadata of a file or directory", [
+    "stat /data/a.txt",
+    "stat --locations /data/a.txt",
+  ])
+    .option("--locations", "Show the workers that hold the file, and its path in the UFS")
+    .action((path: string, options: CommonOptions & { locations?: true }) =>
       withPaths(context, options, ["show", path], async (client, output) => {
+        if (options.locations === true) return showLocations(client, output, path);
         const at = parsePath(path);
         const status = await client.stat(at);
         const { replicas, refusal }: StateOfFile =
           status.kind === "file" ? await client.policies.get(at) : {};
-        printResult(output, { path, ...statusValue(status), replicas, ufsError: refusal }, () =>
+        printResult(output, { ...fileJson(at, status), replicas, ufsError: refusal }, () =>
           statusSheet(path, status, { replicas, refusal }),
         );
       }),
-  );
+    );
   command("checksum <path>", "Read a file through Weir and print its SHA-256", [
     "checksum /data/a.txt",
   ]).action((path: string, options: CommonOptions) =>
@@ -173,7 +195,7 @@ function registerWriting(command: AddCommand, context: CliContext): void {
       .addOption(
         new Option(
           "-w, --write-type <type>",
-          "How the file is persisted (default: as set with weir path, otherwise client.writeType)",
+          "How the file is persisted (default: as set with weir policy, otherwise client.writeType)",
         ).choices(writeTypes),
       )
       .option(
@@ -210,23 +232,13 @@ function registerWriting(command: AddCommand, context: CliContext): void {
     );
 }
 
-function registerPlacement(command: AddCommand, context: CliContext): void {
-  command("locations <path>", "Show the workers that hold a file, and its path in the UFS", [
-    "locations /data/a.txt",
-  ]).action((path: string, options: CommonOptions) =>
-    withPaths(context, options, ["locate", path], async (client, output) => {
-      const at = parsePath(path);
-      const status: FileStatus = await client.stat(at, { follow: true });
-      if (status.kind !== "file") {
-        throw new WeirError("InvalidArgument", `it is a ${status.kind}, expected a file`);
-      }
-      printResult(
-        output,
-        { path, ...locationsOf(await client.replicas.locations(at)) },
-        locationsText,
-      );
-    }),
-  );
+async function showLocations(client: WeirClient, output: Output, path: string): Promise<void> {
+  const at = parsePath(path);
+  const { kind } = await client.stat(at, { follow: true });
+  if (kind !== "file") throw new WeirError("InvalidArgument", `it is a ${kind}, expected a file`);
+  const layout = await client.replicas.locations(at);
+  const locations = locationsOf(layout, { offset: 0, length: Infinity });
+  printResult(output, locations, () => locationsText(locations, layout.workers));
 }
 
 /**

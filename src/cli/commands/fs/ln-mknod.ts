@@ -1,11 +1,11 @@
-/** `weir fs ln|mkfifo|mknod`: create links and special files. */
+/** `weir fs ln|mknod`: create links and special files. */
 import { randomUUID } from "node:crypto";
-import { InvalidArgumentError } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { FileKind, FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { attempt, forEachOperand } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
+import { parseMode } from "../../format/units.ts";
 import { parsePath } from "../../paths.ts";
 import { createOperationOf, type Move, resolveMoveTargets, showCreated } from "./mkdir-mv-rm.ts";
 import { fromText } from "../../../client/path-names.ts";
@@ -42,25 +42,10 @@ export function registerLinksAndDevices(command: AddCommand, context: CliContext
           showCreated(output, created);
         }),
     );
-  command("mkfifo <path...>", "Create named pipes", [
-    "mkfifo /run/pipe",
-    "mkfifo --mode 600 /run/one /run/two",
-  ])
-    .option("-m, --mode <mode>", "Permissions in octal", parseMode, 0o644)
-    .action((paths: string[], options: CommonOptions & { mode: number }) =>
-      withClient(context, options, async (client, output) => {
-        const { mode } = options;
-        const created = await forEachOperand(context, paths, createOperationOf, async (path) => ({
-          path,
-          status: await client.makeNode(parsePath(path), { kind: "fifo", mode }),
-        }));
-        showCreated(output, created);
-      }),
-    );
   command(
     "mknod <path> <type> [major] [minor]",
     "Create a device (c, b), a named pipe (p) or a socket (s)",
-    ["mknod /dev/null c 1 3", "mknod --mode 660 /dev/loop3 b 7 3", "mknod /run/socket s"],
+    ["mknod /dev/null c 1 3", "mknod --mode 660 /dev/loop3 b 7 3", "mknod /run/pipe p"],
   )
     .option("-m, --mode <mode>", "Permissions in octal", parseMode, 0o644)
     .action(
@@ -133,10 +118,4 @@ const maxMinor = 0xf_ffff;
 
 function reject(reason: string): never {
   throw new WeirError("InvalidArgument", reason);
-}
-
-function parseMode(text: string): number {
-  const mode = parseInt(text, 8);
-  if (/^[0-7]{1,4}$/.test(text)) return mode;
-  throw new InvalidArgumentError("expected a mode in octal, such as 644");
 }

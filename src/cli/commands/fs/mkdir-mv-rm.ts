@@ -7,7 +7,7 @@ import { type CliContext, type CommonOptions, withClient, type AddCommand } from
 import { attempt, forEachOperand, ignoreMissing } from "../../attempt.ts";
 import { printResult, type Output } from "../../format/output.ts";
 import { joinPath, lastPart, parsePath } from "../../paths.ts";
-import { statusValue } from "./file-text.ts";
+import { fileJson } from "./file-text.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { removingTask } from "../../progress/tasks.ts";
 
@@ -78,7 +78,7 @@ export function showCreated(
   output: Output,
   created: readonly { readonly path: string; readonly status: FileStatus }[],
 ): void {
-  const values = created.map(({ path, status }) => ({ path, ...statusValue(status) }));
+  const values = created.map(({ path, status }) => fileJson(parsePath(path), status));
   printResult(output, values.length === 1 ? values[0]! : { created: values }, () => "");
 }
 

@@ -1,8 +1,7 @@
-/** `weir fs chmod|chown|chgrp`: change permissions and ownership. */
+/** `weir fs chmod|chown`: change permissions and ownership. */
 import type { WeirClient } from "../../../client/client.ts";
-import { sleep } from "../../../lib/clock.ts";
 import { changedMode, parseModeChange } from "../../../rpc/inode-rules/mode-change.ts";
-import type { TreeChange, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
+import type { TreeChange } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -12,17 +11,15 @@ import {
 } from "../../context.ts";
 import { printResult, countOf } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
-import { localUsers, parseGroup, parseOwnership } from "../../users.ts";
+import { localUsers, parseOwnership } from "../../users.ts";
 import { forEachOperand } from "../../attempt.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 import { walkingTask } from "../../progress/tasks.ts";
+import { untilFinished } from "../policy/data-jobs.ts";
 
 interface ChangeOptions extends CommonOptions {
   readonly recursive?: true;
 }
-
-/** Poll interval for the progress of a recursive change. */
-const pollMs = 200;
 
 export function registerOwners(command: AddCommand, context: CliContext): void {
   const changing = (name: string, description: string, examples: readonly string[]) =>
@@ -40,15 +37,9 @@ export function registerOwners(command: AddCommand, context: CliContext): void {
   changing(
     "chown <owner> <path...>",
     "Set the owner and group: USER, USER:GROUP, USER: or :GROUP",
-    ["chown ann /data/a.txt", "chown --recursive 1000:100 /data"],
+    ["chown ann /data/a.txt", "chown --recursive 1000:100 /data", "chown :staff /data"],
   ).action(async (owner: string, paths: string[], options: ChangeOptions) => {
     await changeAll(context, options, paths, parseOwnership(owner, await localUsers()));
-  });
-  changing("chgrp <group> <path...>", "Set the group, by name or id", [
-    "chgrp staff /data/a.txt",
-    "chgrp --recursive 100 /data",
-  ]).action(async (group: string, paths: string[], options: ChangeOptions) => {
-    await changeAll(context, options, paths, { gid: parseGroup(group, await localUsers()) });
   });
 }
 
@@ -101,12 +92,8 @@ async function changeTree(
   change: TreeChange,
   progress: Progress,
 ): Promise<Changed> {
-  let op: TreeOpInfo = await client.treeOps.start(parsePath(path), change);
-  while (op.state === "running") {
-    progress.update({ done: op.done + op.failed });
-    await sleep(pollMs);
-    op = await client.treeOps.get(op.id);
-  }
+  const started = await client.treeOps.start(parsePath(path), change);
+  const op = await untilFinished(client, started, progress);
   const failures = op.failures.map((each) => ({ ...each, path: showPath(each.path) }));
   return { path, done: op.done, failed: op.failed, failures };
 }

@@ -1,4 +1,4 @@
-/** `weir fs du|count|df|quota`: show the masters' usage counters, without walking the tree. */
+/** `weir fs du|df`: show the masters' usage counters, without walking the tree. */
 import type { WeirClient } from "../../../client/client.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus, InodeUsage } from "../../../rpc/protocol/namespace.ts";
@@ -8,7 +8,6 @@ import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countText, type Output, sheet, table } from "../../format/output.ts";
 import { joinPath, parsePath, showPath } from "../../paths.ts";
 import { parseNumber } from "../../format/units.ts";
-import { showQuotas } from "../policy/quota.ts";
 
 /** Maximum number of inodes per usage request. */
 const batchSize = 500;
@@ -19,61 +18,35 @@ interface Line extends InodeUsage {
 }
 
 export function registerUsage(command: AddCommand, context: CliContext): void {
-  command("du [path...]", "Show the space used under directories", [
+  command("du [path...]", "Show the space used and the number of files under directories", [
     "du /data",
     "du --depth 1 --all /",
   ])
     .option("-d, --depth <levels>", "Also show subdirectories down to this depth", parseNumber, 0)
     .option("-a, --all", "Show files as well as directories")
+    .option("-b, --bytes", "Show exact sizes in bytes")
     .addHelpText(
       "after",
       "\nA file with several hard links counts once, under its first link. Nested mounts are included.\n`at least` means that some directories are not loaded from the UFS yet and are not counted.",
     )
-    .action((paths: string[], options: CommonOptions & { depth: number; all?: true }) =>
-      withClient(context, options, async (client, output) => {
-        const lines: Line[] = [];
-        for (const path of paths.length === 0 ? ["/"] : paths) {
-          await attempt(["measure", path], async () => {
-            const at = parsePath(path);
-            const { inode, kind } = await client.stat(at, { follow: true });
-            const depth = kind === "directory" ? options.depth : 0;
-            const below = { depth, all: options.all === true };
-            lines.push(...(await usagesBelow(client, { path: at, inode, kind }, below)));
-          });
-        }
-        printResult(output, lines.map(lineValue), () => duTable(lines));
-      }),
+    .action(
+      (paths: string[], options: CommonOptions & { depth: number; all?: true; bytes?: true }) =>
+        withClient(context, options, async (client, output) => {
+          const lines: Line[] = [];
+          for (const path of paths.length === 0 ? ["/"] : paths) {
+            await attempt(["measure", path], async () => {
+              const at = parsePath(path);
+              const { inode, kind } = await client.stat(at, { follow: true });
+              const depth = kind === "directory" ? options.depth : 0;
+              const below = { depth, all: options.all === true };
+              lines.push(...(await usagesBelow(client, { path: at, inode, kind }, below)));
+            });
+          }
+          printResult(output, lines.map(lineValue), () =>
+            duTable(lines, options.bytes ? String : bytesText),
+          );
+        }),
     );
-  command("count <path...>", "Count the directories, files and bytes under paths", [
-    "count /data /logs",
-  ]).action((paths: string[], options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
-      const lines: Line[] = [];
-      for (const path of paths) {
-        await attempt(["count", path], async () => {
-          const at = parsePath(path);
-          const { kind } = await client.stat(at, { follow: true });
-          lines.push({ path: at, kind, ...(await client.policies.usage(at)) });
-        });
-      }
-      printResult(output, lines.map(lineValue), () =>
-        table(
-          ["DIRECTORIES", "FILES", "BYTES", "PATH"],
-          lines.map(({ usage, path, complete }) => [
-            usage.directories,
-            usage.files,
-            usage.bytes,
-            complete ? showPath(path) : `${showPath(path)} (at least)`,
-          ]),
-        ),
-      );
-    }),
-  );
-  command("quota [path]", "Show the quotas that apply to a path, and their usage", [
-    "quota /data",
-  ]).action((path: string | undefined, options: CommonOptions) =>
-    showQuotas(context, path ?? "/", options),
-  );
   command("df", "Show the cache capacity and the size of the namespace", ["df"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
@@ -127,12 +100,12 @@ function lineValue({ path, kind, usage, complete }: Line): Record<string, unknow
   return { path: showPath(path), kind, ...usage, complete };
 }
 
-function duTable(lines: readonly Line[]): string {
+function duTable(lines: readonly Line[], sizeText: (bytes: number) => string): string {
   return table(
     ["SIZE", "NOT PERSISTED", "FILES", "DIRECTORIES", "PATH"],
     lines.map(({ path, kind, usage, complete }) => [
-      `${complete ? "" : "at least "}${bytesText(usage.bytes)}`,
-      bytesText(usage.unpersistedBytes),
+      `${complete ? "" : "at least "}${sizeText(usage.bytes)}`,
+      sizeText(usage.unpersistedBytes),
       kind === "directory" ? countText(usage.files) : "-",
       kind === "directory" ? countText(usage.directories) : "-",
       showPath(path),

@@ -1,6 +1,6 @@
-/** `weir fuse`: manages this machine's FUSE mounts, or serves one in the foreground. */
+/** `weir fuse`: manages this machine's FUSE mounts. */
 import { resolve } from "node:path";
-import { type Command, Option } from "commander";
+import type { Command } from "commander";
 import { WeirError } from "../../../lib/errors.ts";
 import { settingsOfOptions } from "../../../lib/config/mount-options.ts";
 import {
@@ -8,26 +8,17 @@ import {
   type CommonOptions,
   commandsBelow,
   outputOf,
-  configOption,
+  addGroup,
   insecureOption,
 } from "../../context.ts";
 import { findConfig, readConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
-import { pathInTable, type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts";
+import { type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts";
 import { unmountAndWait } from "../../fuse-mounts/unmount.ts";
 import { printResult, table, shellWord } from "../../format/output.ts";
 import { registerMountHelper } from "./mount-helper.ts";
 import { requestRestart } from "../../../lib/os/mount-control.ts";
-import { mountAt } from "../../../lib/os/mount-table.ts";
-import { readTypes, writeTypes } from "../../format/units.ts";
-
-interface ServeFlags extends CommonOptions {
-  readonly insecure?: true;
-  readonly mount?: string;
-  readonly options?: string;
-  readonly writeType?: string;
-  readonly readType?: string;
-}
+import { mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
 
 interface MountFlags extends CommonOptions {
   readonly options?: string;
@@ -36,21 +27,22 @@ interface MountFlags extends CommonOptions {
   readonly foreground?: true;
 }
 
-const optionsFlag = [
-  "-o, --options <options>",
-  "Mount options as in mount(8), such as ro,allow_other,subdir=/path,uid=1000",
-] as const;
-
 export function registerFuse(program: Command, context: CliContext): void {
-  const fuse = registerServing(program, context);
+  const fuse = addGroup(program, "fuse", "Manage this machine's FUSE mounts", [
+    "mount /mnt/weir",
+    "ls",
+  ]);
   const command = commandsBelow(fuse);
   command("mount [dir]", "Mount the namespace, and serve the mount in the background", [
     "mount /mnt/weir",
     "mount /mnt/data -o ro,subdir=/data,allow_other",
-    "mount /mnt/scratch -o writeback",
+    "mount /mnt/scratch -o defer_commits,write_type=MUST_CACHE",
     "mount /mnt/weir --foreground",
   ])
-    .option(...optionsFlag)
+    .option(
+      "-o, --options <options>",
+      "Mount options as in mount(8), such as ro,allow_other,subdir=/path,uid=1000",
+    )
     .option(...insecureOption)
     .option("--log <file>", "Log file (default: in /var/log/weir or ~/.local/state/weir)")
     .option("--foreground", "Stay in the foreground until SIGTERM, for service managers")
@@ -80,9 +72,9 @@ export function registerFuse(program: Command, context: CliContext): void {
           `READY: mounted at ${mountPoint} (${transport} transport, process ${pid}, log ${log})`,
       );
     });
-  command("umount <dir>", "Flush pending writes and unmount", [
-    "umount /mnt/weir",
-    "umount --lazy /mnt/weir",
+  command("unmount <dir>", "Flush pending writes and unmount", [
+    "unmount /mnt/weir",
+    "unmount --lazy /mnt/weir",
   ])
     .option("--lazy", "Unmount even if it is busy; programs that use it get errors")
     .action(async (dir: string, options: CommonOptions & { readonly lazy?: true }) => {
@@ -91,7 +83,7 @@ export function registerFuse(program: Command, context: CliContext): void {
       if (mount === undefined) {
         throw new WeirError(
           "NotFound",
-          `Cannot unmount "${dir}": it is not a Weir mount; see \`weir fuse list\``,
+          `Cannot unmount "${dir}": it is not a Weir mount; see \`weir fuse ls\``,
         );
       }
       await unmountAndWait(mount, { lazy: options.lazy === true });
@@ -108,58 +100,12 @@ export function registerFuse(program: Command, context: CliContext): void {
     const text = `Restarted the mount at ${directory} (process ${pid})`;
     printResult(outputOf(context, options), { directory, pid }, () => text);
   });
-  command("list", "List the Weir mounts on this machine and their state", [
-    "list",
-    "list --json",
-  ]).action(async (options: CommonOptions) => {
-    printResult(outputOf(context, options), await listFuseMounts(), mountsText);
-  });
-  registerMountHelper(command, context);
-}
-
-/** Registers `weir fuse` without a subcommand. */
-function registerServing(program: Command, context: CliContext): Command {
-  return program
-    .command("fuse")
-    .description("Manage FUSE mounts; without a subcommand, serve one in the foreground")
-    .enablePositionalOptions()
-    .option(...configOption)
-    .option("--json", "Has no effect: the log is always JSON lines")
-    .option(...insecureOption)
-    .option("-m, --mount <dir>", "Mount point (default: fuse.mountPoint of the configuration)")
-    .option(...optionsFlag)
-    .addOption(
-      new Option(
-        "-w, --write-type <type>",
-        "How new files are persisted (default: client.writeType)",
-      ).choices(writeTypes),
-    )
-    .addOption(
-      new Option(
-        "-r, --read-type <type>",
-        "Whether workers cache the data that is read (default: client.readType)",
-      ).choices(readTypes),
-    )
-    .addHelpText(
-      "after",
-      `
-Path policies (see weir path) override --write-type and --read-type.
-
-Examples:
-  $ weir fuse --config weir.yaml --mount /mnt/weir
-  $ weir fuse --mount /mnt/scan --read-type NO_CACHE
-  $ weir fuse mount /mnt/weir -o ro`,
-    )
-    .action((options: ServeFlags) =>
-      context.runPart("fuse", [
-        ...["--config", findConfig(context, options.config)],
-        ...(options.insecure === true ? ["--insecure"] : []),
-        ...(options.mount === undefined ? [] : ["--mount", options.mount]),
-        ...(options.options === undefined ? [] : ["--options", options.options]),
-        ...(options.writeType === undefined ? [] : ["--write-type", options.writeType]),
-        ...(options.readType === undefined ? [] : ["--read-type", options.readType]),
-      ]),
-    );
+  command("ls", "List the Weir mounts on this machine and their state", ["ls", "ls --json"]).action(
+    async (options: CommonOptions) => {
+      printResult(outputOf(context, options), await listFuseMounts(), mountsText);
+    },
+  );
+  registerMountHelper(fuse, context);
 }
 
 /** Formats the mount table, followed by a hint for each dead or unresponsive mount. */
@@ -185,7 +131,7 @@ async function restartMount(directory: string): Promise<number> {
   if (mount === undefined || device === undefined) {
     throw new WeirError(
       "NotFound",
-      `${operation}: there is none; \`weir fuse list\` shows all mounts`,
+      `${operation}: there is none; \`weir fuse ls\` shows all mounts`,
     );
   }
   if (mount.state === "dead" || mount.transport === "native") {
@@ -193,7 +139,7 @@ async function restartMount(directory: string): Promise<number> {
       mount.state === "dead"
         ? "it is dead"
         : "it uses libfuse (the native transport), which does not support restarts";
-    const hint = `run \`weir fuse umount ${shellWord(directory)}\` and mount again`;
+    const hint = `run \`weir fuse unmount ${shellWord(directory)}\` and mount again`;
     throw new WeirError("NotSupported", `${operation}: ${reason}; ${hint}`);
   }
   const outcome = await requestRestart(device);

@@ -4,9 +4,10 @@
  */
 import { chmodSync, existsSync, renameSync, writeFileSync } from "node:fs";
 import { isAbsolute, resolve } from "node:path";
+import type { Command } from "commander";
 import { toWeirError } from "../../../lib/errors.ts";
 import { settingsOfMasters, settingsOfOptions } from "../../../lib/config/mount-options.ts";
-import { type CliContext, type CommonOptions, outputOf, type AddCommand } from "../../context.ts";
+import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { printResult, shellWord } from "../../format/output.ts";
@@ -26,11 +27,12 @@ interface HelperFlags extends CommonOptions {
   readonly options?: string;
 }
 
-export function registerMountHelper(command: AddCommand, context: CliContext): void {
-  command("install-helper [file]", "Enable `mount -t weir` and /etc/fstab (requires root)", [
-    "install-helper",
-    "install-helper /usr/local/sbin/mount.weir",
-  ]).action((file: string | undefined, options: CommonOptions) => {
+export function registerMountHelper(fuse: Command, context: CliContext): void {
+  commandsBelow(fuse)(
+    "install-helper [file]",
+    "Enable `mount -t weir` and /etc/fstab (requires root)",
+    ["install-helper", "install-helper /usr/local/sbin/mount.weir"],
+  ).action((file: string | undefined, options: CommonOptions) => {
     const path = resolve(context.cwd, file ?? "/sbin/mount.weir");
     installHelper(path);
     printResult(
@@ -39,7 +41,8 @@ export function registerMountHelper(command: AddCommand, context: CliContext): v
       () => `Wrote ${path}. Next: mount -t weir ${machineConfig} /mnt/weir`,
     );
   });
-  command(
+  // Hidden, because only mount(8) runs it.
+  commandsBelow(fuse, { hidden: true })(
     "helper <spec> <dir>",
     "Entry point for `mount -t weir`; <spec> is a configuration file or a list of masters",
     [`helper ${machineConfig} /mnt/weir -o ro`, "helper master-1:19998,master-2:19998 /mnt/weir"],

@@ -1,9 +1,10 @@
-/** `weir lineage plan|graph`: show recovery plans and the dependencies between jobs. */
+/** Shows the dependencies between jobs (`weir lineage graph`) and recovery plans. */
 import { Option } from "commander";
+import { estimateOf, graphOf, planOf } from "../../../api/lineage.ts";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
-import { printResult, countOf, durationText, table } from "../../format/output.ts";
+import { printResult, countOf, durationText, type Output, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 
 interface GraphOptions extends CommonOptions {
@@ -11,16 +12,6 @@ interface GraphOptions extends CommonOptions {
 }
 
 export function registerLineageGraph(command: AddCommand, context: CliContext): void {
-  command("plan <path>", "Show the jobs that would run to recover a file", [
-    "plan /logs.sorted",
-  ]).action((path: string, options: CommonOptions) =>
-    withPaths(context, options, ["plan", path], async (client, output) => {
-      const steps = await client.lineages.plan(parsePath(path));
-      printResult(output, { ...estimateOf(steps), steps: steps.map(nodeValue) }, () =>
-        planText(steps),
-      );
-    }),
-  );
   command("graph <path>", "Show the jobs that a file depends on, and those that depend on it", [
     "graph /logs.sorted",
     "graph /logs.sorted --format dot | dot -Tsvg > graph.svg",
@@ -33,17 +24,16 @@ export function registerLineageGraph(command: AddCommand, context: CliContext): 
     .action((path: string, options: GraphOptions) => {
       const operation = ["show the graph of", path] as const;
       return withPaths(context, options, operation, async (client, output) => {
-        const nodes = await client.lineages.graph(parsePath(path));
-        const json = output.json || options.format === "json";
-        printResult({ ...output, json }, nodes.map(nodeValue), () =>
-          options.format === "dot" ? dotOf(nodes) : nodeTable(nodes),
-        );
+        const at = parsePath(path);
+        if (output.json || options.format === "json") {
+          const statuses = await client.lineages.statuses({ path: at, limit: 10_000 });
+          output.write(`${JSON.stringify(graphOf(statuses))}\n`);
+        } else {
+          const nodes = await client.lineages.graph(at);
+          output.write(options.format === "dot" ? dotOf(nodes) : nodeTable(nodes));
+        }
       });
     });
-}
-
-function nodeValue(node: LineageNode): Record<string, unknown> {
-  return { ...node, path: showPath(node.path) };
 }
 
 function labelOf({ name, path, outputs }: LineageNode): string {
@@ -64,24 +54,8 @@ function nodeTable(nodes: readonly LineageNode[]): string {
   );
 }
 
-/**
- * Estimates the sequential and the fully parallel run time of a plan from each job's last run.
- * `unknown` counts the jobs that never ran.
- */
-export function estimateOf(steps: readonly LineageNode[]): {
-  readonly totalMs: number;
-  readonly longestChainMs: number;
-  readonly unknown: number;
-} {
-  const endMs = new Map<number, number>();
-  let totalMs = 0;
-  for (const { id, parents, durationMs = 0 } of steps) {
-    const startMs = Math.max(0, ...parents.map((parent) => endMs.get(parent) ?? 0));
-    endMs.set(id, startMs + durationMs);
-    totalMs += durationMs;
-  }
-  const unknown = steps.filter(({ durationMs }) => durationMs === undefined).length;
-  return { totalMs, longestChainMs: Math.max(0, ...endMs.values()), unknown };
+export function printPlan(output: Output, steps: readonly LineageNode[]): void {
+  printResult(output, planOf(steps), () => planText(steps));
 }
 
 function planText(steps: readonly LineageNode[]): string {

@@ -5,7 +5,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, type CommonOptions, configOf } from "../../context.ts";
 import { parsePath } from "../../paths.ts";
-import { parseSize, integerUpTo } from "../../format/units.ts";
+import { parseDuration, parseSize, integerUpTo } from "../../format/units.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 import { localJob, localMount, type LocalSetting } from "./local-job.ts";
 
@@ -41,7 +41,11 @@ export function withJobOptions(command: Command): Command {
     )
     .option("--name <name>", "Name by which other commands can refer to the job")
     .option("--env <key=value>", "Environment variable for the job (repeatable)", collectPairs)
-    .option("--timeout <seconds>", "Maximum run time of the job", parseSeconds, 600)
+    .addOption(
+      new Option("--timeout <duration>", "Maximum run time of the job")
+        .argParser(parseTimeout)
+        .default(600_000, "10min"),
+    )
     .option("--stdout", "Write standard output to the first output file")
     .option("--shell", 'Run the command with /bin/sh; paths are "$WEIR_IN_0", "$WEIR_OUT_0", …')
     .option(
@@ -104,8 +108,15 @@ export function jobOf(argv: readonly string[], options: JobOptions): Job {
   const { env = {}, timeout, stdout, mountPoint } = options;
   const { shell, directory, label, nondeterministic, attempts, cpus, memory } = options;
   return {
-    ...{ argv, environment: env, timeoutMs: timeout * 1000, captureStdout: stdout === true },
-    ...{ shell, directory, labels: label, attempts, memoryBytes: memory },
+    argv,
+    environment: env,
+    timeoutMs: timeout,
+    captureStdout: stdout === true,
+    shell,
+    directory,
+    labels: label,
+    attempts,
+    memoryBytes: memory,
     checkpoint: options.checkpoint,
     ...atMountPoint(mountPoint),
     cpuMillis: cpus === undefined ? undefined : Math.round(1000 * cpus),
@@ -113,10 +124,10 @@ export function jobOf(argv: readonly string[], options: JobOptions): Job {
   };
 }
 
-function parseSeconds(text: string): number {
-  const seconds = Number(text);
-  if (seconds >= 1 && seconds <= 86_400) return Math.ceil(seconds);
-  throw new InvalidArgumentError("expected seconds from 1 to 86400");
+function parseTimeout(text: string): number {
+  const timeoutMs = parseDuration(text);
+  if (timeoutMs >= 1000 && timeoutMs <= 86_400_000) return timeoutMs;
+  throw new InvalidArgumentError("expected a duration from 1s to 1d");
 }
 
 function parseCpus(text: string): number {

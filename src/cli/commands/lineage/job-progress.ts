@@ -5,7 +5,7 @@ import type { SurveyOptions } from "../../../client/lineage/incremental-runs/sur
 import type { LineageId } from "../../../lib/ids.ts";
 import type { CliContext, CommonOptions } from "../../context.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
-import { estimateOf } from "./graph.ts";
+import { estimateOf } from "../../../api/lineage.ts";
 
 /**
  * Returns a progress task that counts the jobs still needed to produce `goal`: a file, or a job's

@@ -1,6 +1,8 @@
-/** `weir lineage`: records the jobs that produce files, so that lost files can be recomputed. */
-import type { Command } from "commander";
+/** `weir lineage`: manages the recorded jobs, from which lost files are recomputed. */
+import { type Command, Option } from "commander";
+import { jobOf, logsOf } from "../../../api/lineage.ts";
 import { declaredPath } from "../../../client/lineage/incremental-runs/definition.ts";
+import { WeirError } from "../../../lib/errors.ts";
 import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,
@@ -8,8 +10,9 @@ import {
   withClient,
   commandsBelow,
   addGroup,
+  type AddCommand,
 } from "../../context.ts";
-import { attempt, withPaths } from "../../attempt.ts";
+import { withPaths } from "../../attempt.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import {
   printResult,
@@ -21,11 +24,9 @@ import {
   type Output,
 } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
-import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
-import { registerLineageGraph } from "./graph.ts";
+import { printPlan, registerLineageGraph } from "./graph.ts";
 import { registerApply } from "./pipeline.ts";
-import { registerOutputs } from "./outputs.ts";
-import { registerRepro } from "./repro.ts";
+import { type FilesOptions, listFiles, registerAccept } from "./outputs.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
@@ -35,52 +36,18 @@ export function registerLineage(program: Command, context: CliContext): void {
   const lineage = addGroup(
     program,
     "lineage",
-    "Record the jobs that produce files, and recompute lost files",
-    ["record --in /a --out /b -- sort -o {out} {in}", "ls"],
+    "Manage the jobs that weir run has recorded, and recompute lost files",
+    ["ls", "recover /results"],
   );
   const command = commandsBelow(lineage);
 
-  withJobOptions(
-    command(
-      "record <argv...>",
-      "Record or update a job without running it; {in}, {out}, {in:N} and {out:N} expand to its file paths",
-      [
-        "record --in /logs --out /logs.sorted -- sort -o {out} {in}",
-        "record --in /logs --out /logs.gz --stdout -- gzip -n -c {in}",
-      ],
-    ),
-  ).action(async (argv: string[], options: JobOptions) => {
-    const lineage = await lineageOf(argv, options, context);
-    await withClient(context, options, async (client, output) => {
-      const { id, action } = await withProgress(
-        context,
-        options,
-        { label: "Persisting inputs" },
-        () => client.jobs.submit(lineage),
-      );
-      const recorded = await client.lineages.get(id);
-      const verb = { recorded: "Recorded", updated: "Updated", unchanged: "Already recorded" }[
-        action
-      ];
-      printResult(output, { ...lineageValue(recorded), action }, () => `${verb} as lineage ${id}`);
-    });
-  });
-  command("run <job>", "Run a recorded job, first computing any missing inputs", ["run 1"]).action(
-    (job: string, options: CommonOptions) =>
-      withClient(context, options, async (client, output) => {
-        const id = await client.jobs.resolve(job);
-        const task = jobsTask("Running", client, id);
-        const run = () => client.lineages.run(id);
-        printLineage(output, await withProgress(context, options, task, run));
-      }),
-  );
   command("ls", "List the recorded jobs", ["ls", "ls --label stage=map"])
     .option("--label <key=value>", "List only jobs with this label (repeatable)", collectPairs)
     .action((options: CommonOptions & { readonly label?: Record<string, string> }) =>
       withClient(context, options, async (client, output) => {
         const all: LineageInfo[] = [];
         for await (const each of client.lineages.all(options.label)) all.push(each);
-        printResult(output, all.map(lineageValue), () =>
+        printResult(output, all.map(jobOf), () =>
           table(
             ["LINEAGE", "NAME", "STATE", "OUTPUTS", "INPUTS", "JOB"],
             all.map((each) => [
@@ -95,39 +62,30 @@ export function registerLineage(program: Command, context: CliContext): void {
         );
       }),
     );
-  command("show <job>", "Show a recorded job with its attempts", ["show 1", "show sort"]).action(
-    (job: string, options: CommonOptions) =>
+  command("show <job>", "Show a recorded job with its attempts, or the files that it produced", [
+    "show 1",
+    "show split --files",
+    "show split --diverged --save ./rerun",
+  ])
+    .option("--files", "List the output files, with their sizes and hashes")
+    .option("--diverged", "List the files of a rerun whose result differed from the original")
+    .option("--save <dir>", "List the files, and copy them into this local directory")
+    .action((job: string, options: FilesOptions) =>
       withClient(context, options, async (client, output) => {
         const id = await client.jobs.resolve(job);
-        printLineage(output, await client.lineages.get(id));
+        if ((options.files ?? options.diverged ?? options.save) === undefined) {
+          const found = await client.lineages.get(id);
+          // The values may be secrets, so only this command prints them, and the REST API never.
+          const { environment } = found.job;
+          const value = { ...jobOf(found), ...logsOf(found), environment };
+          printResult(output, value, () => lineageSheet(found));
+        } else await listFiles({ client, context, output }, id, options);
       }),
-  );
-  command("recover <path>", "Recompute a lost file, or the lost files of a directory", [
-    "recover /logs.sorted",
-  ]).action((path: string, options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
-      const jobs = await attempt(["recover", path], () =>
-        withProgress(context, options, jobsTask("Recomputing", client, parsePath(path)), () =>
-          client.lineages.recover(parsePath(path)),
-        ),
-      );
-      printResult(output, { path, jobs }, () =>
-        jobs === 0 ? "Nothing was lost" : `Recomputed by ${countOf(jobs, "job")}`,
-      );
-    }),
-  );
+    );
+  registerRecover(command, context);
   registerApply(command, context);
-  registerRepro(command, context);
-  registerOutputs(command, context);
+  registerAccept(command, context);
   registerLineageGraph(command, context);
-  command("recovery-time", "Estimate the longest time needed to recompute an unpersisted output", [
-    "recovery-time",
-  ]).action((options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
-      const bound = await client.lineages.bound();
-      printResult(output, bound, () => boundSheet(bound));
-    }),
-  );
   command(
     "invalidate <job>",
     "Mark a job's outputs and everything downstream for recomputation from the current inputs",
@@ -138,25 +96,12 @@ export function registerLineage(program: Command, context: CliContext): void {
       const lineages = await withProgress(context, options, { label: "Invalidating" }, () =>
         client.lineages.invalidate(id),
       );
-      printResult(output, { id, invalidated: lineages }, () => {
+      printResult(output, { ids: lineages }, () => {
         const result = lineages.includes(id)
           ? "Will run again when the outputs are read"
           : "Recomputed";
         return `${result}: lineage ${lineages.join(", ")}`;
       });
-    }),
-  );
-  command(
-    "checkpoint <path>",
-    "Persist a file or tree to the UFS, first recomputing any lost files",
-    ["checkpoint /results"],
-  ).action((path: string, options: CommonOptions) =>
-    withPaths(context, options, ["checkpoint", path], async (client, output) => {
-      const at = parsePath(path);
-      const files = await withProgress(context, options, persistingTask(client, at), () =>
-        client.lineages.checkpoint(at),
-      );
-      printResult(output, { path, files }, () => `${countOf(files, "file")} persisted`);
     }),
   );
   command("rm <job>", "Remove a recorded job; its outputs remain as ordinary files", [
@@ -174,29 +119,55 @@ export function registerLineage(program: Command, context: CliContext): void {
         const removed = await withProgress(context, options, { label: "Removing" }, () =>
           client.lineages.delete(id, { cascade }),
         );
-        printResult(output, { id, removed }, () => `Removed lineage ${removed.join(", ")}`);
+        printResult(output, { ids: removed }, () => `Removed lineage ${removed.join(", ")}`);
       }),
     );
 }
 
-export function printLineage(output: Output, lineage: LineageInfo): void {
-  printResult(output, lineageValue(lineage), () => lineageSheet(lineage));
+type RecoverOptions = CommonOptions & { readonly persist?: true; readonly dryRun?: true };
+
+function registerRecover(command: AddCommand, context: CliContext): void {
+  command("recover [path]", "Recompute a lost file, or the lost files of a directory", [
+    "recover /logs.sorted",
+    "recover /results --persist",
+    "recover /logs.sorted --dry-run",
+    "recover --dry-run",
+  ])
+    .option("--persist", "Then checkpoint the file or tree: write it to the UFS, and wait")
+    .addOption(
+      new Option(
+        "--dry-run",
+        "Show the jobs that would run; without a path, estimate the longest recovery of any file",
+      ).conflicts("persist"),
+    )
+    .action((path: string | undefined, options: RecoverOptions) =>
+      withPaths(context, options, ["recover", path ?? "/"], async (client, output) => {
+        const { lineages } = client;
+        const at = path === undefined ? undefined : parsePath(path);
+        if (options.dryRun === true) {
+          if (at === undefined) printResult(output, await lineages.bound(), boundSheet);
+          else printPlan(output, await lineages.plan(at));
+        } else if (at === undefined) {
+          throw new WeirError("InvalidArgument", "expected a path or --dry-run");
+        } else if (options.persist === true) {
+          const task = persistingTask(client, at);
+          const files = await withProgress(context, options, task, () => lineages.checkpoint(at));
+          printResult(output, { path, files }, () => `${countOf(files, "file")} persisted`);
+        } else {
+          const task = jobsTask("Recomputing", client, at);
+          const jobs = await withProgress(context, options, task, () => lineages.recover(at));
+          printResult(output, { finished: true, jobsRun: jobs }, () =>
+            jobs === 0 ? "Nothing was lost" : `Recomputed by ${countOf(jobs, "job")}`,
+          );
+        }
+      }),
+    );
 }
 
-/**
- * Converts a lineage for JSON output. Start times are renamed to show that they count milliseconds
- * on the cluster's own clock, not since the Unix epoch.
- */
-export function lineageValue(lineage: LineageInfo): Record<string, unknown> {
-  return {
-    ...lineage,
-    attempts: lineage.attempts.map(({ startedMs, ...attempt }) => ({
-      ...attempt,
-      startedClusterTimeMs: startedMs,
-    })),
-    inputs: lineage.inputs.map((input) => ({ ...input, path: showPath(input.path) })),
-    outputs: lineage.outputs.map((output) => ({ ...output, path: showPath(output.path) })),
-  };
+/** Prints a job with its attempts. */
+export function printLineage(output: Output, lineage: LineageInfo, text?: string): void {
+  const value = { ...jobOf(lineage), ...logsOf(lineage) };
+  printResult(output, value, () => text ?? lineageSheet(lineage));
 }
 
 export function lineageSheet(lineage: LineageInfo): string {

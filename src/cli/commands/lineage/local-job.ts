@@ -6,12 +6,11 @@ import { join, resolve } from "node:path";
 import { inflateSync } from "node:zlib";
 import { withLocalCode } from "../../../client/lineage/code-snapshots/snapshot.ts";
 import type { Config } from "../../../lib/config/config.ts";
-import { isWeirMount, mountAt } from "../../../lib/os/mount-table.ts";
+import { isWeirMount, mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
 import { pathBelow } from "../../../lineage/sandbox/mount-tree.ts";
 import { pathWord } from "../../../rpc/protocol/lineage/job-code.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import type { CliContext } from "../../context.ts";
-import { pathInTable } from "../../fuse-mounts/list.ts";
 import { isWithin, showPath } from "../../paths.ts";
 
 /** A FUSE mount of the whole namespace. `realPoint` is `point` with symbolic links resolved. */

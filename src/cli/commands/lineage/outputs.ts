@@ -1,55 +1,56 @@
-/**
- * `weir lineage files|accept`: list a job's output files, and accept the result of a rerun that
- * produced different content.
- */
+/** Lists a job's output files, and accepts the result of a rerun that produced other content. */
 import { createWriteStream } from "node:fs";
 import { mkdir } from "node:fs/promises";
 import { posix, resolve } from "node:path";
 import { pipeline } from "node:stream/promises";
+import { jobOf, outputFileOf } from "../../../api/lineage.ts";
+import type { ManifestPage } from "../../../api/schemas/lineage.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { bytesOf } from "../../../client/files/file-streams.ts";
 import { fromText } from "../../../client/path-names.ts";
+import type { LineageId } from "../../../lib/ids.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
-import { type AddCommand, type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import {
+  type AddCommand,
+  type CliContext,
+  type CommonOptions,
+  type Connected,
+  withClient,
+} from "../../context.ts";
 import { printResult, table } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 
-interface FilesOptions extends CommonOptions {
+export interface FilesOptions extends CommonOptions {
+  readonly files?: true;
   readonly diverged?: true;
   readonly save?: string;
 }
 
-export function registerOutputs(command: AddCommand, context: CliContext): void {
-  command("files <job>", "List the files that a job produced, with their sizes and hashes", [
-    "files 1",
-    "files split --diverged --save ./rerun",
-  ])
-    .option("--diverged", "List the files of a rerun whose result differed from the original")
-    .option("--save <dir>", "Also copy the files into this local directory")
-    .action((job: string, options: FilesOptions) =>
-      withClient(context, options, async (client, output) => {
-        const files: Pick<LineageOutput, "path" | "size" | "hash">[] = [];
-        const { save } = options;
-        for await (const file of client.lineages.manifest(
-          await client.jobs.resolve(job),
-          options,
-        )) {
-          const path = showPath(file.path);
-          if (save !== undefined)
-            await attempt(["save", path], () => saveFile(client, file, resolve(context.cwd, save)));
-          files.push({ path, size: file.size, hash: file.hash });
-        }
-        printResult(output, files, () =>
-          table(
-            ["PATH", "BYTES", "BLAKE3"],
-            files.map(({ path, size, hash }) => [path, size ?? "-", hash ?? "-"]),
-          ),
-        );
-      }),
-    );
+/** Prints the files that a job produced and, with `--save`, copies them to the local disk. */
+export async function listFiles(
+  { client, context, output }: Connected,
+  id: LineageId,
+  options: FilesOptions,
+): Promise<void> {
+  const files: ManifestPage["files"] = [];
+  const { save } = options;
+  for await (const file of client.lineages.manifest(id, options)) {
+    const path = showPath(file.path);
+    if (save !== undefined)
+      await attempt(["save", path], () => saveFile(client, file, resolve(context.cwd, save)));
+    files.push(outputFileOf(file));
+  }
+  printResult(output, files, () =>
+    table(
+      ["PATH", "BYTES", "BLAKE3"],
+      files.map(({ path, size, blake3 }) => [path, size ?? "-", blake3 ?? "-"]),
+    ),
+  );
+}
 
+export function registerAccept(command: AddCommand, context: CliContext): void {
   command("accept <job>", "Replace a job's lost outputs with the result of a rerun that differed", [
     "accept 1",
   ]).action((job: string, options: CommonOptions) =>
@@ -57,12 +58,8 @@ export function registerOutputs(command: AddCommand, context: CliContext): void 
       const id = await withProgress(context, options, { label: "Publishing" }, async () =>
         client.lineages.accept(await client.jobs.resolve(job)),
       );
-      printResult(
-        output,
-        { id },
-        () =>
-          `Accepted the new outputs of lineage ${id}. Update the jobs that read them with weir lineage repro`,
-      );
+      const text = `Accepted the new outputs of lineage ${id}. Update the jobs that read them with weir repro`;
+      printResult(output, jobOf(await client.lineages.get(id)), () => text);
     }),
   );
 }

@@ -1,11 +1,12 @@
-/** `weir lineage status|repro`: show which jobs are stale, and run them. */
+/** `weir repro`: runs the jobs that are stale, or only lists them. */
 import type { Command } from "commander";
+import { freshnessOf, reproStepOf } from "../../../api/lineage.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { withCurrentCode } from "../../../client/lineage/code-snapshots/snapshot.ts";
 import type { JobSummary } from "../../../client/lineage/incremental-runs/jobs.ts";
 import type { SurveyOptions } from "../../../client/lineage/incremental-runs/survey.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import { type AddCommand, type CliContext, withClient } from "../../context.ts";
+import { type CliContext, commandsBelow, withClient } from "../../context.ts";
 import { countOf, printResult, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
@@ -16,81 +17,63 @@ interface GoalOptions extends PipelineOptions {
   readonly job?: string;
   readonly file?: string;
   readonly recordedCode?: true;
+  readonly dryRun?: true;
 }
 
-export function registerRepro(command: AddCommand, context: CliContext): void {
-  const selectionOf = async (
-    client: WeirClient,
-    path: string | undefined,
-    options: GoalOptions,
-  ): Promise<SurveyOptions> => {
-    const { job, file, param, recordedCode } = options;
-    if (param !== undefined && file === undefined) {
-      throw new WeirError("InvalidArgument", "Cannot use --param: expected a pipeline in --file");
-    }
-    return {
-      path: path === undefined ? undefined : parsePath(path),
-      job: job === undefined ? undefined : await client.jobs.resolve(job),
-      definitions: file === undefined ? undefined : await loadPipeline(context, file, options),
-      // With --as, use only the recorded code. Otherwise another user's job could name any of the
-      // admin's local files and have them uploaded.
-      currentCode: recordedCode === true || options.as !== undefined ? undefined : withCurrentCode,
-    };
-  };
-
-  withGoalOptions(
-    command(
-      "status [path]",
-      "Show which jobs are stale and why; with a path, only the jobs needed to produce it",
-      ["status", "status --file pipeline.yaml --param top=5"],
+export function registerRepro(program: Command, context: CliContext): void {
+  withParams(
+    commandsBelow(program)(
+      "repro [path]",
+      "Run the stale jobs, or only those needed to produce a path; an unchanged output triggers no downstream jobs",
+      ["repro /summary", "repro --dry-run", "repro --file pipeline.yaml --param top=5"],
     ),
-  ).action((path: string | undefined, options: GoalOptions) =>
-    withClient(context, options, async (client, output) => {
-      const selection = await selectionOf(client, path, options);
-      const jobs = await withProgress(context, options, { label: "Checking jobs" }, () =>
-        client.jobs.status(selection),
-      );
-      printResult(output, jobs.map(jsonOf), () => {
-        const stale = jobs.filter((job) => job.stale);
-        return `${reasonTable(stale)}${countOf(stale.length, "job")} stale, ${jobs.length - stale.length} up to date`;
-      });
-    }),
-  );
-
-  withGoalOptions(
-    command("repro [path]", "Run the stale jobs; an unchanged output triggers no downstream jobs", [
-      "repro /summary",
-      "repro --file pipeline.yaml",
-    ]),
-  ).action((path: string | undefined, options: GoalOptions) =>
-    withClient(context, options, async (client, output) => {
-      const steps = await reproWithProgress(
-        context,
-        options,
-        client,
-        await selectionOf(client, path, options),
-      );
-      printResult(output, steps.map(jsonOf), () => {
-        const having = (result: string) => steps.filter((step) => step.result === result);
-        const [ran, skipped] = [having("ran"), having("skipped").length];
-        const others = skipped === 0 ? "" : `, ${skipped} stale but owned by other users`;
-        return `${reasonTable(ran)}${countOf(ran.length, "job")} ran, ${having("unchanged").length} up to date${others}`;
-      });
-    }),
-  );
+  )
+    .option("--dry-run", "Show which jobs are stale and why, without running them")
+    .option("--job <job>", "Select this job, by id or name, and its upstream jobs")
+    .option("--recorded-code", "Ignore local edits to the scripts of recorded jobs")
+    .option("--file <file>", "Use the current job definitions in this pipeline file")
+    .action((path: string | undefined, options: GoalOptions) =>
+      withClient(context, options, async (client, output) => {
+        const selection = await selectionOf(context, client, path, options);
+        if (options.dryRun === true) {
+          const jobs = await withProgress(context, options, { label: "Checking jobs" }, () =>
+            client.jobs.status(selection),
+          );
+          printResult(output, jobs.map(freshnessOf), () => {
+            const stale = jobs.filter((job) => job.stale);
+            return `${reasonTable(stale)}${countOf(stale.length, "job")} stale, ${jobs.length - stale.length} up to date`;
+          });
+          return;
+        }
+        const steps = await reproWithProgress(context, options, client, selection);
+        printResult(output, steps.map(reproStepOf), () => {
+          const having = (result: string) => steps.filter((step) => step.result === result);
+          const [ran, skipped] = [having("ran"), having("skipped").length];
+          const others = skipped === 0 ? "" : `, ${skipped} stale but owned by other users`;
+          return `${reasonTable(ran)}${countOf(ran.length, "job")} ran, ${having("unchanged").length} up to date${others}`;
+        });
+      }),
+    );
 }
 
-function withGoalOptions(command: Command): Command {
-  return withParams(
-    command
-      .option("--job <job>", "Select this job, by id or name, and its upstream jobs")
-      .option("--recorded-code", "Ignore local edits to the scripts of recorded jobs")
-      .option("--file <file>", "Use the current job definitions in this pipeline file"),
-  );
-}
-
-function jsonOf(job: JobSummary): JobSummary {
-  return { ...job, path: showPath(job.path) };
+async function selectionOf(
+  context: CliContext,
+  client: WeirClient,
+  path: string | undefined,
+  options: GoalOptions,
+): Promise<SurveyOptions> {
+  const { job, file, param, recordedCode } = options;
+  if (param !== undefined && file === undefined) {
+    throw new WeirError("InvalidArgument", "Cannot use --param: expected a pipeline in --file");
+  }
+  return {
+    path: path === undefined ? undefined : parsePath(path),
+    job: job === undefined ? undefined : await client.jobs.resolve(job),
+    definitions: file === undefined ? undefined : await loadPipeline(context, file, options),
+    // With --as, use only the recorded code. Otherwise another user's job could name any of the
+    // admin's local files and have them uploaded.
+    currentCode: recordedCode === true || options.as !== undefined ? undefined : withCurrentCode,
+  };
 }
 
 /** Formats one row per reason, or nothing if there are no jobs. */

@@ -1,23 +1,38 @@
 /** `weir run`: runs a program on a worker and records its lineage. */
 import { type Command, Option } from "commander";
+import { jobOf } from "../../../api/lineage.ts";
 import type { LineageDefinition } from "../../../client/lineage/lineages.ts";
-import type { WeirClient } from "../../../client/client.ts";
-import { type CliContext, withClient, withCommonOptions } from "../../context.ts";
-import { type Output, printResult } from "../../format/output.ts";
+import { type CliContext, type Connected, withClient, withCommonOptions } from "../../context.ts";
+import { printResult } from "../../format/output.ts";
 import { type JobOptions, lineageOf, withJobOptions } from "./job-options.ts";
-import { lineageValue, printLineage } from "./lineage.ts";
+import { printLineage } from "./lineage.ts";
 import { jobToTrace, runTraced, tracedBefore } from "./trace.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
 import { jobsTask } from "./job-progress.ts";
 
+interface RunOptions extends JobOptions {
+  readonly trace?: true;
+  readonly recordOnly?: true;
+  readonly job?: string;
+}
+
 export function registerRun(program: Command, context: CliContext): void {
-  withJobOptions(withCommonOptions(program.command("run <argv...>")))
+  const command = withJobOptions(program.command("run [argv...]"))
     .description("Run a program on a worker and record it, so that lost outputs can be recomputed")
     .addOption(
       new Option(
         "--trace",
         "Detect inputs and outputs by first running the program on this machine's FUSE mount",
-      ).conflicts(["out", "stdout", "nondeterministic"]),
+      ).conflicts(["out", "stdout", "nondeterministic", "recordOnly"]),
+    )
+    .option("--record-only", "Record or update the job without running it");
+  const defining = command.options.map((each) => each.attributeName());
+  withCommonOptions(command)
+    .addOption(
+      new Option(
+        "--job <job>",
+        "Run a recorded job, by id or name, first computing any missing inputs",
+      ).conflicts(defining),
     )
     .addHelpText(
       "after",
@@ -29,13 +44,28 @@ Examples:
   $ weir run --in /logs --out /logs.sorted -- sort -o {out} {in}
   $ weir run --in /logs --out /logs.gz --stdout -- gzip -n -c {in}
   $ weir run --name split --in /raw --out /parts/ -- python split.py {in} {out}
-  $ weir run --trace -- sort -o /mnt/weir/logs.sorted /mnt/weir/logs`,
+  $ weir run --trace -- sort -o /mnt/weir/logs.sorted /mnt/weir/logs
+  $ weir run --job split`,
     )
-    .action(async (argv: string[], options: JobOptions & { readonly trace?: true }) => {
+    .action(async (argv: string[], options: RunOptions) => {
+      const { job: recorded } = options;
+      if ((recorded === undefined) === (argv.length === 0)) {
+        command.error("expected either a program or --job");
+      }
+      if (recorded !== undefined) {
+        return withClient(context, options, async (client, output) => {
+          const id = await client.jobs.resolve(recorded);
+          const task = jobsTask("Running", client, id);
+          printLineage(
+            output,
+            await withProgress(context, options, task, () => client.lineages.run(id)),
+          );
+        });
+      }
       if (options.trace !== true) {
         const definition = await lineageOf(argv, options, context);
         return withClient(context, options, (client, output) =>
-          run(definition, options, { client, context, output }),
+          (options.recordOnly ? record : run)(definition, options, { client, context, output }),
         );
       }
       const job = await jobToTrace(argv, options, context);
@@ -47,10 +77,23 @@ Examples:
     });
 }
 
+async function record(
+  definition: LineageDefinition,
+  options: JobOptions,
+  { client, context, output }: Connected,
+): Promise<void> {
+  const { id, action } = await withProgress(context, options, { label: "Persisting inputs" }, () =>
+    client.jobs.submit(definition),
+  );
+  const verbs = { recorded: "Recorded", updated: "Updated", unchanged: "Already recorded" };
+  const lineage = jobOf(await client.lineages.get(id));
+  printResult(output, { ...lineage, action }, () => `${verbs[action]} as lineage ${id}`);
+}
+
 async function run(
   definition: LineageDefinition,
   options: JobOptions,
-  { client, context, output }: { client: WeirClient; context: CliContext; output: Output },
+  { client, context, output }: Connected,
 ): Promise<void> {
   let running: Task | undefined;
   const task: Task = {
@@ -63,7 +106,6 @@ async function run(
       onSubmit: (job) => (running = jobsTask(task.label, client, job.id)),
     }),
   );
-  const lineage = await client.lineages.get(id);
-  if (action !== "unchanged") printLineage(output, lineage);
-  else printResult(output, lineageValue(lineage), () => `Lineage ${id} is up to date`);
+  const text = action === "unchanged" ? `Lineage ${id} is up to date` : undefined;
+  printLineage(output, await client.lineages.get(id), text);
 }

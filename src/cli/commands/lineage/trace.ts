@@ -71,8 +71,7 @@ export async function tracedBefore(
     { name: undefined, outputs: [] },
     limits,
   );
-  const isOwn = ({ owner }: LineageInfo) =>
-    caller === undefined ? owner.isAdmin : ownsJob(caller, owner);
+  const isOwn = ({ owner }: LineageInfo) => ownsJob(caller, owner);
   let found: LineageInfo | undefined;
   for await (const each of client.lineages.all()) {
     if (each.job.mount?.trace === undefined || !isOwn(each)) continue;

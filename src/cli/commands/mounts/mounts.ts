@@ -1,13 +1,14 @@
 /** `weir fs mount|unmount|update-mount|mounts`: manage the table of UFS mounts. */
 import { type Command, InvalidArgumentError, Option } from "commander";
+import type { Mount } from "../../../api/schemas/mounts.ts";
+import { mountOf } from "../../../api/storage.ts";
 import type { MountChanges } from "../../../client/admin/mount-options.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { withPaths } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
 import { printResult, countOf, table } from "../../format/output.ts";
-import { parsePath, showPath } from "../../paths.ts";
+import { parsePath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
 import { collectPairs, ufsOptions } from "./ufs-options.ts";
 import { redactUri } from "../../../lib/redact-uri.ts";
@@ -104,11 +105,8 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         } else {
           await client.mounts.add(parsePath(path), uri, { ...rights, options: given });
         }
-        printResult(
-          output,
-          { path, uri, readOnly, immutable: options.immutable, shared, layers: options.layer },
-          () => `Mounted ${source} at ${path}`,
-        );
+        const mount = output.json && mountOf(await client.mounts.get(parsePath(path)));
+        printResult(output, mount, () => `Mounted ${source} at ${path}`);
       });
     });
   withUfsOptions(
@@ -176,16 +174,8 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
           ...(options.overlap === true ? { overlap: true } : {}),
           ...(mount?.layers === undefined ? { set, unset } : ownOf(set, unset)),
         });
-        const changed = {
-          readOnly,
-          immutable,
-          shared,
-          acceptDisks,
-          layers: layers?.map(({ name }) => name),
-          // Print only option names, because values may be secrets.
-          ...(count === 0 ? {} : { set: Object.keys(set), unset }),
-        };
-        printResult(output, { path, ...changed }, () => `Updated the mount at ${path}`);
+        const updated = output.json && mountOf(await client.mounts.get(at));
+        printResult(output, updated, () => `Updated the mount at ${path}`);
       }),
     );
   command("unmount <path>", "Remove a mount; its files stay in the UFS", [
@@ -202,23 +192,14 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
         );
         const lost =
           discarded === 0 ? "" : `, and discarded ${countOf(discarded, "unpersisted change")}`;
-        printResult(
-          output,
-          { path, ...(force ? { discarded } : {}) },
-          () => `Unmounted ${path}${lost}`,
-        );
+        printResult(output, { discarded }, () => `Unmounted ${path}${lost}`);
       }),
     );
   command("mounts", "List the UFS mounts and their health", ["mounts"]).action(
     (options: CommonOptions) =>
       withClient(context, options, async (client, output) => {
         const [all, problems] = await Promise.all([client.mounts.all(), client.problems()]);
-        const mounts = all.map((mount) => ({
-          ...mount,
-          problems: problems.filter(({ mountId }) => mountId === mount.id),
-          path: showPath(mount.path),
-        }));
-        printResult(output, mounts, mountsText);
+        printResult(output, all.map(mountOf), (mounts) => mountsText(mounts, problems));
       }),
   );
 }
@@ -234,7 +215,7 @@ function ownOf(
   return { set: splitOptions(set).own, unset: unset.filter((key) => !key.includes(".")) };
 }
 
-function mountsText(mounts: readonly (MountInfo & { problems: readonly Problem[] })[]): string {
+function mountsText(mounts: readonly Mount[], problems: readonly Problem[]): string {
   return table(
     ["PATH", "UFS", "ACCESS", "HEALTH", "OPTIONS"],
     mounts.flatMap((mount) => [
@@ -242,36 +223,36 @@ function mountsText(mounts: readonly (MountInfo & { problems: readonly Problem[]
         mount.path,
         mount.uri,
         accessText(mount),
-        healthText(mount, mount.problems),
+        healthText(
+          mount.unhealthy,
+          problems.filter(({ mountId }) => mountId === mount.id),
+        ),
         optionsText(mount.options),
       ],
       ...(mount.layers ?? []).map(({ name, uri, readOnly, options }) => [
         `  ${name}`,
         uri,
         readOnly ? "read-only" : name === mount.writeLayer ? "write layer" : "read-write",
-        healthText({ unhealthy: mount.unhealthy?.filter(({ layer }) => layer === name) ?? [] }),
+        healthText(mount.unhealthy.filter(({ layer }) => layer === name)),
         optionsText(options),
       ]),
     ]),
   );
 }
 
-function accessText({ immutable, readOnly, shared }: MountInfo): string {
-  const changes = immutable === true ? "immutable" : readOnly ? "read-only" : "read-write";
-  return shared === false ? `${changes}, private` : changes;
+function accessText({ immutable, readOnly, shared }: Mount): string {
+  const changes = immutable ? "immutable" : readOnly ? "read-only" : "read-write";
+  return shared ? changes : `${changes}, private`;
 }
 
-function optionsText(options: MountInfo["options"]): string {
+function optionsText(options: Mount["options"]): string {
   return Object.entries(options)
     .map(([key, value]) => `${key}=${value}`)
     .join(" ");
 }
 
 /** Describes whether the workers can reach a mount's UFS. */
-function healthText(
-  { unhealthy = [] }: Pick<MountInfo, "unhealthy">,
-  problems: readonly Problem[] = [],
-): string {
+function healthText(unhealthy: Mount["unhealthy"], problems: readonly Problem[] = []): string {
   const [worst] = [...unhealthy].sort((a, b) => b.forMs - a.forMs);
   if (worst === undefined) {
     const kinds = problems.map(({ kind }) => kind).join(", ");

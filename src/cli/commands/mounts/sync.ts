@@ -1,10 +1,9 @@
-/** `weir fs sync`, `sync-interval` and `load --metadata-only`: read metadata from the UFS. */
+/** `weir fs sync` and `load --metadata-only`: read metadata from the UFS. */
 import type { TreeSyncProgress } from "../../../client/admin/tree-sync.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
 import { withPaths } from "../../attempt.ts";
-import { printResult, countOf, countText, durationText, joinParts } from "../../format/output.ts";
+import { printResult, countOf, countText, joinParts } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
-import { parseInterval } from "../../format/units.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { walkingTask } from "../../progress/tasks.ts";
 
@@ -17,39 +16,6 @@ export function registerSync(command: AddCommand, context: CliContext): void {
     .option("-r, --recursive", "Sync subdirectories recursively")
     .action((path: string, options: CommonOptions & { recursive?: true }) =>
       walk(context, path, options, { verb: "sync", known: "stale" }),
-    );
-  command(
-    "sync-interval <path>",
-    "Show or set how long a tree's metadata is cached before the UFS is checked again",
-    [
-      "sync-interval /data",
-      "sync-interval /data 60s",
-      "sync-interval /data always",
-      "sync-interval /data never",
-      "sync-interval /data inherit",
-    ],
-  )
-    .argument("[interval]", "A duration, always, never, or inherit", (text) =>
-      text === "inherit" ? text : parseInterval(text),
-    )
-    .action((path: string, interval: number | "inherit" | undefined, options: CommonOptions) =>
-      withPaths(context, options, ["set the sync interval of", path], async (client, output) => {
-        const at = parsePath(path);
-        if (interval !== undefined) {
-          await client.policies.setSyncInterval(at, interval === "inherit" ? undefined : interval);
-        }
-        const { intervalMs, setOn, ageMs } = await client.policies.syncInterval(at);
-        const from = setOn === undefined ? undefined : showPath(setOn);
-        printResult(output, { path, intervalMs, setOn: from, ageMs }, () =>
-          joinParts(
-            [
-              `${intervalText(intervalMs)} (${from === undefined ? "master.syncIntervalMs" : `set on ${from}`})`,
-              ageMs === undefined ? "" : `last listed ${durationText(ageMs)} ago`,
-            ],
-            "\n",
-          ),
-        );
-      }),
     );
 }
 
@@ -106,9 +72,4 @@ function summaryOf(progress: TreeSyncProgress): string {
     kept > 0 && `${countText(kept)} retained although not in the UFS`,
     failed > 0 && `${countText(failed)} failed`,
   ]);
-}
-
-function intervalText(intervalMs: number): string {
-  if (intervalMs < 0) return "never synced";
-  return intervalMs === 0 ? "synced on every access" : `synced after ${durationText(intervalMs)}`;
 }

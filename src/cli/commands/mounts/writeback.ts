@@ -1,9 +1,8 @@
-/** `weir writeback`, `weir fs conflicts` and `weir fs revert`: pending and failed UFS changes. */
+/** `weir writeback`: pending and failed UFS changes, and conflicts with changes in the UFS. */
 import type { Command } from "commander";
-import { withAbsolutePaths } from "../../../client/admin/writeback.ts";
+import { conflictOf, operationOf } from "../../../api/storage.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
-import type { WritebackEntry } from "../../../rpc/protocol/master/storage.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -14,18 +13,18 @@ import {
   addGroup,
 } from "../../context.ts";
 import { printResult, countOf, durationText, table } from "../../format/output.ts";
-import { parsePath, showPath } from "../../paths.ts";
+import { parsePath } from "../../paths.ts";
 import { forEachOperand } from "../../attempt.ts";
 
 export function registerWriteback(program: Command, context: CliContext): void {
   const writeback = addGroup(
     program,
     "writeback",
-    "List, retry or discard changes that have not reached the UFS yet",
+    "List, retry or discard changes that have not reached the UFS yet, and resolve conflicts",
     ["--failed", "retry --all"],
   );
-  const below = commandsBelow(writeback, "ls");
-  const command: AddCommand = (...args) => withActingAs(below(...args));
+  const command: AddCommand = (name, ...rest) =>
+    withActingAs(commandsBelow(writeback, { isDefault: name === "ls" })(name, ...rest));
   // Reject a misspelled subcommand here. Commander would treat it as an extra argument of the
   // default subcommand, `ls`, and report a misleading error.
   writeback.hook("preSubcommand", (_, chosen) => {
@@ -43,11 +42,11 @@ export function registerWriteback(program: Command, context: CliContext): void {
     .action((options: CommonOptions & { failed?: true }) =>
       withClient(context, options, async (client, output) => {
         const found = await client.writeback.list({ onlyFailed: options.failed === true });
-        printResult(output, found.map(shown), (all) =>
+        printResult(output, found.map(operationOf), (all) =>
           table(
             ["ID", "OPERATION", "PATH", "STATE", "ATTEMPTS", "AGE", "ERROR"],
-            all.map(({ op, kind, path, to, state, attempts, ageMs, error }) => [
-              op,
+            all.map(({ id, kind, path, to, state, attempts, ageMs, error }) => [
+              id,
               kind,
               to === undefined ? path : `${path} → ${to}`,
               state,
@@ -72,9 +71,10 @@ export function registerWriteback(program: Command, context: CliContext): void {
     verb: "discard",
     done: "discarded",
   });
+  registerConflicts(command, context);
 }
 
-export function registerConflicts(command: AddCommand, context: CliContext): void {
+function registerConflicts(command: AddCommand, context: CliContext): void {
   command(
     "revert <path>",
     "Revert a file to its version in the UFS; newer content is kept as NAME.partial-N",
@@ -82,9 +82,9 @@ export function registerConflicts(command: AddCommand, context: CliContext): voi
   ).action((path: string, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
       const reverted = await client.writeback.revert(parsePath(path));
-      printResult(output, { path, reverted }, () =>
+      printResult(output, { finished: reverted }, () =>
         reverted
-          ? `${path} has its UFS version; weir fs conflicts lists any newer content`
+          ? `${path} has its UFS version; weir writeback conflicts lists any newer content`
           : `${path} returns to its UFS version after earlier write-back; see weir writeback ls`,
       );
     }),
@@ -99,13 +99,10 @@ export function registerConflicts(command: AddCommand, context: CliContext): voi
       withClient(context, options, async (client, output) => {
         const found = await client.writeback.conflicts();
         if (options.dismiss === true) await client.writeback.dismiss(found);
-        const rows = found.map(({ kind, path, detail, at }) => {
-          return { kind, path: showPath(path), detail, at: new Date(at.sec * 1000).toISOString() };
-        });
-        printResult(output, rows, (all) =>
+        printResult(output, found.map(conflictOf), (all) =>
           table(
             ["PATH", "TIME", "DETAIL"],
-            all.map(({ path, at, detail }) => [path, at, detail]),
+            all.map(({ path, atMs, detail }) => [path, new Date(atMs).toISOString(), detail]),
           ),
         );
       }),
@@ -138,14 +135,13 @@ function registerRetryOrDiscard(
           : ids.map((id) => parseOp(id, params.verb));
         const deciding = (op: WritebackOpId) => [params.verb, String(op)] as const;
         await forEachOperand(context, ops, deciding, (op) => client.writeback[params.verb]([op]));
-        printResult(output, { ops }, () => `${countOf(ops.length, "operation")} ${params.done}`);
+        printResult(
+          output,
+          { count: ops.length },
+          ({ count }) => `${countOf(count, "operation")} ${params.done}`,
+        );
       }),
     );
-}
-
-function shown(entry: WritebackEntry) {
-  const { path, to, ...rest } = withAbsolutePaths(entry);
-  return { ...rest, path: showPath(path), to: to && showPath(to) };
 }
 
 function parseOp(text: string, verb: string): WritebackOpId {

@@ -1,132 +1,160 @@
-/**
- * `weir fs load|replicate|free|persist`. For a tree or glob the masters run a background job, whose
- * progress the command follows. A single file is freed or persisted directly.
- */
+/** `weir data-jobs`: manages the work on files and trees that the masters do in the background. */
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Command } from "commander";
+import { dataJobOf } from "../../../api/policies.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import type { DataJob } from "../../../rpc/protocol/namespace.ts";
-import { withPaths, ignoreMissing } from "../../attempt.ts";
-import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
-import { printResult, countOf } from "../../format/output.ts";
-import { parsePath } from "../../paths.ts";
-import { parseReplicas, parseSize } from "../../format/units.ts";
-import { loadMetadata } from "../mounts/sync.ts";
-import { followTreeOp } from "./tree.ts";
-import { withProgress } from "../../progress/progress.ts";
-import { persistingTask } from "../../progress/tasks.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import type { TreeOpId } from "../../../lib/ids.ts";
+import type { TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
+import { withPaths } from "../../attempt.ts";
+import {
+  type CliContext,
+  type CommonOptions,
+  commandsBelow,
+  withClient,
+  addGroup,
+} from "../../context.ts";
+import {
+  countOf,
+  countText,
+  joinParts,
+  printResult,
+  type Output,
+  table,
+} from "../../format/output.ts";
+import { showPath } from "../../paths.ts";
+import { detailsText, progressText, timeText, workText } from "./data-job-text.ts";
+import { type Progress, type Task, withProgress } from "../../progress/progress.ts";
+import { walkingTask, removingTask } from "../../progress/tasks.ts";
 
-interface JobOptions extends CommonOptions {
-  readonly background?: true;
-  /** Maximum transfer rate across all workers, in bytes per second. */
-  readonly limit?: number;
-}
+const pollMs = 250;
+const labels = {
+  load: "Loading",
+  free: "Freeing",
+  persist: "Persisting",
+  replicate: "Replicating",
+};
 
-const background = [
-  "--background",
-  "Run in the background; `weir tree ls` shows the progress",
-] as const;
-export const limitOption = [
-  "--limit <size>",
-  "Maximum bytes per second across all workers, such as 50MB",
-  parseSize,
-] as const;
-
-export function registerDataJobs(command: AddCommand, context: CliContext): void {
-  command("load <path>", "Load a file, tree or glob from the UFS into the cache", [
-    "load /data",
-    "load '/data/**/*.parquet' --limit 50MB",
-    "load --background /data",
-    "load --metadata-only /data",
-  ])
-    .option(...limitOption)
-    .option(...background)
-    .option("--metadata-only", "Load only the tree's metadata, not the file contents")
-    .action(async (path: string, options: JobOptions & { metadataOnly?: true }) => {
-      if (options.metadataOnly === true) await loadMetadata(context, path, options);
-      else await run(context, path, options, { what: "load" });
-    });
-  command("replicate <path>", "Replicate a file, tree or glob to several workers", [
-    "replicate --replicas 3 /models/current",
-    "replicate --replicas 2 '/results/**/*.parquet' --limit 50MB",
-  ])
-    .requiredOption("--replicas <number>", "Minimum number of replicas", parseReplicas)
-    .option(...limitOption)
-    .option(...background)
-    .action((path: string, options: JobOptions & { replicas: number }) =>
-      run(context, path, options, { what: "replicate", replicas: options.replicas }),
-    );
-  command(
-    "free <path>",
-    "Evict persisted files from the cache, except replicas that a policy requires (see weir path)",
-    ["free /data", "free '/data/2024-*/**'"],
-  )
-    .option(...background)
-    .action((path: string, options: JobOptions) =>
-      run(context, path, options, { what: "free" }, async (client) => {
-        const blockFiles = await client.replicas.free(parsePath(path));
-        const text = `Freeing ${countOf(blockFiles, "cached replica")}`;
-        return [{ path, blockFiles }, text];
+export function registerDataJobs(program: Command, context: CliContext): void {
+  const group = addGroup(
+    program,
+    "data-jobs",
+    "Manage data jobs: loads, migrations, recursive changes and other background work",
+    ["ls", "wait 3"],
+  );
+  const command = commandsBelow(group);
+  command("ls", "List running and recently finished data jobs", ["ls", "ls --json"]).action(
+    (options: CommonOptions) =>
+      withClient(context, options, async (client, output) => {
+        const operations = await client.treeOps.all();
+        printResult(output, operations.map(dataJobOf), () => listText(operations));
       }),
-    );
-  command("persist <path>", "Write a file or directory tree to the UFS", [
-    "persist /reports/today.csv",
-    "persist --wait /reports",
-  ])
-    .option("--wait", "Wait until the data is persisted")
-    .option(...limitOption)
-    .action((path: string, options: JobOptions & { wait?: true }) => {
-      const { wait = false } = options;
-      const jobOptions = wait ? options : { ...options, background: true as const };
-      return run(context, path, jobOptions, { what: "persist" }, async (client) => {
-        const at = parsePath(path);
-        const files = await withProgress(context, options, persistingTask(client, at), () =>
-          client.replicas.persist(at, { wait }),
+  );
+  command("wait <id>", "Wait for a data job to finish", ["wait 3"]).action(
+    (text: string, options: CommonOptions) =>
+      withPaths(context, options, ["wait for data job", text], async (client, output) => {
+        await followTreeOp(context, { client, output }, await client.treeOps.get(parseId(text)));
+      }),
+  );
+  command("cancel <id>", "Cancel a data job without undoing its work", ["cancel 3"]).action(
+    (text: string, options: CommonOptions) =>
+      withPaths(context, options, ["cancel data job", text], async (client, output) => {
+        const id = parseId(text);
+        await client.treeOps.cancel(id);
+        printResult(
+          output,
+          dataJobOf(await client.treeOps.get(id)),
+          () => `Cancelled data job ${text}`,
         );
-        const text = `${countOf(files, "file")} ${wait ? "persisted" : "queued"}`;
-        return [{ path, files, persisted: wait }, text];
-      });
-    });
+      }),
+  );
+}
+
+function parseId(text: string): TreeOpId {
+  const id = Number(text);
+  if (Number.isSafeInteger(id) && id > 0) return id as TreeOpId;
+  throw new WeirError(
+    "InvalidArgument",
+    `Cannot use "${text}": expected a data job id, see \`weir data-jobs ls\``,
+  );
+}
+
+function listText(operations: readonly TreeOpInfo[]): string {
+  return table(
+    ["ID", "PATH", "KIND", "STATE", "STARTED", "PROGRESS"],
+    operations.map((each) => [
+      each.id,
+      each.path === undefined ? "(removed)" : showPath(each.path),
+      workText(each),
+      each.state,
+      timeText(each.startedAt),
+      progressText(each),
+    ]),
+  );
 }
 
 /**
- * Starts a background job that loads, replicates, frees or persists `path`, and shows its progress.
- * If `path` is a single file and `onFile` is given, calls that instead; it returns the JSON and the
- * text to print.
+ * Waits for a data job, printing its progress and result.
+ * With `isBackground`, only prints its id.
+ * @throws WeirError `Cancelled` if the wait is interrupted; the job keeps running
  */
-function run(
+export async function followTreeOp(
   context: CliContext,
-  path: string,
-  options: JobOptions,
-  request: Pick<DataJob, "what" | "replicas">,
-  onFile?: (client: WeirClient) => Promise<readonly [object, string]>,
+  { client, output, isBackground }: { client: WeirClient; output: Output; isBackground?: boolean },
+  started: TreeOpInfo,
 ): Promise<void> {
-  return withPaths(context, options, [request.what, path], async (client, output) => {
-    const { at, pattern } = await splitGlob(client, parsePath(path));
-    if (onFile !== undefined && pattern === undefined) {
-      const { kind } = await client.stat(at, { follow: true });
-      if (kind !== "directory") {
-        const [value, text] = await onFile(client);
-        printResult(output, value, () => text);
-        return;
-      }
-    }
-    const job = { ...request, pattern, bytesPerSecond: options.limit };
-    const started = await client.treeOps.startDataJob(at, job);
-    const isBackground = options.background === true;
-    await followTreeOp(context, { client, output, isBackground }, started);
-  });
+  if (isBackground === true) {
+    printResult(output, dataJobOf(started), () => `Data job ${started.id} is running`);
+    return;
+  }
+  const current = await withProgress(context, output, taskOf(client, started), (progress) =>
+    untilFinished(client, started, progress, context.interruption()),
+  );
+  if (current.failed > 0) context.setExitCode(1);
+  const isDryRun = current.work.kind === "migrate" && current.work.isDryRun;
+  printResult(
+    output,
+    dataJobOf(current),
+    () => `${progressText(current)}\n${detailsText(current, { isDryRun })}`,
+  );
 }
 
-/**
- * Splits a path at the first component that contains `*`, `?` or `[`, into a directory and a glob
- * pattern. A path that exists exactly as written is not treated as a pattern.
- */
-async function splitGlob(
+/** Polls a data job until it ends. @throws WeirError `Cancelled` if `signal` fires first */
+export async function untilFinished(
   client: WeirClient,
-  path: string,
-): Promise<{ readonly at: string; readonly pattern: string | undefined }> {
-  const names = path.slice(1).split("/");
-  const first = names.findIndex((name) => /[*?[]/.test(name));
-  const isLiteral = first === -1 || (await client.stat(path).catch(ignoreMissing)) !== undefined;
-  if (isLiteral) return { at: path, pattern: undefined };
-  return { at: `/${names.slice(0, first).join("/")}`, pattern: names.slice(first).join("/") };
+  started: TreeOpInfo,
+  progress: Progress,
+  signal?: AbortSignal,
+): Promise<TreeOpInfo> {
+  const { id } = started;
+  let current = started;
+  while (current.openDirectories > 0 || current.pendingFiles > 0) {
+    report(current, progress);
+    await sleep(pollMs, undefined, { signal }).catch(() => {
+      throw new WeirError(
+        "Cancelled",
+        `Cannot wait for data job ${id} any longer: it is still running, see \`weir data-jobs wait ${id}\``,
+      );
+    });
+    current = await client.treeOps.get(id);
+  }
+  return current;
+}
+
+function taskOf(client: WeirClient, { work, path }: TreeOpInfo): Task {
+  if (work.kind === "data") return { label: labels[work.job.what], unit: "bytes" };
+  if (work.kind === "migrate" && !work.isDryRun) return { label: "Migrating", unit: "bytes" };
+  if (path === undefined) return { label: "Waiting", unit: "entries" };
+  if (work.kind === "remove") return removingTask(client, path);
+  return walkingTask(work.kind === "change" ? "Changing" : "Scanning", client, path);
+}
+
+function report(operation: TreeOpInfo, progress: Progress): void {
+  const { work, done, failed, scanned, matchedBytes, movedBytes, totalBytes, leftMs } = operation;
+  const detail = joinParts([countOf(done, "file"), failed > 0 && `${countText(failed)} failed`]);
+  if (work.kind === "change") progress.update({ done: done + failed });
+  else if (work.kind === "data")
+    progress.update({ done: matchedBytes, total: totalBytes, leftMs, detail });
+  else if (work.kind === "migrate")
+    progress.update(work.isDryRun ? { done: scanned } : { done: movedBytes, leftMs, detail });
 }

@@ -1,4 +1,7 @@
 /** Formats path policies, one line per key. */
+import { policyAt } from "../../../api/policies.ts";
+import type { WeirClient } from "../../../client/client.ts";
+import type { SyncIntervalInfo } from "../../../client/admin/path-policies.ts";
 import type { FileReplicas } from "../../../rpc/protocol/namespace.ts";
 import {
   type EffectivePolicy,
@@ -7,10 +10,17 @@ import {
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { countText, sheet, joinParts } from "../../format/output.ts";
+import {
+  countText,
+  durationText,
+  type Output,
+  printResult,
+  sheet,
+  joinParts,
+} from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 import { replicasText } from "../fs/file-text.ts";
-import { spanText } from "../../format/units.ts";
+import { spanText } from "../../../lib/units.ts";
 
 /** The command-line name of each policy key. */
 export const keyNames: Readonly<Record<PolicyKey, string>> = {
@@ -82,13 +92,16 @@ export function effectiveSheet(
   return lines.length === 0 ? `No policy applies here\n${shown}` : shown;
 }
 
-/** Converts a policy for JSON output, omitting unset keys. */
-export function policyValue(policy: PathPolicy): Record<string, unknown> {
-  return Object.fromEntries(Object.entries(policy).filter(([, value]) => value !== undefined));
+/** Describes the sync interval in effect, which may come from a mount or the configuration. */
+export function syncText({ intervalMs, setOn, ageMs }: SyncIntervalInfo): string {
+  const source = setOn === undefined ? "master.syncIntervalMs" : `set on ${setOn}`;
+  return joinParts([
+    `${intervalMs > 0 ? "synced after" : "synced"} ${texts.syncIntervalMs(intervalMs)} (${source})`,
+    ageMs !== undefined && `last listed ${durationText(ageMs)} ago`,
+  ]);
 }
 
-/** Converts an effective policy for JSON output. `from` maps each key to the path that sets it. */
-export function effectiveValue({ policy, sources }: EffectivePolicy): Record<string, unknown> {
-  const from = Object.fromEntries(sources.map(({ key, path }) => [key, showPath(path)]));
-  return { ...policyValue(policy), from };
+/** Prints a path's policies and usage with --json, otherwise `text`. */
+export async function printPathPolicy(output: Output, client: WeirClient, path: string, text = "") {
+  printResult(output, output.json && (await policyAt(client, path)), () => text);
 }

@@ -1,32 +1,14 @@
-/** Step 1: checks with `weir status` that the leader, all workers and the mount are up. */
-import { durationText } from "../../format/output.ts";
-import { expectEqual, type Step } from "../step.ts";
-import { StepFailure } from "../run.ts";
-
-interface StatusOutput {
-  readonly leader?: string;
-  readonly masters: readonly { readonly role: string }[];
-  readonly workers: readonly { readonly state: string }[];
-  readonly mount: { readonly mounted: boolean };
-}
+/** Step 1: checks that a leader is elected and that all workers are live. */
+import { expectEqual, leaderOf, type Step } from "../step.ts";
 
 export const clusterUp: Step = {
   title: "Cluster up",
-  async run({ cluster, runner, mount }) {
-    const status = await runner.weirJson<StatusOutput>(["status"]);
-    const { logs } = cluster.layout;
-    if (status.leader === undefined) throw new StepFailure("a leader", "none", logs);
-    const following = status.masters.filter((master) => master.role === "follower").length;
-    expectEqual("followers", following, cluster.masters.length - 1, logs);
-    const live = status.workers.filter((worker) => worker.state === "live").length;
-    expectEqual("live workers", live, cluster.workers.length, logs);
-    if (mount !== undefined && !status.mount.mounted) {
-      throw new StepFailure(`a mount at ${mount}`, "none", cluster.mount?.log);
-    }
-    return [
-      `serving ${durationText(cluster.upAfterMs)} after the first process`,
-      `leader ${status.leader}, ${following} followers, ${live} workers`,
-      mount === undefined ? "no mount (--no-fuse)" : "mounted at mnt",
-    ];
+  async run(tour) {
+    const { cluster, client, mount } = tour;
+    const leader = await leaderOf(tour);
+    const live = (await client.replicas.workers()).filter(({ state }) => state === "live").length;
+    expectEqual("live workers", live, cluster.workers.length);
+    const access = mount === undefined ? "no mount (--no-fuse)" : "mounted at ./mnt";
+    return [`${cluster.masters.length} masters led by ${leader.name}, ${live} workers, ${access}`];
   },
 };

@@ -136,7 +136,7 @@ async function catalogOf(
   for (const record of records.reverse()) {
     if (catalog.byId.has(record.id)) continue;
     const wanted = definitionOf(record);
-    const own = caller === undefined ? record.owner.isAdmin : ownsJob(caller, record.owner);
+    const own = ownsJob(caller, record.owner);
     const isTaken = (path: string) =>
       catalog.producers.overlapping(path).some((job) => job.own || !own);
     // Skip a job whose output paths all belong to newer jobs. That happens when its own outputs

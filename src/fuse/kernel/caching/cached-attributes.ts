@@ -28,10 +28,12 @@ const setIdBits = 0o6000;
  */
 const expiryStepMs = 100;
 
-type Files = Pick<PosixOperations, "keepUnchanged" | "keepAbsent" | "opened" | "isOwn">;
+type Operations = Pick<PosixOperations, "opened"> & {
+  readonly files: Pick<PosixOperations["files"], "keepUnchanged" | "keepAbsent" | "isOwn">;
+};
 
 export class CachedAttributes {
-  readonly #files: Files;
+  readonly #operations: Operations;
   readonly #wantedMs: number;
   /**
    * For each file whose attributes the kernel may have cached, the file version that they describe.
@@ -48,8 +50,8 @@ export class CachedAttributes {
   readonly #savedExpiry: { readonly inherited: number | undefined; set(ms: number): void };
   #expiryMs = 0;
 
-  constructor(files: Files, wantedMs: number, clock: Clock, state: SavedState) {
-    this.#files = files;
+  constructor(operations: Operations, wantedMs: number, clock: Clock, state: SavedState) {
+    this.#operations = operations;
     this.#wantedMs = wantedMs;
     this.#clock = clock;
     this.#savedExpiry = state.value<number>("attributesExpiry");
@@ -69,7 +71,7 @@ export class CachedAttributes {
   grant(status: FileStatus): number {
     // Never cache setuid or setgid files: a write clears those bits without the kernel noticing.
     const isPlain = (status.mode & setIdBits) === 0;
-    const ms = isPlain ? this.#files.keepUnchanged(status, this.#wantedMs) : 0;
+    const ms = isPlain ? this.#operations.files.keepUnchanged(status, this.#wantedMs) : 0;
     if (ms > 0) this.#versions.set(status.inode, status.version);
     else this.#versions.delete(status.inode);
     this.#refused.delete(status.inode);
@@ -77,8 +79,8 @@ export class CachedAttributes {
   }
 
   /** Returns how long the kernel may cache that a name does not exist, in milliseconds. */
-  grantAbsence(place: PathPlace): number {
-    return this.#noteExpiry(this.#files.keepAbsent(place, this.#wantedMs));
+  grantAbsence({ parent, name }: PathPlace): number {
+    return this.#noteExpiry(this.#operations.files.keepAbsent(parent, name, this.#wantedMs));
   }
 
   #noteExpiry(ms: number): number {
@@ -94,8 +96,8 @@ export class CachedAttributes {
   check(inode: InodeId, handle: number, thread: number): void {
     const cached = this.#versions.peek(inode);
     if (cached === undefined) return;
-    const { version } = this.#files.opened(handle);
-    if (version <= cached || this.#files.isOwn(inode, cached, version)) return;
+    const { version } = this.#operations.opened(handle);
+    if (version <= cached || this.#operations.files.isOwn(inode, cached, version)) return;
     // Return ESTALE only once per thread, because the kernel retries an open only once. For a path
     // in /proc/self/fd, that retry skips the lookup, so it would fail this check again.
     const refused = this.#refused.get(inode) ?? new Set();

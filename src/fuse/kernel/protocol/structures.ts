@@ -56,7 +56,13 @@ export const opcode = {
 
 /** struct fuse_in_header, which starts every request. */
 export const inHeader = {
-  ...{ length: 0, opcode: 4, unique: 8, node: 16, uid: 24, gid: 28, pid: 32 },
+  length: 0,
+  opcode: 4,
+  unique: 8,
+  node: 16,
+  uid: 24,
+  gid: 28,
+  pid: 32,
   bytes: 40,
 } as const;
 /** struct fuse_out_header, which starts every reply. */
@@ -66,8 +72,16 @@ export const outHeader = { length: 0, error: 4, unique: 8, bytes: 16 } as const;
 export const input = {
   getattr: { flags: 0, handle: 8, bytes: 16 },
   setattr: {
-    ...{ valid: 0, handle: 8, size: 16, atime: 32, mtime: 40, atimeNs: 56, mtimeNs: 60 },
-    ...{ mode: 68, uid: 76, gid: 80 },
+    valid: 0,
+    handle: 8,
+    size: 16,
+    atime: 32,
+    mtime: 40,
+    atimeNs: 56,
+    mtimeNs: 60,
+    mode: 68,
+    uid: 76,
+    gid: 80,
     bytes: 88,
   },
   mknod: { mode: 0, device: 4, umask: 8, bytes: 16 },
@@ -108,16 +122,32 @@ export const input = {
 
 /** struct fuse_attr. */
 export const attributes = {
-  ...{ inode: 0, size: 8, blocks: 16, atime: 24, mtime: 32, ctime: 40 },
-  ...{ atimeNs: 48, mtimeNs: 52, ctimeNs: 56, mode: 60, nlink: 64, uid: 68, gid: 72 },
-  ...{ rdev: 76, blockBytes: 80 },
+  inode: 0,
+  size: 8,
+  blocks: 16,
+  atime: 24,
+  mtime: 32,
+  ctime: 40,
+  atimeNs: 48,
+  mtimeNs: 52,
+  ctimeNs: 56,
+  mode: 60,
+  nlink: 64,
+  uid: 68,
+  gid: 72,
+  rdev: 76,
+  blockBytes: 80,
   bytes: 88,
 } as const;
 
 /** Reply bodies. */
 export const output = {
   entry: {
-    ...{ node: 0, entryValid: 16, attrValid: 24, entryValidNs: 32, attrValidNs: 36 },
+    node: 0,
+    entryValid: 16,
+    attrValid: 24,
+    entryValidNs: 32,
+    attrValidNs: 36,
     attributes: 40,
     bytes: 40 + attributes.bytes,
   },
@@ -128,13 +158,28 @@ export const output = {
   lseek: { offset: 0, bytes: 8 },
   lock: { start: 0, end: 8, type: 16, process: 20, bytes: 24 },
   statfs: {
-    ...{ blocks: 0, freeBlocks: 8, availableBlocks: 16, files: 24, freeFiles: 32 },
-    ...{ blockBytes: 40, nameBytes: 44, fragmentBytes: 48 },
+    blocks: 0,
+    freeBlocks: 8,
+    availableBlocks: 16,
+    files: 24,
+    freeFiles: 32,
+    blockBytes: 40,
+    nameBytes: 44,
+    fragmentBytes: 48,
     bytes: 80,
   },
   init: {
-    ...{ major: 0, minor: 4, maxReadahead: 8, flags: 12, maxBackground: 16, congestion: 18 },
-    ...{ maxWrite: 20, timeGranularityNs: 24, maxPages: 28, flags2: 32, stackDepth: 36 },
+    major: 0,
+    minor: 4,
+    maxReadahead: 8,
+    flags: 12,
+    maxBackground: 16,
+    congestion: 18,
+    maxWrite: 20,
+    timeGranularityNs: 24,
+    maxPages: 28,
+    flags2: 32,
+    stackDepth: 36,
     bytes: 64,
   },
   /** struct fuse_dirent. The entry's name follows, padded to a multiple of 8 bytes. */

@@ -1,14 +1,15 @@
 /** Routes for the state of the cluster, its problems and its workers. */
-import { type ClusterReport, reportCluster } from "../../../client/monitoring/cluster-report.ts";
+import { clusterOf, workerOf } from "../../../api/cluster.ts";
+import { reportCluster } from "../../../client/monitoring/cluster-report.ts";
 import { checkHealth } from "../../../client/monitoring/problems.ts";
-import { findNamedWorker, forgetWorker, stateOf } from "../../../client/admin/workers.ts";
+import { findNamedWorker, forgetWorker } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import { neverHeardMs, type TierUsage, type WorkerInfo } from "../../../rpc/protocol/namespace.ts";
+import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";
-import * as schemas from "../schemas/cluster.ts";
-import { idParams } from "../schemas/fields.ts";
+import * as schemas from "../../../api/schemas/cluster.ts";
+import { idParams } from "../../../api/schemas/fields.ts";
 import { describeIn } from "./describe.ts";
 
 const describe = describeIn("cluster");
@@ -103,35 +104,4 @@ async function detailOf(client: WeirClient, params: { id: number }): Promise<sch
 
 function problemOf(problem: Problem): schemas.ClusterProblem {
   return { ...problem, examples: [...problem.examples] };
-}
-
-function clusterOf(report: ClusterReport): schemas.Cluster {
-  const committed = Math.max(...report.masters.map(({ commitIndex = 0 }) => commitIndex));
-  const lagOf = (applied?: number) =>
-    applied === undefined ? undefined : Math.max(0, committed - applied);
-  return {
-    ...report,
-    name: report.clusterName,
-    id: report.clusterId,
-    masters: report.masters.map((each) => ({ ...each, lagEntries: lagOf(each.appliedIndex) })),
-    elections: [...report.elections],
-    workers: report.workers.map(workerOf),
-    capacity: report.capacity.map(tierOf),
-    underReplicatedFiles: report.underReplicatedPaths,
-  };
-}
-
-function workerOf(worker: WorkerInfo): schemas.Worker {
-  return {
-    ...worker,
-    state: stateOf(worker),
-    tiers: worker.tiers.map(tierOf),
-    heartbeatAgeMs: worker.silentMs === neverHeardMs ? undefined : worker.silentMs,
-    unpersistedBytes: worker.dirtyBytes ?? 0,
-    failingDisks: [...(worker.disks?.failing ?? [])],
-  };
-}
-
-function tierOf({ medium, quotaBytes, usedBytes }: TierUsage): schemas.Tier {
-  return { medium, capacityBytes: quotaBytes, usedBytes };
 }

@@ -1,11 +1,11 @@
 /** Routes that start, watch and cancel background operations on files and trees. */
 import type { TreeOpId } from "../../../lib/ids.ts";
-import type { DataPolicyRun, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
+import { dataJobOf } from "../../../api/policies.ts";
 import type { Api } from "../api.ts";
-import { fromApiPath, toApiMessage, toApiPath } from "../paths.ts";
-import { type DataJob, dataJob, dataJobList, newDataJob } from "../schemas/data-jobs.ts";
-import { idParams } from "../schemas/fields.ts";
-import { describeIn, epochMsOf } from "./describe.ts";
+import { fromApiPath } from "../../../api/paths.ts";
+import { dataJob, dataJobList, newDataJob } from "../../../api/schemas/data-jobs.ts";
+import { idParams } from "../../../api/schemas/fields.ts";
+import { describeIn } from "./describe.ts";
 
 const describe = describeIn("data jobs");
 
@@ -50,41 +50,4 @@ export function dataJobRoutes(api: Api): void {
       return dataJobOf(await client.treeOps.get(params.id as TreeOpId));
     },
   );
-}
-
-export function dataJobOf(treeOp: TreeOpInfo): DataJob {
-  const { id, work, path, caller, totalBytes, leftMs } = treeOp;
-  const job = work.kind === "data" ? work.job : undefined;
-  const settings = work.kind === "migrate" ? work.migration : job;
-  return {
-    ...progressOf(treeOp),
-    id,
-    kind: work.kind === "data" ? work.job.what : work.kind,
-    path: path && toApiPath(path),
-    pattern: settings?.pattern && toApiPath(settings.pattern),
-    replicas: job?.replicas,
-    bytesPerSecond: settings?.bytesPerSecond,
-    dryRun: work.kind === "migrate" && work.isDryRun,
-    uid: caller?.uid,
-    totalBytes,
-    remainingMs: leftMs,
-  };
-}
-
-export function progressOf(progress: TreeOpInfo | DataPolicyRun) {
-  const { state, scanned, done, failed, movedBytes = 0 } = progress;
-  // Recursive remove, chmod and chown have no filter, so the master does not count matches for
-  // them. Report every processed entry as matched.
-  const matched = Math.max(progress.matched, done + failed);
-  return {
-    ...{ state, scanned, matched, done, failed, movedBytes },
-    startedAtMs: epochMsOf(progress.startedAt),
-    processedBytes: progress.matchedBytes,
-    failures: progress.failures.map(({ path, code, detail }) => ({
-      path: toApiPath(path),
-      code,
-      detail: toApiMessage(detail),
-    })),
-    samples: progress.samples.map(toApiPath),
-  };
 }

@@ -14,16 +14,16 @@ import type { Gateway } from "../../context.ts";
 import { sendRange } from "../../send-range.ts";
 import type { Api } from "../api.ts";
 import { isExpected, isUnmodified, lastModifiedOf, rangeOf, withEtag } from "../conditions.ts";
-import { fromApiPath } from "../paths.ts";
+import { fromApiPath } from "../../../api/paths.ts";
 import { sendProblem } from "../problem.ts";
-import { noContent } from "../schemas/common.ts";
+import { noContent } from "../../../api/schemas/common.ts";
 import {
   downloadForm,
   fileBytes,
   readHeaders,
   type ReadQuery,
   readQuery,
-} from "../schemas/files.ts";
+} from "../../../api/schemas/files.ts";
 
 /**
  * Downloads always use this content type, so that browsers never render or execute a user's file.

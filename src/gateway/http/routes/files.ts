@@ -3,10 +3,10 @@
  */
 import { timestampAt } from "../../../rpc/inode-rules/relatime.ts";
 import type { Api } from "../api.ts";
-import { fileInfoOf, locationsOf, parseMode } from "../file-info.ts";
-import { fromApiPath, toApiPath } from "../paths.ts";
-import { noContent, pathQuery } from "../schemas/common.ts";
-import * as schemas from "../schemas/files.ts";
+import { fileInfoOf, locationsOf, parseMode } from "../../../api/files.ts";
+import { fromApiPath, toApiPath } from "../../../api/paths.ts";
+import { noContent, pathQuery } from "../../../api/schemas/common.ts";
+import * as schemas from "../../../api/schemas/files.ts";
 
 const tags = ["files"];
 

@@ -2,11 +2,11 @@
 import { atMountPoint } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import type { LineageInfo, LineageOutput } from "../../../rpc/protocol/namespace.ts";
+import { jobOf, logsOf, outputFileOf } from "../../../api/lineage.ts";
 import type { Api } from "../api.ts";
-import { codeBodyLimit, describeCode, uploadedCode } from "../job-code.ts";
-import { fromApiPath, toApiPath } from "../paths.ts";
-import * as schemas from "../schemas/lineage.ts";
+import { codeBodyLimit, uploadedCode } from "../job-code.ts";
+import { fromApiPath } from "../../../api/paths.ts";
+import * as schemas from "../../../api/schemas/lineage.ts";
 import { describeIn } from "./describe.ts";
 import { waitFor } from "./recovery.ts";
 
@@ -115,9 +115,9 @@ export function lineageRoutes(api: Api): void {
         const reason = `it has no ${query.diverged ? "differing " : ""}output ${query.output}`;
         throw new WeirError("NotFound", `Cannot list the files of lineage ${id}: ${reason}`);
       }
-      if (output.kind === undefined) return { files: [fileOf(output)] };
+      if (output.kind === undefined) return { files: [outputFileOf(output)] };
       const page = await client.lineages.manifestPage(id, output.inode, Number(query.after ?? 0));
-      return { files: page.files.map(fileOf), next: page.next?.toString() };
+      return { files: page.files.map(outputFileOf), next: page.next?.toString() };
     },
   );
 
@@ -144,51 +144,4 @@ export function lineageRoutes(api: Api): void {
       ids: [...(await client.lineages.delete(await client.jobs.resolve(params.id), query))],
     }),
   );
-}
-
-function fileOf({ path, size, hash }: Pick<LineageOutput, "path" | "size" | "hash">) {
-  return { path: toApiPath(path), size, blake3: hash };
-}
-
-function jobOf(lineage: LineageInfo): schemas.LineageJob {
-  const { job, owner, inputs, outputs, id, name, state, failures, replaces, replacedBy } = lineage;
-  const { environment, shell = false, deterministic = true, labels = {}, ...settings } = job;
-  return {
-    ...settings,
-    ...{ id, name, state, failures, replaces, replacedBy, shell, deterministic, labels },
-    ...describeCode(job.code),
-    superseded: lineage.isSuperseded === true,
-    diverged: lineage.diverged !== undefined,
-    checkpoint: job.checkpoint ?? "eager",
-    inputs: inputs.map(({ path, kind, version }) => ({
-      path: toApiPath(path),
-      kind: kind ?? "file",
-      version,
-    })),
-    outputs: outputs.map((each) => ({
-      ...fileOf(each),
-      kind: each.kind ?? "file",
-      files: each.files,
-    })),
-    argv: [...job.argv],
-    mountPoint: job.mount?.point,
-    maxAttempts: job.attempts,
-    environmentNames: Object.keys(environment),
-    uid: owner.isAdmin ? undefined : owner.uid,
-  };
-}
-
-function logsOf({ attempts, state }: LineageInfo): schemas.JobLogs {
-  return {
-    attempts: attempts.map(({ epoch, error, log, ...attempt }, index) => {
-      const isRunning = state === "running" && index === attempts.length - 1;
-      const outcome = error === undefined ? "done" : "failed";
-      return {
-        ...attempt,
-        id: epoch,
-        state: isRunning ? "running" : outcome,
-        log: error ?? log ?? "",
-      };
-    }),
-  };
 }

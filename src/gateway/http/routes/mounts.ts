@@ -1,13 +1,13 @@
 /** Routes for the table of UFS mounts. */
 import type { FastifyReply } from "fastify";
 import { httpStatusOf, WeirError } from "../../../lib/errors.ts";
-import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
+import { mountOf } from "../../../api/storage.ts";
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";
-import { fromApiPath, toApiPath } from "../paths.ts";
+import { fromApiPath } from "../../../api/paths.ts";
 import { sendProblem } from "../problem.ts";
-import { pathQuery } from "../schemas/common.ts";
-import * as schemas from "../schemas/mounts.ts";
+import { pathQuery } from "../../../api/schemas/common.ts";
+import * as schemas from "../../../api/schemas/mounts.ts";
 import { describeIn } from "./describe.ts";
 
 const describe = describeIn("mounts");
@@ -87,16 +87,4 @@ export function mountRoutes(api: Api, { quorum }: Gateway): void {
       discarded: await client.mounts.remove(fromApiPath(query.path), query),
     }),
   );
-}
-
-function mountOf(mount: MountInfo): schemas.Mount {
-  return {
-    ...mount,
-    path: toApiPath(mount.path),
-    immutable: mount.immutable ?? false,
-    shared: mount.shared ?? true,
-    pendingWriteback: mount.pendingOps ?? 0,
-    unhealthy: [...(mount.unhealthy ?? [])],
-    layers: mount.layers && [...mount.layers],
-  };
 }

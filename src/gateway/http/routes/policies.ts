@@ -1,19 +1,17 @@
 /**
- * Routes for path policies (pins, TTLs, quotas and so on) and for data policies (rules that migrate
- * files between the layers of a union mount).
+ * Routes for path policies (pins, TTLs, quotas and so on) and for migration policies (rules that
+ * migrate files between the layers of a union mount).
  */
 import { setPolicy } from "../../../client/admin/policy-parts.ts";
-import type { WeirClient } from "../../../client/client.ts";
 import type { InodeId } from "../../../lib/ids.ts";
-import type { DataPolicyInfo } from "../../../rpc/protocol/namespace.ts";
 import { policyKeys } from "../../../rpc/protocol/path-policy.ts";
 import type { Api } from "../api.ts";
-import { fromApiPath, toApiPath } from "../paths.ts";
-import { noContent, pathQuery } from "../schemas/common.ts";
-import { dataJob } from "../schemas/data-jobs.ts";
-import * as schemas from "../schemas/policies.ts";
-import { dataJobOf, progressOf } from "./data-jobs.ts";
-import { describeIn, epochMsOf } from "./describe.ts";
+import { fromApiPath, toApiPath } from "../../../api/paths.ts";
+import { noContent, pathQuery } from "../../../api/schemas/common.ts";
+import { dataJob } from "../../../api/schemas/data-jobs.ts";
+import * as schemas from "../../../api/schemas/policies.ts";
+import { dataJobOf, dataPolicyOf, policyAt } from "../../../api/policies.ts";
+import { describeIn } from "./describe.ts";
 
 const describe = describeIn("policies");
 
@@ -86,42 +84,36 @@ function nullAs<const R, T extends object>(replacement: R, fields: T | null | un
   return Object.fromEntries(entries) as { [K in keyof T]?: Exclude<T[K], null> | R };
 }
 
-async function policyAt({ policies }: WeirClient, path: string): Promise<schemas.PathPolicy> {
-  const [{ own, effective, replicas }, { usage, complete }] = await Promise.all([
-    policies.get(path),
-    policies.usage(path),
-  ]);
-  const sources = Object.fromEntries(effective.sources.map((at) => [at.key, toApiPath(at.path)]));
-  return { own, effective: effective.policy, sources, replicas, usage: { ...usage, complete } };
-}
-
 function dataPolicyRoutes(api: Api): void {
   const aboutPolicy = { params: schemas.nameParams, response: { 200: schemas.dataPolicy } };
 
   api.get(
-    "/data-policies",
-    describe("listDataPolicies", "List the rules that migrate files between layers", {
+    "/migration-policies",
+    describe("listMigrationPolicies", "List the rules that migrate files between layers", {
       response: { 200: schemas.dataPolicyList },
     }),
     async ({ client }) => ({ policies: (await client.dataPolicies.all()).map(dataPolicyOf) }),
   );
 
   api.get(
-    "/data-policies/:name",
-    describe("getDataPolicy", "Show a data policy and its recent runs", aboutPolicy),
+    "/migration-policies/:name",
+    describe("getMigrationPolicy", "Show a migration policy and its recent runs", aboutPolicy),
     async ({ client, params }) => dataPolicyOf(await client.dataPolicies.get(params.name)),
   );
 
   api.put(
-    "/data-policies/:name",
-    describe("setDataPolicy", "Create or replace a data policy", {
+    "/migration-policies/:name",
+    describe("setMigrationPolicy", "Create or replace a migration policy", {
       ...aboutPolicy,
       body: schemas.newDataPolicy,
     }),
     async ({ client, params: { name }, body }) => {
       const { from, to, olderThanMs, bytesPerSecond, everyMs } = body;
       const migration = {
-        ...{ from, to, olderThanMs, bytesPerSecond },
+        from,
+        to,
+        olderThanMs,
+        bytesPerSecond,
         keep: body.copy,
         pattern: body.pattern && fromApiPath(body.pattern),
         atLeastBytes: body.minSizeBytes,
@@ -132,10 +124,10 @@ function dataPolicyRoutes(api: Api): void {
   );
 
   api.post(
-    "/data-policies/:name/run",
+    "/migration-policies/:name/run",
     describe(
-      "runDataPolicy",
-      "Run a data policy now, and return the data job that tracks the run",
+      "runMigrationPolicy",
+      "Run a migration policy now, and return the data job that tracks the run",
       {
         params: schemas.nameParams,
         body: schemas.dataPolicyRun,
@@ -150,8 +142,8 @@ function dataPolicyRoutes(api: Api): void {
   );
 
   api.delete(
-    "/data-policies/:name",
-    describe("deleteDataPolicy", "Delete a data policy and cancel its current run", {
+    "/migration-policies/:name",
+    describe("deleteMigrationPolicy", "Delete a migration policy and cancel its current run", {
       params: schemas.nameParams,
       response: { 204: noContent },
     }),
@@ -160,25 +152,4 @@ function dataPolicyRoutes(api: Api): void {
       return reply.code(204).send(null);
     },
   );
-}
-
-function dataPolicyOf(policy: DataPolicyInfo): schemas.DataPolicy {
-  const { name, path, migration, everyMs, nextRunAt } = policy;
-  return {
-    ...migration,
-    name,
-    path: path && toApiPath(path),
-    copy: migration.keep,
-    pattern: migration.pattern && toApiPath(migration.pattern),
-    minSizeBytes: migration.atLeastBytes,
-    everyMs,
-    nextRunAtMs: nextRunAt && epochMsOf(nextRunAt),
-    runningJob: policy.running,
-    runs: policy.runs.map((run) => ({
-      ...progressOf(run),
-      id: run.treeOp,
-      dryRun: run.isDryRun,
-      endedAtMs: epochMsOf(run.endedAt),
-    })),
-  };
 }

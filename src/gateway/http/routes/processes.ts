@@ -1,5 +1,6 @@
 /** Routes that list and inspect processes. They work without a quorum. */
 import * as z from "zod";
+import { processOf } from "../../../api/cluster.ts";
 import type { Api } from "../api.ts";
 import {
   auditQuery,
@@ -11,7 +12,7 @@ import {
   processInfo,
   processList,
   processParams as params,
-} from "../schemas/processes.ts";
+} from "../../../api/schemas/processes.ts";
 
 function described<Schema>(operationId: string, summary: string, schema: Schema) {
   return {
@@ -26,7 +27,7 @@ export function processRoutes(api: Api): void {
     described("listProcesses", "List the masters, workers, gateways and FUSE mounts", {
       response: { 200: processList },
     }),
-    async ({ client }) => ({ processes: await client.processes.list() }),
+    async ({ client }) => ({ processes: (await client.processes.list()).map(processOf) }),
   );
 
   api.get(

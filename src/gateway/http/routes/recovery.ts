@@ -2,12 +2,12 @@
 import type { FastifyReply } from "fastify";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { LossImpact } from "../../../rpc/protocol/lineage/status.ts";
-import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
+import { graphOf, planOf, stepOf } from "../../../api/lineage.ts";
 import type { Api } from "../api.ts";
-import { fromApiPath, toApiPath } from "../paths.ts";
-import { pathQuery } from "../schemas/common.ts";
-import { idParams } from "../schemas/fields.ts";
-import * as schemas from "../schemas/lineage.ts";
+import { fromApiPath, toApiPath } from "../../../api/paths.ts";
+import { pathQuery } from "../../../api/schemas/common.ts";
+import { idParams } from "../../../api/schemas/fields.ts";
+import * as schemas from "../../../api/schemas/lineage.ts";
 import { findWorker } from "./cluster.ts";
 import { describeIn } from "./describe.ts";
 
@@ -29,13 +29,7 @@ export function recoveryRoutes(api: Api): void {
       }
       const lineage = job === undefined ? undefined : await client.jobs.resolve(job);
       const start = { path: path && fromApiPath(path), lineage };
-      const { jobs, more } = await client.lineages.statuses({ ...start, limit });
-      const ids = new Set(jobs.map(({ node }) => node.id));
-      const nodes = jobs.map(({ node, condition, command, worker }) => {
-        const parents = node.parents.filter((id) => ids.has(id));
-        return { ...stepOf(node), parents, state: condition, command, worker };
-      });
-      return { nodes, truncated: more };
+      return graphOf(await client.lineages.statuses({ ...start, limit }));
     },
   );
 
@@ -45,9 +39,7 @@ export function recoveryRoutes(api: Api): void {
       querystring: pathQuery,
       response: { 200: schemas.recoveryPlan },
     }),
-    async ({ client, query }) => ({
-      steps: (await client.lineages.plan(fromApiPath(query.path))).map(stepOf),
-    }),
+    async ({ client, query }) => planOf(await client.lineages.plan(fromApiPath(query.path))),
   );
 
   api.post(
@@ -121,10 +113,6 @@ export async function waitFor<T>(
 
 function withApiPath<T extends { readonly path: string }>(value: T): T {
   return { ...value, path: toApiPath(value.path) };
-}
-
-function stepOf(node: LineageNode): schemas.PlanStep {
-  return { ...withApiPath(node), parents: [...node.parents] };
 }
 
 function filesOf(files: LossImpact["lost"]) {

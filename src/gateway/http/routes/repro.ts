@@ -1,13 +1,14 @@
 /** Routes that report stale jobs and bring them up to date. */
+import { freshnessOf, reproStepOf } from "../../../api/lineage.ts";
 import type { WeirClient } from "../../../client/client.ts";
-import type { JobSummary, ReproStep } from "../../../client/lineage/incremental-runs/jobs.ts";
+import type { ReproStep } from "../../../client/lineage/incremental-runs/jobs.ts";
 import type { SurveyOptions } from "../../../client/lineage/incremental-runs/survey.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
 import type { Api } from "../api.ts";
-import { codeBodyLimit, describeCode, withEdits } from "../job-code.ts";
-import { fromApiPath, toApiPath } from "../paths.ts";
-import { waitQuery } from "../schemas/lineage.ts";
-import * as schemas from "../schemas/repro.ts";
+import { codeBodyLimit, withEdits } from "../job-code.ts";
+import { fromApiPath } from "../../../api/paths.ts";
+import { waitQuery } from "../../../api/schemas/lineage.ts";
+import * as schemas from "../../../api/schemas/repro.ts";
 import { describeIn } from "./describe.ts";
 
 const describe = describeIn("lineage");
@@ -61,7 +62,7 @@ export function reproRoutes(api: Api): void {
         })
         .catch(undefinedOn("Cancelled"))
         .finally(() => clearTimeout(timer));
-      return { finished: all !== undefined, steps: (all ?? soFar).map(summaryOf) };
+      return { finished: all !== undefined, steps: (all ?? soFar).map(reproStepOf) };
     },
   );
 }
@@ -83,15 +84,5 @@ async function statusOf(
   request: schemas.ReproRequest,
 ): Promise<schemas.LineageStatus> {
   const jobs = await client.jobs.status(await optionsOf(client, request));
-  return {
-    jobs: jobs.map((job) => ({
-      ...summaryOf(job),
-      ...describeCode(job.code),
-      parents: [...job.parents],
-    })),
-  };
-}
-
-function summaryOf<T extends JobSummary>({ id, path, reasons, ...rest }: T) {
-  return { ...rest, id: id!, path: toApiPath(path), reasons: [...reasons] };
+  return { jobs: jobs.map(freshnessOf) };
 }

@@ -3,8 +3,8 @@ import { clusterStats } from "../../../client/monitoring/stats.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";
-import { scrapeTargets } from "../schemas/processes.ts";
-import { clusterStats as statsResponse, statsQuery } from "../schemas/stats.ts";
+import { scrapeTargets } from "../../../api/schemas/processes.ts";
+import { clusterStats as statsResponse, statsQuery } from "../../../api/schemas/stats.ts";
 
 export function statsRoutes(api: Api, { config }: Gateway): void {
   api.get(

@@ -7,11 +7,17 @@ import { WeirError } from "../../../lib/errors.ts";
 import { bodyOf } from "../../exchange.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Api } from "../api.ts";
-import { etagOf, isExcluded, isExpected, withEtag } from "../conditions.ts";
-import { fileInfoOf, parseMode } from "../file-info.ts";
-import { fromApiPath } from "../paths.ts";
-import { noContent } from "../schemas/common.ts";
-import { appendAtQuery, fileBytes, fileInfo, writeHeaders, writeQuery } from "../schemas/files.ts";
+import { isExcluded, isExpected, withEtag } from "../conditions.ts";
+import { etagOf, fileInfoOf, parseMode } from "../../../api/files.ts";
+import { fromApiPath } from "../../../api/paths.ts";
+import { noContent } from "../../../api/schemas/common.ts";
+import {
+  appendAtQuery,
+  fileBytes,
+  fileInfo,
+  writeHeaders,
+  writeQuery,
+} from "../../../api/schemas/files.ts";
 
 /** The largest append that is committed atomically. */
 const atomicAppendBytes = 1024 * 1024;

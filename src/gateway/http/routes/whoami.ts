@@ -1,7 +1,7 @@
 /** `GET /whoami`: returns the user that the request's token authenticates. */
 import type { Gateway } from "../../context.ts";
 import type { Api } from "../api.ts";
-import { whoami } from "../schemas/whoami.ts";
+import { whoami } from "../../../api/schemas/whoami.ts";
 
 export function whoamiRoutes(api: Api, { config, quorum }: Gateway): void {
   api.get(

@@ -1,23 +1,18 @@
 /** Routes for the write-back queue and for conflicts with changes made directly in a UFS. */
-import { withAbsolutePaths } from "../../../client/admin/writeback.ts";
+import { conflictOf, decodeId, encodeId, operationOf } from "../../../api/storage.ts";
 import { httpStatusOf, WeirError, withOutcomeUnknown } from "../../../lib/errors.ts";
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
-import type { WritebackEntry } from "../../../rpc/protocol/master/storage.ts";
 import type { Api } from "../api.ts";
-import { fromApiPath, toApiMessage, toApiPath } from "../paths.ts";
-import { pathQuery } from "../schemas/common.ts";
-import * as schemas from "../schemas/writeback.ts";
-import { describeIn, epochMsOf } from "./describe.ts";
+import { fromApiPath } from "../../../api/paths.ts";
+import { pathQuery } from "../../../api/schemas/common.ts";
+import * as schemas from "../../../api/schemas/writeback.ts";
+import { describeIn } from "./describe.ts";
 
 const describe = describeIn("write-back");
 const decisions = [
   ["retry", "Retry failed operations"],
   ["discard", "Discard failed operations without applying them to the UFS"],
 ] as const;
-
-// Encodes a conflict id for use in URLs and JSON, since it can contain arbitrary bytes.
-const encodeId = (id: string) => Buffer.from(id, "latin1").toString("base64url");
-const decodeId = (id: string) => Buffer.from(id, "base64url").toString("latin1");
 
 export function writebackRoutes(api: Api): void {
   api.get(
@@ -90,13 +85,7 @@ export function writebackRoutes(api: Api): void {
     }),
     async ({ client, query: { after } }) => {
       const page = await client.writeback.conflictsPage(after && decodeId(after));
-      const conflicts = page.conflicts.map((each) => ({
-        ...each,
-        id: encodeId(each.id),
-        path: toApiPath(each.path),
-        atMs: epochMsOf(each.at),
-      }));
-      return { conflicts, next: page.next && encodeId(page.next) };
+      return { conflicts: page.conflicts.map(conflictOf), next: page.next && encodeId(page.next) };
     },
   );
 
@@ -113,15 +102,4 @@ export function writebackRoutes(api: Api): void {
       return { count: chosen.length };
     },
   );
-}
-
-function operationOf(entry: WritebackEntry): schemas.WritebackOperation {
-  const { op, path, to, error, ...rest } = withAbsolutePaths(entry);
-  return {
-    ...rest,
-    id: op,
-    path: toApiPath(path),
-    to: to && toApiPath(to),
-    error: error && toApiMessage(error),
-  };
 }

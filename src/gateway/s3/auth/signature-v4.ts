@@ -67,7 +67,7 @@ function parseFields(request: ParsedRequest, nowMs: number): Fields {
   const { authorization = "" } = request.headers;
   const isPresigned = request.query.has("X-Amz-Algorithm");
   if (!isPresigned && authorization === "") {
-    throw deniedError("the request is not signed. Hint: create a key with weir user s3-key");
+    throw deniedError("the request is not signed. Hint: create a key with weir token create --s3");
   }
   const [scheme, list] = splitAt(authorization, " ");
   const inHeader = new Map(list.split(",").map((each) => splitAt(each.trim(), "=")));

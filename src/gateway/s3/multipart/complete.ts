@@ -1,12 +1,13 @@
 /**
- * CompleteMultipartUpload copies the parts into a new file. One command publishes that file and
- * ends the upload, so a repeated or concurrent request never writes the object a second time, and
- * a failed one leaves the upload open.
+ * CompleteMultipartUpload joins the parts into the upload's file without moving data. One command
+ * publishes that file and ends the upload, so a repeated or concurrent request never writes the
+ * object a second time, and a failed one leaves the upload open.
  */
 import { z } from "zod";
 import { hasCode } from "../../../lib/errors.ts";
 import { maxObjectBytes } from "../../../lib/s3-limits.ts";
 import { maxPartNumber } from "../../../rpc/protocol/multipart.ts";
+import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { type Checksum, checksumAlgorithms, checksumHeader } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import { checksumElements } from "../objects/attributes.ts";
@@ -74,19 +75,20 @@ async function assemble(request: S3Request, listed: ListedPart[], etag: string):
   const stored = new Map(upload.parts.map((part) => [part.number, part]));
   const parts = listed.map((entry) => matchingPart(entry, stored.get(entry.PartNumber)));
   checkSizes(parts, request.headers["x-amz-mp-object-size"]);
-  const checksum = verifiedChecksum(request, upload, parts);
+  const checksum = await verifiedChecksum(request, upload, parts);
   const objectParts = parts.map((part) => ({
     size: part.size,
     checksum: checksum && part.checksum?.value,
   }));
-  await storeObject(request, contentOf(request, parts), {
-    metadata: upload.metadata,
-    digest: () => ({ etag, checksum, parts: objectParts }),
-    completes: ({ inode }) => ({
-      upload: upload.id,
-      result: JSON.stringify({ etag, checksum, inode }),
-    }),
-  });
+  const result = ({ inode }: FileStatus) => JSON.stringify({ etag, checksum, inode });
+  const digest = () => ({ etag, checksum, parts: objectParts });
+  try {
+    const content = { upload: upload.id, parts, result };
+    await storeObject(request, content, { metadata: upload.metadata, digest });
+  } catch (error) {
+    if (!hasCode(error, "Lost")) throw error;
+    throw new S3Error("InvalidPart", `${error.message}. Hint: upload it again`);
+  }
   return { etag, checksum };
 }
 
@@ -118,7 +120,11 @@ function checkSizes(parts: readonly Part[], expected: string | undefined): void 
 }
 
 /** Computes the object's checksum, if one is wanted, and compares it with the request's. */
-function verifiedChecksum({ headers }: S3Request, upload: OpenUpload, parts: readonly Part[]) {
+async function verifiedChecksum(
+  { headers }: S3Request,
+  upload: OpenUpload,
+  parts: readonly Part[],
+) {
   const given = checksumAlgorithms.flatMap((algorithm): Checksum[] => {
     const value = headers[checksumHeader(algorithm)];
     return value === undefined ? [] : [{ algorithm, value }];
@@ -128,24 +134,13 @@ function verifiedChecksum({ headers }: S3Request, upload: OpenUpload, parts: rea
   const scheme =
     upload.scheme ?? (first && schemeOf(first.algorithm, type ?? checksumTypeOf(first)));
   if (scheme === undefined) return undefined;
-  const actual = multipartChecksum(scheme, parts);
+  const actual = await multipartChecksum(scheme, parts);
   // The part count of a composite checksum is optional.
   const matches = ({ algorithm, value }: Checksum) =>
     algorithm === actual.algorithm && [value, `${value}-${parts.length}`].includes(actual.value);
   if (given.every(matches) && (type ?? scheme.type) === scheme.type) return actual;
   const reason = `its ${scheme.type} ${actual.algorithm} checksum is ${actual.value}`;
   throw new S3Error("BadDigest", `Cannot complete the upload: ${reason}`);
-}
-
-async function* contentOf({ client }: S3Request, parts: readonly Part[]) {
-  for (const part of parts) {
-    try {
-      yield* client.multipart.readPart(part);
-    } catch (error) {
-      if (!hasCode(error, "NotFound", "Lost", "Corrupt")) throw error;
-      throw invalidPart(part.number, "was lost or replaced. Hint: upload it again");
-    }
-  }
 }
 
 function invalidPart(number: number, reason: string): S3Error {

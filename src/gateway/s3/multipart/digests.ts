@@ -3,7 +3,7 @@
  * object integrity".
  */
 import { createHash } from "node:crypto";
-import { type Checksum, type ChecksumAlgorithm, createHasher } from "../checksums.ts";
+import { type Checksum, type ChecksumAlgorithm, createHasher, digestText } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import type { ChecksumScheme, Part } from "./upload.ts";
 
@@ -34,10 +34,10 @@ export function multipartEtag(partEtags: readonly string[]): string {
 }
 
 /** @throws S3Error `InvalidRequest` if a part has no checksum of that algorithm */
-export function multipartChecksum(
+export async function multipartChecksum(
   { algorithm, type }: ChecksumScheme,
   parts: readonly Pick<Part, "size" | "checksum">[],
-): Checksum {
+): Promise<Checksum> {
   const pieces = parts.map(({ size, checksum }) => {
     if (checksum?.algorithm === algorithm) {
       return { size, digest: Buffer.from(checksum.value, "base64") };
@@ -50,7 +50,7 @@ export function multipartChecksum(
   }
   const hasher = createHasher(algorithm);
   for (const { digest } of pieces) hasher.update(digest);
-  return { algorithm, value: `${hasher.digest().toString("base64")}-${parts.length}` };
+  return { algorithm, value: `${await digestText(hasher)}-${parts.length}` };
 }
 
 /** Uses crc(AB) = crc(A) · x^(bits in B) + crc(B), modulo the polynomial. */

@@ -5,6 +5,7 @@ import {
   type ChecksumAlgorithm,
   checksumHeader,
   createHasher,
+  digestText,
   parseChecksumAlgorithm,
 } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
@@ -123,7 +124,7 @@ export function hashed(
       hasher?.update(chunk);
       yield chunk;
     }
-    const checksum = algorithm && { algorithm, value: hasher!.digest().toString("base64") };
+    const checksum = algorithm && { algorithm, value: await digestText(hasher!) };
     digest = { etag: md5.digest("hex"), checksum };
   }
   return { chunks: chunks(), digest: () => digest };

@@ -4,7 +4,7 @@
  */
 import { LRUCache } from "lru-cache";
 import type { WeirClient } from "../../../client/client.ts";
-import { etagOf } from "../../http/conditions.ts";
+import { etagOf } from "../../../api/files.ts";
 import { openObject, type S3Object } from "./describe.ts";
 
 export const maxSmallBytes = 64 * 1024;

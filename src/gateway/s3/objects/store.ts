@@ -1,6 +1,6 @@
 /** Publishes an object's content and record in one step. */
-import { atDeepPlace } from "../../../client/files/deep-places.ts";
-import type { ReplaceOptions } from "../../../client/files/whole-files.ts";
+import { withDeepestAncestor } from "../../../client/files/deepest-ancestor.ts";
+import type { Content, ReplaceOptions } from "../../../client/files/whole-files.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { S3Error } from "../errors.ts";
@@ -25,11 +25,12 @@ export interface StoreOptions extends Omit<ReplaceOptions, "xattrs"> {
  */
 export async function storeObject(
   request: S3Request,
-  source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
+  source: Content,
   { metadata, digest, precondition, ...options }: StoreOptions,
 ): Promise<FileStatus> {
   await requireStorable(request, metadata);
-  if (request.key.endsWith("/")) return storeMarker(request, source, metadata);
+  if (request.key.endsWith("/") && !("upload" in source))
+    return storeMarker(request, source, metadata);
   const path = objectPath(request);
   const check = async (status: FileStatus | undefined) => {
     const current =
@@ -66,7 +67,7 @@ async function storeMarker(
     checkWrite(request, await findObject(client, path));
   }
   const exclusive = headers["if-none-match"] === "*";
-  const status = await atDeepPlace(client, { path, beneath }, (place) =>
+  const status = await withDeepestAncestor(client, { path, beneath }, (place) =>
     client.inodes.putMarker(place, { uid: client.owner.uid, exclusive, properties: metadata }),
   );
   const mustWait =

@@ -39,6 +39,6 @@ async function setTags(request: S3Request, tags: TextMap): Promise<void> {
   const change = { headers: undefined, tags };
   const { status } = await requireObject(request);
   await requireStorable(request, change);
-  await request.client.inodes.setProperties(status.inode, change);
+  await request.client.inodes.update(status.inode, { kind: "setProperties", properties: change });
   await request.client.inodes.waitTagged(status);
 }

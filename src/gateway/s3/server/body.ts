@@ -3,12 +3,13 @@
  *
  * Invariant: the iteration ends normally only if every length, signature and digest is correct.
  */
-import assert from "node:assert/strict";
+import { assert } from "../../../lib/assert.ts";
 import {
   type ChecksumAlgorithm,
   checksumAlgorithms,
   checksumHeader,
   createHasher,
+  digestText,
   parseChecksumAlgorithm,
 } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
@@ -104,7 +105,7 @@ export function verifiedBody(
     if (sha256 !== payload.sha256) {
       throw new S3Error("XAmzContentSHA256Mismatch", mismatch("x-amz-content-sha256"));
     }
-    const checksum = algorithm && { algorithm, value: hasher!.digest().toString("base64") };
+    const checksum = algorithm && { algorithm, value: await digestText(hasher!) };
     const actual = { size, md5: md5!, ...(checksum && { checksum }) };
     if (actual.md5 !== (payload.md5 ?? actual.md5)) {
       throw new S3Error("BadDigest", mismatch("Content-MD5"));
@@ -120,7 +121,10 @@ export function verifiedBody(
       isUsed = true;
       return read();
     },
-    digests: () => digests ?? assert.fail("the body has not ended"),
+    digests() {
+      assert(digests !== undefined, "the body has not ended");
+      return digests;
+    },
   };
 }
 

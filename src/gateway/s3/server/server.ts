@@ -102,7 +102,7 @@ export class S3Server {
       throw new S3Error(
         "InvalidAccessKeyId",
         "Cannot authenticate: the access key is unknown, expired or revoked. " +
-          "Hint: create one with weir user s3-key",
+          "Hint: create one with weir token create --s3",
       );
     }
     return { key, verifyChunk: signature.verify(key.secret) };

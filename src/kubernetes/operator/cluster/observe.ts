@@ -71,7 +71,8 @@ function podStateOf({ metadata = {}, status = {} }: V1Pod, revision?: string): P
   const isTerminating = metadata.deletionTimestamp !== undefined;
   const ready = condition("Ready");
   const since = ready?.lastTransitionTime ?? metadata.creationTimestamp!;
-  const lastWords = stopped?.lastState?.terminated?.message?.trim().split("\n").at(-1);
+  const culprit = status.initContainerStatuses?.find((each) => !each.ready) ?? stopped;
+  const lastWords = culprit?.lastState?.terminated?.message?.trim().split("\n").at(-1);
   return {
     name: metadata.name!,
     uid: metadata.uid!,
@@ -82,7 +83,7 @@ function podStateOf({ metadata = {}, status = {} }: V1Pod, revision?: string): P
     isRunning: containers.length > 0 && stopped === undefined,
     unreadyMs:
       ready?.status === "True" && !isTerminating ? undefined : Date.now() - since.getTime(),
-    problem: condition("PodScheduled")?.message ?? lastWords ?? stopped?.state?.waiting?.reason,
+    problem: condition("PodScheduled")?.message ?? lastWords ?? culprit?.state?.waiting?.reason,
   };
 }
 

@@ -1,7 +1,7 @@
 /**
  * The operator's decisions about a WeirCluster, as pure functions of the observed state.
  *
- * 1. A healthy pod is replaced only while every master, worker and NATS server is available.
+ * 1. A healthy pod is replaced only while every master and worker is available.
  * 2. The leader's pod is replaced last, after it has handed over the leadership.
  * 3. A worker keeps its pod until it is draining and its unpersisted data is on other workers.
  */
@@ -67,7 +67,7 @@ export type RolloutStep =
   | { readonly kind: "wait"; readonly reason: string }
   | { readonly kind: "replace" | "transferLeadership"; readonly pod: PodState };
 
-const rolloutOrder = ["nats", "worker", "master"];
+const rolloutOrder = ["worker", "master"];
 
 /** A pod that has not been ready for this long is not expected to recover by itself. */
 export const stuckMs = 120_000;

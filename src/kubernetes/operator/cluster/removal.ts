@@ -26,7 +26,7 @@ export async function removeCluster(pass: ClusterPass): Promise<boolean> {
     }
     await removeObject(kubernetes, workers);
   }
-  // Remove the masters and NATS only after the workers, which need them to finish write-back.
+  // Remove the masters only after the workers, which need them to finish write-back.
   pass.condition("Ready", false, "Deleting", "Waiting for the workers to stop");
   const { items } = await kubernetes.core.listNamespacedPod({
     namespace: cluster.namespace,

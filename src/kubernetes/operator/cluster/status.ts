@@ -37,8 +37,7 @@ export async function reportAvailability(
     pass.status[`${component}s`] = `${readyCount(component)}/${total}`;
   }
   pass.status.leader = state.weir?.members.find(({ isLeader }) => isLeader)?.name;
-  const missing = ["worker", "nats"].find((component) => readyCount(component) === 0);
-  const message = leaderError ?? (missing && `No ${missing} pod is ready`);
+  const message = leaderError ?? (readyCount("worker") > 0 ? undefined : "No worker pod is ready");
   if (message === undefined) {
     pass.condition("Available", true, "Serving");
   } else if (pass.condition("Available", false, "NotServing", message) && state.hasFormed) {

@@ -4,18 +4,17 @@ import type { LineageId } from "../../../lib/ids.ts";
 import { validateJobPaths } from "../../../rpc/protocol/lineage/job-validation.ts";
 import type { OutputChanges } from "../../../rpc/protocol/lineage/status.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { ownsJob } from "../../../rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../../rpc/tcp/server.ts";
+import { ownsJob, uidOf } from "../../../rpc/protocol/namespace.ts";
 import { maySee, viewerOf, visibleLineage } from "../../lineage/visibility.ts";
 import type { TimeSlice } from "../../runtime/time-slice.ts";
 import { lineageOf } from "../../state/core/queries.ts";
 import { lineageByName, outputFilesOf, versionsOf } from "../../state/lineage/outputs.ts";
 import { resolvePath } from "../../state/namespace/path-walk.ts";
-import { type MasterParts, readBarrier } from "../context.ts";
+import { type MasterParts, type MasterServer, readBarrier } from "../context.ts";
 
 const maxShownChanges = 20;
 
-export function serveJobLookup(server: RpcServer, parts: MasterParts, time: TimeSlice): void {
+export function serveJobLookup(server: MasterServer, parts: MasterParts, time: TimeSlice): void {
   const { metastore } = parts;
 
   server.handle(masterApi.findLineage, async ({ name, outputs, caller }, { signal, principal }) => {
@@ -28,12 +27,11 @@ export function serveJobLookup(server: RpcServer, parts: MasterParts, time: Time
     const newestOwn = (id: LineageId | undefined) => {
       const record = id && lineageOf(metastore, id);
       if (!record || !maySee(viewer, record)) return undefined;
-      if (!(caller === undefined ? record.owner.isAdmin : ownsJob(caller, record.owner)))
-        return undefined;
+      if (!ownsJob(caller, record.owner)) return undefined;
       const versions = versionsOf(metastore, id, record);
       return versions?.pending ?? versions?.current;
     };
-    const owner = { uid: caller?.uid ?? 0, isAdmin: caller === undefined };
+    const owner = { uid: uidOf(caller) ?? 0, isAdmin: caller === "superuser" };
     let lineage = name === undefined ? undefined : newestOwn(lineageByName(metastore, owner, name));
     for (const path of outputs) {
       if (lineage !== undefined) break;

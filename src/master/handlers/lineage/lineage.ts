@@ -3,8 +3,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { Caller, LineageInfo } from "../../../rpc/protocol/namespace.ts";
-import type { RpcServer } from "../../../rpc/tcp/server.ts";
+import type { Actor, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../../state/core/queries.ts";
 import { graphOf, maxNodes, nodeOf } from "../../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../../lineage/job-statuses.ts";
@@ -19,7 +18,7 @@ import {
   withRedactedError,
 } from "../../lineage/visibility.ts";
 import { lineagesPage } from "../../reads/listings.ts";
-import { type MasterParts, readBarrier, confirmedLeader } from "../context.ts";
+import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "../context.ts";
 import { serveJobLookup } from "./job-lookup.ts";
 import { serveLineageOutputs } from "./outputs.ts";
 import {
@@ -32,7 +31,7 @@ const maxPageSize = 1000;
 /** Total time that long job queries may use per event loop iteration before they yield. */
 const inspectionSliceMs = 4;
 
-export function serveLineage(server: RpcServer, parts: MasterParts): void {
+export function serveLineage(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
 
   serveLineageOutputs(server, parts);
@@ -42,7 +41,7 @@ export function serveLineage(server: RpcServer, parts: MasterParts): void {
   const infoOf = (id: LineageId, viewer: Viewer): LineageInfo =>
     lineageInfoOf(id, visibleLineage(metastore, viewer, id));
 
-  const requireRecoverable = (inode: InodeId, caller: Caller | undefined): void => {
+  const requireRecoverable = (inode: InodeId, caller: Actor): void => {
     const node = inodeOf(metastore, inode);
     if (node === undefined) {
       throw new WeirError("NotFound", `Cannot recover inode ${inode}: it does not exist`);

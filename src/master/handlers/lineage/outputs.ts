@@ -4,14 +4,13 @@
  */
 import { WeirError } from "../../../lib/errors.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { viewerOf, visibleLineage } from "../../lineage/visibility.ts";
 import { entriesOf, pathBelow } from "../../state/lineage/outputs.ts";
-import { confirmedLeader, type MasterParts, readBarrier } from "../context.ts";
+import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "../context.ts";
 
 const pageEntries = 500;
 
-export function serveLineageOutputs(server: RpcServer, parts: MasterParts): void {
+export function serveLineageOutputs(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
 
   server.handle(masterApi.lineageManifest, async (request, { signal, principal }) => {

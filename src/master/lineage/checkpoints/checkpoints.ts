@@ -163,13 +163,14 @@ export class Checkpoints {
     const { longest, beyondBound } = this.#choice;
     const { recoveryTimeMaxMs } = this.#options;
     return {
-      ...{ maxMs: recoveryTimeMaxMs, slots: this.#bound.slots, isComplete: this.#isComplete },
-      ...{
-        longestMs: Math.min(longest?.timeMs ?? 0, Number.MAX_SAFE_INTEGER),
-        lineage: longest?.id,
-        beyondBound,
-      },
-      ...{ unpersistedJobs: this.#known.all.size, inTransit: this.#known.inTransit.size },
+      maxMs: recoveryTimeMaxMs,
+      slots: this.#bound.slots,
+      isComplete: this.#isComplete,
+      longestMs: Math.min(longest?.timeMs ?? 0, Number.MAX_SAFE_INTEGER),
+      lineage: longest?.id,
+      beyondBound,
+      unpersistedJobs: this.#known.all.size,
+      inTransit: this.#known.inTransit.size,
     };
   }
 

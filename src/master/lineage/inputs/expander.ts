@@ -5,7 +5,7 @@
  */
 import { sleepOn } from "../../../lib/clock.ts";
 import { batchesOf } from "../../../lib/collections/batches.ts";
-import { hasCode, knownCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
+import { hasCode, undefinedOn } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
@@ -14,18 +14,19 @@ import {
   type InputFile,
   inputPageFiles,
 } from "../../../rpc/protocol/lineage/inputs.ts";
-import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import { type Actor, uidOf } from "../../../rpc/protocol/namespace.ts";
 import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../../runtime/leadership.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import { firstIdOf, inputGarbageRange } from "../../state/core/keys.ts";
 import type { Inode, Lineage } from "../../state/core/model.ts";
 import { inodeOf, lineageOf, may, writebackErrorOf } from "../../state/core/queries.ts";
-import { callerOf } from "../../state/lineage/input-commands.ts";
+import { callerOf, readerOf } from "../../state/lineage/input-commands.ts";
 import { filesAmong, hasTreeInputs } from "../../state/lineage/inputs.ts";
 import { inputChangesOf } from "./changes.ts";
 import { inputError, listInputs } from "./listing.ts";
 import { NamespaceView, type NamespaceViewOptions } from "./namespace-view.ts";
+import { unwrap } from "../../../rpc/protocol/command-result.ts";
 
 const sliceMs = 10;
 const sweepEveryMs = 500;
@@ -92,9 +93,9 @@ export class InputExpander {
   }
 
   /** Describes how a job's inputs have changed, as seen by `caller` or else by the job's owner. */
-  changes(id: LineageId, caller: Caller | undefined, signal: AbortSignal): Promise<InputChanges> {
+  changes(id: LineageId, caller: Actor, signal: AbortSignal): Promise<InputChanges> {
     const record = lineageOf(this.#options.reader, id)!;
-    const view = new NamespaceView(this.#options, caller ?? callerOf(record), signal);
+    const view = new NamespaceView(this.#options, readerOf(record, caller), signal);
     return inputChangesOf(view, id, record);
   }
 
@@ -116,7 +117,7 @@ export class InputExpander {
         // A job may wait only for jobs recorded before it (smaller ids), so that two jobs can never
         // wait for each other.
         if (producer > id) {
-          const reason = "a later job produces it. Hint: update this job with weir lineage repro";
+          const reason = "a later job produces it. Hint: update this job with weir repro";
           throw inputError("InvalidArgument", path, reason);
         }
         if (unrun.has(producer) && retries === maxRetries) {
@@ -140,11 +141,11 @@ export class InputExpander {
       for (const file of page) {
         const inode = this.#unchanged(file);
         if (!may(reader, caller, inode, permission.read)) {
-          throw inputError("PermissionDenied", file.path, `user ${caller!.uid} may not read it`);
+          throw inputError("PermissionDenied", file.path, `user ${uidOf(caller)!} may not read it`);
         }
         if (inode.lineageId !== undefined || inode.persistence === "persisted") continue;
         const mayPersist =
-          inode.uid === caller?.uid || may(reader, caller, inode, permission.write);
+          inode.uid === uidOf(caller) || may(reader, caller, inode, permission.write);
         if (mayPersist || inode.persistence === "pending") {
           commands.push({ kind: "persist", inode: inode.id });
           awaited.push(file);
@@ -189,18 +190,14 @@ export class InputExpander {
     }
   }
 
-  /** Proposes commands, waiting while the leader is busy. Returns the last result's `id`. */
+  /** Proposes commands, waiting while the leader is busy. Returns the last `manifest`. */
   async #propose(lineage: LineageId, commands: readonly Command[]): Promise<number | undefined> {
     const { propose, leaderTerm } = this.#options;
     for (;;) {
       const results = await propose(commands, leaderTerm.signal).catch(undefinedOn("Busy"));
       const result = results?.find(({ ok }) => !ok) ?? results?.at(-1);
       if (result === undefined) await this.#pause(retryPauseMs);
-      else if (result.ok) return result.id;
-      else {
-        const operation = `Cannot record the inputs of lineage ${lineage}`;
-        throw new WeirError(knownCode(result.code), `${operation}: ${result.detail}`);
-      }
+      else return unwrap(result, `Cannot record the inputs of lineage ${lineage}`).manifest;
     }
   }
 

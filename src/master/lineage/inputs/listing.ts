@@ -16,8 +16,8 @@ import { quoted } from "../../../lib/truncate-text.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import { maxJobPathBytes } from "../../../rpc/protocol/lineage/job-validation.ts";
 import { type InputFile, maxInputFiles, splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
-import type { LineageInput } from "../../../rpc/protocol/namespace.ts";
-import { namesBelow } from "../../reads/listings.ts";
+import { type LineageInput, uidOf } from "../../../rpc/protocol/namespace.ts";
+import { namePages } from "../../reads/listings.ts";
 import { inodeKey } from "../../state/core/keys.ts";
 import type { Inode, Lineage } from "../../state/core/model.ts";
 import { inodeOf, isReachable, isUncomputed, lineageOf, may } from "../../state/core/queries.ts";
@@ -175,8 +175,7 @@ class InputWalk {
     if (inode === undefined) return;
     if (!may(reader, caller, inode, permission.read | permission.execute)) throw this.#denied(path);
     await view.sync(directory);
-    for (let after: string | undefined; ; ) {
-      const page = await namesBelow(reader, directory, pageLimit, after);
+    for await (const page of namePages(reader, directory, pageLimit)) {
       this.#entries += page.length;
       if (this.#entries > maxEntries) {
         const reason = `the job's input directories have more than ${maxEntries} entries`;
@@ -187,8 +186,6 @@ class InputWalk {
         await view.rest();
         yield entry;
       }
-      if (page.length < pageLimit) return;
-      after = page.at(-1)!.name;
     }
   }
 
@@ -238,7 +235,7 @@ class InputWalk {
     return inputError(
       "PermissionDenied",
       path,
-      `user ${this.#view.caller?.uid ?? 0} may not read it`,
+      `user ${uidOf(this.#view.caller) ?? 0} may not read it`,
     );
   }
 }

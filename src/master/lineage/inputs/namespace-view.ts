@@ -3,7 +3,7 @@
  * the UFS, and with the deferred changes of directory lease holders committed.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { LeaseRecalls } from "../../directory-leases/recalls.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import { abortable } from "../../runtime/signals.ts";
@@ -28,11 +28,11 @@ export interface NamespaceViewOptions {
 
 export class NamespaceView {
   readonly reader: StateReader;
-  readonly caller: Caller | undefined;
+  readonly caller: Actor;
   readonly #options: NamespaceViewOptions;
   readonly #signal: AbortSignal;
 
-  constructor(options: NamespaceViewOptions, caller: Caller | undefined, signal: AbortSignal) {
+  constructor(options: NamespaceViewOptions, caller: Actor, signal: AbortSignal) {
     this.reader = options.reader;
     this.caller = caller;
     this.#options = options;
@@ -78,7 +78,7 @@ export class NamespaceView {
    * bypasses those checks.
    */
   async loadAttributes(inodes: readonly InodeId[]): Promise<void> {
-    if (this.caller === undefined) return;
+    if (this.caller === "superuser") return;
     const pending = inodes.filter((inode) => hasPendingAttributes(this.reader, inode));
     if (pending.length > 0) await this.#options.attributes.load(pending, this.#signal);
   }

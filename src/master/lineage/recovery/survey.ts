@@ -9,10 +9,10 @@ import { type Plan, planRecovery, type PlanStep } from "../../../lineage/graph-a
 import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import {
-  type Caller,
+  type Actor,
   type FileLayout,
-  type LineageInput,
   layoutPageExtents,
+  type LineageInput,
 } from "../../../rpc/protocol/namespace.ts";
 import {
   canBeRecomputed,
@@ -154,18 +154,14 @@ export class RecoverySurvey {
   }
 
   /** Returns the files to plan for: a file itself, or the missing readable files of a directory. */
-  async targetsOf(
-    inode: InodeId,
-    caller: Caller | undefined,
-    confirm?: Confirm,
-  ): Promise<InodeId[]> {
+  async targetsOf(inode: InodeId, caller: Actor, confirm?: Confirm): Promise<InodeId[]> {
     const root = inodeOf(this.#reader, inode);
     if (root?.kind === "directory") return this.missingAmong(this.#treeOf(root, caller), confirm);
     await confirm?.(inode);
     return [inode];
   }
 
-  async *#treeOf(root: Inode, caller: Caller | undefined): AsyncGenerator<InodeId> {
+  async *#treeOf(root: Inode, caller: Actor): AsyncGenerator<InodeId> {
     const isHidden = (node: Inode) => {
       const search = node.kind === "directory" ? permission.execute : 0;
       return !may(this.#reader, caller, node, permission.read | search);
@@ -232,7 +228,7 @@ export class RecoverySurvey {
       if (id === undefined || record === undefined) {
         reasons.set(inode, this.#lossReason(inode));
       } else if (!isProducedBy(record, file!)) {
-        reasons.set(inode, "its job now has another result. Hint: run weir lineage repro");
+        reasons.set(inode, "its job now has another result. Hint: run weir repro");
       } else if (isInFlight(id)) {
         missing.delete(inode);
         awaited.set(inode, id);

@@ -5,7 +5,7 @@
  *
  * Invariant: a batch never splits a log entry, so each flush leaves the state of one log index.
  */
-import assert from "node:assert/strict";
+import { assert } from "../../../lib/assert.ts";
 import type { Cell } from "./cell.ts";
 import { Generation } from "./generation.ts";
 import { Savepoints } from "./savepoints.ts";

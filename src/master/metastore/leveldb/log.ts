@@ -2,7 +2,7 @@
  * Parses the format of LevelDB's write-ahead log and manifest (its doc/log_format.md): 32 KiB
  * blocks of records, crc (4) | length (2) | type (1) | data, each a batch or a fragment. Pure.
  */
-import { crc32c } from "../../../lib/codec/crc32.ts";
+import { crc32c } from "@node-rs/crc32";
 import { Bytes, type Entry, isValue } from "./encoding.ts";
 
 const blockBytes = 32_768;

@@ -3,15 +3,17 @@
  * followed by a footer that locates the metaindex and index blocks. Each block ends with a 1-byte
  * compression type and a 4-byte CRC.
  */
-import { crc32c } from "../../../lib/codec/crc32.ts";
+import { uncompressSync } from "snappy";
+import { crc32c } from "@node-rs/crc32";
 import { Bytes, type Entry, isValue, keyTrailerBytes } from "./encoding.ts";
 import { unmasked } from "./log.ts";
-import { decompressed } from "./snappy.ts";
 
 const trailerBytes = 5;
 const footerBytes = 48;
 const magic = Buffer.from("57fb808b247547db", "hex");
 const snappy = 1;
+/** At best, Snappy encodes 64 bytes in three. */
+const maxExpansion = 22;
 
 interface Handle {
   readonly offset: number;
@@ -40,8 +42,9 @@ export function* verifyTable(table: Buffer): Generator<undefined, number | undef
     blocks.subarray(offset, offset + size + trailerBytes);
   const handles = [...indexes];
   for (const index of indexes) {
-    if (!isIntact(blockOf(index), index)) return index.offset;
-    handles.push(...handlesIn(contentOf(blockOf(index))));
+    const content = contentOf(blockOf(index), index);
+    if (content === undefined) return index.offset;
+    handles.push(...handlesIn(content));
     yield;
   }
   handles.sort((a, b) => a.offset - b.offset);
@@ -66,9 +69,9 @@ export function* entriesOfTable(table: TableFile, from: string): Generator<Entry
   const entriesAt = (handle: Handle) => {
     const { offset, size } = handle;
     if (offset + size + trailerBytes > footerAt) throw table.damaged(footerAt);
-    const block = table.read(offset, size + trailerBytes);
-    if (!isIntact(block, handle)) throw table.damaged(offset);
-    return entriesIn(contentOf(block));
+    const content = contentOf(table.read(offset, size + trailerBytes), handle);
+    if (content === undefined) throw table.damaged(offset);
+    return entriesIn(content);
   };
   // A block's index key is an upper bound on its keys, so blocks whose bound is below `from` can be
   // skipped without reading them.
@@ -99,14 +102,28 @@ function isIntact(block: Buffer, { size }: Handle): boolean {
 }
 
 /**
- * Returns a verified block's entries without the restart array. Each entry is: shared key length |
- * unshared key length | value length | key suffix | value.
+ * Returns a block's entries without the restart array, or undefined if it is corrupt. Each entry
+ * is: shared key length | unshared key length | value length | key suffix | value.
  */
-function contentOf(block: Buffer): Bytes {
+function contentOf(block: Buffer, handle: Handle): Bytes | undefined {
+  if (!isIntact(block, handle)) return undefined;
   const stored = block.subarray(0, -trailerBytes);
-  const content = block[stored.length] === snappy ? decompressed(stored) : stored;
-  const restarts = content.readUInt32LE(content.length - 4);
-  return new Bytes(content.subarray(0, content.length - 4 * (restarts + 1)));
+  try {
+    const content = block[stored.length] === snappy ? decompressed(stored) : stored;
+    const restarts = content.readUInt32LE(content.length - 4);
+    return new Bytes(content.subarray(0, content.length - 4 * (restarts + 1)));
+  } catch {
+    return undefined;
+  }
+}
+
+/** @throws Error if `stored` is not valid Snappy data */
+function decompressed(stored: Buffer): Buffer {
+  // The library allocates the announced size before it looks at the data.
+  if (new Bytes(stored).number() > maxExpansion * stored.length) throw new RangeError("too large");
+  // Without the copy, the output is freed only between turns of the event loop, and a scan of the
+  // whole database takes one turn.
+  return uncompressSync(stored, { copyOutputData: true }) as Buffer;
 }
 
 /** Decodes the block handles in an index block. */

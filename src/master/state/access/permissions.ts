@@ -4,7 +4,7 @@
  *
  * Invariants
  * 1. Checks run while the command is applied, so they see every earlier commit.
- * 2. A context without a caller belongs to the superuser or the leader and skips the checks.
+ * 2. The superuser, as whom the leader acts too, skips the checks.
  * 3. Commands address inodes by id, like NFS file handles. For a trusted FUSE mount, the client's
  *    kernel has already checked search permission on the ancestors. For ordinary users, see
  *    visibility.ts.
@@ -19,7 +19,7 @@ import {
   setUserId,
   withoutSetId,
 } from "../../../rpc/inode-rules/access.ts";
-import type { FileKind } from "../../../rpc/protocol/namespace.ts";
+import type { Actor, FileKind } from "../../../rpc/protocol/namespace.ts";
 import { type Context, requireMutable, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";
@@ -28,18 +28,14 @@ import { isVisible } from "./visibility.ts";
 const groupExecute = 0o010;
 
 /** Describes the caller for error messages. */
-function describeCaller({ caller }: Context): string {
-  return caller === undefined ? "the superuser" : `user ${caller.uid}`;
+export function describeCaller(caller: Actor): string {
+  return caller === "superuser" ? "the superuser" : `user ${caller.uid}`;
 }
 
 /** Requires search permission on the directory. */
-export function requireSearch(context: Context, directory: Inode): void {
-  if (
-    context.caller === undefined ||
-    may(context.state, context.caller, directory, permission.execute)
-  )
-    return;
-  refuse("PermissionDenied", `${describeCaller(context)} may not search directory ${directory.id}`);
+export function requireSearch({ state, caller }: Context, directory: Inode): void {
+  if (may(state, caller, directory, permission.execute)) return;
+  refuse("PermissionDenied", `${describeCaller(caller)} may not search directory ${directory.id}`);
 }
 
 /** Requires permission to create or remove entries in the directory. */
@@ -48,20 +44,18 @@ export function requireWriteIn(context: Context, directory: Inode): void {
   requireChangeable(context, directory, permission.write | permission.execute);
 }
 
-function requireChangeable(context: Context, directory: Inode, requested: number): void {
-  if (context.caller === undefined || may(context.state, context.caller, directory, requested))
-    return;
+function requireChangeable({ state, caller }: Context, directory: Inode, requested: number): void {
+  if (may(state, caller, directory, requested)) return;
   refuse(
     "PermissionDenied",
-    `${describeCaller(context)} may not write in directory ${directory.id}`,
+    `${describeCaller(caller)} may not write in directory ${directory.id}`,
   );
 }
 
 /** Requires write permission on the inode. */
 export function requireWrite(context: Context, inode: Inode): void {
-  if (context.caller === undefined || may(context.state, context.caller, inode, permission.write))
-    return;
-  refuse("PermissionDenied", `${describeCaller(context)} may not write it`);
+  if (may(context.state, context.caller, inode, permission.write)) return;
+  refuse("PermissionDenied", `${describeCaller(context.caller)} may not write it`);
 }
 
 /**
@@ -76,12 +70,11 @@ export function requireWriteOrOwn(context: Context, inode: Inode): void {
 /** Requires permission to unlink `child` from `directory`, honouring the sticky bit. */
 export function requireRemovable(context: Context, directory: Inode, child: Inode): void {
   requireMutable(context, child);
-  if (context.caller === undefined) return;
   requireWriteIn(context, directory);
   if (!isDeniedBySticky(context.caller, directory, child)) return;
   refuse(
     "NotPermitted",
-    `the directory is sticky, and ${describeCaller(context)} owns neither it nor the entry`,
+    `the directory is sticky, and ${describeCaller(context.caller)} owns neither it nor the entry`,
   );
 }
 
@@ -109,12 +102,12 @@ export function requireMovable(
 /** Requires the caller to be the inode's owner or the superuser. */
 export function requireOwner(context: Context, inode: Inode): void {
   if (isOwner(context.caller, inode)) return;
-  refuse("NotPermitted", `${describeCaller(context)} does not own it`);
+  refuse("NotPermitted", `${describeCaller(context.caller)} does not own it`);
 }
 
 export function requireSuperuser(context: Context): void {
-  if (context.caller === undefined) return;
-  refuse("NotPermitted", `${describeCaller(context)} is not the superuser`);
+  if (context.caller === "superuser") return;
+  refuse("NotPermitted", `${describeCaller(context.caller)} is not the superuser`);
 }
 
 /** Requested attributes of a new inode. */
@@ -136,14 +129,20 @@ export function checkedCreateMode(
   inherits: boolean,
 ): number {
   const { caller } = context;
-  if (caller === undefined) return created.mode;
+  if (caller === "superuser") return created.mode;
   if (created.kind === "charDevice" || created.kind === "blockDevice") requireSuperuser(context);
   if (created.uid !== caller.uid) {
-    refuse("NotPermitted", `${describeCaller(context)} cannot create it for user ${created.uid}`);
+    refuse(
+      "NotPermitted",
+      `${describeCaller(context.caller)} cannot create it for user ${created.uid}`,
+    );
   }
   if (isMember(caller, created.gid)) return created.mode;
   if (!inherits) {
-    refuse("NotPermitted", `${describeCaller(context)} does not belong to group ${created.gid}`);
+    refuse(
+      "NotPermitted",
+      `${describeCaller(context.caller)} does not belong to group ${created.gid}`,
+    );
   }
   const isExecutable = created.kind !== "directory" && (created.mode & groupExecute) !== 0;
   return isExecutable ? created.mode & ~setGroupId : created.mode;
@@ -158,7 +157,7 @@ export function requireLinkable(context: Context, inode: Inode): void {
     return;
   refuse(
     "NotPermitted",
-    `${describeCaller(context)} must own it or have read and write permission`,
+    `${describeCaller(context.caller)} must own it or have read and write permission`,
   );
 }
 
@@ -176,14 +175,17 @@ export function requireMayChown(
   { uid, gid }: AttributeChanges,
 ): void {
   const { caller } = context;
-  if (caller === undefined) return;
+  if (caller === "superuser") return;
   if (uid !== undefined && (uid !== inode.uid || caller.uid !== inode.uid)) {
-    refuse("NotPermitted", `${describeCaller(context)} cannot change the owner to user ${uid}`);
+    refuse(
+      "NotPermitted",
+      `${describeCaller(context.caller)} cannot change the owner to user ${uid}`,
+    );
   }
   if (gid === undefined) return;
   requireOwner(context, inode);
   if (gid !== inode.gid && !isMember(caller, gid)) {
-    refuse("NotPermitted", `${describeCaller(context)} does not belong to group ${gid}`);
+    refuse("NotPermitted", `${describeCaller(context.caller)} does not belong to group ${gid}`);
   }
 }
 
@@ -199,7 +201,7 @@ export function modeAfter(context: Context, inode: Inode, requested: AttributeCh
 /** Returns the mode after a write. An unprivileged write clears setuid and setgid. */
 export function modeAfterWrite(context: Context, inode: Inode): number {
   const hasSetId = (inode.mode & (setUserId | setGroupId)) !== 0;
-  return hasSetId && context.caller !== undefined ? withoutSetId(inode) : inode.mode;
+  return hasSetId && context.caller !== "superuser" ? withoutSetId(inode) : inode.mode;
 }
 
 /**
@@ -207,7 +209,7 @@ export function modeAfterWrite(context: Context, inode: Inode): number {
  * report a read or an open file.
  */
 export function mayHaveOpened({ state, caller, isUntrusted }: Context, inode: Inode): boolean {
-  if (caller === undefined || isUntrusted !== true) return true;
+  if (caller === "superuser" || isUntrusted !== true) return true;
   const hasAccess = [permission.read, permission.write].some((bit) =>
     may(state, caller, inode, bit),
   );

@@ -18,19 +18,6 @@ import {
   sessionOf,
 } from "../core/queries.ts";
 
-/** The fields in which requests and commands name an inode. */
-type InodeField = "inode" | "parent" | "directory" | "sourceParent" | "targetParent";
-
-/** Returns the inodes that a request or command addresses. */
-export function addressedInodes(message: object): InodeId[] {
-  const fields: Partial<Record<InodeField, InodeId>> & { inodes?: InodeId[] } = message;
-  const { inode, parent, directory, sourceParent, targetParent, inodes } = fields;
-  const ids = [inode, parent, directory, sourceParent, targetParent].filter(
-    (id) => id !== undefined,
-  );
-  return inodes === undefined ? ids : ids.concat(inodes);
-}
-
 /** Returns whether the user may search the directory and all its ancestors up to the root. */
 export function mayTraverse(reader: PointReader, user: Caller, directory: InodeId): boolean {
   for (let id: InodeId | undefined = directory; id !== undefined; ) {

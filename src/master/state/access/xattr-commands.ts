@@ -8,8 +8,7 @@ import {
   isEquivalentToMode,
   modeOfAcl,
 } from "../../../rpc/inode-rules/acl.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import {
   maxXattrNameBytes,
   maxXattrs,
@@ -81,7 +80,7 @@ export function setInitialXattrs(context: Context, file: Inode, xattrs: readonly
 }
 
 /** Sets an extended attribute and returns the inode's status. */
-export function setXattr(context: Context, command: CommandOf<"setXattr">): CommandResult {
+export function setXattr(context: Context, command: CommandOf<"setXattr">): StatusResult {
   const inode = requireChangeable(context, command);
   const { name, value, how } = command;
   requireXattrSize(command);
@@ -98,7 +97,7 @@ export function setXattr(context: Context, command: CommandOf<"setXattr">): Comm
 }
 
 /** Removes an extended attribute and returns the inode's status. */
-export function removeXattr(context: Context, command: CommandOf<"removeXattr">): CommandResult {
+export function removeXattr(context: Context, command: CommandOf<"removeXattr">): StatusResult {
   const inode = requireChangeable(context, command);
   const { name } = command;
   if (xattrOf(context.state, inode.id, name) === undefined) {
@@ -120,7 +119,7 @@ function requireAcl(value: Uint8Array): Acl | undefined {
   return decoded.acl.length === 0 ? undefined : decoded.acl;
 }
 
-function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefined): CommandResult {
+function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefined): StatusResult {
   const { caller, wallTime: ctime } = context;
   trackChange(context, inode);
   const isAccess = name === accessAclName;

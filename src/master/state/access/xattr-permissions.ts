@@ -2,7 +2,7 @@
 import { isOwner, permission } from "../../../rpc/inode-rules/access.ts";
 import { defaultAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { ErrorCode } from "../../../lib/errors.ts";
-import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import { namespaceOf } from "../../../rpc/inode-rules/xattr.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
@@ -24,7 +24,7 @@ interface XattrAccess {
 /** Returns why access is denied, or undefined. Hidden attributes are reported as missing. */
 export function xattrRefusal(
   reader: PointReader,
-  caller: Caller | undefined,
+  caller: Actor,
   inode: Inode,
   access: XattrAccess,
 ): XattrRefusal | undefined {
@@ -33,10 +33,10 @@ export function xattrRefusal(
     case "user":
       return userRefusal(reader, caller, inode, access);
     case "trusted":
-      if (caller === undefined) return undefined;
+      if (caller === "superuser") return undefined;
       return isWrite ? { code: "NotPermitted", detail: superuserOnly } : absent(name);
     case "security":
-      if (caller === undefined || !isWrite) return undefined;
+      if (caller === "superuser" || !isWrite) return undefined;
       return { code: "NotPermitted", detail: superuserOnly };
     case "acl":
       return aclRefusal(caller, inode, access);
@@ -55,7 +55,7 @@ function absent(name: string): XattrRefusal {
 
 function userRefusal(
   reader: PointReader,
-  caller: Caller | undefined,
+  caller: Actor,
   inode: Inode,
   { name, isWrite }: XattrAccess,
 ): XattrRefusal | undefined {
@@ -78,7 +78,7 @@ function userRefusal(
 }
 
 function aclRefusal(
-  caller: Caller | undefined,
+  caller: Actor,
   inode: Inode,
   { name, isWrite }: XattrAccess,
 ): XattrRefusal | undefined {
@@ -96,6 +96,6 @@ function aclRefusal(
 }
 
 /** Returns whether the caller sees this attribute in listings. */
-export function isListed(caller: Caller | undefined, name: string): boolean {
-  return caller === undefined || namespaceOf(name) !== "trusted";
+export function isListed(caller: Actor, name: string): boolean {
+  return caller === "superuser" || namespaceOf(name) !== "trusted";
 }

@@ -12,6 +12,7 @@ import {
   accessAclName,
   type Acl,
   chmodAcl,
+  decodeAcl,
   defaultAclName,
   encodeAcl,
   inheritedAcl,
@@ -29,7 +30,8 @@ export type XattrFields = Pick<Inode, "xattrCount" | "xattrBytes" | "acl">;
 
 /**
  * Sets an attribute, or removes it if `value` is undefined. Returns updated inode fields, which the
- * caller must store. Fails with `NoSpace` beyond the per-inode limits.
+ * caller must store. Fails with `NoSpace` beyond the per-inode limits, and with `InvalidArgument`
+ * for an invalid ACL.
  */
 export function putXattr(
   context: Context,
@@ -37,6 +39,12 @@ export function putXattr(
   name: string,
   value: Uint8Array | undefined,
 ): XattrFields {
+  const bit = aclBitOf(name);
+  // ACLs also come from workers. Permission checks assert that a stored one is valid.
+  if (bit !== 0 && value !== undefined) {
+    const decoded = decodeAcl(value);
+    if ("fault" in decoded || decoded.acl.length === 0) refuse("InvalidArgument", "invalid ACL");
+  }
   const key = xattrKey(inode.id, name);
   const before = xattrOf(context.state, inode.id, name);
   // A new ACL must not reveal the content from before an unfinished overwrite.
@@ -59,7 +67,6 @@ export function putXattr(
     // Copy the value. It is a view that would keep the whole log entry in memory.
     context.state.write(xattrValue, key, Uint8Array.from(value));
   } else if (before !== undefined) context.state.delete(key);
-  const bit = aclBitOf(name);
   const acl = value === undefined ? (inode.acl ?? 0) & ~bit : (inode.acl ?? 0) | bit;
   return { xattrCount: noZero(count), xattrBytes: noZero(bytes), acl: noZero(acl) };
 }
@@ -104,9 +111,15 @@ export function rightsOfNew(
   return { mode, access: acl, defaults: created.kind === "directory" ? defaults : undefined };
 }
 
-/** Stores a new inode's ACLs and returns its attribute fields. */
-export function putNewRights(context: Context, id: InodeId, rights: NewRights): XattrFields {
-  let fields: XattrFields = { xattrCount: undefined, xattrBytes: undefined, acl: undefined };
+/** Stores a new inode's ACLs and returns its attribute fields, which were `before` until now. */
+export function putNewRights(
+  context: Context,
+  id: InodeId,
+  rights: NewRights,
+  before?: XattrFields,
+): XattrFields {
+  const { xattrCount, xattrBytes, acl } = before ?? {};
+  let fields: XattrFields = { xattrCount, xattrBytes, acl };
   const { access, defaults } = rights;
   if (access !== undefined) {
     fields = putXattr(context, { id, ...fields }, accessAclName, encodeAcl(access));

@@ -11,9 +11,9 @@
  * 3. Moving data does not add extents. It increases the inode's `placement`, which makes readers
  *    refetch the layout.
  */
+import { assert } from "../../../lib/assert.ts";
 import type { WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { requireHolders, requireActiveHolders, setHolders } from "./block-files.ts";
 import { type Context, requireInode, patchInode, patchInternal, refuse } from "../core/context.ts";
@@ -75,20 +75,23 @@ export function isSourceWrite(inode: Inode, writeId: WriteId): boolean {
 export function startBlockFileGc(
   context: Context,
   command: CommandOf<"startBlockFileGc">,
-): CommandResult {
+): ResultOf<"startBlockFileGc"> {
   const { id, blockFileGc } = requireInode(context, command.inode);
   if (blockFileGc?.isWanted !== true)
     refuse("InvalidArgument", "the file does not need garbage collection");
   const writeId = context.position as number as WriteId;
   patchInternal(context, id, { blockFileGc: { ...blockFileGc, running: writeId } });
-  return { ok: true, writeId };
+  return { writeId };
 }
 
 /**
- * Points the copied extents at the new block file. The result's `id` is the number of extents
+ * Points the copied extents at the new block file. The result's `count` is the number of extents
  * moved. If it is 0, the new block file stays unreferenced.
  */
-export function moveExtents(context: Context, command: CommandOf<"moveExtents">): CommandResult {
+export function moveExtents(
+  context: Context,
+  command: CommandOf<"moveExtents">,
+): ResultOf<"moveExtents"> {
   const inode = requireInode(context, command.inode);
   const { blockFileGc } = inode;
   const { writeId, extents } = command;
@@ -113,6 +116,7 @@ export function moveExtents(context: Context, command: CommandOf<"moveExtents">)
     const left = livePrefixOf(context, inode, copied);
     const from = blockFileOf(context.state, inode.id, copied.writeId);
     if (left !== undefined && from !== undefined && !isSourceWrite(inode, copied.writeId)) {
+      assert(left.length <= copied.length, "garbage collection moves bytes it has not copied");
       rows.put({ ...left, writeId, blockIndex: 0, offset }, left);
       if (from.wanted !== undefined) wanted = Math.max(from.wanted, wanted ?? 0);
       moved++;
@@ -123,7 +127,7 @@ export function moveExtents(context: Context, command: CommandOf<"moveExtents">)
   rows.settle();
   patchInternal(context, inode.id, { blockFileGc: { ...blockFileGc, running: undefined } });
   if (moved > 0) patchInode(context, inode.id, { placement: context.position });
-  return { ok: true, id: moved };
+  return { count: moved };
 }
 
 /**
@@ -138,15 +142,11 @@ function livePrefixOf({ state }: Context, inode: Inode, copied: Extent): Extent 
 }
 
 /** Ends garbage collection of a file. Succeeds if it has already ended. */
-export function endBlockFileGc(
-  context: Context,
-  command: CommandOf<"endBlockFileGc">,
-): CommandResult {
+export function endBlockFileGc(context: Context, command: CommandOf<"endBlockFileGc">): void {
   const { id, blockFileGc, extentCount } = requireInode(context, command.inode);
-  if (blockFileGc?.isWanted !== true) return { ok: true };
+  if (blockFileGc?.isWanted !== true) return;
   const deadBytes = Math.max(0, blockFileGc.deadBytes - command.deadBytes);
   const isWanted = command.deadBytes === 0 || exceedsGcThreshold(context, deadBytes, extentCount);
   if (!isWanted) context.state.delete(sparseKey(id));
   patchInternal(context, id, { blockFileGc: { deadBytes, isWanted, running: undefined } });
-  return { ok: true };
 }

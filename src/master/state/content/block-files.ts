@@ -9,6 +9,7 @@
  *    that no client has open, unless its content is already reclaimed and recorded jobs still name
  *    it as an input. Queued items are checked again before they are deleted.
  */
+import { assert } from "../../../lib/assert.ts";
 import type { InodeId, WorkerId, WriteId } from "../../../lib/ids.ts";
 import { type Context, patchInternal, refuse } from "../core/context.ts";
 import {
@@ -20,9 +21,10 @@ import {
   wholeInode,
 } from "../core/keys.ts";
 import { type BlockFile, blockFile, type Inode, presence } from "../core/model.ts";
-import { blockFileOf, inodeOf, readingsOf, workerOf } from "../core/queries.ts";
+import { blockFileOf, inodeOf, readingsOf, workerOf, writerLeaseOf } from "../core/queries.ts";
 import type { StagedObject } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
+import { startClearing } from "./clearing.ts";
 
 /**
  * Fails unless `holders`, the workers that store the data, is a non-empty list of registered
@@ -53,6 +55,13 @@ export function requireActiveHolders(context: Context, holders: readonly WorkerI
 export interface BlockFileName {
   readonly inode: InodeId;
   readonly writeId: WriteId;
+}
+
+/** Each last holder enlarges the inode, and costs a request on a cache miss. */
+const maxLastHolders = 4;
+
+export function lastHoldersOf(holders: readonly WorkerId[]): WorkerId[] | undefined {
+  return holders.length === 0 ? undefined : holders.slice(0, maxLastHolders);
 }
 
 interface HolderUpdate {
@@ -130,6 +139,7 @@ export function addReferences(
     const before = blockFileOf(context.state, inode, writeId);
     if (before === undefined || delta === 0) continue;
     const references = before.references + delta;
+    assert(references >= 0, "a block file loses more references than it has");
     // When the last reference is removed, record the first file version that does not use the block
     // file. Only readers of earlier versions can then delay its deletion.
     const until = references > 0 ? undefined : inodeOf(context.state, inode)!.version + 1;
@@ -139,14 +149,14 @@ export function addReferences(
 }
 
 /** Returns whether the block file has neither references nor a writer. */
-function isUnused(owner: Inode | undefined, writeId: WriteId, record: BlockFile): boolean {
-  return record.references === 0 && owner?.lease?.writeId !== writeId;
+function isUnused(reader: PointReader, name: BlockFileName, record: BlockFile, owner?: Inode) {
+  return record.references === 0 && writerLeaseOf(reader, name, owner) === undefined;
 }
 
 /** Marks the block file as garbage if it is unused. */
 export function retireBlockFile(context: Context, inode: InodeId, writeId: WriteId): void {
   const record = blockFileOf(context.state, inode, writeId);
-  if (record === undefined || !isUnused(inodeOf(context.state, inode), writeId, record)) return;
+  if (record === undefined || !isUnused(context.state, { inode, writeId }, record)) return;
   putGarbage(context, inode, writeId);
 }
 
@@ -155,7 +165,13 @@ export function retireBlockFile(context: Context, inode: InodeId, writeId: Write
  * writing it.
  */
 export function retireInode(context: Context, id: InodeId): void {
-  if (isInodeUnused(inodeOf(context.state, id))) putGarbage(context, id, wholeInode);
+  const inode = inodeOf(context.state, id);
+  if (inode === undefined || !isInodeUnused(inode)) return;
+  putGarbage(context, id, wholeInode);
+  // Nobody reads a part, so its block files need not wait for a second grace period.
+  if (inode.partOf !== undefined && inode.extentCount > 0) {
+    patchInternal(context, id, { cleared: startClearing(context, inode, 0), extentCount: 0 });
+  }
 }
 
 /** Records that the session has the inode open, so that it survives being unlinked. Idempotent. */
@@ -190,7 +206,7 @@ function putGarbage(context: Context, inode: InodeId, writeId: WriteId): void {
 export function reapBlockFile(context: Context, inode: InodeId, writeId: WriteId): void {
   const record = blockFileOf(context.state, inode, writeId);
   const owner = inodeOf(context.state, inode);
-  if (record === undefined || !isUnused(owner, writeId, record)) return;
+  if (record === undefined || !isUnused(context.state, { inode, writeId }, record, owner)) return;
   if (owner !== undefined && isRead(context.state, owner, record))
     putGarbage(context, inode, writeId);
   else dropBlockFile(context, inode, writeId);
@@ -207,11 +223,26 @@ export function isRead(
   return readingsOf(reader, owner.id).some(({ version }) => version >= since && version < end);
 }
 
-/** Deletes the block file's record. The workers that store it may then evict their replicas. */
-export function dropBlockFile(context: Context, inode: InodeId, writeId: WriteId): void {
+/**
+ * Deletes the block file's record. The workers that store it may then evict their replicas.
+ * `isAdopted` means that the file's UFS object takes its write id, so cached data stays valid.
+ */
+export function dropBlockFile(
+  context: Context,
+  inode: InodeId,
+  writeId: WriteId,
+  { isAdopted = false } = {},
+): void {
   const record = blockFileOf(context.state, inode, writeId);
   if (record === undefined) return;
+  if (record.references > 0) {
+    const owner = inodeOf(context.state, inode);
+    if (isAdopted) assert(owner?.lease?.writeId !== writeId, "write-back releases an open write");
+    else assert(isInodeUnused(owner), "a block file in use is deleted");
+  }
   deleteIndexRows(context, { inode, writeId }, record);
   context.notes.events.push({ kind: "holdersReleased", inode, writeId, holders: record.holders });
+  if (record.staged && !isAdopted)
+    context.notes.events.push({ kind: "objectDropped", inode, writeId });
   context.state.delete(blockFileKey(inode, writeId));
 }

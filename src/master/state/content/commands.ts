@@ -3,8 +3,8 @@
  * file version readable while a client has it open.
  */
 import type { SessionId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { Failure } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf, ResultOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import {
   holdInode,
@@ -32,7 +32,7 @@ import { readingKey, retainedKey } from "../core/keys.ts";
 import { endLease, grantLease, requireFile, requireNoOtherLease } from "./leases.ts";
 import { type Inode, readings } from "../core/model.ts";
 import { isUnfinished } from "../writeback/superseded.ts";
-import { statusResult } from "../namespace/commands.ts";
+import { leaseResult, statusResult } from "../namespace/commands.ts";
 import { objectToRestore, restoreFromUfs } from "../writeback/old-objects.ts";
 import {
   mayHaveOpened,
@@ -40,7 +40,14 @@ import {
   requireWrite,
   requireWriteOrOwn,
 } from "../access/permissions.ts";
-import { blockFileOf, inodeOf, isUncomputed, readingsOf, workerOf } from "../core/queries.ts";
+import {
+  blockFileOf,
+  inodeOf,
+  isUncomputed,
+  readingsOf,
+  workerOf,
+  blockFileInodeOf,
+} from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { requireTime } from "../namespace/times.ts";
 import {
@@ -52,15 +59,17 @@ import {
 } from "../writeback/queue.ts";
 import { previousOf } from "./previous-content.ts";
 import { noteOverwrite } from "../access/exposed-drafts.ts";
+import { undoJoin } from "../multipart/join.ts";
+import { requireLeasable, requireOutsideUpload, requirePartAppend } from "../multipart/parts.ts";
 
 /**
  * Grants the write lease. Returns the file's status and the write id that identifies the data
  * written under this lease.
  */
-export function lease(context: Context, command: CommandOf<"lease">): CommandResult {
+export function lease(context: Context, command: CommandOf<"lease">): ResultOf<"lease"> {
   const inode = requireInode(context, command.inode);
   requireWriteOrOwn(context, inode);
-  return statusResult(context, inode.id, grantLease(context, inode.id));
+  return leaseResult(context, inode.id, grantLease(context, inode.id));
 }
 
 /** Returns the file if the session holds its lease under this write id. Otherwise `LeaseLost`. */
@@ -81,7 +90,7 @@ function requireLease(
  * unchanged. A commit that replaces too many extents is partly applied and returns `Busy`;
  * resending it continues the work.
  */
-export function commit(context: Context, command: CommandOf<"commit">): CommandResult {
+export function commit(context: Context, command: CommandOf<"commit">): StatusResult | Failure {
   const inode = requireLease(context, command);
   requireWritableMount(context, inode);
   const { writeId, size, extents } = command;
@@ -94,9 +103,12 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
   const { blockSizeBytes } = context;
   requireValid(validationErrorOf(extents, { writeId, size, blockSizeBytes }));
   requireTime(command.mtime);
+  const owner = blockFileInodeOf(inode);
   let unreferencedBytes = 0;
+  // The file of an upload that has ended may be gone, and must not get a block file.
+  if (inode.partOf !== undefined) requireLeasable(context, inode);
   if (inode.lease?.sealedOn !== undefined) {
-    const sealedBytes = blockFileOf(context.state, inode.id, writeId)?.size ?? 0;
+    const sealedBytes = blockFileOf(context.state, owner, writeId)?.size ?? 0;
     if (reachOf(extents, blockSizeBytes) > sealedBytes) refuse("Stale", "its block file is sealed");
   } else if (extents.length > 0) {
     requireHolders(context, holders);
@@ -104,11 +116,12 @@ export function commit(context: Context, command: CommandOf<"commit">): CommandR
     const length = reachOf(extents, blockSizeBytes);
     requirePossibleLength(context, holders, length);
     const update = { holders, size: length, wanted: command.wanted };
-    const grown = setHolders(context, { inode: inode.id, writeId }, update);
+    const grown = setHolders(context, { inode: owner, writeId }, update);
     unreferencedBytes = Math.max(0, grown - bytesOf(extents));
     if (command.sealOnly === true)
       patchInternal(context, inode.id, { lease: { ...inode.lease!, sealedOn: holders } });
   }
+  if (inode.partOf !== undefined) requirePartAppend(inode, command, unreferencedBytes);
   if (command.sealOnly === true) return statusResult(context, inode.id);
   if (extents.length > 0 || size !== inode.size) {
     const { isWhole } = changeContent(context, inode, { added: extents, size, unreferencedBytes });
@@ -158,11 +171,7 @@ function preserveReportedTime(context: Context, { id, ctime }: Inode): void {
  * has changed the file's version, so without this record the retry would fail with a version
  * conflict.
  */
-function recordPartialCommit(
-  context: Context,
-  id: Inode["id"],
-  baseVersion: number,
-): CommandResult {
+function recordPartialCommit(context: Context, id: Inode["id"], baseVersion: number): Failure {
   const { lease: held, version } = inodeOf(context.state, id)!;
   patchInternal(context, id, { lease: { ...held!, part: { of: baseVersion, is: version } } });
   const detail = `it replaces more than ${replaceLimit} extents and was partly applied; retry to continue`;
@@ -185,13 +194,14 @@ function requireModifiableFile(context: Context, id: Inode["id"]): Inode {
   const inode = requireInode(context, id);
   requireFile(inode);
   requireWritable(context, inode);
+  requireOutsideUpload(context, inode);
   if (inode.lease?.session !== context.session) requireWrite(context, inode);
   requireNoOtherLease(context, inode);
   return inode;
 }
 
 /** Sets the size and returns the status. */
-export function truncate(context: Context, command: CommandOf<"truncate">): CommandResult {
+export function truncate(context: Context, command: CommandOf<"truncate">): StatusResult {
   const inode = requireModifiableFile(context, command.inode);
   const { size } = command;
   // A file may be waiting for its content to be computed by a job or restored from the UFS.
@@ -225,7 +235,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Comm
 }
 
 /** Punches a hole and returns the status. The version changes only if the range held data. */
-export function punch(context: Context, command: CommandOf<"punch">): CommandResult {
+export function punch(context: Context, command: CommandOf<"punch">): StatusResult | Failure {
   const inode = requireModifiableFile(context, command.inode);
   const range = holeIn(inode, command);
   if (range.from >= range.to) return statusResult(context, inode.id);
@@ -242,7 +252,7 @@ export function punch(context: Context, command: CommandOf<"punch">): CommandRes
 }
 
 /** Ends the session's write lease and returns the status. */
-export function releaseLease(context: Context, command: CommandOf<"releaseLease">): CommandResult {
+export function releaseLease(context: Context, command: CommandOf<"releaseLease">): StatusResult {
   requireLease(context, command);
   endLease(context, command.inode, command);
   return statusResult(context, command.inode);
@@ -259,7 +269,7 @@ export const maxReadings = 1000;
  * of the session. Returns the file's status. Succeeds even if that version's data is already gone,
  * in which case reading it fails.
  */
-export function retain(context: Context, command: CommandOf<"retain">): CommandResult {
+export function retain(context: Context, command: CommandOf<"retain">): StatusResult {
   const { session } = context;
   const inode = requireInode(context, command.inode);
   requireFile(inode);
@@ -289,11 +299,10 @@ export function retain(context: Context, command: CommandOf<"retain">): CommandR
 /**
  * Undoes `retain` for one version of a file or, if none is given, for the whole file. Idempotent.
  */
-export function release(context: Context, command: CommandOf<"release">): CommandResult {
+export function release(context: Context, command: CommandOf<"release">): void {
   const { inode, version } = command;
   if (version === undefined) releaseHold(context, context.session, inode);
   else dropReadings(context, inode, (each) => each.version === version);
-  return { ok: true };
 }
 
 /** Stops retaining, for this session, the file versions for which `isOver` returns true. */
@@ -316,14 +325,17 @@ export function releaseHold(context: Context, session: SessionId, inode: Inode["
   if (context.state.get(key) === undefined) return;
   context.state.delete(key);
   dropReadings(context, inode, () => true, session);
-  const { holds, unpublished } = inodeOf(context.state, inode)!;
-  patchInternal(context, inode, { holds: holds - 1 });
-  if (unpublished?.session === session) patchInternal(context, inode, { unpublished: undefined });
+  const file = inodeOf(context.state, inode)!;
+  patchInternal(context, inode, { holds: file.holds - 1 });
+  if (file.unpublished?.session === session) {
+    patchInternal(context, inode, { unpublished: undefined });
+    undoJoin(context, file);
+  }
   retireInode(context, inode);
 }
 
 /** Requests write-back. The returned status is `pending` unless the UFS has the current version. */
-export function persist(context: Context, command: CommandOf<"persist">): CommandResult {
+export function persist(context: Context, command: CommandOf<"persist">): StatusResult {
   const inode = requireInode(context, command.inode);
   requireWritableMount(context, inode);
   // The owner needs no write permission. A program may create a file with a read-only mode, write
@@ -338,15 +350,15 @@ export function persist(context: Context, command: CommandOf<"persist">): Comman
     context.notes.events.push({ kind: "persistRequested", inode: inode.id });
   } else if (inode.kind !== "directory" && inode.kind !== "symlink") {
     refuse("NotSupported", `a UFS cannot store a ${inode.kind}`);
-  } else if (!inode.mountPoint && !ufsMayHold(inode)) queueCreateAll(context, inode);
+  } else if (!inode.mountPoint && !ufsMayHold({ ...inode, hasOtherObjects: undefined }))
+    queueCreateAll(context, inode);
   return statusResult(context, inode.id);
 }
 
 /**
  * Reverts a file to the version in the UFS. The unpersisted content is saved as `NAME.partial-N`.
  */
-export function revert(context: Context, command: CommandOf<"revert">): CommandResult {
-  if (context.caller !== undefined) refuse("NotPermitted", "only the superuser reverts files");
+export function revert(context: Context, command: CommandOf<"revert">): StatusResult {
   const inode = requireInode(context, command.inode);
   requireFile(inode);
   requireWritable(context, inode);

@@ -9,14 +9,14 @@
  * 3. Each compaction reduces the extent count and stores its write id in `done`. Comparing `done`
  *    reveals whether a file was compacted although its version is the same.
  */
+import { assert } from "../../../lib/assert.ts";
 import type { WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { requireHolders, requireActiveHolders, setHolders } from "./block-files.ts";
 import { type Context, requireInode, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { decodeExtent, ExtentRows, replacedRanges, replaceLimit } from "./extent-rows.ts";
-import { type ByteRange, coveredBy, cut, dataIn } from "./extents.ts";
+import { type ByteRange, bytesOf, coveredBy, cut, dataIn, endOf } from "./extents.ts";
 import { compactKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
 import { blockFileOf, visibleSource } from "../core/queries.ts";
@@ -86,7 +86,7 @@ export function compactionAfter(
 export function startCompaction(
   context: Context,
   command: CommandOf<"startCompaction">,
-): CommandResult {
+): ResultOf<"startCompaction"> {
   const inode = requireInode(context, command.inode);
   const { compaction } = inode;
   if (compaction?.isWanted !== true) refuse("InvalidArgument", "the file does not need compaction");
@@ -105,14 +105,11 @@ export function startCompaction(
   patchInternal(context, inode.id, {
     compaction: { ...compaction, running: { writeId, from, to } },
   });
-  return { ok: true, writeId };
+  return { writeId };
 }
 
 /** Replaces the range's extents with the compacted block file. The version does not change. */
-export function compactContent(
-  context: Context,
-  command: CommandOf<"compactContent">,
-): CommandResult {
+export function compactContent(context: Context, command: CommandOf<"compactContent">): void {
   const inode = requireInode(context, command.inode);
   const { writeId } = command;
   const { compaction } = inode;
@@ -136,6 +133,8 @@ export function compactContent(
     if (pieces[0] === extent) continue;
     const before = blockFileOf(context.state, inode.id, extent.writeId)?.wanted;
     if (before !== undefined) wanted = Math.max(before, wanted ?? 0);
+    const copied = Math.min(endOf(extent), running.to) - Math.max(extent.fileOffset, running.from);
+    assert(extent.length - bytesOf(pieces) <= copied, "a compaction drops bytes it has not copied");
     rows.delete(extent);
     for (const piece of pieces) rows.put(piece);
   }
@@ -156,25 +155,21 @@ export function compactContent(
     compaction: { ...compaction, running: undefined, done: writeId },
   });
   patchInode(context, inode.id, { placement: context.position });
-  return { ok: true };
 }
 
 /**
  * If the command has a write id, cancels the compaction with that id. Otherwise marks the file as
  * no longer needing compaction. Idempotent.
  */
-export function endCompaction(
-  context: Context,
-  command: CommandOf<"endCompaction">,
-): CommandResult {
+export function endCompaction(context: Context, command: CommandOf<"endCompaction">): void {
   const { compaction, id, extentCount, version } = requireInode(context, command.inode);
-  if (compaction === undefined) return { ok: true };
+  if (compaction === undefined) return;
   const { writeId } = command;
   if (writeId !== undefined) {
     if (compaction.running?.writeId === writeId) {
       patchInternal(context, id, { compaction: withoutRunning(compaction) });
     }
-    return { ok: true };
+    return;
   }
   if (compaction.running !== undefined) {
     refuse("Busy", `compaction ${compaction.running.writeId} is in flight`);
@@ -186,5 +181,4 @@ export function endCompaction(
   // Do not compact this file again until its number of extents has doubled.
   const above = Math.max(compactionThreshold, 2 * extentCount);
   patchInternal(context, id, { compaction: { ...compaction, isWanted: false, above } });
-  return { ok: true };
 }

@@ -15,9 +15,11 @@
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
-import { clearExtents, startClearing } from "./truncation.ts";
+import { startClearing } from "./clearing.ts";
+import { clearExtents } from "./truncation.ts";
 import { compactionAfter, withoutRunning } from "./compaction.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
+import { lastHoldersOf } from "./block-files.ts";
 import { blockFileGcAfter } from "./block-file-gc.ts";
 import {
   allExtentRows,
@@ -301,6 +303,10 @@ export function markPersisted(
 ): void {
   if (inode.version === persisted.version) {
     const writeId = adoptableWrite(context, inode) ?? (context.position as number as WriteId);
+    const lastHolders =
+      inode.source?.writeId === writeId
+        ? inode.source.lastHolders
+        : lastHoldersOf(blockFileOf(context.state, inode.id, writeId)?.holders ?? []);
     const cleared =
       inode.form === "extents" ? clearExtents(context, inode, writeId) : inode.cleared;
     patchInode(context, inode.id, {
@@ -309,7 +315,7 @@ export function markPersisted(
       extentCount: 0,
       cleared,
       compaction: withoutRunning(inode.compaction),
-      source: { writeId, fingerprint, size: inode.size, holes: holesOf(inode) },
+      source: { writeId, fingerprint, size: inode.size, holes: holesOf(inode), lastHolders },
       former: undefined,
       oldObject: undefined,
       persistence: "persisted",

@@ -1,11 +1,10 @@
 /** Creates a file with its content and attributes in one command. */
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { maxNewFileChanges } from "../../../rpc/protocol/reserved-inodes.ts";
 import { setXattr } from "../access/xattr-commands.ts";
 import { type Context, patchInode, refuse, requireAtMost } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
-import { addInode, setAttributes, statusResult } from "../namespace/commands.ts";
+import { addInode, leaseResult, setAttributes, statusResult } from "../namespace/commands.ts";
 import { plausibleTime, requireTime } from "../namespace/times.ts";
 import { leasedStatusOf } from "../policies/path-policies.ts";
 import { persistByWriteType } from "../writeback/queue.ts";
@@ -16,15 +15,27 @@ import { requireValidName } from "../namespace/links.ts";
 
 type CreateFile = CommandOf<"createFile">;
 
-export function createFile(context: Context, command: CreateFile): CommandResult {
+export function createFile(context: Context, command: CreateFile): ResultOf<"createFile"> {
   const { parent, name, reserved, mode, uid, gid, umask, writeType, byDefault } = command;
   const { changes, times, staysOpen } = command;
   requireValidName(name);
   requireAtMost(changes.length, maxNewFileChanges, "changes");
   const file = addInode(context, {
     kind: "create",
-    ...{ parent, name, reserved, mode, uid, gid, umask, writeType, byDefault },
-    ...{ fileKind: "file", target: undefined, exclusive: true, lease: staysOpen, draft: staysOpen },
+    parent,
+    name,
+    reserved,
+    mode,
+    uid,
+    gid,
+    umask,
+    writeType,
+    byDefault,
+    fileKind: "file",
+    target: undefined,
+    exclusive: true,
+    lease: staysOpen,
+    draft: staysOpen,
   });
   const { id: inode } = file;
   if (!staysOpen && (file.writeType === "THROUGH" || file.writeType === "CACHE_THROUGH")) {
@@ -42,7 +53,9 @@ export function createFile(context: Context, command: CreateFile): CommandResult
     ctime: plausibleTime(context, requireTime(times.ctime)) ?? context.wallTime,
   });
   if (!staysOpen) persistByWriteType(context, inode);
-  return statusResult(context, inode, file.lease?.writeId);
+  return file.lease
+    ? leaseResult(context, inode, file.lease.writeId)
+    : statusResult(context, inode);
 }
 
 function addContent(context: Context, file: Inode, { content, reserved }: CreateFile): void {

@@ -16,6 +16,7 @@ import type { Context } from "../core/context.ts";
 import { type ByteRange, coveredBy } from "./extents.ts";
 import { type ExtentOwner, extentKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { type Inode, storedExtent } from "../core/model.ts";
+import { blockFileInodeOf } from "../core/queries.ts";
 
 /** Maximum number of truncated extents that one command deletes. */
 export const clearStepLimit = 250;
@@ -166,7 +167,7 @@ export class ExtentRows {
 
   /** Writes the accumulated reference count changes to the block file records. */
   settle(): void {
-    addReferences(this.#context, this.#inode.id, this.#deltas);
+    addReferences(this.#context, blockFileInodeOf(this.#inode), this.#deltas);
   }
 
   #add(writeId: WriteId, delta: number): void {

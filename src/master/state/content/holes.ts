@@ -63,7 +63,9 @@ export function punchRange(
   const remaining = sourceAfterPunch(inode, { isNamed: isShown, extentCount });
   patchInode(context, inode.id, {
     ...keepForJobs(context, inode),
-    ...{ form: "extents", extentCount, holes: (inode.holes ?? 0) + taken },
+    form: "extents",
+    extentCount,
+    holes: (inode.holes ?? 0) + taken,
     source: withFewerHoles(remaining, taken),
     oldObject: remaining === undefined ? oldObjectOf(context, inode) : undefined,
     compaction: compactionAfter(context, inode, { removed: [hole], extentCount, size: inode.size }),
@@ -72,7 +74,8 @@ export function punchRange(
     changedAt: changedAtOf(context, inode),
     persistence: inode.persistOp === undefined ? "none" : "pending",
     ...withoutLineage(inode),
-    ...{ mtime: context.wallTime, ctime: context.wallTime },
+    mtime: context.wallTime,
+    ctime: context.wallTime,
   });
   if (inode.form === "source")
     context.notes.events.push({ kind: "persistedFileChanged", inode: inode.id });

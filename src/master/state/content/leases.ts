@@ -9,7 +9,6 @@
  *    find and revoke overdue leases.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { retireBlockFile, retireInode } from "./block-files.ts";
 import {
@@ -19,13 +18,14 @@ import {
   refuse,
   patchInode,
 } from "../core/context.ts";
-import { leaseKey, recallKey } from "../core/keys.ts";
+import { leaseKey, recallKey, uploadLeaseKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
-import { inodeOf, isOpen } from "../core/queries.ts";
+import { inodeOf, isOpen, blockFileInodeOf } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 import { nearestValue } from "../policies/path-policies.ts";
 import { patchPrevious, previousOf } from "./previous-content.ts";
 import { changedAtOf } from "../writeback/recent-objects.ts";
+import { indexPartLease, requireLeasable } from "../multipart/parts.ts";
 
 /** Rejects the command unless the inode is a regular file. */
 export function requireFile(inode: Inode): void {
@@ -39,6 +39,7 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   const { session } = context;
   requireFile(inode);
   requireWritable(context, inode);
+  requireLeasable(context, inode);
   if (session === 0) refuse("InvalidArgument", "a write lease needs a session");
   if (inode.lease?.session === session) return inode.lease.writeId;
   requireNoOtherLease(context, inode);
@@ -49,6 +50,7 @@ export function grantLease(context: Context, id: InodeId): WriteId {
     changedAt: changedAtOf(context, inode),
   });
   context.state.put(leaseKey(session, id), presence);
+  indexPartLease(context, inode, writeId);
   if (inode.writeType === undefined && context.usage.tree.defaults > 0) {
     // A file from the UFS has no write type yet. It must keep being written back.
     const writeType = nearestValue(context.state, id, "writeType");
@@ -94,13 +96,12 @@ function recall(context: Context, id: InodeId): void {
  * the lease has changed since. Also does nothing if the current log entry has already queued too
  * many write-back operations; the leader then sends the command again.
  */
-export function fenceLease(context: Context, command: CommandOf<"fenceLease">): CommandResult {
-  if (isEntryFull(context)) return { ok: true };
+export function fenceLease(context: Context, command: CommandOf<"fenceLease">): void {
+  if (isEntryFull(context)) return;
   const lease = inodeOf(context.state, command.inode)?.lease;
   if (lease?.writeId === command.writeId && lease.recalledAtMs !== undefined) {
     endLease(context, command.inode);
   }
-  return { ok: true };
 }
 
 /**
@@ -119,10 +120,12 @@ export function endLease(
   if (lease.recalledAtMs !== undefined) context.state.delete(recallKey(id));
   patchInternal(context, id, { lease: undefined });
   if (previousOf(file) !== undefined) patchPrevious(context, id, { flushedAt: context.wallTime });
-  retireBlockFile(context, id, lease.writeId);
-  // Workers keep a leased block file even if it has spilled.
   const { writeId, sealedOn: holders } = lease;
-  if (holders) context.notes.events.push({ kind: "holdersReleased", inode: id, writeId, holders });
+  const inode = blockFileInodeOf(file);
+  if (inode !== id) context.state.delete(uploadLeaseKey(inode, writeId));
+  retireBlockFile(context, inode, writeId);
+  // Workers keep a leased block file even if it has spilled.
+  if (holders) context.notes.events.push({ kind: "holdersReleased", inode, writeId, holders });
   if (continues !== true) persistByWriteType(context, id);
   retireInode(context, id);
 }

@@ -10,7 +10,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import { type Context, patchInternal } from "../core/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
-import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../../rpc/protocol/namespace.ts";
 
 export type PreviousContent = NonNullable<NonNullable<Inode["draft"]>["previous"]>;
 
@@ -20,8 +20,8 @@ export function previousOf(file: Inode | undefined): PreviousContent | undefined
 }
 
 /** Returns whether the ETag and headers of a file's previous content are kept from the caller. */
-export function hidesPrevious(file: Inode, caller: Caller | undefined): boolean {
-  return caller !== undefined && previousOf(file)?.isReadable === false;
+export function hidesPrevious(file: Inode, caller: Actor): boolean {
+  return caller !== "superuser" && previousOf(file)?.isReadable === false;
 }
 
 /** Returns the previous content of `file` if that is what the operation uploads. */

@@ -10,8 +10,7 @@
  * 3. Extents awaiting deletion still count as references to their block files.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { dropBlockFile } from "./block-files.ts";
 import { type Context, patchInternal } from "../core/context.ts";
 import {
@@ -25,26 +24,9 @@ import { clearingKey, extentRange, offsetOfExtent } from "../core/keys.ts";
 import { clearing, type Inode } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
 import { awaitsUpload, isKeptGeneration, patchPrevious } from "./previous-content.ts";
+import { startClearing } from "./clearing.ts";
 
 type Cleared = Inode["cleared"];
-
-/**
- * Hides the extents from offset `from` on and schedules their deletion. If `from` is 0, the file
- * switches to a fresh key range (generation) for its extents, so that writes need not wait for the
- * deletion. Returns the inode's new `cleared` field.
- */
-export function startClearing(context: Context, inode: Inode, from: number): NonNullable<Cleared> {
-  const { generation = 0, pending = 0 } = inode.cleared ?? {};
-  const key = clearingKey(inode.id, generation);
-  // An earlier truncation may still be in progress under this key. Overwriting its record is safe,
-  // because the new range to delete includes the old one.
-  const isNew = context.state.get(key) === undefined;
-  context.state.write(clearing, key, { from });
-  const now = { pending: isNew ? pending + 1 : pending };
-  return from === 0
-    ? { ...now, generation: generation + 1, tailFrom: undefined }
-    : { ...now, generation, tailFrom: from };
-}
 
 /**
  * Deletes all extents of a file, incrementally if there are many, and queues their block files for
@@ -52,7 +34,7 @@ export function startClearing(context: Context, inode: Inode, from: number): Non
  * must store the result as the inode's `cleared` field and set `extentCount` to 0.
  */
 export function clearExtents(context: Context, inode: Inode, except?: WriteId): Cleared {
-  if (except !== undefined) dropBlockFile(context, inode.id, except);
+  if (except !== undefined) dropBlockFile(context, inode.id, except, { isAdopted: true });
   if (!isClearedAtOnce(inode)) return startClearing(context, inode, 0);
   const rows = new ExtentRows(context, inode);
   if (inode.extentCount > 0) {
@@ -68,18 +50,18 @@ export function clearingStep(step: { inode: InodeId; generation: number; from: n
   return { ...extentRange({ id, cleared: { generation } }, from), limit: clearStepLimit };
 }
 
-/** Deletes one batch of extents. The result's `id` is 1 if more may remain, and 0 when done. */
+/** Deletes one batch of extents. */
 export function clearExtentsStep(
   context: Context,
   command: CommandOf<"clearExtents">,
-): CommandResult {
+): ResultOf<"clearExtents"> {
   const { inode, generation } = command;
   const key = clearingKey(inode, generation);
   const from = context.state.read(clearing, key)?.from;
   const node = inodeOf(context.state, inode);
-  if (from === undefined || node?.cleared === undefined) return { ok: true, id: 0 };
+  if (from === undefined || node?.cleared === undefined) return { hasMore: false };
   // The step may have been proposed for a truncated tail, before the overwrite began.
-  if (awaitsUpload(node, generation)) return { ok: true, id: 0 };
+  if (awaitsUpload(node, generation)) return { hasMore: false };
   if (isKeptGeneration(node, generation)) patchPrevious(context, inode, { isReadable: false });
   const found = context.state.scan(clearingStep({ inode, generation, from }));
   const isPresent = node.cleared.generation === generation;
@@ -90,11 +72,11 @@ export function clearExtentsStep(
   if (found.length === clearStepLimit) {
     const last = offsetOfExtent(found[found.length - 1]![0]);
     context.state.write(clearing, key, { from: last + 1 });
-    return { ok: true, id: 1 };
+    return { hasMore: true };
   }
   context.state.delete(key);
   const pending = node.cleared.pending - 1;
   const tailFrom = isPresent ? undefined : node.cleared.tailFrom;
   patchInternal(context, inode, { cleared: { ...node.cleared, pending, tailFrom } });
-  return { ok: true, id: 0 };
+  return { hasMore: false };
 }

@@ -18,7 +18,7 @@ import type {
   WriteId,
 } from "../../../lib/ids.ts";
 import type { Request } from "../../../rpc/protocol/commands.ts";
-import type { Caller, FileKind, Timestamp } from "../../../rpc/protocol/namespace.ts";
+import type { Actor, FileKind, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../../rpc/protocol/path-policy.ts";
 import type { StateWriter } from "../../metastore/types.ts";
 import { trackPart } from "../lineage/output-rows.ts";
@@ -83,6 +83,8 @@ export type StateEvent =
       readonly writeId: WriteId;
       readonly holders: readonly WorkerId[];
     }
+  /** The file no longer refers to this UFS object, which any worker may have cached. */
+  | { readonly kind: "objectDropped"; readonly inode: InodeId; readonly writeId: WriteId }
   /** The inode's path policy changed. */
   | { readonly kind: "policyChanged"; readonly inode: InodeId }
   | { readonly kind: "lineageRecorded"; readonly lineage: LineageId }
@@ -117,16 +119,19 @@ export interface Changes {
   readonly recalled?: readonly InodeId[] | undefined;
   /** The queued lock requests that were granted or cancelled, identified by their log positions. */
   readonly endedWaits?: readonly Position[] | undefined;
+  /** The session of each of `endedWaits`. */
+  readonly waiters?: readonly SessionId[] | undefined;
   readonly leaseRecalls?: readonly LeaseRecall[] | undefined;
 }
 
-/** Collects changes. The lists are built lazily, because followers rarely need them. */
+/** Collects changes. */
 class NotedChanges implements Changes {
   readonly #inodes: InodeId[] = [];
   readonly #parents: InodeId[] = [];
   readonly #children: InodeId[] = [];
   readonly recalled: InodeId[] = [];
   readonly endedWaits: Position[] = [];
+  readonly waiters: SessionId[] = [];
   readonly leaseRecalls: LeaseRecall[] = [];
 
   /** Records that an inode's status changed. */
@@ -138,6 +143,11 @@ class NotedChanges implements Changes {
   link(parent: InodeId, child: InodeId): void {
     this.#parents.push(parent);
     this.#children.push(child);
+  }
+
+  endedWait(position: Position, session: SessionId): void {
+    this.endedWaits.push(position);
+    this.waiters.push(session);
   }
 
   get size(): number {
@@ -160,6 +170,7 @@ class NotedChanges implements Changes {
     this.#children.length = links;
     this.recalled.length = recalled;
     this.endedWaits.length = endedWaits;
+    this.waiters.length = endedWaits;
     this.leaseRecalls.length = leaseRecalls;
   }
 
@@ -232,8 +243,8 @@ export interface Context {
   readonly position: Position;
   /** The session of the client that sent the command, or 0 if the leader issued it. */
   readonly session: SessionId;
-  /** The requesting user. Undefined for the superuser and the leader. */
-  readonly caller: Caller | undefined;
+  /** The requesting user. The leader acts as the superuser. */
+  readonly caller: Actor;
   /**
    * If true, the caller may use an inode id only if it has search permission on the directories
    * above that inode (see visibility.ts).
@@ -272,6 +283,7 @@ export function patchKnown(context: Context, current: Inode, patch: Partial<Inod
   context.state.write(inode, inodeKey(changed.id), changed);
   context.notes.changes.inode(changed.id);
   if (current.part !== undefined) trackPart(context, current, changed);
+  trackSource(context, current, changed);
   context.usage.changed(current, changed);
   return changed;
 }
@@ -287,7 +299,7 @@ export function patchInternal(
       | "movedIndex"
       | "gatheredAtMs"
       | "hasLostNames"
-      | "hasHardLinkObjects"
+      | "hasOtherObjects"
       | "persistOp"
       | "source"
       | "oldObject"
@@ -322,7 +334,13 @@ export function patchInternal(
   const changed = inode.with(current, patch);
   context.state.write(inode, inodeKey(id), changed);
   if (current.part !== undefined) trackPart(context, current, changed);
+  trackSource(context, current, changed);
   context.usage.changed(current, changed);
+}
+
+function trackSource(context: Context, { id, source }: Inode, now: Inode | undefined): void {
+  if (source === undefined || source.writeId === now?.source?.writeId) return;
+  context.notes.events.push({ kind: "objectDropped", inode: id, writeId: source.writeId });
 }
 
 /** Updates the cluster-wide count of each kind of path policy after an inode's policy changed. */
@@ -415,7 +433,9 @@ export function createInode(
 
 /** Deletes an inode and its policy. The caller deletes its links, extents and block files. */
 export function deleteInode(context: Context, id: InodeId): void {
-  const policy = ownPolicy(context.state, inodeOf(context.state, id)!);
+  const current = inodeOf(context.state, id)!;
+  trackSource(context, current, undefined);
+  const policy = ownPolicy(context.state, current);
   if (policy !== undefined) {
     context.state.delete(policyRowKey(id));
     countPolicy(context, policy, undefined);

@@ -294,10 +294,10 @@ export function writeIdOfBlockFile(key: string): WriteId {
 
 /** Index from a worker to the dirty block files that it holds. */
 export function holderIndexKey(worker: WorkerId, inode: InodeId, writeId: WriteId): string {
-  return `kept/${id(worker)}/${id(inode)}/${id(writeId)}`;
+  return `dirty/${id(worker)}/${id(inode)}/${id(writeId)}`;
 }
 export function holderIndexRange(worker: WorkerId): KeyRange {
-  return prefixRange(`kept/${id(worker)}/`);
+  return prefixRange(`dirty/${id(worker)}/`);
 }
 
 /** Key in the index of under-replicated block files, which is sorted by current replica count. */
@@ -308,7 +308,7 @@ export function underReplicatedKey(
 ): string {
   return `short/${id(writeReplicas)}/${id(inode)}/${id(writeId)}`;
 }
-/** Returns the index range of block files kept by fewer than `writeReplicas` workers. */
+/** Returns the index range of block files held by fewer than `writeReplicas` workers. */
 export function underReplicatedRange(writeReplicas: number): KeyRange {
   return { from: "short/", to: `short/${id(writeReplicas)}/` };
 }
@@ -418,18 +418,50 @@ export function recallKey(inode: InodeId): string {
 }
 export const recallRange = prefixRange("recall/");
 
-/** Key of all sessions' leases on a directory. */
+/** Key of the set of leases on a directory. */
 export const directoryLeasesKey: (directory: InodeId) => string = idKeys(
   (directory) => `dirlease/${id(directory)}`,
 );
-export const directoryLeasesRange = prefixRange("dirlease/");
-/** Index from a session to its directory leases. */
-export function holdingsKey(session: SessionId): string {
-  return `dirholder/${id(session)}`;
+/** Key of a directory's lease counts, and of its place in the tree of leased directories. */
+export const leaseNodeKey: (directory: InodeId) => string = idKeys(
+  (directory) => `dirnode/${id(directory)}`,
+);
+/** Key of the set of subdirectories that have directory leases of a class in their trees. */
+export function leasedBelowKey(directory: InodeId, leaseClass: string): string {
+  return `dirbelow/${id(directory)}${leaseClass[0]}`;
 }
-/** The sessions that have directory leases. Absent if there are none. */
+/** Key of the set of ordinary users who may have directory leases in a directory's tree. */
+export function usersBelowKey(directory: InodeId): string {
+  return `dirmark/${id(directory)}`;
+}
+/** Key of a session's counts of directory leases. */
+export const holdingsKey: (session: SessionId) => string = idKeys(
+  (session) => `dirholder/${id(session)}`,
+);
+export const holdingsRange = prefixRange("dirholder/");
+/** Key of the set of directories that a session has leased. */
+export function heldDirectoriesKey(session: SessionId): string {
+  return `dirheld/${id(session)}`;
+}
+/** Key of an ordinary user's counts of directory leases. */
+export function userHoldingsKey(uid: number): string {
+  return `diruser/${id(uid)}`;
+}
+/** Key of the set of an ordinary user's sessions that have directory leases. */
+export function userSessionsKey(uid: number): string {
+  return `dirsessions/${id(uid)}`;
+}
+/** The cluster's counts of directory leases. Absent if there are none. */
 export const leaseSummaryKey = "meta/directoryLeases";
-/** Key of the list of directories whose leases recently blocked an operation. */
+/** Key of the classes of leases that must not be granted on a directory or in its tree for now. */
+export function bansKey(directory: InodeId): string {
+  return `ban/${id(directory)}`;
+}
+/** Key of a batch in the queue from which expired bans are removed. */
+export function banBatchKey(number: number): string {
+  return `banned/${id(number)}`;
+}
+/** Key of the bounds of that queue. */
 export const contentionKey = "meta/contention";
 
 export const conditionalWritesKey = "meta/conditionalWrites";
@@ -659,6 +691,10 @@ export function uploadNameRange(directory: InodeId, uid: number | undefined): Ke
  */
 export function uploadIdleKey(idleSinceMs: number, upload: number): string {
   return `uploadIdle/${id(idleSinceMs)}/${id(upload)}`;
+}
+/** Index from a block file to the part that is writing it. The value is the part's inode id. */
+export function uploadLeaseKey(file: InodeId, writeId: WriteId): string {
+  return `uploadLease/${id(file)}/${id(writeId)}`;
 }
 export function uploadUsageKey(directory: InodeId): string {
   return `uploadUsage/${id(directory)}`;

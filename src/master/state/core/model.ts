@@ -33,7 +33,7 @@ import {
 import { encodedAcls, rights } from "../../../rpc/protocol/acls.ts";
 import { localDisks } from "../../../rpc/protocol/disks.ts";
 import {
-  caller,
+  actor,
   dataPolicyRun,
   fileKind,
   job,
@@ -46,6 +46,7 @@ import {
   medium,
   migration,
   mountLayer,
+  natsServer,
   persistence,
   stagedObject,
   stagedResult,
@@ -130,6 +131,8 @@ const source = struct({
    * `du`.
    */
   holes: appended(unsigned()),
+  /** Workers that had all of the object when it was uploaded or loaded. They may have evicted it. */
+  lastHolders: appended(list(workerId)),
 });
 
 /** The content that a file had before its unfinished overwrite (content/previous-content.ts). */
@@ -355,10 +358,10 @@ export const inode = struct({
    */
   placement: appended(unsigned()),
   /**
-   * Set once the upload of an additional hard link has been queued. The UFS may then have objects
-   * under the file's other names too.
+   * Set once the UFS may have objects under the file's names that its main upload did not write:
+   * the copy for an additional hard link, or the object of a file that it has replaced.
    */
-  hasHardLinkObjects: appended(boolean),
+  hasOtherObjects: appended(boolean),
   /**
    * Cluster time at which a directory in a union mount was last renamed. A rename moves its files
    * to the write layer, so listings from before this time name the wrong layers.
@@ -471,6 +474,10 @@ export const inode = struct({
   overwrites: appended(list(unsigned<InodeId>())),
   /** In a bucket, when the content last began to differ from the UFS. See `firstChangeOf`. */
   changedAt: appended(timestamp),
+  /** The multipart upload that this file was created for. Stays set after the upload has ended. */
+  upload: appended(unsigned()),
+  /** For a part of a multipart upload: the upload, and the file that owns the part's block files. */
+  partOf: appended(struct({ upload: unsigned(), file: inodeId })),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -510,8 +517,8 @@ export const clearing = struct({ from: unsigned() });
 /** `blockFile/<inode>/<writeId>`: unpersisted data and the workers that must retain it. */
 export const blockFile = struct({
   /**
-   * Number of extents that refer to this block file. At 0 it can be deleted, unless a client is
-   * still writing it.
+   * Number of extents that refer to this block file, including those of a multipart upload's parts.
+   * At 0 it can be deleted, unless a client is still writing it.
    */
   references: unsigned(),
   /** Committed length in bytes. */
@@ -660,6 +667,12 @@ export const worker = struct({
   drainBytesPerSecond: appended(unsigned()),
   /** The worker has been silent for longer than its write-back lease. Registering clears this. */
   isSuspect: appended(boolean),
+  zone: appended(text),
+  /** The zone, if the worker shares a cache with that zone alone (`worker.cachePerZone`). */
+  cacheZone: appended(text),
+  /** The worker is lost, but for less than `master.workerTimeoutMs`. It still owns its stripes. */
+  mayReturn: appended(boolean),
+  nats: appended(natsServer),
 });
 export type Worker = Infer<typeof worker>;
 
@@ -883,7 +896,7 @@ export type Lineage = Infer<typeof lineage>;
 export const treeOp = struct({
   root: inodeId,
   work: treeWork,
-  caller: optional(caller),
+  caller: actor,
   startedAt: timestamp,
   state: treeOpState,
   /** Number of directories that remain to be processed (`treedir/<id>/…` rows). */

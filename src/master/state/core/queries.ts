@@ -2,7 +2,7 @@
  * Point queries on the replicated state, for commands and request handlers. Range scans are in
  * master/reads/listings.ts.
  */
-import assert from "node:assert";
+import { assert } from "../../../lib/assert.ts";
 import {
   type DataPolicyId,
   type InodeId,
@@ -23,14 +23,15 @@ import {
   defaultAclName,
   type EncodedAcls,
 } from "../../../rpc/inode-rules/acl.ts";
-import {
-  type Caller,
-  type DataPolicyInfo,
-  type FileStatus,
-  type InodeUsage,
-  type LineageInfo,
-  type LineageInput,
-  type MountInfo,
+import type {
+  Actor,
+  Caller,
+  DataPolicyInfo,
+  FileStatus,
+  InodeUsage,
+  LineageInfo,
+  LineageInput,
+  MountInfo,
 } from "../../../rpc/protocol/namespace.ts";
 import type { MountTarget } from "../../../rpc/protocol/tasks.ts";
 import { withoutCredentials } from "../../../rpc/protocol/credentials.ts";
@@ -61,6 +62,7 @@ import {
   workerUuidKey,
   xattrKey,
   reservationKey,
+  uploadLeaseKey,
 } from "./keys.ts";
 import {
   accessAclBit,
@@ -308,27 +310,23 @@ export type Found =
       readonly pending?: Inode;
     };
 
-/** Returns whether the caller (undefined for the superuser) has all `required` permission bits. */
-export function may(
-  reader: PointReader,
-  caller: Caller | undefined,
-  inode: Inode,
-  required: number,
-): boolean {
-  return mayAccess(caller, inode, required, aclOf(reader, inode));
+/** Returns whether the caller has all `required` permission bits. */
+export function may(reader: PointReader, caller: Actor, inode: Inode, required: number): boolean {
+  const acl = caller === "superuser" ? undefined : aclOf(reader, inode);
+  return mayAccess(caller, inode, required, acl);
 }
 
 /**
  * Looks up `name` in `parent`, checking search permission. Handles `.` and `..`; the root is its
  * own parent.
  */
-export function lookup(reader: PointReader, parent: InodeId, name: string, caller?: Caller): Found {
+export function lookup(reader: PointReader, parent: InodeId, name: string, caller: Actor): Found {
   const directory = inodeOf(reader, parent);
   if (directory === undefined) return { found: false, code: "NotFound", unloaded: undefined };
   if (directory.kind !== "directory") {
     return { found: false, code: "NotDirectory", unloaded: undefined };
   }
-  if (caller !== undefined && !may(reader, caller, directory, permission.execute)) {
+  if (!may(reader, caller, directory, permission.execute)) {
     return deniedBy(directory);
   }
   if (name === "." || name === "..") {
@@ -472,6 +470,22 @@ export function blockFileOf(
   return reader.read(blockFile, blockFileKey(inode, writeId));
 }
 
+/** Returns the inode under which a file's block files are stored. It is another one for a part. */
+export function blockFileInodeOf({ id, partOf }: Inode): InodeId {
+  return partOf?.file ?? id;
+}
+
+/** Returns the lease under which a block file is being written, if any. */
+export function writerLeaseOf(
+  reader: PointReader,
+  { inode, writeId }: { inode: InodeId; writeId: WriteId },
+  file = inodeOf(reader, inode),
+): Inode["lease"] {
+  if (file?.lease?.writeId === writeId) return file.partOf === undefined ? file.lease : undefined;
+  const part = file?.upload && reader.read(storedId, uploadLeaseKey(inode, writeId));
+  return part === undefined ? undefined : inodeOf(reader, part as InodeId)!.lease;
+}
+
 /** Returns the versions of the file that must be kept because client sessions still read them. */
 export function readingsOf(reader: PointReader, id: InodeId): Readings {
   return reader.read(readings, readingKey(id)) ?? [];
@@ -517,7 +531,7 @@ export function isBlockFileLost(reader: PointReader, record: BlockFile): boolean
 }
 
 /** Returns whether the worker must keep its replica of this unpersisted block file. */
-export function isKept(
+export function isHolder(
   reader: PointReader,
   replica: { worker: WorkerId; inode: InodeId; writeId: WriteId },
 ): boolean {
@@ -525,19 +539,19 @@ export function isKept(
 }
 
 /**
- * Classifies a worker's block file as `kept` (dirty), `source` (cached UFS data), `writing` (still
+ * Classifies a worker's block file as `dirty`, `source` (cached UFS data), `writing` (still
  * being written) or `unknown` (unreferenced). An `unknown` block file may be deleted only if this
  * master has applied the log entry that issued its write id; otherwise it may simply be new.
  */
 export function blockFileUse(
   reader: PointReader,
   blockFile: { inode: InodeId; writeId: WriteId },
-): "kept" | "source" | "writing" | "unknown" {
-  if (blockFileOf(reader, blockFile.inode, blockFile.writeId) !== undefined) return "kept";
+): "dirty" | "source" | "writing" | "unknown" {
+  if (blockFileOf(reader, blockFile.inode, blockFile.writeId) !== undefined) return "dirty";
   const owner = inodeOf(reader, blockFile.inode);
   if (owner === undefined) return isReserved(reader, blockFile) ? "writing" : "unknown";
   if (owner.source?.writeId === blockFile.writeId) return "source";
-  if (owner.lease?.writeId === blockFile.writeId) return "writing";
+  if (writerLeaseOf(reader, blockFile) !== undefined) return "writing";
   if (owner.compaction?.running?.writeId === blockFile.writeId) return "writing";
   if (owner.blockFileGc?.running === blockFile.writeId) return "writing";
   if (owner.lineageId === undefined) return "unknown";

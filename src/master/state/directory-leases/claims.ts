@@ -1,42 +1,27 @@
 /**
  * Finds the directory leases that conflict with an operation. The operation is described by claims,
- * each naming a directory and the kind of lease that must not exist on it. If the operation has to
- * wait, such leases are not granted again for `contendedMs`, so that it cannot be starved.
+ * each naming a directory and the kind of lease that must not exist on it.
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
-import { boolean, type Infer, list, struct, unsigned, word } from "../../../lib/codec/schema.ts";
-import { contendedMs, type LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
-import { inodeId } from "../../../rpc/protocol/ids.ts";
+import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import type { Context } from "../core/context.ts";
-import { contentionKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
-import { ancestorsOf, inodeOf } from "../core/queries.ts";
-import {
-  type DirectoryLease,
-  holdingsOf,
-  isInClass,
-  type LeaseClass,
-  leaseOf,
-  leasesOn,
-  leaseSummaryOf,
-  recallOf,
-} from "./table.ts";
-
-const claim = struct({
-  directory: inodeId,
-  /** Whether leases on the directory's descendants conflict too. */
-  isTree: boolean,
-  against: word("all", "exclusive", "untrusted"),
-});
-export type Claim = Infer<typeof claim>;
+import { inodeOf } from "../core/queries.ts";
+import { isInClass, leasesOn, recallOf } from "./table.ts";
+import { countsOn, type LeaseClass, leaseClasses, leasedIn } from "./tree.ts";
 
 /**
- * Schema of the row `meta/contention`. It lists, oldest first, the leases that must not be granted
- * because they recently blocked an operation, and the cluster time at which each ban ends.
+ * Maximum lease recalls per log entry. Limits the time to apply the entry and the size of the
+ * notifications. A request that conflicts with more leases recalls them in several rounds.
  */
-export const contention = list(struct({ claim, untilMs: unsigned() }));
-const maxContended = 2048;
+export const maxRecallsPerEntry = 4096;
+
+export interface Claim {
+  readonly directory: InodeId;
+  /** Whether leases on the directory's descendants conflict too. */
+  readonly isTree: boolean;
+  readonly against: LeaseClass;
+}
 
 /** Returns the directory whose leases cover an inode's attributes, if there is one. */
 export function coveringDirectory(inode: Inode | undefined): InodeId | undefined {
@@ -53,8 +38,13 @@ export function readClaims(reader: PointReader, inodes: readonly InodeId[]): Cla
     .map((directory) => ({ directory, isTree: false, against: "exclusive" }));
 }
 
+/** Describes a class of leases on a directory and its descendants. Empty for any other inode. */
+export function treeClaims(inode: Inode | undefined, against: LeaseClass): Claim[] {
+  return inode?.kind === "directory" ? [{ directory: inode.id, isTree: true, against }] : [];
+}
+
 /**
- * Returns the leases of sessions other than `own` that conflict with `claims` and must be recalled.
+ * Returns up to `maxRecallsPerEntry` leases of sessions other than `own` that conflict with `claims`.
  * Leases that must be released are listed before leases that need only be downgraded to shared.
  */
 export function recallsFor(
@@ -62,88 +52,29 @@ export function recallsFor(
   claims: readonly Claim[],
   own: SessionId | undefined,
 ): LeaseRecall[] {
-  if (claims.length === 0) return [];
-  return (["all", "untrusted", "exclusive"] as const).flatMap((which) => {
-    const directories = new Set<InodeId>();
-    const roots = new Set<InodeId>();
-    for (const { directory, isTree, against } of claims) {
-      if (against !== which) continue;
-      const hasSubdirectories = isTree && (inodeOf(reader, directory)?.nlink ?? 0) > 2;
-      (hasSubdirectories ? roots : directories).add(directory);
+  const recalls: LeaseRecall[] = [];
+  for (const which of leaseClasses) {
+    for (const directory of leasedDirectories(reader, claims, which)) {
+      for (const lease of leasesOn(reader, directory)) {
+        if (lease.session === own || !isInClass(lease, which)) continue;
+        if (recalls.push(recallOf(lease, which === "exclusive")) === maxRecallsPerEntry)
+          return recalls;
+      }
     }
-    return [...directories]
-      .flatMap((directory) => leasesOn(reader, directory))
-      .filter((lease) => lease.session !== own && isInClass(lease, which))
-      .concat(leasesBelow(reader, roots, which, own))
-      .map((lease) => recallOf(lease, which === "exclusive"));
-  });
+  }
+  return recalls;
 }
 
-function leasesBelow(
-  reader: PointReader,
-  roots: ReadonlySet<InodeId>,
-  which: LeaseClass,
-  own: SessionId | undefined,
-): DirectoryLease[] {
-  if (roots.size === 0) return [];
-  const known = new Map([...roots].map((root) => [root, true]));
-  const isBelow = (directory: InodeId) => {
-    const path: InodeId[] = [];
-    let answer: boolean | undefined;
-    for (const id of ancestorsOf(reader, directory)) {
-      answer = known.get(id);
-      if (answer !== undefined) break;
-      path.push(id);
+/** Yields each directory that is claimed against a class of leases, and has any, once. */
+function* leasedDirectories(reader: PointReader, claims: readonly Claim[], which: LeaseClass) {
+  const [seen, roots] = [new Set<InodeId>(), new Set<InodeId>()];
+  for (const { directory, isTree, against } of claims) {
+    if (against !== which || roots.has(directory)) continue;
+    if (isTree) roots.add(directory);
+    else if (countsOn(reader, directory)[which] === 0) continue;
+    for (const id of isTree ? leasedIn(reader, directory, which) : [directory]) {
+      if (!seen.has(id)) yield id;
+      seen.add(id);
     }
-    for (const id of path) known.set(id, answer === true);
-    return answer === true;
-  };
-  return leaseSummaryOf(reader).sessions.flatMap((session) => {
-    const held = session === own ? [] : holdingsOf(reader, session)[which];
-    return held.filter(isBelow).map((directory) => leaseOf(reader, { directory, session })!);
-  });
-}
-
-const nameOf = ({ directory, isTree, against }: Claim) => `${directory} ${isTree} ${against}`;
-
-export function markContended({ state, clusterTimeMs }: Context, claims: readonly Claim[]): void {
-  const untilMs = Math.min(clusterTimeMs + contendedMs, Number.MAX_SAFE_INTEGER);
-  const added = new Map(claims.map((claim) => [nameOf(claim), { claim, untilMs }]));
-  const kept = (state.read(contention, contentionKey) ?? []).filter(
-    (each) => each.untilMs > clusterTimeMs && !added.has(nameOf(each.claim)),
-  );
-  state.write(contention, contentionKey, [...kept, ...added.values()].slice(-maxContended));
-}
-
-/**
- * After a request has finished, lifts the temporary ban on exclusive leases in the subtrees that it
- * was waiting for. Otherwise one command such as `weir fs persist /` would slow down every writer
- * for `contendedMs`.
- */
-export function endTreeContention(state: Context["state"], claims: readonly Claim[]): void {
-  const ended = claims.filter(({ isTree, against }) => isTree && against === "exclusive");
-  if (ended.length === 0) return;
-  const names = new Set(ended.map(nameOf));
-  const recent = state.read(contention, contentionKey) ?? [];
-  const kept = recent.filter(({ claim }) => !names.has(nameOf(claim)));
-  if (kept.length < recent.length) state.write(contention, contentionKey, kept);
-}
-
-/**
- * Returns the kinds of lease that must not be granted on a directory for now, because they recently
- * blocked an operation.
- */
-export function contendedClasses(
-  reader: PointReader,
-  directory: InodeId,
-  nowMs: number,
-): LeaseClass[] {
-  const recent = reader.read(contention, contentionKey) ?? [];
-  if ((recent.at(-1)?.untilMs ?? 0) <= nowMs) return [];
-  const ancestors = new Set(ancestorsOf(reader, directory));
-  const covers = (claim: Claim) =>
-    claim.isTree ? ancestors.has(claim.directory) : claim.directory === directory;
-  return recent
-    .filter(({ claim, untilMs }) => untilMs > nowMs && covers(claim))
-    .map(({ claim }) => claim.against);
+  }
 }

@@ -6,9 +6,7 @@
  * rather than dropped.
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
-import { defaultAclName } from "../../../rpc/inode-rules/acl.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command, CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import {
   type LeaseRecall,
   type LeaseRelease,
@@ -17,66 +15,65 @@ import {
 import { type Context, requireAtMost } from "../core/context.ts";
 import { edgeOf } from "../core/queries.ts";
 import { syncIntervalOf } from "../mounts/sync-interval.ts";
-import { markContended, readClaims, recallsFor } from "./claims.ts";
-import { allowsLocalCreates, grantableMode, leasesLeft } from "./eligibility.ts";
+import { markContended } from "./bans.ts";
+import { type Claim, maxRecallsPerEntry, readClaims, recallsFor } from "./claims.ts";
+import { allowsLocalCreates, grantableMode, leasesLeft, ordinaryUidOf } from "./eligibility.ts";
 import {
   type DirectoryLease,
-  holdingsOf,
+  hasRecallBacklog,
   isAnswered,
+  isFullyRecalled,
   leaseOf,
   leasesHeldBy,
-  putLeaseRow,
-  putLeases,
+  putLease,
   recallOf,
+  unrecalledLeasesOf,
 } from "./table.ts";
-
-/**
- * Maximum lease recalls per log entry. Limits the time to apply the entry and the size of the
- * notification sent to clients.
- */
-const maxRecallsPerEntry = 4096;
+import { endUserRecall } from "./user-recalls.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { conditionalWritesOf } from "../writeback/reserved-entries.ts";
 
 export function acquireDirectories(
   context: Context,
   { inodes, mode }: Omit<CommandOf<"acquireDirectories">, "kind">,
-): CommandResult {
+): void {
   requireAtMost(inodes.length, maxLeaseBatch, "directories");
   const { state, session, position: id, isUntrusted = false } = context;
-  const granted = new Map<InodeId, DirectoryLease>();
   let left = leasesLeft(state, context);
   for (const directory of new Set(inodes)) {
     const possible = grantableMode(state, context, directory, mode);
     if (possible === undefined) continue;
     if (leaseOf(state, { directory, session }) === undefined && left-- <= 0) continue;
     const isExclusive = possible === "exclusive";
-    granted.set(directory, { directory, session, id, isExclusive, isUntrusted, recall: undefined });
+    const lease = { directory, session, id, isExclusive, isUntrusted, recall: undefined };
+    putLease(state, lease, lease, ordinaryUidOf(context));
   }
-  putLeases(state, session, granted);
-  return { ok: true };
 }
 
 export function grantDirectory(
   context: Context,
   { session, directory, mode }: CommandOf<"grantDirectory">,
-): CommandResult {
-  return acquireDirectories({ ...context, session }, { inodes: [directory], mode });
+): void {
+  acquireDirectories({ ...context, session }, { inodes: [directory], mode });
 }
 
 export function releaseDirectories(
   context: Context,
   { leases }: CommandOf<"releaseDirectories">,
-): CommandResult {
+): void {
   requireAtMost(leases.length, maxLeaseBatch, "leases");
   release(context, context.session, leases);
-  return { ok: true };
 }
 
 export function revokeDirectories(
   context: Context,
   { recalls }: CommandOf<"revokeDirectories">,
-): CommandResult {
+): void {
   requireAtMost(recalls.length, maxLeaseBatch, "recalls");
-  const open = recalls.filter((each) => isRecalled(leaseOf(context.state, each), each));
+  for (const recall of recalls) endUserRecall(context.state, recall);
+  const open = recalls.filter(
+    (each) => each.user === undefined && isRecalled(leaseOf(context.state, each), each),
+  );
   for (const session of new Set(open.map((each) => each.session))) {
     release(
       context,
@@ -84,36 +81,28 @@ export function revokeDirectories(
       open.filter((each) => each.session === session),
     );
   }
-  return { ok: true };
 }
 
 export function endDirectoryLeases(
   { state }: Context,
   { session }: { readonly session: SessionId },
-): CommandResult {
-  const { all } = holdingsOf(state, session);
-  putLeases(state, session, new Map(all.map((directory) => [directory, undefined])));
-  return { ok: true };
+): void {
+  for (const lease of leasesHeldBy(state, session)) putLease(state, lease, undefined);
 }
 
 function release({ state }: Context, session: SessionId, releases: readonly LeaseRelease[]): void {
-  const changes = new Map<InodeId, DirectoryLease | undefined>();
   for (const { directory, id, keepsShared } of releases) {
     const lease = leaseOf(state, { directory, session });
     if (lease === undefined || lease.id > id) continue;
-    if (!keepsShared) changes.set(directory, undefined);
-    else if (!changes.has(directory)) {
-      const recall = lease.recall === "release" ? "release" : undefined;
-      changes.set(directory, { ...lease, isExclusive: false, recall });
-    }
+    const recall = lease.recall === "release" ? "release" : undefined;
+    putLease(state, lease, keepsShared ? { ...lease, isExclusive: false, recall } : undefined);
   }
-  putLeases(state, session, changes);
 }
 
 export function recallDirectories(
   context: Context,
   { recalls, isContended }: CommandOf<"recallDirectories">,
-): CommandResult {
+): ResultOf<"recallDirectories"> {
   requireAtMost(recalls.length, maxLeaseBatch, "recalls");
   const { state } = context;
   const current = recalls.flatMap((each) => {
@@ -128,15 +117,19 @@ export function recallDirectories(
         recalls.map(({ directory }) => directory),
       ),
     );
-  return { ok: true, id: current.length - recordRecalls(context, current).length };
+  return { count: current.length - recordRecalls(context, current).length };
 }
 
 /**
- * Recalls all leases of a session. Returns false if there were too many for this log entry, in
- * which case it must be called again in another.
+ * Recalls all leases of a session. Returns false if there were too many for this log entry, or too
+ * many other recalls are open, in which case it must be called again in another entry.
  */
 export function recallSession(context: Context, session: SessionId): boolean {
-  const recalls = leasesHeldBy(context.state, session).map((lease) => recallOf(lease, false));
+  const { state, notes } = context;
+  if (isFullyRecalled(state, session)) return true;
+  if (hasRecallBacklog(state) || notes.changes.leaseRecalls.length >= maxRecallsPerEntry)
+    return false;
+  const recalls = unrecalledLeasesOf(state, session).map((lease) => recallOf(lease, false));
   return recordRecalls(context, recalls).length === recalls.length;
 }
 
@@ -153,7 +146,7 @@ export function recordRecalls(
     const lease = leaseOf(state, each);
     if (isAnswered(state, each) || isRecalled(lease, each)) return true;
     if (leaseRecalls.length >= maxRecallsPerEntry) return false;
-    putLeaseRow(state, each, { ...lease!, recall: each.keepsShared ? "downgrade" : "release" });
+    putLease(state, each, { ...lease!, recall: each.keepsShared ? "downgrade" : "release" });
     leaseRecalls.push(each);
     return true;
   });
@@ -167,55 +160,82 @@ function isRecalled(lease: DirectoryLease | undefined, { keepsShared }: LeaseRec
  * Grants a client an exclusive lease on the directory that it has just created, if it asked for
  * one.
  */
-export function leaseCreated(context: Context, command: Command, result: CommandResult): void {
-  if (command.kind !== "create" || command.leaseDirectory !== true || !result.ok) return;
-  acquireDirectories(context, { inodes: [result.status!.inode], mode: "exclusive" });
+export function leaseCreated(
+  context: Context,
+  command: CommandOf<"create">,
+  made: StatusResult,
+): void {
+  if (command.leaseDirectory !== true) return;
+  acquireDirectories(context, { inodes: [made.status.inode], mode: "exclusive" });
 }
+
+/** The holder of an exclusive lease could take a name that is reserved without asking. */
+export function reservationClaims(state: PointReader, { inode }: CommandOf<"publish">): Claim[] {
+  const write = conditionalWritesOf(state).find(({ file }) => file === inode);
+  return write === undefined ? [] : readClaims(state, [write.parent]);
+}
+
+type Rename = CommandOf<"rename">;
 
 /**
  * Recalls all leases in a renamed subtree if its new parent has a different UFS sync interval,
  * because the leases were granted with the old interval. This includes the renaming client's own
  * leases. The rename does not wait for their release.
  */
-export function recallMoved(context: Context, command: Command, result: CommandResult): void {
-  if (command.kind !== "rename" || !affectsCreates(command, result)) return;
-  const { state } = context;
+export function recallMoved(context: Context, command: Rename, result: StatusResult): void {
+  const claims = movedClaims(context.state, command, result);
+  if (claims.length > 0) recordRecalls(context, trustedFirst(context.state, claims));
+}
+
+/** Makes a rename wait after all if `recallMoved` cannot fit its recalls in one entry. */
+export function overflowingClaims(state: PointReader, command: Rename, result: StatusResult) {
+  const claims = movedClaims(state, command, result);
+  return recallsFor(state, claims, undefined).length === maxRecallsPerEntry ? claims : [];
+}
+
+/** Lists the leases in trees. The rows that a user recall leaves must not displace the others. */
+function trustedFirst(state: PointReader, trees: readonly Claim[]): LeaseRecall[] {
+  const claims = (["trusted", "untrusted"] as const).flatMap((against) =>
+    trees.map((tree) => ({ ...tree, against })),
+  );
+  return recallsFor(state, claims, undefined);
+}
+
+/** Returns claims on the subtrees that a command has moved under another sync interval. */
+function movedClaims(state: PointReader, command: Rename, result: StatusResult): Claim[] {
+  if (!movesDirectory(command, result)) return [];
   const { sourceParent, sourceName, targetParent, targetName } = command;
   // Use Infinity as a placeholder for the default interval. The real default is in each master's
   // configuration, on which the replicated state machine must not depend.
   const intervalOf = (id: InodeId) => syncIntervalOf(state, id, Infinity).intervalMs;
-  if (intervalOf(sourceParent) === intervalOf(targetParent)) return;
-  const claims = [edgeOf(state, sourceParent, sourceName), edgeOf(state, targetParent, targetName)]
+  if (intervalOf(sourceParent) === intervalOf(targetParent)) return [];
+  return [edgeOf(state, sourceParent, sourceName), edgeOf(state, targetParent, targetName)]
     .filter((edge) => edge !== undefined)
-    .map(({ child }) => ({ directory: child, isTree: true, against: "all" }) as const);
-  recordRecalls(context, recallsFor(state, claims, undefined));
+    .map(({ child }) => ({ directory: child, isTree: true, against: "all" }));
 }
 
 /**
  * Recalls the requesting client's own leases in a mount for which `immutable` is given, because it
  * decides what they cover and for how long. The command does not wait for their release.
  */
-export function recallRedeclared(context: Context, command: Command, result: CommandResult): void {
-  if (command.kind !== "updateMount" || command.immutable === undefined || !result.ok) return;
-  const claim = { directory: result.status!.inode, isTree: true, against: "all" } as const;
-  const recalls = recallsFor(context.state, [claim], undefined);
+export function recallRedeclared(
+  context: Context,
+  update: CommandOf<"updateMount">,
+  { status }: StatusResult,
+): void {
+  if (update.immutable === undefined) return;
+  const claim = { directory: status.inode, isTree: true, against: "all" } as const;
+  const recalls = trustedFirst(context.state, [claim]);
   recordRecalls(
     context,
     recalls.filter(({ session }) => session === context.session),
   );
 }
 
-/**
- * Returns whether a command may have changed the result of `allowsLocalCreates` for some directory,
- * that is, whether a lease holder can create files there without first asking the masters.
- */
-export function affectsCreates(command: Command, result: CommandResult): boolean {
-  if (!result.ok) return false;
-  if (command.kind === "setXattr") return command.name === defaultAclName;
-  if (command.kind !== "rename")
-    return command.kind === "setPathPolicy" || command.kind === "updateMount";
-  const movesDirectory = command.exchange === true || result.status?.kind === "directory";
-  return movesDirectory && command.sourceParent !== command.targetParent;
+/** Returns whether a rename may have given a directory another parent. */
+export function movesDirectory(command: Rename, { status }: StatusResult): boolean {
+  const isDirectory = command.exchange === true || status.kind === "directory";
+  return isDirectory && command.sourceParent !== command.targetParent;
 }
 
 /**

@@ -1,37 +1,26 @@
 /**
  * Works out which directories a request reads or changes (its "claims"), so that conflicting
  * directory leases of other clients can be recalled. It observes the request's metastore writes, so
- * individual commands need not know about these leases.
+ * most commands need not know about these leases.
  */
-import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
+import type { InodeId } from "../../../lib/ids.ts";
 import type { Schema } from "../../../lib/codec/schema.ts";
 import { accessAclName } from "../../../rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command, Request } from "../../../rpc/protocol/commands.ts";
+import type { Request } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { KeyValue, PointReader, ScanRange } from "../../metastore/types.ts";
-import { addressedInodes, isHidden } from "../access/visibility.ts";
+import { isHidden } from "../access/visibility.ts";
 import type { TransactionalState } from "../core/context.ts";
 import { firstIdOf, isInodeKey, nameOfXattr } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
-import { edgeOf, inodeOf, mountOf } from "../core/queries.ts";
+import { edgeOf, inodeOf } from "../core/queries.ts";
 import { dataSetOf } from "../mounts/data-sets.ts";
-import { type Claim, coveringDirectory, readClaims } from "./claims.ts";
-import type { LeaseClass } from "./table.ts";
-import { conditionalWritesOf } from "../writeback/reserved-entries.ts";
-
-/**
- * A client with an exclusive directory lease may have changes that it has not committed yet. The
- * results of these commands do not depend on such changes.
- */
-const independent = new Set<Command["kind"]>([
-  "acquireDirectories",
-  "retain",
-  "release",
-  "releaseLease",
-  "unlock",
-  "endLockWait",
-]);
+import { bannedInTree } from "./bans.ts";
+import { type Claim, coveringDirectory, readClaims, treeClaims } from "./claims.ts";
+import { hasLeasesIn, type LeaseClass } from "./tree.ts";
+import { descriptorOf, targetsOf } from "../command-table.ts";
+import { inodeOfTarget } from "../core/targets.ts";
 
 /**
  * Wraps the state while one request executes, and records which directories the request affects.
@@ -90,9 +79,25 @@ export class ClaimTracker implements TransactionalState {
   finish(results: readonly CommandResult[]): readonly Claim[] {
     for (const before of this.#before.values()) if (before !== undefined) this.#compare(before);
     for (const [i, command] of this.#request.commands.entries()) {
-      if (results[i]!.ok) this.#succeeded(command);
+      const [result, { claims }] = [results[i]!, descriptorOf(command)];
+      if (result.ok && claims) this.#claims.push(...claims(this.#state, command, result));
     }
     return this.#claims.concat(this.#dataSetClaims());
+  }
+
+  /**
+   * Returns claims on the leases that the request has moved into a tree where they are banned. They
+   * conflict even if they are its own, or it could keep another request waiting for ever.
+   */
+  intrusions(nowMs: number): Claim[] {
+    return [...this.#before].flatMap(([directory, before]) => {
+      const after = inodeOf(this.#state, directory);
+      const parent = after?.kind === "directory" ? after.link?.parent : undefined;
+      if (parent === undefined || parent === before?.link?.parent) return [];
+      if (!hasLeasesIn(this.#state, directory)) return [];
+      const banned = bannedInTree(this.#state, parent, nowMs);
+      return banned.map((against) => ({ directory, isTree: true, against }));
+    });
   }
 
   /** Returns claims on the roots of the data sets that the request changed, whose leases cover it. */
@@ -144,34 +149,13 @@ export class ClaimTracker implements TransactionalState {
     if (isMoved) this.#claimTree(before, "exclusive");
   }
 
-  /**
-   * Records the subtrees that a command affects although it writes none of their rows, as when a
-   * mount is reconfigured.
-   */
-  #succeeded(command: Command): void {
-    const state = this.#state;
-    if (command.kind === "startTreeOp" || command.kind === "startDataJob") {
-      this.#claimTree(inodeOf(state, command.inode), "exclusive");
-    } else if (command.kind === "updateMount") {
-      const mount = mountOf(state, command.mount);
-      this.#claimTree(mount && inodeOf(state, mount.root), "all");
-    } else if (command.kind === "publish" && command.isConditional === true) {
-      // The holder of an exclusive lease could take the reserved name without asking.
-      const write = conditionalWritesOf(state).find(({ file }) => file === command.inode);
-      if (write !== undefined) this.#claims.push(...readClaims(state, [write.parent]));
-    } else if (command.kind === "markRestored") {
-      this.#claimTree(inodeOf(state, rootInodeId), "all");
-    }
-  }
-
   #claim(inode: Inode | undefined): void {
     const directory = coveringDirectory(inode);
     if (directory !== undefined) this.#claims.push({ directory, isTree: false, against: "all" });
   }
 
   #claimTree(inode: Inode | undefined, against: LeaseClass): void {
-    if (inode?.kind === "directory")
-      this.#claims.push({ directory: inode.id, isTree: true, against });
+    this.#claims.push(...treeClaims(inode, against));
   }
 }
 
@@ -184,21 +168,15 @@ function inodesReadBy(
   { session, commands, caller, isUntrusted }: Request,
 ): InodeId[] {
   if (session === 0) return [];
-  const ids = commands.flatMap((command) =>
-    independent.has(command.kind)
-      ? []
-      : addressedInodes(command).concat(removedBy(reader, command) ?? []),
-  );
-  if (isUntrusted !== true || caller === undefined) return ids;
+  const targets = commands.flatMap((command) => targetsOf(command, "leases"));
+  const ids = [...new Set(targets.map(inodeOfTarget))];
+  for (const target of targets) {
+    if (typeof target === "number" || (target.contents ?? "moved") === "moved") continue;
+    const child = edgeOf(reader, target.parent, target.name)?.child;
+    if (child !== undefined) ids.push(child);
+  }
+  if (isUntrusted !== true || caller === "superuser") return ids;
   return ids.filter((id) => !isHidden(reader, caller, id));
-}
-
-/** Returns the inode that an rmdir, a recursive delete or an overwriting rename would remove. */
-function removedBy(reader: PointReader, command: Command): InodeId | undefined {
-  if (command.kind === "rename")
-    return edgeOf(reader, command.targetParent, command.targetName)?.child;
-  if (command.kind !== "rmdir" && command.kind !== "deleteTree") return undefined;
-  return edgeOf(reader, command.parent, command.name)?.child;
 }
 
 function hasSameContent(a: Inode, b: Inode): boolean {

@@ -3,7 +3,7 @@ import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import { maxKeyBytes } from "../../../lib/s3-limits.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import { type LeaseMode, maxLeasesPerSession } from "../../../rpc/protocol/directory-leases.ts";
-import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
+import { maxNameBytes, uidOf } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
 import type { Context } from "../core/context.ts";
@@ -14,16 +14,25 @@ import { isMarkedImmutable } from "../policies/immutable.ts";
 import { defaultsBelow } from "../policies/path-policies.ts";
 import { tightestQuotas } from "../quotas/quotas.ts";
 import { keyBytesOf } from "../writeback/ufs-limits.ts";
-import { contendedClasses } from "./claims.ts";
-import { holdingsOf, isInClass, leasesOn, leaseSummaryOf } from "./table.ts";
+import { contendedClasses } from "./bans.ts";
+import {
+  holdingsOf,
+  holdingsOfUser,
+  isInClass,
+  leaseOf,
+  leaseSummaryOf,
+  userOfHolder,
+} from "./table.ts";
+import { countsOn } from "./tree.ts";
+import { shareLeft } from "../../../lib/fair-share.ts";
 import { hasReservedEntries } from "../writeback/reserved-entries.ts";
 
-/**
- * Cluster-wide limits on directory leases and on the sessions that hold them. They bound the cost
- * of finding all leases in a subtree.
- */
-const maxLeases = 65_536;
-const maxHolders = 1024;
+/** The cluster-wide limit on directory leases. It bounds the size of the metastore. */
+const maxLeases = 2 ** 24;
+/** The limit on the sessions that hold leases. It bounds the recalls for one directory. */
+const maxHolders = 8192;
+/** The limit on an ordinary user's exclusive leases. It bounds the rounds of downgrades in a tree. */
+export const maxExclusivePerUser = 16_384;
 
 export type Applicant = Pick<Context, "session" | "caller" | "isUntrusted" | "clusterTimeMs">;
 
@@ -31,14 +40,22 @@ const longestName = "x".repeat(maxNameBytes);
 
 /**
  * Returns how many more leases a session may take. Half of the cluster-wide limits is reserved for
- * trusted clients, so that ordinary users cannot use them up.
+ * trusted clients, and an ordinary user gets a fair share of the other half.
  */
-export function leasesLeft(reader: PointReader, { session, isUntrusted }: Applicant): number {
-  const share = isUntrusted === true ? 0.5 : 1;
-  const { sessions, count } = leaseSummaryOf(reader);
-  const held = holdingsOf(reader, session).all.length;
-  if (held === 0 && sessions.length >= maxHolders * share) return 0;
-  return Math.min(maxLeasesPerSession - held, maxLeases * share - count);
+export function leasesLeft(reader: PointReader, applicant: Applicant): number {
+  const uid = ordinaryUidOf(applicant);
+  const left = (what: "count" | "sessions", limit: number) => {
+    const used = leaseSummaryOf(reader)[what];
+    if (uid === undefined) return limit - used;
+    return shareLeft({ limit: limit / 2, used, own: holdingsOfUser(reader, uid)[what] });
+  };
+  const held = holdingsOf(reader, applicant.session).all;
+  if (held === 0 && left("sessions", maxHolders) <= 0) return 0;
+  return Math.min(maxLeasesPerSession - held, left("count", maxLeases));
+}
+
+export function ordinaryUidOf({ caller, isUntrusted }: Applicant): number | undefined {
+  return isUntrusted === true ? (uidOf(caller) ?? 0) : undefined;
 }
 
 /**
@@ -61,17 +78,24 @@ export function grantableMode(
   // The lease of a data set reveals nothing, since each read under it is checked by itself.
   const needed = dataSet === undefined ? permission.read | permission.execute : permission.execute;
   if (!may(reader, caller, directory, needed)) return undefined;
-  if (isUntrusted && caller !== undefined && !mayTraverse(reader, caller, id)) return undefined;
+  if (isUntrusted && caller !== "superuser" && !mayTraverse(reader, caller, id)) return undefined;
+  // A user recall would miss a session that was trusted when it took its first lease.
+  const uid = ordinaryUidOf(applicant);
+  const isHolder = holdingsOf(reader, session).all > 0;
+  if (uid !== undefined && isHolder && userOfHolder(reader, session) === undefined)
+    return undefined;
 
-  const leases = leasesOn(reader, id);
-  const others = leases.filter((lease) => lease.session !== session);
-  if (leases.some(({ recall }) => recall !== undefined)) return undefined;
-  if (others.some(({ isExclusive }) => isExclusive)) return undefined;
+  const counts = countsOn(reader, id);
+  const own = counts.all === 0 ? undefined : leaseOf(reader, { directory: id, session });
+  const hasOthers = counts.all > (own === undefined ? 0 : 1);
+  if (counts.recalled > 0 || (hasOthers && counts.exclusive > 0)) return undefined;
   const contended = contendedClasses(reader, id, clusterTimeMs);
   if (contended.some((which) => isInClass({ isExclusive: false, isUntrusted }, which)))
     return undefined;
-  if (leases[0]?.isExclusive === true) return "exclusive";
-  if (wanted === "shared" || others.length > 0 || contended.includes("exclusive")) return "shared";
+  if (own?.isExclusive === true) return "exclusive";
+  if (wanted === "shared" || hasOthers || contended.includes("exclusive")) return "shared";
+  if (uid !== undefined && holdingsOfUser(reader, uid).exclusive >= maxExclusivePerUser)
+    return "shared";
   const mayCreate = may(reader, caller, directory, permission.write);
   return mayCreate && allowsLocalCreates(reader, id) ? "exclusive" : "shared";
 }
@@ -82,8 +106,8 @@ export function grantableMode(
  */
 export function allowsLocalCreates(reader: PointReader, id: InodeId): boolean {
   const directory = inodeOf(reader, id);
-  // Never lease the root exclusively. Every client reads it to check that its change feed is up to
-  // date, and that read must not wait for a lease recall.
+  // Never lease the root exclusively. Every path starts there, and clients read it to check that a
+  // master has recovered.
   if (directory === undefined || id === rootInodeId) return false;
   if (hasReservedEntries(reader, id)) return false;
   const mount = mountOf(reader, directory.mountId);

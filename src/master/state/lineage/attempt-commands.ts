@@ -9,8 +9,8 @@
  *    new inode.
  */
 import type { InodeId, LineageId, WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { Failure } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { requireHolders } from "../content/block-files.ts";
 import { validationErrorOf } from "../content/extents.ts";
@@ -40,7 +40,10 @@ type Commit = CommandOf<"commitAttempt">;
  * Starts an attempt to run the job, and returns the attempt's id (`epoch`) in `writeId`. Fails with
  * `Busy` if an attempt is running, or with `JobFailed` if the job has failed permanently.
  */
-export function startAttempt(context: Context, command: CommandOf<"startAttempt">): CommandResult {
+export function startAttempt(
+  context: Context,
+  command: CommandOf<"startAttempt">,
+): ResultOf<"startAttempt"> {
   const lineage = requireLineage(context, command.lineage);
   if (lineage.running !== undefined) {
     refuse("Busy", `the job is already running (attempt ${lineage.running.epoch})`);
@@ -56,7 +59,7 @@ export function startAttempt(context: Context, command: CommandOf<"startAttempt"
     state: "running",
     running: { epoch, worker: command.worker, startedMs: context.clusterTimeMs },
   });
-  return { ok: true, writeId: epoch };
+  return { writeId: epoch };
 }
 
 /**
@@ -65,7 +68,7 @@ export function startAttempt(context: Context, command: CommandOf<"startAttempt"
  * the first run, fails with `LeaseConflict` if a client is writing an output file, and asks that
  * client to release its lease.
  */
-export function commitAttempt(context: Context, command: Commit): CommandResult {
+export function commitAttempt(context: Context, command: Commit): Failure | undefined {
   const { lineage: id, epoch, durationMs, log } = command;
   const lineage = requireAttempt(context, id, epoch);
   const byInode = requireAllOutputs(context, lineage, command);
@@ -92,7 +95,7 @@ export function commitAttempt(context: Context, command: Commit): CommandResult 
   if (versionsOf(context.state, id, lineage)?.pending === id) {
     setVersions(context, id, { current: id, pending: undefined });
   }
-  return { ok: true };
+  return undefined;
 }
 
 /** Sets the content of a declared output file. */
@@ -139,7 +142,11 @@ function finish(
   }
   putLineage(context, id, {
     ...discard(context, id, lineage, "diverged"),
-    ...{ outputs, staged: undefined, state: "done", committed: true, failures: 0 },
+    outputs,
+    staged: undefined,
+    state: "done",
+    committed: true,
+    failures: 0,
   });
 }
 
@@ -153,7 +160,7 @@ function keepAside(
   { lineage: id, epoch, durationMs }: Commit,
   lineage: Lineage,
   { results, differing }: { results: readonly LineageOutput[]; differing: readonly number[] },
-): CommandResult {
+): Failure {
   const outputs = differing.map((index) => ({ index, output: results[index]! }));
   const detail = `output "${outputs[0]!.output.path}" differs from the output of the first attempt`;
   const isKept = lineage.staged?.outputs.length === outputs.length;
@@ -170,10 +177,7 @@ function keepAside(
  * Replaces a job's recorded outputs with the differing outputs of a rerun. Also queues their
  * upload, because another rerun might not reproduce them.
  */
-export function acceptOutputs(
-  context: Context,
-  command: CommandOf<"acceptOutputs">,
-): CommandResult {
+export function acceptOutputs(context: Context, command: CommandOf<"acceptOutputs">): void {
   const { lineage: id, epoch } = command;
   const lineage = requireLineage(context, id);
   if (lineage.diverged?.epoch !== epoch) refuse("Stale", `the result of attempt ${epoch} is gone`);
@@ -186,7 +190,6 @@ export function acceptOutputs(
     outputs[each.index] = each.output;
   }
   finish(context, id, { ...lineage, diverged: undefined }, outputs);
-  return { ok: true };
 }
 
 /**
@@ -239,7 +242,7 @@ function requireAllOutputs(
   return byInode;
 }
 
-export function failAttempt(context: Context, command: CommandOf<"failAttempt">): CommandResult {
+export function failAttempt(context: Context, command: CommandOf<"failAttempt">): void {
   const lineage = requireAttempt(context, command.lineage, command.epoch);
   const { durationMs, exitCode, error } = command;
   const failed = ended(discard(context, command.lineage, lineage, "staged"), {
@@ -252,14 +255,12 @@ export function failAttempt(context: Context, command: CommandOf<"failAttempt">)
     state: command.final === true ? "failed" : failed.state,
     failures: lineage.failures + (command.blameless ? 0 : 1),
   });
-  return { ok: true };
 }
 
 /** Resets the failure count so that the job can be retried. A running attempt continues. */
-export function resetLineage(context: Context, command: CommandOf<"resetLineage">): CommandResult {
+export function resetLineage(context: Context, command: CommandOf<"resetLineage">): void {
   const lineage = requireLineage(context, command.lineage);
   const state =
     lineage.state === "failed" ? (lineage.committed ? "done" : "recorded") : lineage.state;
   putLineage(context, command.lineage, { ...lineage, state, failures: 0 });
-  return { ok: true };
 }

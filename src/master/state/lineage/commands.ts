@@ -10,8 +10,7 @@
  */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { occupiedOutputReason } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import { validateJob, validateJobPaths } from "../../../rpc/protocol/lineage/job-validation.ts";
 import type { JobOwner } from "../../../rpc/protocol/namespace.ts";
@@ -67,7 +66,7 @@ export const maxLineageFiles = 1000;
 type Declared = CommandOf<"recordLineage">["outputs"][number];
 
 function ownerOf({ caller }: Context, { uid, gid }: CommandOf<"recordLineage">): JobOwner {
-  if (caller === undefined) return { uid, gid, groups: [], isAdmin: true };
+  if (caller === "superuser") return { uid, gid, groups: [], isAdmin: true };
   if (caller.uid === 0 || caller.gid === 0) {
     refuse("NotPermitted", "only an admin may record a job with uid 0 or gid 0");
   }
@@ -76,12 +75,15 @@ function ownerOf({ caller }: Context, { uid, gid }: CommandOf<"recordLineage">):
 
 /**
  * Records a job, or a new version of one, and creates empty placeholders for its outputs. The job's
- * owner must be able to read its inputs. Returns the new lineage's `id`.
+ * owner must be able to read its inputs. Returns the new lineage's id.
  */
-export function recordLineage(sent: Context, command: CommandOf<"recordLineage">): CommandResult {
+export function recordLineage(
+  sent: Context,
+  command: CommandOf<"recordLineage">,
+): ResultOf<"recordLineage"> {
   const { inputs, outputs, job } = command;
   const previous = command.replaces === undefined ? undefined : beginUpdate(sent, command.replaces);
-  const isForUser = sent.caller === undefined && previous?.owner.isAdmin === false;
+  const isForUser = sent.caller === "superuser" && previous?.owner.isAdmin === false;
   const owner = isForUser ? previous.owner : ownerOf(sent, command);
   const context = { ...sent, caller: callerOf({ owner }) };
   if (outputs.length === 0) refuse("InvalidArgument", "a lineage needs at least one output");
@@ -95,9 +97,16 @@ export function recordLineage(sent: Context, command: CommandOf<"recordLineage">
   const bound = bindInputs(context, inputs);
   const id = allocateId(context, "Lineage") as LineageId;
   const record: Lineage = {
-    ...{ inputs: bound, outputs: [], owner, name: command.name ?? previous?.name },
+    inputs: bound,
+    outputs: [],
+    owner,
+    name: command.name ?? previous?.name,
     job: retainCode(context, { job, owner }),
-    ...{ state: "recorded", running: undefined, committed: false, attempts: [], failures: 0 },
+    state: "recorded",
+    running: undefined,
+    committed: false,
+    attempts: [],
+    failures: 0,
     replaces: previous?.current,
     origin: previous?.origin,
     places: outputs.map(({ parent, name }) => ({ parent, name })),
@@ -105,14 +114,11 @@ export function recordLineage(sent: Context, command: CommandOf<"recordLineage">
   putLineage(context, id, { ...record, ...createOutputs(context, id, record, outputs) });
   setVersions(context, id, { current: previous?.current ?? id, pending: previous && id });
   context.notes.events.push({ kind: "lineageRecorded", lineage: id });
-  return { ok: true, id };
+  return { lineage: id };
 }
 
 /** Changes a job's name and settings in place, keeping its outputs. */
-export function configureLineage(
-  context: Context,
-  command: CommandOf<"configureLineage">,
-): CommandResult {
+export function configureLineage(context: Context, command: CommandOf<"configureLineage">): void {
   const { lineage: id, name, labels, timeoutMs, attempts, checkpoint } = command;
   const record = requireLineage(context, id);
   requireLive(id, record);
@@ -121,7 +127,6 @@ export function configureLineage(
   if (record.name !== undefined) context.state.delete(jobNameKey(record.owner, record.name));
   putLineage(context, id, { ...record, name, job });
   setVersions(context, id, versionsOf(context.state, id, record));
-  return { ok: true };
 }
 
 /**
@@ -165,14 +170,16 @@ function createOutputs(
     let inode: InodeId;
     if (old === undefined) {
       create(context, {
-        ...{ kind: "create", parent: parent.id, name, fileKind: kind, target: undefined },
-        ...{
-          mode: outputModes[kind],
-          uid: owner.uid,
-          gid: owner.gid,
-          exclusive: true,
-          lease: false,
-        },
+        kind: "create",
+        parent: parent.id,
+        name,
+        fileKind: kind,
+        target: undefined,
+        mode: outputModes[kind],
+        uid: owner.uid,
+        gid: owner.gid,
+        exclusive: true,
+        lease: false,
         // A lost job output can be recomputed, so it stays in the cache until a user or a
         // checkpoint asks for it to be persisted.
         writeType: "MUST_CACHE",
@@ -222,7 +229,7 @@ function requireEmptyDirectory(
 export function invalidateLineage(
   context: Context,
   { lineage: id, inputs, outputs, placeholders = [] }: CommandOf<"invalidateLineage">,
-): CommandResult {
+): void {
   const lineage = requireLineage(context, id);
   requireLive(id, lineage);
   if (lineage.outputs.some(({ kind }) => kind === "directory")) {
@@ -257,11 +264,12 @@ export function invalidateLineage(
   putLineage(context, id, {
     ...ended(rest, { error: "its lineage was invalidated" }),
     ...rebound,
-    ...{ state: "recorded", committed: false, failures: 0 },
+    state: "recorded",
+    committed: false,
+    failures: 0,
     job: mount === undefined ? job : { ...job, mount },
     outputs: lineage.outputs.map((output) => ({ ...output, size: undefined, hash: undefined })),
   });
-  return { ok: true };
 }
 
 /**
@@ -269,10 +277,7 @@ export function invalidateLineage(
  * they would read as empty. Fails with `NotEmpty` if an output is unpersisted, another job depends
  * on recomputing it, or an update of the job is pending.
  */
-export function deleteLineage(
-  context: Context,
-  command: CommandOf<"deleteLineage">,
-): CommandResult {
+export function deleteLineage(context: Context, command: CommandOf<"deleteLineage">): void {
   const { lineage: id } = command;
   const lineage = requireLineage(context, id);
   requireDispensable(context, command.lineage, lineage);
@@ -288,7 +293,6 @@ export function deleteLineage(
   context.state.delete(supersededKey(id));
   context.state.delete(lineageKey(id));
   context.notes.events.push({ kind: "lineageChanged", lineage: id });
-  return { ok: true };
 }
 
 function requireDispensable(context: Context, id: LineageId, lineage: Lineage): void {
@@ -325,7 +329,7 @@ function isDisposable(node: Inode): boolean {
 function dropLinks(context: Context, inode: InodeId): void {
   for (const name of linksOf(context.state, inode).toReversed()) {
     const file = inodeOf(context.state, inode)!;
-    if (context.caller !== undefined) {
+    if (context.caller !== "superuser") {
       requireRemovable(context, requireInode(context, name.parent), file);
     }
     if (file.kind === "directory") dropDirectory(context, file, name);

@@ -86,8 +86,14 @@ export function attach(context: Context, lineage: LineageId, id: InodeId): void 
   const { mountId } = patchInode(context, id, { lineageId: lineage, part });
   if (!isDirectory) return;
   context.state.write(outputTree, outputTreeKey(id), {
-    ...{ lineage, mountId, entries: 0, unfilled: 0, changedIndex: 0 },
-    ...{ unpersistedFiles: 0, unpersistedBytes: 0, deletedInputs: 0 },
+    lineage,
+    mountId,
+    entries: 0,
+    unfilled: 0,
+    changedIndex: 0,
+    unpersistedFiles: 0,
+    unpersistedBytes: 0,
+    deletedInputs: 0,
   });
 }
 

@@ -13,10 +13,9 @@
 import { compileGlob } from "../../../lib/glob.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { inputPageFiles, splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
-import type { Caller, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { Actor, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, patchInternal, refuse, requireInode } from "../core/context.ts";
 import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
@@ -71,9 +70,7 @@ export function rebindInputs(
       `got ${inputs.length} inputs, but the job was recorded with ${record.inputs.length}`,
     );
   }
-  // Even when an admin sends the command, check the permissions of the job's owner, because the job
-  // will expose the new inputs to that user.
-  const reader = context.caller ?? callerOf(record);
+  const reader = readerOf(record, context.caller);
   const known = new Set(fileInputsOf(record).map(({ inode }) => inode));
   const rebound = inputs.map((input) => {
     if (input.kind === undefined) requireAccess(context, input, permission.read, reader);
@@ -91,9 +88,14 @@ export function rebindInputs(
   return { inputs: rebound, expansion: undefined };
 }
 
-/** Returns the user whose permissions apply to a job's inputs, or undefined for an admin's job. */
-export function callerOf({ owner }: Pick<Lineage, "owner">): Caller | undefined {
-  return owner.isAdmin ? undefined : owner;
+/** Returns the user whose permissions apply to a job's inputs. */
+export function callerOf({ owner }: Pick<Lineage, "owner">): Actor {
+  return owner.isAdmin ? "superuser" : owner;
+}
+
+/** Returns who reads a job's inputs for `caller`. An admin acts as the owner, who will see them. */
+export function readerOf(record: Lineage, caller: Actor): Actor {
+  return caller === "superuser" ? callerOf(record) : caller;
 }
 
 /**
@@ -105,8 +107,11 @@ export function requireExpanded(record: Lineage): void {
   }
 }
 
-/** Appends a page to a job's input manifest, or begins a new manifest. Returns its `id`. */
-export function expandInputs(context: Context, command: CommandOf<"expandInputs">): CommandResult {
+/** Appends a page to a job's input manifest, or begins a new manifest. Returns its id. */
+export function expandInputs(
+  context: Context,
+  command: CommandOf<"expandInputs">,
+): ResultOf<"expandInputs"> {
   const { state } = context;
   const { lineage: id, isLast } = command;
   const files = filesAmong(command.files);
@@ -144,14 +149,13 @@ export function expandInputs(context: Context, command: CommandOf<"expandInputs"
   if (isFirst && record.expansion !== undefined) dropLastPage(context, record.expansion);
   state.write(lineageSchema, lineageKey(id), { ...record, expansion });
   if (isLast) context.notes.events.push({ kind: "lineageChanged", lineage: id });
-  return { ok: true, id: manifest };
+  return { manifest };
 }
 
 /** Deletes one page of a manifest that no job uses. */
-export function dropInputs(context: Context, { manifest }: CommandOf<"dropInputs">): CommandResult {
+export function dropInputs(context: Context, { manifest }: CommandOf<"dropInputs">): void {
   const pages = context.state.read(count, inputGarbageKey(manifest));
   if (pages !== undefined) dropLastPage(context, { manifest, pages });
-  return { ok: true };
 }
 
 /** Deletes a manifest's last page, and marks the other pages as garbage. */
@@ -183,7 +187,7 @@ export function requireAccess(
   caller = context.caller,
 ): void {
   const { state } = context;
-  if (caller === undefined) return;
+  if (caller === "superuser") return;
   const links = linksOf(state, inode);
   const hasPath = links.length === 0 || links.some((link) => mayReach(state, link, caller));
   if (hasPath && may(state, caller, requireInode(context, inode), wanted)) return;
@@ -191,7 +195,7 @@ export function requireAccess(
 }
 
 /** Validates a directory or glob input. Its files are checked when the leader lists them. */
-function requireTree(context: Context, input: LineageInput, caller: Caller | undefined): void {
+function requireTree(context: Context, input: LineageInput, caller: Actor): void {
   const { path } = input;
   // A missing inode is not an error: the job that produces this directory may have just finished
   // and replaced it. The leader finds the new directory by its path.

@@ -27,10 +27,6 @@ export function fileInputsOf({ inputs }: Inputs): InputFile[] {
   );
 }
 
-export function inputFileCount(record: Inputs): number {
-  return fileInputsOf(record).length + (record.expansion?.files ?? 0);
-}
-
 export function inputPageCount({ expansion }: Inputs): number {
   return 1 + (expansion?.pages ?? 0);
 }

@@ -2,7 +2,6 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import { accessAclName, defaultAclName } from "../../../rpc/inode-rules/acl.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -64,7 +63,7 @@ export function mayReplace(reader: PointReader, record: Lineage, old: Inode): bo
 export function inheritOutputRights(
   context: Context,
   { lineage, entries }: CommandOf<"inheritOutputRights">,
-): CommandResult {
+): void {
   const { state } = context;
   const record = requireLineage(context, lineage);
   requireAtMost(entries.length, maxOutputBatch, "entries");
@@ -78,5 +77,4 @@ export function inheritOutputRights(
     }
     inheritRights(context, inode, old);
   }
-  return { ok: true };
 }

@@ -63,7 +63,6 @@ export type OutputTree = Infer<typeof outputTree>;
  * last entry first.
  */
 export const outputWork = struct({ action: word("persist", "release"), next: unsigned() });
-export type OutputWork = Infer<typeof outputWork>;
 
 /**
  * `jobVersions/<origin>`, keyed by the id of a job's first version. `current` is the version that

@@ -3,7 +3,6 @@
  * bounded steps.
  */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { withoutLineage } from "../content/content.ts";
@@ -39,11 +38,10 @@ export function releaseOutput(context: Context, id: LineageId, output: LineageOu
   if (output.kind === "directory") releaseEntries(context, output.inode);
 }
 
-export function stepOutputs(context: Context, { root }: CommandOf<"stepOutputs">): CommandResult {
+export function stepOutputs(context: Context, { root }: CommandOf<"stepOutputs">): void {
   const work = context.state.read(outputWork, outputWorkKey(root));
   if (work?.action === "persist") persistEntries(context, root, work.next);
   else if (work?.action === "release") releaseEntries(context, root);
-  return { ok: true };
 }
 
 /**

@@ -30,7 +30,7 @@ export function patchLineage(context: Context, id: LineageId, patch: Partial<Lin
 
 export function requireLineage({ state, caller }: Context, id: LineageId): Lineage {
   const found = lineageOf(state, id);
-  if (found !== undefined && (caller === undefined || ownsJob(caller, found.owner))) return found;
+  if (found !== undefined && (caller === "superuser" || ownsJob(caller, found.owner))) return found;
   return refuse("NotFound", `no lineage ${id} is recorded`);
 }
 

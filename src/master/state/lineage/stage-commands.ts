@@ -6,7 +6,6 @@
  * stored in the file.
  */
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { maxOutputBatch, maxOutputFiles } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
@@ -48,7 +47,7 @@ import { requirePlace } from "./switch.ts";
 
 type AttemptOutput = CommandOf<"fillOutputs">["files"][number];
 
-export function stageOutputs(context: Context, command: CommandOf<"stageOutputs">): CommandResult {
+export function stageOutputs(context: Context, command: CommandOf<"stageOutputs">): void {
   const { lineage: id, epoch, output: index, from, entries } = command;
   const record = requireAttempt(context, id, epoch);
   const declared = record.outputs[index];
@@ -78,7 +77,6 @@ export function stageOutputs(context: Context, command: CommandOf<"stageOutputs"
   const others = record.staged?.outputs.filter((each) => each.index !== index) ?? [];
   const staged = { epoch, outputs: [...others, { index, output }] };
   putLineage(context, id, { ...record, hidden, staged });
-  return { ok: true };
 }
 
 /** Appends entries to a staged directory and its manifest. Returns the updated output. */
@@ -136,7 +134,7 @@ function addEntries(
   return { ...output, files };
 }
 
-export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">): CommandResult {
+export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">): void {
   const { lineage: id, epoch: writeId, files } = command;
   const { state, blockSizeBytes } = context;
   const record = requireAttempt(context, id, writeId);
@@ -169,7 +167,6 @@ export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">)
   for (const each of record.staged?.outputs ?? []) {
     if (filled.has(each.output.inode)) chargeOutput(context, record, each);
   }
-  return { ok: true };
 }
 
 /** The version of a staged file once its content is stored. The empty file has version 1. */

@@ -11,8 +11,8 @@
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { Failure } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import {
   type FileLock,
   conflictsWithLock,
@@ -53,7 +53,7 @@ export function locksOf(reader: PointReader, inode: InodeId): Locks {
  * Acquires a lock and returns the file status. If the request is queued instead, the result's `id`
  * identifies the queued request.
  */
-export function lock(context: Context, command: CommandOf<"lock">): CommandResult {
+export function lock(context: Context, command: CommandOf<"lock">): ResultOf<"lock"> | Failure {
   const { inode, family, owner, from, to, isExclusive, process } = command;
   const own = { session: context.session, family, owner, from, to, isExclusive, process };
   const node = requireInode(context, inode);
@@ -71,7 +71,7 @@ export function lock(context: Context, command: CommandOf<"lock">): CommandResul
         `the file has ${held.length} locks, and this request would exceed the limit`,
       );
     settle(context, inode, { held: after, waiting }, partsWithin(own, before));
-    return { ok: true, status };
+    return { status };
   }
   if (!command.waits) {
     if (held.length < before.length) {
@@ -92,7 +92,7 @@ export function lock(context: Context, command: CommandOf<"lock">): CommandResul
   const after = { held, waiting: [...waiting, { position, lock: own }] };
   if (held.length < before.length) settle(context, inode, after, partsWithin(own, before));
   else put(context, inode, after);
-  return { ok: true, id: position, status };
+  return { wait: position, status };
 }
 
 /** Returns whether replacing `before` with `after` respects the per-file lock limit. */
@@ -111,7 +111,7 @@ function requireLockable(
   if (from >= to) refuse("InvalidArgument", `the range from ${from} to ${to} is empty`);
   const { caller, state } = context;
   const mayOpen =
-    caller === undefined ||
+    caller === "superuser" ||
     caller.uid === inode.uid ||
     may(state, caller, inode, permission.read) ||
     may(state, caller, inode, permission.write);
@@ -195,7 +195,7 @@ function byOwner(locks: readonly FileLock[]): Map<string, readonly FileLock[]> {
  * Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. Fails with
  * `TooManyLocks` if splitting a lock would exceed the limit.
  */
-export function unlock(context: Context, command: CommandOf<"unlock">): CommandResult {
+export function unlock(context: Context, command: CommandOf<"unlock">): void {
   const { inode, family, owner, from, to } = command;
   const own = { session: context.session, family, owner, from, to };
   const { held, waiting } = locksOf(context.state, inode);
@@ -206,22 +206,24 @@ export function unlock(context: Context, command: CommandOf<"unlock">): CommandR
       "TooManyLocks",
       `the file has ${held.length} locks, and this request would exceed the limit`,
     );
-  for (const { position } of isOver) context.notes.changes.endedWaits.push(position);
+  for (const { position } of isOver) context.notes.changes.endedWait(position, context.session);
   const after = { held: left, waiting: waiting.filter((each) => !isOver.includes(each)) };
   settle(context, inode, after, partsWithin(own, held));
-  return { ok: true };
 }
 
-/** Cancels a queued lock request. The result's `id` is 1 if the lock was already granted. */
-export function endLockWait(context: Context, command: CommandOf<"endLockWait">): CommandResult {
+/** Cancels a queued lock request. */
+export function endLockWait(
+  context: Context,
+  command: CommandOf<"endLockWait">,
+): ResultOf<"endLockWait"> {
   const { inode, wait } = command;
   const { held, waiting } = locksOf(context.state, inode);
   const left = waiting.filter(
     ({ position, lock: awaited }) => position !== wait || awaited.session !== context.session,
   );
-  if (left.length === waiting.length) return { ok: true, id: 1 };
+  if (left.length === waiting.length) return { hasEnded: true };
   put(context, inode, { held, waiting: left });
-  return { ok: true, id: 0 };
+  return { hasEnded: false };
 }
 
 /** Removes all of a session's locks and waits on an inode. */
@@ -237,8 +239,8 @@ export function endLocksOf(context: Context, session: SessionId, inode: InodeId)
 
 /** Drops the locks of a deleted inode and wakes its waiters. */
 export function forgetLocks(context: Context, inode: InodeId): void {
-  for (const { position } of locksOf(context.state, inode).waiting) {
-    context.notes.changes.endedWaits.push(position);
+  for (const { position, lock: awaited } of locksOf(context.state, inode).waiting) {
+    context.notes.changes.endedWait(position, awaited.session);
   }
   put(context, inode, none);
 }
@@ -268,7 +270,7 @@ function settle(
       const had = held.isBlocked(own) ? undefined : held.add(own);
       if (had === undefined) return true;
       free.push(...had);
-      context.notes.changes.endedWaits.push(position);
+      context.notes.changes.endedWait(position, own.session);
       return false;
     });
   }

@@ -12,8 +12,7 @@ import {
   rootMountId,
   type WritebackOpId,
 } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import {
   allocateId,
   type Context,
@@ -57,7 +56,6 @@ import {
   trashInodeId,
 } from "../core/model.ts";
 import { statusResult } from "../namespace/commands.ts";
-import { requireSuperuser } from "../access/permissions.ts";
 import {
   clusterOf,
   edgeOf,
@@ -89,18 +87,14 @@ import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/ino
 import { protectBelow } from "../access/exposed-drafts.ts";
 
 /** Completes a restore from a backup. The UFS may have changed since it was made. */
-export function markRestored(
-  context: Context,
-  { restoredId }: CommandOf<"markRestored">,
-): CommandResult {
+export function markRestored(context: Context, { restoredId }: CommandOf<"markRestored">): void {
   const known = clusterOf(context.state);
   if (known !== undefined) context.state.write(cluster, clusterKey, { ...known, restoredId });
   expireUfsMetadata(context);
-  return { ok: true };
 }
 
 /** Initializes the cluster with the root mount at "/" and the trash directory. */
-export function bootstrap(context: Context, command: CommandOf<"bootstrap">): CommandResult {
+export function bootstrap(context: Context, command: CommandOf<"bootstrap">): void {
   if (clusterOf(context.state) !== undefined) {
     refuse("AlreadyExists", "the cluster is already bootstrapped");
   }
@@ -125,7 +119,6 @@ export function bootstrap(context: Context, command: CommandOf<"bootstrap">): Co
     hardLinks: 0,
     covered: undefined,
   });
-  return { ok: true };
 }
 
 /** Adds a mount to the table. */
@@ -139,10 +132,9 @@ function putMount(context: Context, mount: Mount): void {
 
 /**
  * Mounts a UFS at a free name, or over an empty directory that reappears at unmount. Superuser
- * only. The parent's UFS is not changed. Returns the new root's status and the mount `id`.
+ * only. The parent's UFS is not changed. Returns the new root's status and the mount.
  */
-export function mount(context: Context, command: CommandOf<"mount">): CommandResult {
-  requireSuperuser(context);
+export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"mount"> {
   const parent = requireDirectory(context, command.parent);
   requireValidName(command.name);
   const spec = ufsSpecOfCommand(command);
@@ -190,7 +182,7 @@ export function mount(context: Context, command: CommandOf<"mount">): CommandRes
     adoptRights(context, root.id, rights);
     setBaseRights(context, root, { link: name, rights, index: context.index });
   }
-  return { ...statusResult(context, root.id), id } as CommandResult;
+  return { ...statusResult(context, root.id), mount: id };
 }
 
 /** Returns the value of `Mount.immutable`. */
@@ -227,8 +219,7 @@ function requireNoOverlap(context: Context, spec: UfsSpec, itself?: MountId): vo
 }
 
 /** Changes a mount's settings and returns the status of its root. Superuser only. */
-export function updateMount(context: Context, command: CommandOf<"updateMount">): CommandResult {
-  requireSuperuser(context);
+export function updateMount(context: Context, command: CommandOf<"updateMount">): StatusResult {
   const mount = mountOf(context.state, command.mount);
   if (mount === undefined) refuse("NotFound", `no mount ${command.mount} exists`);
   if (command.layers !== undefined && mount.layers === undefined) {
@@ -333,11 +324,10 @@ function cover(context: Context, name: Link): InodeId | undefined {
 export const forcedDiscardLimit = 1000;
 
 /**
- * Removes a mount and leaves its UFS intact. For a forced unmount, the result's `id` is the number
+ * Removes a mount and leaves its UFS intact. For a forced unmount, the result's `count` is the number
  * of write-back operations that must still be discarded.
  */
-export function unmount(context: Context, command: CommandOf<"unmount">): CommandResult {
-  requireSuperuser(context);
+export function unmount(context: Context, command: CommandOf<"unmount">): ResultOf<"unmount"> {
   const parent = requireDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };
   const root = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
@@ -351,7 +341,7 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Comman
   if (command.force !== undefined) {
     discardOps(context, mount.id, command.force);
     const { pendingOps } = mountOf(context.state, mount.id)!;
-    if (pendingOps > 0) return { ok: true, id: pendingOps };
+    if (pendingOps > 0) return { count: pendingOps };
   }
   patchInode(context, root.id, { mountPoint: false });
   moveToTrash(context, inodeOf(context.state, root.id)!, name);
@@ -364,7 +354,7 @@ export function unmount(context: Context, command: CommandOf<"unmount">): Comman
     ids.filter((id) => id !== mount.id),
   );
   context.notes.events.push({ kind: "unmounted", mount: mount.id });
-  return { ok: true };
+  return { count: 0 };
 }
 
 /** Fails if the mount has unpersisted changes, or a file on which a client has a write lease. */

@@ -4,7 +4,6 @@
  *
  * Invariant: the first disk seen at a path stays recorded until an operator accepts another.
  */
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { LocalDisks } from "../../../rpc/protocol/disks.ts";
 import { type Context, patchMount, refuse } from "../core/context.ts";
@@ -30,9 +29,8 @@ export function disksWith(
 }
 
 /** Records the disks that a listing came across. */
-export function recordDisks(context: Context, command: CommandOf<"recordDisks">): CommandResult {
+export function recordDisks(context: Context, command: CommandOf<"recordDisks">): void {
   const mount = mountOf(context.state, command.mount);
   if (mount === undefined) refuse("NotFound", `no mount ${command.mount} exists`);
   patchMount(context, mount.id, { disks: disksWith(mount, command.disks) });
-  return { ok: true };
 }

@@ -5,7 +5,7 @@
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
-import { validateUfsAddress, validateWriteLayer, normalizedUfsLocation } from "./ufs-address.ts";
+import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
 
 /** The UFS settings of a mount. */
 export type UfsSpec = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;
@@ -60,8 +60,7 @@ function optionsAfter(
 /** Returns an error message if the UFS settings are invalid. */
 export function validateLayers(spec: UfsSpec): string | undefined {
   const { uri, readOnly, options, layers, writeLayer } = spec;
-  if (layers === undefined)
-    return validateUfsAddress(uri) ?? (readOnly ? undefined : validateWriteLayer(uri));
+  if (layers === undefined) return validateUri(uri, readOnly);
   if (layers.length < 2 || layers.length > maxLayers) {
     return `it has ${layers.length} layers, expected 2 to ${maxLayers}`;
   }
@@ -76,9 +75,7 @@ export function validateLayers(spec: UfsSpec): string | undefined {
   const twice = names.find((name, place) => names.indexOf(name) !== place);
   if (twice !== undefined) return `it has two layers "${twice}"`;
   for (const layer of layers) {
-    const validationError =
-      validateUfsAddress(layer.uri) ??
-      (readOnly || layer.readOnly ? undefined : validateWriteLayer(layer.uri));
+    const validationError = validateUri(layer.uri, readOnly || layer.readOnly);
     if (validationError !== undefined) return `layer "${layer.name}": ${validationError}`;
   }
   if (readOnly && writeLayer === undefined) return undefined;
@@ -149,4 +146,38 @@ function overlapOfTwo(one: SingleUfs, other: SingleUfs): string | undefined {
   }
   if (place.startsWith(otherPlace)) return `"${one.uri}" is inside "${other.uri}",`;
   return otherPlace.startsWith(place) ? `"${one.uri}" contains "${other.uri}",` : undefined;
+}
+
+/** Returns an error message if the URI is invalid, or must be mounted read-only. */
+function validateUri(uri: string, readOnly: boolean): string | undefined {
+  const address = tryParseUfsUri(uri);
+  if (typeof address === "string") return address;
+  if (readOnly || !address.scheme.startsWith("http")) return undefined;
+  return `"${uri}" can only be read; use --read-only or --read-only-layer NAME`;
+}
+
+/**
+ * Normalizes a UFS location so that containment is a prefix test. Does not resolve symbolic links
+ * or host aliases.
+ */
+function normalizedUfsLocation(uri: string, options: Mount["options"]): string {
+  const address = tryParseUfsUri(uri);
+  if (typeof address === "string") return uri;
+  if (address.scheme === "file") {
+    return `file:/${normalizePath(address.directory.toString("latin1"))}`;
+  }
+  const endpoint = (options["account"] ?? options["endpoint"] ?? "")
+    .toLowerCase()
+    .replace(/\/$/, "");
+  return `${address.scheme}:${endpoint}|${address.authority}/${normalizePath(address.prefix)}`;
+}
+
+/** Resolves "." and "..", and ends every path component with "/". */
+function normalizePath(path: string): string {
+  const names: string[] = [];
+  for (const name of path.split("/")) {
+    if (name === "..") names.pop();
+    else if (name !== "" && name !== ".") names.push(`${name}/`);
+  }
+  return names.join("");
 }

@@ -7,7 +7,6 @@
  * being written, non-empty directories and names with queued write-back are kept.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { adoptBase, baseOf, releaseName } from "../writeback/base-versions.ts";
@@ -61,7 +60,7 @@ import { admitDirectory, requireKnownRights } from "./listed-directories.ts";
 import { areSameRights, pickRights, withMode } from "../../../rpc/inode-rules/rights.ts";
 
 /** Applies one page of a listing. `Stale` means that the directory must be listed again. */
-export function loadPage(context: Context, command: CommandOf<"loadPage">): CommandResult {
+export function loadPage(context: Context, command: CommandOf<"loadPage">): void {
   const directory = requireDirectory(context, command.directory);
   const mount = mountOf(context.state, directory.mountId);
   if (mount === undefined || !isReachable(context.state, directory.id)) {
@@ -77,7 +76,7 @@ export function loadPage(context: Context, command: CommandOf<"loadPage">): Comm
   }
   const { self, listedAtIndex } = command;
   if (command.entries.length > 0) requireKnownRights(context, directory, self);
-  if (!admitDirectory(context, directory, self, listedAtIndex)) return { ok: true };
+  if (!admitDirectory(context, directory, self, listedAtIndex)) return;
   const { hasMarker, listedAtIndex: seenAtIndex } = command;
   if (hasMarker !== undefined) noteMarker(context, directory, { hasMarker, seenAtIndex });
   if (command.entries.length > 0) markInUfs(context, directory);
@@ -88,7 +87,6 @@ export function loadPage(context: Context, command: CommandOf<"loadPage">): Comm
     removeIfClean(context, { directory, mount, listedAtIndex }, name, { inode, isReplaced: false });
   }
   if (command.last) finishListing(context, directory, command.startedAtMs);
-  return { ok: true };
 }
 
 /** Returns the last log index at which the directory or an ancestor in its mount was moved. */

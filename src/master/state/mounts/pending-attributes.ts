@@ -9,14 +9,13 @@
  * 3. A file never gets the rights of an object that a sync has replaced meanwhile.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { Command, CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInode } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
-import { edgeOf, inodeOf } from "../core/queries.ts";
+import { inodeOf } from "../core/queries.ts";
 import { inheritRights } from "../access/prefix-rights.ts";
 import { noteMarker } from "../writeback/markers.ts";
 import { adoptRights, setBaseRights } from "./ufs-rights.ts";
@@ -31,10 +30,7 @@ export function hasPendingAttributes(reader: PointReader, inode: InodeId): boole
   return inodeOf(reader, inode)?.attributesPending === true;
 }
 
-export function loadAttributes(
-  context: Context,
-  { inodes }: CommandOf<"loadAttributes">,
-): CommandResult {
+export function loadAttributes(context: Context, { inodes }: CommandOf<"loadAttributes">): void {
   for (const { inode: id, mtime, hasMarker, version, ...entry } of inodes) {
     const inode = inodeOf(context.state, id);
     if (inode?.attributesPending !== true) continue;
@@ -52,7 +48,6 @@ export function loadAttributes(
     });
     settlePrefix(context, id, hasMarker);
   }
-  return { ok: true };
 }
 
 /**
@@ -70,25 +65,4 @@ export function settlePrefix(context: Context, id: InodeId, hasMarker: boolean |
       ? { attributesPending: true, mode: directory.mode & 0o700 }
       : inheritRights(context, parent, directory);
   patchInode(context, id, rights);
-}
-
-/** Returns the inodes whose attributes must be loaded before the commands are proposed. */
-export function pendingAttributesOf(reader: PointReader, commands: readonly Command[]): InodeId[] {
-  const pending: InodeId[] = [];
-  const add = (inode: InodeId | undefined) => {
-    if (inode !== undefined && hasPendingAttributes(reader, inode)) pending.push(inode);
-  };
-  const addName = ({ parent, name }: { readonly parent: InodeId; readonly name: string }) => {
-    add(parent);
-    add(edgeOf(reader, parent, name)?.child);
-  };
-  for (const command of commands) {
-    if ("inode" in command) add(command.inode);
-    if ("parent" in command && "name" in command) addName(command);
-    if (command.kind === "recordLineage") command.outputs.forEach(addName);
-    if (command.kind !== "rename") continue;
-    addName({ parent: command.sourceParent, name: command.sourceName });
-    addName({ parent: command.targetParent, name: command.targetName });
-  }
-  return pending;
 }

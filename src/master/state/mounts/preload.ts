@@ -3,45 +3,9 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { ancestorsOf, edgeOf, inodeOf, type UnloadedName } from "../core/queries.ts";
-
-/**
- * A directory entry that must be loaded from the UFS before a command runs. With `needsChildren`, a
- * directory's contents must be loaded too.
- */
-interface Dependency {
-  readonly parent: InodeId;
-  readonly name: string;
-  readonly needsChildren: boolean;
-}
-
-function dependenciesOf(command: Command): readonly Dependency[] {
-  if (
-    command.kind === "create" ||
-    command.kind === "createFile" ||
-    command.kind === "link" ||
-    command.kind === "putMarker" ||
-    command.kind === "unlink"
-  ) {
-    return [{ ...command, needsChildren: false }];
-  }
-  if (command.kind === "deleteTree" || command.kind === "unmount" || command.kind === "publish")
-    return [{ ...command, needsChildren: false }];
-  if (command.kind === "rmdir" || command.kind === "mount")
-    return [{ ...command, needsChildren: true }];
-  if (command.kind === "recordLineage")
-    return command.outputs.map((each) => ({ ...each, needsChildren: each.kind === "directory" }));
-  if (command.kind !== "rename") return [];
-  return [
-    { parent: command.sourceParent, name: command.sourceName, needsChildren: false },
-    // Replacing a directory requires it to be empty, so its entries must be loaded. An exchange has
-    // no such requirement.
-    {
-      parent: command.targetParent,
-      name: command.targetName,
-      needsChildren: command.exchange !== true,
-    },
-  ];
-}
+import { entriesOf, targetsOf } from "../command-table.ts";
+import { hasPendingAttributes } from "./pending-attributes.ts";
+import { inodeOfTarget } from "../core/targets.ts";
 
 /**
  * Returns the directories to load before proposing `command`, which would otherwise fail with
@@ -54,15 +18,9 @@ export function directoriesToLoad(
 ): readonly InodeId[] {
   const isAbsent = (directory: InodeId, name: string) =>
     absent.some((each) => each.directory === directory && each.name === name);
-  if (command.kind === "create" || command.kind === "createFile") {
-    const { parent, name } = command;
-    // Fast path: creates are frequent, and their parent is nearly always loaded.
-    return isUnloaded(reader, parent) && !hasName(reader, command) && !isAbsent(parent, name)
-      ? [parent]
-      : none;
-  }
   const directories = new Set<InodeId>();
-  for (const { parent, name, needsChildren } of dependenciesOf(command)) {
+  for (const { parent, name, contents } of entriesOf(command)) {
+    const needsChildren = contents === "listed";
     const isOpen = isUnloaded(reader, parent);
     if (!isOpen && !needsChildren) continue;
     const found = edgeOf(reader, parent, name);
@@ -75,27 +33,23 @@ export function directoriesToLoad(
   return [...directories];
 }
 
-const none: readonly InodeId[] = [];
-
 /**
  * Returns directories that `command` does not need loaded, but handles better if they are. A prefix
  * is pruned only if it is known to be empty, and nothing can be looked up in a renamed directory
  * until the rename is written back.
  */
 export function directoriesWorthListing(reader: PointReader, command: Command): readonly InodeId[] {
-  if (command.kind === "rename") {
-    const edge = edgeOf(reader, command.sourceParent, command.sourceName);
+  const directories: InodeId[] = [];
+  for (const { parent, name, contents, prune } of entriesOf(command)) {
+    const edge = contents === "moved" ? edgeOf(reader, parent, name) : undefined;
     const isInUse = edge?.kind === "directory" && inodeOf(reader, edge.child)!.childCount > 0;
-    return isInUse ? [edge.child] : none;
+    if (isInUse) directories.push(edge.child);
+    for (const id of prune === true ? ancestorsOf(reader, parent) : []) {
+      if (inodeOf(reader, id)?.isImplicit !== true) break;
+      directories.push(id);
+    }
   }
-  const isRemoval = command.kind === "unlink" || command.kind === "rmdir";
-  if (command.kind !== "unlinkConditionally" && !(isRemoval && command.prune === true)) return none;
-  const prefixes: InodeId[] = [];
-  for (const id of ancestorsOf(reader, command.parent)) {
-    if (inodeOf(reader, id)?.isImplicit !== true) break;
-    prefixes.push(id);
-  }
-  return prefixes;
+  return directories;
 }
 
 /**
@@ -103,16 +57,27 @@ export function directoriesWorthListing(reader: PointReader, command: Command): 
  * The leader can look these up instead of listing their whole directories.
  */
 export function unknownNames(reader: PointReader, command: Command): readonly UnloadedName[] {
-  return dependenciesOf(command)
-    .filter((entry) => isUnloaded(reader, entry.parent) && !hasName(reader, entry))
+  return entriesOf(command)
+    .filter(({ parent, name }) => isUnloaded(reader, parent) && !edgeOf(reader, parent, name))
     .map(({ parent, name }) => ({ directory: parent, name }));
+}
+
+/** Returns the inodes whose attributes must be loaded before the commands are proposed. */
+export function pendingAttributesOf(reader: PointReader, commands: readonly Command[]): InodeId[] {
+  const pending: InodeId[] = [];
+  const add = (inode: InodeId | undefined) => {
+    if (inode !== undefined && hasPendingAttributes(reader, inode)) pending.push(inode);
+  };
+  for (const command of commands) {
+    for (const target of targetsOf(command)) {
+      add(inodeOfTarget(target));
+      if (typeof target !== "number") add(edgeOf(reader, target.parent, target.name)?.child);
+    }
+  }
+  return pending;
 }
 
 function isUnloaded(reader: PointReader, directory: InodeId): boolean {
   const found = inodeOf(reader, directory);
   return found?.kind === "directory" && !found.loaded;
-}
-
-function hasName(reader: PointReader, entry: { parent: InodeId; name: string }): boolean {
-  return edgeOf(reader, entry.parent, entry.name) !== undefined;
 }

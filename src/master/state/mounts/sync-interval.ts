@@ -7,6 +7,7 @@
  * has been expired. While the marker is absent, lookups can use the default and skip the ancestor
  * directories.
  */
+import { parseIntervalMs } from "../../../lib/units.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -20,7 +21,7 @@ import { dataSetOf } from "./data-sets.ts";
 /** Returns the interval from a mount's options, or undefined if it is missing or invalid. */
 export function syncIntervalOfMount(mount: Pick<Mount, "options">): number | undefined {
   const text = mount.options[syncIntervalOption];
-  return text !== undefined && /^(-1|\d{1,12})$/.test(text) ? Number(text) : undefined;
+  return text === undefined ? undefined : parseIntervalMs(text);
 }
 
 /** An interval and the directory that sets it. `from` is undefined for the cluster default. */

@@ -1,19 +1,19 @@
 /**
- * Multipart uploads. A part is an unnamed file that its upload holds open. It is therefore
- * replicated and spilled like other dirty data, but has no path and is never written back.
+ * Multipart uploads. An upload holds an unnamed file that will become its object, and one for each
+ * part. Their data is replicated and spilled like other dirty data, but has no path and is not
+ * written back until the upload completes. See also parts.ts and join.ts.
  *
  * Invariants
  * 1. Each part row adds 1 to the `holds` count of the part's inode, which keeps the inode from
- *    being reclaimed.
+ *    being reclaimed. An open upload does the same for its file.
  * 2. An upload ends once: by the command that publishes its file, by an abort, or by expiry.
  * 3. The open uploads must together fit each quota that covers their target paths. They are counted
- *    separately from published files, because during completion the parts and the assembled file
- *    exist at the same time.
+ *    separately from published files, so that an upload can replace an object that fills a quota.
  */
+import type { InodeId } from "../../../lib/ids.ts";
 import { maxKeyBytes } from "../../../lib/s3-limits.ts";
 import { accessAclName } from "../../../rpc/inode-rules/acl.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import {
   maxPartBytes,
   maxPartNumber,
@@ -28,6 +28,7 @@ import { putXattr } from "../access/xattrs.ts";
 import { retireInode } from "../content/block-files.ts";
 import {
   type Context,
+  createInode,
   patchInode,
   patchInternal,
   refuse,
@@ -36,12 +37,14 @@ import {
   requireInTree,
 } from "../core/context.ts";
 import { uploadIdleKey, uploadKey, uploadPartKey, uploadUsageKey } from "../core/keys.ts";
-import { storedId } from "../core/model.ts";
+import { type Inode, storedId } from "../core/model.ts";
 import { ancestorsOf, inodeOf, pathOf } from "../core/queries.ts";
 import { requireWritableDirectory } from "../namespace/commands.ts";
 import { ownPolicy } from "../policies/path-policies.ts";
+import { requireOutsideUpload } from "./parts.ts";
 import {
   listingKeysOf,
+  requireOpen,
   roomIn,
   type Upload,
   upload,
@@ -50,6 +53,7 @@ import {
   uploadUsage,
   uploadUsageOf,
 } from "./rows.ts";
+import { uidOf } from "../../../rpc/protocol/namespace.ts";
 
 const maxAttributesLength = 32_768;
 /**
@@ -58,7 +62,10 @@ const maxAttributesLength = 32_768;
  */
 const maxShortLength = 512;
 
-export function startUpload(context: Context, command: CommandOf<"startUpload">): CommandResult {
+export function startUpload(
+  context: Context,
+  command: CommandOf<"startUpload">,
+): ResultOf<"startUpload"> {
   const { state, position: id } = context;
   const { directory, key, initiator, attributes } = command;
   const parent = requireWritableDirectory(context, command.targetParent);
@@ -71,10 +78,17 @@ export function startUpload(context: Context, command: CommandOf<"startUpload">)
   if (!ancestors.includes(directory) || key.includes("\0")) {
     refuse("InvalidArgument", `the target is not a path below directory ${directory}`);
   }
+  const { caller } = context;
+  const file = createInode(
+    context,
+    { kind: "file", mode: 0o400, uid: uidOf(caller) ?? 0, gid: 0, mountId: parent.mountId },
+    { nlink: 0, holds: 1, upload: id },
+  );
   const record: Upload = {
     summary: { id, key, initiator, startedAt: context.wallTime },
     directory,
-    owner: context.caller?.uid,
+    file: file.id,
+    owner: uidOf(caller),
     attributes,
     isOpen: true,
     result: undefined,
@@ -86,15 +100,16 @@ export function startUpload(context: Context, command: CommandOf<"startUpload">)
   charge(context, record, { bytes: 0, inodes: 1 });
   for (const each of listingKeysOf(record)) state.write(uploadSummary, each, record.summary);
   update(context, record, {});
-  return { ok: true, id };
+  return { upload: id };
 }
 
-export function putPart(context: Context, command: CommandOf<"putPart">): CommandResult {
+export function putPart(context: Context, command: CommandOf<"putPart">): void {
   const { number, inode, attributes } = command;
   const record = requireOpen(context, command.upload);
   const file = requireInode(context, inode);
-  if (file.unpublished?.session !== context.session || file.conditional !== undefined) {
-    refuse("LeaseLost", "it is not an unnamed temporary file that this session created");
+  const isOwn = file.unpublished?.session === context.session && file.conditional === undefined;
+  if (!isOwn || file.partOf?.upload !== command.upload) {
+    refuse("LeaseLost", "it is not a part that this session created for this upload");
   }
   if (file.lease !== undefined || file.draft !== undefined) {
     refuse("InvalidArgument", "it is being written; flush it first");
@@ -102,59 +117,84 @@ export function putPart(context: Context, command: CommandOf<"putPart">): Comman
   if (number < 1 || number > maxPartNumber) {
     refuse("InvalidArgument", `the part number is ${number}, expected 1 to ${maxPartNumber}`);
   }
-  const { size, version } = file;
+  const { size } = file;
   requireAtMost(size, maxPartBytes, "bytes");
   requireAtMost(attributes.length, maxShortLength, "characters of attributes");
   const old = releasePart(context, command.upload, number);
   const growth = size - (old?.size ?? 0);
   charge(context, record, { bytes: growth, inodes: 0 });
-  // Make the part readable only by the upload's owner. An owner policy or a default ACL may have
-  // given other users access when the file was created.
-  patchInode(context, inode, {
-    ...putXattr(context, file, accessAclName, undefined),
-    uid: record.owner ?? 0,
-    mode: 0o400,
-    unpublished: undefined,
-    holds: file.holds + 1,
-  });
-  const part = { number, inode, version, size, mtime: context.wallTime, attributes };
+  makePrivate(context, file, record);
+  patchInternal(context, inode, { unpublished: undefined, holds: file.holds + 1 });
+  const part = { number, inode, size, mtime: context.wallTime, attributes };
   context.state.write(uploadPart, uploadPartKey(command.upload, number), part);
   update(context, record, {
     partCount: record.partCount + (old === undefined ? 1 : 0),
     bytes: record.bytes + growth,
     idleSinceMs: nowMs(context),
   });
-  return { ok: true };
 }
 
-export function abortUpload(context: Context, command: CommandOf<"abortUpload">): CommandResult {
+export function abortUpload(context: Context, command: CommandOf<"abortUpload">): void {
   end(context, requireOpen(context, command.upload), undefined);
-  return { ok: true };
+}
+
+/** Ends an open upload as part of the command that links its file. */
+export function completeUpload(context: Context, completion: UploadCompletion): void {
+  end(context, requireOpen(context, completion.upload), completion.result);
 }
 
 /**
- * Ends an upload as part of the `publish` command that links the assembled file. Fails with
- * `Conflict` if the upload has already ended.
+ * Checks that publishing `file` ends the upload that it belongs to, and no other. Fails with
+ * `Conflict` if that upload has already ended.
  */
-export function completeUpload(context: Context, completion: UploadCompletion): void {
-  end(context, requireCompletable(context, completion), completion.result);
+export function requireCompletable(
+  context: Context,
+  file: Inode,
+  completion: UploadCompletion | undefined,
+): void {
+  if (completion === undefined) {
+    requireOutsideUpload(context, file);
+    return;
+  }
+  requireAtMost(completion.result.length, maxShortLength, "characters of result");
+  requireJoining(context, file, completion);
 }
 
-/** Returns the upload that `completeUpload` would end, or fails as it would. */
-export function requireCompletable(context: Context, completion: UploadCompletion): Upload {
-  requireAtMost(completion.result.length, maxShortLength, "characters of result");
-  return requireOpen(context, completion.upload);
+/** Returns the open upload whose parts this session is joining into this version of `file`. */
+export function requireJoining(
+  context: Context,
+  file: Inode,
+  { upload: id, version }: Pick<UploadCompletion, "upload" | "version">,
+): Upload {
+  const record = requireOpen(context, id);
+  const isOwn = file.unpublished?.session === context.session && file.conditional === undefined;
+  if (isOwn && record.file === file.id && file.version === version) return record;
+  return refuse("LeaseLost", `this request is no longer the one that completes upload ${id}`);
+}
+
+/**
+ * Hides a file from everyone but the upload's owner. An owner policy, a default ACL or the file
+ * that it was to replace may have given other users access.
+ */
+export function makePrivate(context: Context, file: Inode, { owner }: Upload): void {
+  const withoutAcl = putXattr(context, file, accessAclName, undefined);
+  patchInode(context, file.id, { ...withoutAcl, uid: owner ?? 0, mode: 0o400 });
+}
+
+/** Postpones the expiry of an open upload. */
+export function markActive(context: Context, record: Upload): void {
+  update(context, record, { idleSinceMs: nowMs(context) });
 }
 
 /** Takes the next step in removing an expired or ended upload. */
-export function reapUpload(context: Context, command: CommandOf<"reapUpload">): CommandResult {
+export function reapUpload(context: Context, command: CommandOf<"reapUpload">): void {
   const { upload: id, idleSinceMs, numbers } = command;
   requireAtMost(numbers.length, multipartPageSize, "parts");
-  const record = uploadOf(context.state, id);
+  const record = uploadOf(context.state, id, "superuser");
   if (record?.idleSinceMs !== idleSinceMs) refuse("Stale", `upload ${id} has changed`);
   if (record.isOpen) {
     end(context, record, undefined);
-    return { ok: true };
+    return;
   }
   let { partCount } = record;
   for (const number of numbers) if (releasePart(context, id, number) !== undefined) partCount--;
@@ -166,18 +206,18 @@ export function reapUpload(context: Context, command: CommandOf<"reapUpload">): 
     context.state.delete(uploadIdleKey(idleSinceMs, id));
     context.state.delete(uploadKey(id));
   }
-  return { ok: true };
-}
-
-function requireOpen({ state, caller }: Context, id: number): Upload {
-  const record = uploadOf(state, id, caller);
-  return record?.isOpen === true ? record : refuse("Conflict", `upload ${id} is not open`);
 }
 
 function end(context: Context, record: Upload, result: string | undefined): void {
   charge(context, record, { bytes: -record.bytes, inodes: -1 });
   for (const key of listingKeysOf(record)) context.state.delete(key);
   update(context, record, { isOpen: false, result, attributes: "", bytes: 0, idleSinceMs: 0 });
+  dropHold(context, record.file);
+}
+
+function dropHold(context: Context, inode: InodeId): void {
+  patchInternal(context, inode, { holds: inodeOf(context.state, inode)!.holds - 1 });
+  retireInode(context, inode);
 }
 
 function update({ state }: Context, before: Upload, patch: Partial<Upload>): void {
@@ -193,8 +233,7 @@ function releasePart(context: Context, id: number, number: number): UploadPart |
   const part = context.state.read(uploadPart, uploadPartKey(id, number));
   if (part === undefined) return undefined;
   context.state.delete(uploadPartKey(id, number));
-  patchInternal(context, part.inode, { holds: inodeOf(context.state, part.inode)!.holds - 1 });
-  retireInode(context, part.inode);
+  dropHold(context, part.inode);
   return part;
 }
 

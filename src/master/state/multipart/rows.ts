@@ -8,12 +8,14 @@ import {
   text,
   unsigned,
 } from "../../../lib/codec/schema.ts";
-import type { InodeId } from "../../../lib/ids.ts";
+import type { InodeId, MountId } from "../../../lib/ids.ts";
 import { inodeId } from "../../../rpc/protocol/ids.ts";
 import { uploadSummary } from "../../../rpc/protocol/multipart.ts";
-import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
+import { type Context, refuse } from "../core/context.ts";
 import { uploadKey, uploadNameKey, uploadUsageKey } from "../core/keys.ts";
+import type { Inode } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
 import { ownPolicy } from "../policies/path-policies.ts";
 
@@ -21,6 +23,8 @@ import { ownPolicy } from "../policies/path-policies.ts";
 export const upload = struct({
   summary: uploadSummary,
   directory: inodeId,
+  /** The unnamed file that will become the object. The upload holds it while it is open. */
+  file: inodeId,
   /** The initiator's uid. Absent for the superuser. */
   owner: optional(unsigned()),
   attributes: text,
@@ -44,9 +48,27 @@ export const uploadUsage = struct({ bytes: unsigned(), inodes: unsigned() });
 export type UploadUsage = Infer<typeof uploadUsage>;
 
 /** Returns an upload, unless it belongs to a user other than `caller`. */
-export function uploadOf(reader: PointReader, id: number, caller?: Caller): Upload | undefined {
+export function uploadOf(reader: PointReader, id: number, caller: Actor): Upload | undefined {
   const found = reader.read(upload, uploadKey(id));
-  return caller === undefined || caller.uid === found?.owner ? found : undefined;
+  return caller === "superuser" || caller.uid === found?.owner ? found : undefined;
+}
+
+/** Returns the upload that `file` was created for, if it is still open. */
+export function openUploadOf(reader: PointReader, file: Inode): Upload | undefined {
+  const record = file.upload === undefined ? undefined : uploadOf(reader, file.upload, "superuser");
+  return record?.isOpen === true ? record : undefined;
+}
+
+export function requireOpen({ state, caller }: Context, id: number): Upload {
+  const record = uploadOf(state, id, caller);
+  return record?.isOpen === true ? record : refuse("Conflict", `upload ${id} is not open`);
+}
+
+/** Returns the file of an open upload. Its data may have spilled, so it cannot change mounts. */
+export function requireUploadFile(context: Context, id: number, mountId: MountId): Inode {
+  const file = inodeOf(context.state, requireOpen(context, id).file)!;
+  if (file.mountId !== mountId) refuse("CrossMount", `upload ${id} was started on another mount`);
+  return file;
 }
 
 /** Returns the keys under which an open upload is listed for its owner and for the superuser. */

@@ -1,7 +1,6 @@
 /** Namespace and attribute commands with POSIX semantics. See also access/permissions.ts. */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { setGroupId } from "../../../rpc/inode-rules/access.ts";
 import type { FileKind, Timestamp, WriteType } from "../../../rpc/protocol/namespace.ts";
 import { noPolicy, type PathPolicy } from "../../../rpc/protocol/path-policy.ts";
@@ -11,6 +10,7 @@ import {
   type Context,
   createInode,
   patchInode,
+  patchInternal,
   patchKnown,
   refuse,
   requireDirectory,
@@ -86,12 +86,16 @@ import { hasReservedEntries } from "../writeback/reserved-entries.ts";
 import { acceptObserved, markObserved } from "../writeback/observed-objects.ts";
 import { patchPrevious } from "../content/previous-content.ts";
 import { protectBelow, protectMoved } from "../access/exposed-drafts.ts";
+import { beginPart, requirePlainUnnamed } from "../multipart/parts.ts";
 
-/** Returns a successful result with the inode's current status. */
-export function statusResult(context: Context, id: InodeId, writeId?: WriteId): CommandResult {
-  const inode = inodeOf(context.state, id)!;
-  const status = writeId === undefined ? statusOf(inode) : leasedStatusOf(context.state, inode);
-  return { ok: true, status, writeId };
+/** Returns a result with the inode's current status. */
+export function statusResult({ state }: Context, id: InodeId): StatusResult {
+  return { status: statusOf(inodeOf(state, id)!) };
+}
+
+/** Returns the result for a file on which the session holds the write lease `writeId`. */
+export function leaseResult({ state }: Context, id: InodeId, writeId: WriteId): ResultOf<"lease"> {
+  return { status: leasedStatusOf(state, inodeOf(state, id)!), writeId };
 }
 
 /** Returns a directory that is mutable, on a writable mount and searchable by the caller. */
@@ -103,11 +107,13 @@ export function requireWritableDirectory(context: Context, id: InodeId): Inode {
 }
 
 /** Creates an inode. Returns its status, and the `writeId` if a lease was requested. */
-export function create(context: Context, command: CommandOf<"create">): CommandResult {
+export function create(context: Context, command: CommandOf<"create">): ResultOf<"create"> {
   requireValidName(command.name);
   if (command.unnamed === true && !(command.lease && command.exclusive)) {
     refuse("InvalidArgument", "an unnamed file must be created exclusively and with a lease");
   }
+  const { partOf } = command;
+  if (partOf !== undefined) requirePlainUnnamed(command);
   const mayOpen = !command.exclusive && command.fileKind === "file";
   const existing = mayOpen ? edgeOf(context.state, command.parent, command.name) : undefined;
   if (existing !== undefined) {
@@ -121,7 +127,9 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
   if (created.writeType === "MUST_CACHE" || writeId !== undefined) {
     const status =
       writeId === undefined ? statusOf(created) : leasedStatusOf(context.state, created);
-    return { ok: true, status, writeId, id: undefined };
+    const inode =
+      partOf === undefined ? undefined : beginPart(context, created, partOf).partOf!.file;
+    return { status, writeId, inode };
   }
   if (created.kind === "directory" || created.kind === "symlink") queueCreate(context, created);
   else persistByWriteType(context, created.id);
@@ -131,11 +139,12 @@ export function create(context: Context, command: CommandOf<"create">): CommandR
 /**
  * Checks permissions and creates an inode. The caller must validate the name beforehand, and queue
  * the write-back afterwards. With `isPrefix`, a directory inherits the rights of its parent.
+ * `reused` is an empty unnamed file that stands in for the new inode.
  */
 export function addInode(
   context: Context,
   command: CommandOf<"create">,
-  { isPrefix = false } = {},
+  { isPrefix = false, reused }: { isPrefix?: boolean; reused?: Inode } = {},
 ): Inode {
   const existing = edgeOf(context.state, command.parent, command.name);
   const isUnnamed = command.unnamed === true;
@@ -195,28 +204,29 @@ export function addInode(
   );
   const createdAtMs = kind === "directory" ? context.clusterTimeMs : undefined;
   const { seenAt } = context;
-  let created = createInode(
-    context,
-    {
-      kind,
-      mode: mode | setsGroup,
-      uid: owner?.uid ?? (isPrefix ? ownerOfPrefix(parent, command.uid) : command.uid),
-      gid: owner?.gid ?? gid,
-      mountId: parent.mountId,
-      target: command.target,
-      rdev: command.rdev,
-    },
-    {
-      writeType: writeTypeOfNew(command, writeType),
-      link: isUnnamed ? undefined : link,
-      lease,
-      createdAtMs,
-      ...(command.reserved && { id: useReservedId(context, command.reserved) }),
-      ...(seenAt && { atime: seenAt, mtime: seenAt, ctime: seenAt }),
-    },
-  );
+  const attributes = {
+    kind,
+    mode: mode | setsGroup,
+    uid: owner?.uid ?? (isPrefix ? ownerOfPrefix(parent, command.uid) : command.uid),
+    gid: owner?.gid ?? gid,
+    mountId: parent.mountId,
+    target: command.target,
+    rdev: command.rdev,
+  };
+  const patch = {
+    writeType: writeTypeOfNew(command, writeType),
+    link: isUnnamed ? undefined : link,
+    lease,
+    createdAtMs,
+    ...(command.reserved && { id: useReservedId(context, command.reserved) }),
+    ...(seenAt && { atime: seenAt, mtime: seenAt, ctime: seenAt }),
+  };
+  let created =
+    reused === undefined
+      ? createInode(context, attributes, patch)
+      : patchKnown(context, reused, { ...attributes, mode: mode & 0o7777, ...patch });
   if (rights.access !== undefined || rights.defaults !== undefined) {
-    created = patchKnown(context, created, putNewRights(context, created.id, rights));
+    created = patchKnown(context, created, putNewRights(context, created.id, rights, reused));
   }
   if (isUnnamed) {
     const unpublished = { session: context.session, parent: parent.id };
@@ -275,15 +285,15 @@ function openExisting(
   id: InodeId,
   kind: FileKind,
   wantsLease: boolean,
-): CommandResult {
+): ResultOf<"create"> {
   requireRegularFile(kind);
   if (!wantsLease) return statusResult(context, id);
   requireWrite(context, inodeOf(context.state, id)!);
-  return statusResult(context, id, grantLease(context, id));
+  return leaseResult(context, id, grantLease(context, id));
 }
 
 /** Creates a hard link and returns the inode's status. */
-export function link(context: Context, command: CommandOf<"link">): CommandResult {
+export function link(context: Context, command: CommandOf<"link">): StatusResult {
   const parent = requireWritableDirectory(context, command.parent);
   const child = requireInode(context, command.inode);
   if (child.kind === "directory") refuse("NotPermitted", "directories cannot have hard links");
@@ -309,7 +319,7 @@ export function link(context: Context, command: CommandOf<"link">): CommandResul
 }
 
 /** Removes a link and returns the new status. `nlink` is 0 if it was the last link. */
-export function unlink(context: Context, command: CommandOf<"unlink">): CommandResult {
+export function unlink(context: Context, command: CommandOf<"unlink">): StatusResult {
   const parent = requireWritableDirectory(context, command.parent);
   const { child: id, kind } = requireEdge(context, parent, command.name);
   requireRemovable(context, parent, inodeOf(context.state, id)!);
@@ -339,7 +349,7 @@ function requireEmpty({ state }: Context, directory: Inode, name: string): void 
   requireLoaded(directory);
 }
 
-export function rmdir(context: Context, command: CommandOf<"rmdir">): CommandResult {
+export function rmdir(context: Context, command: CommandOf<"rmdir">): void {
   const parent = requireWritableDirectory(context, command.parent);
   const { child: id, kind } = requireEdge(context, parent, command.name);
   const child = inodeOf(context.state, id)!;
@@ -347,7 +357,6 @@ export function rmdir(context: Context, command: CommandOf<"rmdir">): CommandRes
   if (kind !== "directory") refuse("NotDirectory", `"${command.name}" is a ${kind}`);
   requireEmpty(context, child, command.name);
   dropDirectory(context, child, { parent: parent.id, name: command.name });
-  return { ok: true };
 }
 
 /** Removes an empty directory and queues its removal from the UFS. */
@@ -356,8 +365,8 @@ export function dropDirectory(context: Context, child: Inode, name: Link): void 
   forgetDirectory(context, child, name);
 }
 
-/** Implements rename(2). Returns the moved inode's status, and in `id` the target, if any. */
-export function rename(context: Context, command: CommandOf<"rename">): CommandResult {
+/** Implements rename(2). Returns the moved inode's status. */
+export function rename(context: Context, command: CommandOf<"rename">): ResultOf<"rename"> {
   const sourceParent = requireWritableDirectory(context, command.sourceParent);
   const targetParent = requireWritableDirectory(context, command.targetParent);
   const exchanges = command.exchange === true;
@@ -392,10 +401,7 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   const target = targetEdge === undefined ? undefined : inodeOf(context.state, targetEdge.child)!;
   requireExpected(source, command.expectedSource);
   requireExpected(target, command.expectedTarget);
-  const result = (id: InodeId) => ({
-    ...statusResult(context, id),
-    ...(target && { id: target.id }),
-  });
+  const result = (id: InodeId) => ({ ...statusResult(context, id), replaced: target?.id });
   if (exchanges) {
     const first = { directory: sourceParent, inode: source, link: from };
     exchange(context, first, { directory: targetParent, inode: target!, link: to });
@@ -430,6 +436,10 @@ export function rename(context: Context, command: CommandOf<"rename">): CommandR
   if (isMoved) {
     const replaces = isReplaced && target.kind === "file" ? { replaces: target } : {};
     queueRename(context, source, { from, to, ...replaces, replacedProperties });
+    // If the source's creation is discarded, the rename moves nothing and the replaced object stays.
+    const isNew = source.persistedVersion === 0 && source.persistence !== "persisted";
+    if (isReplaced && isNew && source.kind !== "directory" && ufsMayHold(target))
+      patchInternal(context, source.id, { hasOtherObjects: true });
   }
   if (unwritten !== undefined) {
     dequeueOp(context, unwritten);
@@ -469,10 +479,7 @@ function changesNothing(command: CommandOf<"setAttributes">): boolean {
 }
 
 /** Sets the mode, owner or timestamps and returns the status. */
-export function setAttributes(
-  context: Context,
-  command: CommandOf<"setAttributes">,
-): CommandResult {
+export function setAttributes(context: Context, command: CommandOf<"setAttributes">): StatusResult {
   const inode = requireInode(context, command.inode);
   requireWritable(context, inode);
   const { uid, gid } = command;

@@ -9,8 +9,7 @@
  * 2. Depth plus height never exceeds `maxMovedDepth`.
  */
 import { maxLoweredDirectories } from "../../../rpc/protocol/client-commands.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import {
   type Context,
   patchInternal,
@@ -91,7 +90,7 @@ export function raiseAncestorHeights(context: Context, child: Inode, link: Link)
 export function lowerHeight(
   context: Context,
   { directory, below }: CommandOf<"lowerHeight">,
-): CommandResult {
+): ResultOf<"lowerHeight"> {
   const inode = requireDirectory(context, directory);
   requireSearch(context, inode);
   requireAtMost(below.length, maxLoweredDirectories, "directories");
@@ -106,5 +105,5 @@ export function lowerHeight(
   }
   const isLower = height < (inode.height ?? 0);
   if (isLower) patchInternal(context, directory, { height });
-  return { ok: true, id: isLower ? 1 : 0 };
+  return { isLower };
 }

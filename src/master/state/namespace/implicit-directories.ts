@@ -8,8 +8,7 @@
  * an extended attribute is set, and is kept while it has a policy or belongs to a job.
  */
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { requireRemovable, requireWriteIn } from "../access/permissions.ts";
 import {
   type Context,
@@ -26,6 +25,7 @@ import { requireEdge, requireValidName } from "./links.ts";
 import { needsMarker, setMarker } from "../writeback/markers.ts";
 import { queueCreate } from "../writeback/queue.ts";
 import { setProperties } from "../writeback/properties.ts";
+import { uidOf } from "../../../rpc/protocol/namespace.ts";
 
 /** Maximum number of path components, which is the most that an S3 key can have. */
 const maxLevels = 512;
@@ -47,7 +47,7 @@ export function makeParents(
   creator: Pick<Inode, "uid">,
 ): Link {
   const { below = [] } = command;
-  const { uid } = context.caller ?? creator;
+  const uid = uidOf(context.caller) ?? creator.uid;
   requireAtMost(below.length, maxLevels, "names");
   let link: Link = { parent: command.parent, name: command.name };
   for (const [level, name] of below.entries()) {
@@ -98,15 +98,15 @@ function makePrefix(
   return directory.id;
 }
 
-export function putMarker(context: Context, command: CommandOf<"putMarker">): CommandResult {
+export function putMarker(context: Context, command: CommandOf<"putMarker">): StatusResult {
   const inode = markDirectory(context, command);
   // The caller may write the marker, but need not own its directory.
-  const unchecked = { ...context, caller: undefined };
+  const unchecked: Context = { ...context, caller: "superuser" };
   return setProperties(unchecked, { kind: "setProperties", inode, properties: command.properties });
 }
 
 function markDirectory(context: Context, command: CommandOf<"putMarker">): InodeId {
-  const { uid } = context.caller ?? command;
+  const uid = uidOf(context.caller) ?? command.uid;
   requireWritableDirectory(context, command.parent);
   const link = makeParents(context, command, { uid });
   const edge = edgeOf(context.state, link.parent, link.name);
@@ -122,11 +122,11 @@ function markDirectory(context: Context, command: CommandOf<"putMarker">): Inode
   return directory.id;
 }
 
-export function unlinkAndPrune(context: Context, command: CommandOf<"unlink">): CommandResult {
+export function unlinkAndPrune(context: Context, command: CommandOf<"unlink">): StatusResult {
   return pruning(context, command, () => unlink(context, command));
 }
 
-export function rmdirAndPrune(context: Context, command: CommandOf<"rmdir">): CommandResult {
+export function rmdirAndPrune(context: Context, command: CommandOf<"rmdir">): void {
   if (command.whenEmpty === true) {
     const parent = requireWritableDirectory(context, command.parent);
     const child = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
@@ -134,18 +134,14 @@ export function rmdirAndPrune(context: Context, command: CommandOf<"rmdir">): Co
     if (child.childCount > 0 && !child.mountPoint) {
       patchInode(context, child.id, { isImplicit: true, properties: undefined });
       if (!needsMarker(context, child, parent)) setMarker(context, child, false);
-      return { ok: true };
+      return;
     }
   }
-  return pruning(context, command, () => rmdir(context, command));
+  pruning(context, command, () => rmdir(context, command));
 }
 
 /** Calls `remove`, and then prunes the parent if the command asks for that. */
-function pruning(
-  context: Context,
-  command: CommandOf<"unlink" | "rmdir">,
-  remove: () => CommandResult,
-): CommandResult {
+function pruning<R>(context: Context, command: CommandOf<"unlink" | "rmdir">, remove: () => R): R {
   if (command.prune !== true) return remove();
   const result = removeKey(context, command.parent, remove);
   prune(context, command.parent);
@@ -156,7 +152,7 @@ function pruning(
  * Calls `remove` for an entry of `parent`. Unlike after unlink(2), the parent need not outlive its
  * prefix in the object store, whose other keys may be deleted outside Weir.
  */
-function removeKey(context: Context, parent: InodeId, remove: () => CommandResult): CommandResult {
+function removeKey<R>(context: Context, parent: InodeId, remove: () => R): R {
   const hasLostNames = inodeOf(context.state, parent)?.hasLostNames;
   const result = remove();
   patchInternal(context, parent, { hasLostNames });
@@ -168,7 +164,7 @@ function removeKey(context: Context, parent: InodeId, remove: () => CommandResul
  * That needs no permission: in a sticky bucket, another user may have created the prefix.
  */
 export function prune(context: Context, from: InodeId): void {
-  const unchecked = { ...context, caller: undefined };
+  const unchecked: Context = { ...context, caller: "superuser" };
   for (let id = from, level = 0; ; level++) {
     const { isImplicit, childCount, policies, lineageId, link } = inodeOf(context.state, id)!;
     if (isImplicit !== true || childCount > 0 || (policies ?? lineageId) !== undefined) return;

@@ -41,6 +41,7 @@ import {
   dequeueOp,
 } from "../writeback/queue.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
+import { moveLeaseNode } from "../directory-leases/tree.ts";
 
 /** Maximum number of hard links per inode. */
 export const maxLinks = 1000;
@@ -118,7 +119,10 @@ function setLinks(context: Context, id: InodeId, all: Links, nlink?: number): vo
   const [first, second] = all;
   if (now.kind === "directory") {
     context.depths.moved(id, now.nlink > 2);
-    if (from !== first?.parent) context.usage.moves();
+    if (from !== first?.parent) {
+      context.usage.moves();
+      moveLeaseNode(context.state, id, first?.parent);
+    }
   }
   const link = second === undefined ? first : undefined;
   if (second !== undefined) context.state.write(links, parentKey(id), all);

@@ -3,7 +3,7 @@
  * Weir namespace, wherever it is mounted. Pure.
  */
 import { rootInodeId } from "../../../lib/ids.ts";
-import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import { type Actor, uidOf } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { mayHideDirectory } from "../mounts/object-stores.ts";
@@ -14,7 +14,7 @@ const maxLinks = 40;
 const stickyForAll = 0o1002;
 
 export interface PathOptions {
-  readonly caller?: Caller | undefined;
+  readonly caller: Actor;
   /** Whether to follow a final symbolic link. A trailing slash always follows it. */
   readonly follow?: boolean | undefined;
   /** Treats symbolic links like other special files, and never follows them. */
@@ -22,7 +22,7 @@ export interface PathOptions {
 }
 
 /** Resolves an absolute path. The result's `parent` is undefined for `/`. */
-export function resolvePath(reader: PointReader, path: string, options: PathOptions = {}): Found {
+export function resolvePath(reader: PointReader, path: string, options: PathOptions): Found {
   const steps = pathSteps(reader, path, options);
   for (;;) {
     const { done, value } = steps.next();
@@ -38,7 +38,7 @@ export function* pathSteps(
 ): Generator<UnloadedName, Found> {
   const followsLast = follow || path.endsWith("/");
   const rest = namesOf(path);
-  let at: Found = lookup(reader, rootInodeId, ".");
+  let at: Found = lookup(reader, rootInodeId, ".", "superuser");
   for (let links = 0; at.found && rest.length > 0; ) {
     const above: Inode = at.inode;
     const name = rest.pop()!;
@@ -54,7 +54,7 @@ export function* pathSteps(
     if (!mayFollow(caller, above, at.inode)) return deniedBy(above);
     if (++links > maxLinks) return { found: false, code: "InvalidArgument", unloaded: undefined };
     rest.push(...namesOf(target));
-    at = lookup(reader, target.startsWith("/") ? rootInodeId : above.id, ".");
+    at = lookup(reader, target.startsWith("/") ? rootInodeId : above.id, ".", "superuser");
   }
   return at;
 }
@@ -71,8 +71,8 @@ function namesOf(path: string): string[] {
  * Implements Linux's `fs.protected_symlinks`: in a sticky, world-writable directory, only links
  * owned by the caller or the directory's owner are followed.
  */
-function mayFollow(caller: Caller | undefined, directory: Inode, link: Inode): boolean {
+function mayFollow(caller: Actor, directory: Inode, link: Inode): boolean {
   if (directory.attributesPending === true) return false;
   if ((directory.mode & stickyForAll) !== stickyForAll) return true;
-  return link.uid === (caller?.uid ?? 0) || link.uid === directory.uid;
+  return link.uid === (uidOf(caller) ?? 0) || link.uid === directory.uid;
 }

@@ -6,8 +6,7 @@
  * Invariant: an `unpublished` inode has no link, and the session that created it has it open.
  */
 import { encodeAcl, accessAclName } from "../../../rpc/inode-rules/acl.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { requireWriteIn } from "../access/permissions.ts";
 import { setInitialXattrs } from "../access/xattr-commands.ts";
 import { putXattr } from "../access/xattrs.ts";
@@ -29,7 +28,7 @@ import { acceptObserved } from "../writeback/observed-objects.ts";
  * Links an unnamed temporary file into its directory, replacing any file of that name. Returns the
  * new status, and in `id` the replaced inode, if any.
  */
-export function publish(context: Context, command: CommandOf<"publish">): CommandResult {
+export function publish(context: Context, command: CommandOf<"publish">): ResultOf<"publish"> {
   requireWritableDirectory(context, command.parent);
   const file = requireInode(context, command.inode);
   const isMisplaced = command.below === undefined && file.unpublished?.parent !== command.parent;
@@ -47,7 +46,7 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
     refuse("InvalidArgument", "it is being written; flush it first");
   }
   const { completes } = command;
-  if (completes !== undefined) requireCompletable(context, completes);
+  requireCompletable(context, file, completes);
   const link = makeParents(context, command, file);
   const parent = requireInode(context, link.parent);
   if (parent.mountId !== file.mountId) refuse("CrossMount", "the directory is on another mount");
@@ -71,7 +70,7 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   setInitialXattrs(context, requireInode(context, file.id), command.xattrs ?? []);
   if (isConditional) {
     queueConditionalUpload(context, { link, file, old, completes });
-    return { ok: true, status: statusOf(inodeOf(context.state, file.id)!), id: old?.id };
+    return { status: statusOf(inodeOf(context.state, file.id)!), replaced: old?.id };
   }
   if (completes !== undefined) completeUpload(context, completes);
   if (old !== undefined) takeOver(context, { file, old }, link);
@@ -79,7 +78,7 @@ export function publish(context: Context, command: CommandOf<"publish">): Comman
   const named = { nlink: 1, unpublished: undefined, mtime: now, ctime: now };
   addLink(context, patchInode(context, file.id, named), link);
   persistByWriteType(context, file.id);
-  return { ok: true, status: statusOf(inodeOf(context.state, file.id)!), id: old?.id };
+  return { status: statusOf(inodeOf(context.state, file.id)!), replaced: old?.id };
 }
 
 /** Gives `file` the owner, mode and ACL of the file that it replaces. */

@@ -3,7 +3,6 @@
  * proposes the steps after a grace period, and each step checks again that the item is unused.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import { releaseName } from "../writeback/base-versions.ts";
@@ -50,7 +49,7 @@ const reapedRows = 2000;
  * Deletes the given items of the garbage queue, up to about `reapedRows` rows. Inodes that jobs may
  * still need (`retained`) are queued again, and unknown keys are skipped.
  */
-export function reapGarbage(context: Context, command: CommandOf<"reapGarbage">): CommandResult {
+export function reapGarbage(context: Context, command: CommandOf<"reapGarbage">): void {
   let left = reapedRows;
   const retained = new Set(command.retained);
   for (const key of command.keys) {
@@ -75,7 +74,6 @@ export function reapGarbage(context: Context, command: CommandOf<"reapGarbage">)
     }
     context.state.delete(key);
   }
-  return { ok: true };
 }
 
 /** Deletes an inode and its rows. `isGone` is false if more steps are needed. */
@@ -125,9 +123,17 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
  */
 function hollowOut(context: Context, { id }: Inode): void {
   patchInode(context, id, {
-    ...{ form: "extents", extentCount: 0, source: undefined, aside: undefined, isHollow: true },
-    ...{ persistence: "none", compaction: undefined, blockFileGc: undefined },
-    ...{ xattrCount: undefined, xattrBytes: undefined, acl: undefined },
+    form: "extents",
+    extentCount: 0,
+    source: undefined,
+    aside: undefined,
+    isHollow: true,
+    persistence: "none",
+    compaction: undefined,
+    blockFileGc: undefined,
+    xattrCount: undefined,
+    xattrBytes: undefined,
+    acl: undefined,
   });
 }
 
@@ -143,7 +149,7 @@ export function blockFilesToReap(inode: InodeId): ScanRange {
  * Removes entries from the trash or a directory in it. Files are unlinked, empty directories are
  * deleted, and other directories move to the top of the trash.
  */
-export function reapTrash(context: Context, command: CommandOf<"reapTrash">): CommandResult {
+export function reapTrash(context: Context, command: CommandOf<"reapTrash">): void {
   const directory = requireDirectory(context, command.directory);
   if (!isInSubtree(context.state, directory.id, trashInodeId)) {
     refuse("InvalidArgument", `directory ${directory.id} is not in the trash`);
@@ -154,7 +160,6 @@ export function reapTrash(context: Context, command: CommandOf<"reapTrash">): Co
     if (found !== undefined) removeEntry(context, inodeOf(context.state, found.child)!, link);
     releaseName(context, link);
   }
-  return { ok: true };
 }
 
 function removeEntry(context: Context, child: Inode, link: Link): void {

@@ -2,8 +2,7 @@
  * Explicit timestamp changes and access time updates. Other commands set timestamps as POSIX
  * specifies; see the table in test/master/state/namespace/times.test.ts.
  */
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { maxAtimes } from "../../../rpc/protocol/client-commands.ts";
 import { isJustAfter, maxTimeGapMs, setsAtime } from "../../../rpc/inode-rules/change-times.ts";
 import { isLater, minus } from "../../../rpc/inode-rules/relatime.ts";
@@ -69,8 +68,11 @@ export function requireTime(time: Timestamp | undefined): Timestamp | undefined 
   return time;
 }
 
-/** Updates the access times of files that were read. The result's `id` is the number updated. */
-export function touchAtimes(context: Context, { reads }: CommandOf<"touchAtimes">): CommandResult {
+/** Updates the access times of files that were read. The result's `count` is the number updated. */
+export function touchAtimes(
+  context: Context,
+  { reads }: CommandOf<"touchAtimes">,
+): ResultOf<"touchAtimes"> {
   requireAtMost(reads.length, maxAtimes, "reads");
   let moved = 0;
   for (const { inode, at, previous } of reads) {
@@ -82,5 +84,5 @@ export function touchAtimes(context: Context, { reads }: CommandOf<"touchAtimes"
     patchInode(context, inode, { atime });
     moved++;
   }
-  return { ok: true, id: moved };
+  return { count: moved };
 }

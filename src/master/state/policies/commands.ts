@@ -1,6 +1,5 @@
 /** Commands that set and clear path policies. */
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import {
   noPolicy,
   type PathPolicy,
@@ -31,10 +30,7 @@ const superuserKeys: ReadonlySet<PolicyKey> = new Set(["quota", "owner", "pin", 
 export const maxReplicas = 8;
 
 /** Merges the given keys into the inode's policy and returns its status. */
-export function setPathPolicy(
-  context: Context,
-  command: CommandOf<"setPathPolicy">,
-): CommandResult {
+export function setPathPolicy(context: Context, command: CommandOf<"setPathPolicy">): StatusResult {
   const inode = requireOwnedInode(context, command.inode);
   const { policy: requested } = command;
   if (requested.ttl?.action === "delete") requireSuperuser(context);
@@ -55,7 +51,7 @@ export function setPathPolicy(
 export function clearPathPolicy(
   context: Context,
   command: CommandOf<"clearPathPolicy">,
-): CommandResult {
+): StatusResult {
   const inode = requireOwnedInode(context, command.inode);
   const before = ownPolicy(context.state, inode);
   if (before === undefined) return statusResult(context, inode.id);
@@ -76,7 +72,7 @@ export function clearPathPolicy(
  * owner could escape the deletion by changing the TTL.
  */
 function requireTtlOverridable(context: Context, inode: Inode): void {
-  if (context.caller === undefined) return;
+  if (context.caller === "superuser") return;
   if (lifetimeIn(context.state, inode.id)?.ttl.action === "delete") requireSuperuser(context);
 }
 

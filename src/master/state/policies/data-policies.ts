@@ -1,14 +1,13 @@
 /**
- * Data policies move or copy files between the layers of a union mount, on demand or on a schedule.
- * Each run is a tree operation on the policy's directory (tree-ops/progress.ts).
+ * Migration policies move or copy files between the layers of a union mount, on demand or on a
+ * schedule. Each run is a tree operation on the policy's directory (tree-ops/progress.ts).
  *
  * Invariants
  * 1. `meta/dataPolicies` lists all policy ids in ascending order. Policy names are unique.
  * 2. A policy has at most one run in progress.
  */
 import type { DataPolicyId, InodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import type { Migration, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import {
   allocateId,
@@ -19,7 +18,6 @@ import {
 } from "../core/context.ts";
 import { dataPolicyIdsKey, dataPolicyKey } from "../core/keys.ts";
 import { type DataPolicy, dataPolicy, dataPolicyIds, type Mount } from "../core/model.ts";
-import { requireSuperuser } from "../access/permissions.ts";
 import { dataPolicyOf, inodeOf, mountOf, nextId } from "../core/queries.ts";
 import { beginTreeOp, stopTreeOp } from "../tree-ops/progress.ts";
 
@@ -28,12 +26,11 @@ const longestName = 64;
 /** Minimum interval between scheduled runs. */
 export const shortestEveryMs = 60_000;
 
-/** Creates or replaces a data policy and returns its `id`. */
+/** Creates or replaces a migration policy and returns its id. */
 export function setDataPolicy(
   context: Context,
   command: CommandOf<"setDataPolicy">,
-): CommandResult {
-  requireSuperuser(context);
+): ResultOf<"setDataPolicy"> {
   const { name, inode, migration, everyMs } = command;
   if (!/^[A-Za-z0-9._-]+$/.test(name) || name.length > longestName) {
     const expected = `1 to ${longestName} letters, digits, dots, hyphens or underscores`;
@@ -54,21 +51,25 @@ export function setDataPolicy(
   const known = policyOfName(context, name);
   const ids = context.state.read(dataPolicyIds, dataPolicyIdsKey) ?? [];
   if (known === undefined && ids.length >= maxDataPolicies) {
-    refuse("Busy", `the limit of ${ids.length} data policies is reached`);
+    refuse("Busy", `the limit of ${ids.length} migration policies is reached`);
   }
   const id = known?.id ?? (allocateId(context, "DataPolicy") as DataPolicyId);
   if (known === undefined) {
     context.state.write(dataPolicyIds, dataPolicyIdsKey, [...ids, id]);
   }
   put(context, id, {
-    ...{ name, root: root.id, migration, everyMs },
+    name,
+    root: root.id,
+    migration,
+    everyMs,
     nextRunAt: everyMs === undefined ? undefined : later(context.wallTime, everyMs),
     running: known?.policy.running,
     // Reset the copy progress, because the new rule may match files that the old one skipped.
-    ...{ copiedUpTo: undefined, newInodesFrom: undefined },
+    copiedUpTo: undefined,
+    newInodesFrom: undefined,
     runs: known?.policy.runs ?? [],
   });
-  return { ok: true, id };
+  return { policy: id };
 }
 
 function put(context: Context, id: DataPolicyId, value: DataPolicy): void {
@@ -92,14 +93,12 @@ function policyOfName(
 
 function requirePolicy(context: Context, name: string) {
   const known = policyOfName(context, name);
-  return known ?? refuse("NotFound", `no data policy is named "${name.slice(0, longestName)}"`);
+  return (
+    known ?? refuse("NotFound", `no migration policy is named "${name.slice(0, longestName)}"`)
+  );
 }
 
-export function deleteDataPolicy(
-  context: Context,
-  command: CommandOf<"deleteDataPolicy">,
-): CommandResult {
-  requireSuperuser(context);
+export function deleteDataPolicy(context: Context, command: CommandOf<"deleteDataPolicy">): void {
   const { id, policy } = requirePolicy(context, command.name);
   if (policy.running !== undefined) stopTreeOp(context, policy.running);
   context.state.delete(dataPolicyKey(id));
@@ -109,18 +108,16 @@ export function deleteDataPolicy(
     dataPolicyIdsKey,
     ids.filter((each) => each !== id),
   );
-  return { ok: true, id };
 }
 
 /**
- * Starts a data policy and returns the `id` of the background operation that executes it. A dry run
- * does not postpone the next scheduled run.
+ * Starts a migration policy and returns the id of the background operation that executes it. A
+ * dry run does not postpone the next scheduled run.
  */
 export function runDataPolicy(
   context: Context,
   command: CommandOf<"runDataPolicy">,
-): CommandResult {
-  requireSuperuser(context);
+): ResultOf<"runDataPolicy"> {
   const { isDryRun, bytesPerSecond } = command;
   if (bytesPerSecond === 0) refuse("InvalidArgument", "the rate limit must be positive");
   const { id, policy } = requirePolicy(context, command.name);
@@ -137,7 +134,8 @@ export function runDataPolicy(
     ...(migration.keep
       ? { after: policy.copiedUpTo, newInodesFrom: policy.newInodesFrom }
       : { after: undefined }),
-    ...{ before, nextMadeFrom: nextId(context.state, "Inode") as InodeId },
+    before,
+    nextMadeFrom: nextId(context.state, "Inode") as InodeId,
   };
   const treeOp = beginTreeOp(context, { root: policy.root, isTree: true, work });
   put(context, id, {
@@ -148,7 +146,7 @@ export function runDataPolicy(
         ? policy.nextRunAt
         : later(context.wallTime, policy.everyMs),
   });
-  return { ok: true, id: treeOp };
+  return { treeOp };
 }
 
 /** Returns an error message if the migration's source or target layer is invalid for the mount. */

@@ -6,7 +6,7 @@ import { withDataSet } from "../mounts/data-sets.ts";
 import { nearestValue } from "./path-policies.ts";
 import { linksOf, mountOf, statusOf, treeOf } from "../core/queries.ts";
 
-export const immutableHint = 'it is immutable; unmark it with "weir path clear PATH immutable"';
+export const immutableHint = 'it is immutable; unmark it with "weir policy clear PATH immutable"';
 
 export function hasImmutablePaths(reader: PointReader): boolean {
   return (treeOf(reader)?.immutables ?? 0) > 0;

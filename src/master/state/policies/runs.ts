@@ -21,8 +21,19 @@ export function noteRunEnd(context: Context, id: TreeOpId, treeOp: TreeOp): void
     treeOp;
   const { movedBytes } = treeOp;
   const run = {
-    ...{ treeOp: id, isDryRun: work.isDryRun, startedAt, endedAt: context.wallTime, state },
-    ...{ done, failed, failures, scanned, matched, matchedBytes, samples, movedBytes },
+    treeOp: id,
+    isDryRun: work.isDryRun,
+    startedAt,
+    endedAt: context.wallTime,
+    state,
+    done,
+    failed,
+    failures,
+    scanned,
+    matched,
+    matchedBytes,
+    samples,
+    movedBytes,
   };
   // Later runs skip files older than the `copiedUpTo` watermark. Advance it only if this run had no
   // failures and the policy was not edited in the meantime.

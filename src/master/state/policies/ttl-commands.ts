@@ -9,8 +9,7 @@
  *    stale.
  * 2. Nothing is removed after a clock jump that has not been accepted.
  */
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { maxExpired } from "../../../rpc/protocol/leader-commands.ts";
 import {
   type Context,
@@ -26,12 +25,11 @@ import { type Inode, type Link, type StateClock, stateClock } from "../core/mode
 import { dropDirectory } from "../namespace/commands.ts";
 import { expiresWhenEmpty, hasExpired, lifetimeIn, lifetimeOf } from "./lifetimes.ts";
 import { ownPolicy } from "./path-policies.ts";
-import { requireSuperuser } from "../access/permissions.ts";
 import { edgeOf, inodeOf, isOpen, isReachable } from "../core/queries.ts";
 import { isClockTrusted } from "./ttl.ts";
 
-/** Removes the named files and empty directories that have expired. Returns the count in `id`. */
-export function expire(context: Context, command: CommandOf<"expire">): CommandResult {
+/** Removes the named files and empty directories that have expired. */
+export function expire(context: Context, command: CommandOf<"expire">): ResultOf<"expire"> {
   const { names } = command;
   requireAtMost(names.length, maxExpired, "names");
   const directory = requireDirectory(context, command.directory);
@@ -60,7 +58,7 @@ export function expire(context: Context, command: CommandOf<"expire">): CommandR
     else dropFileLink(context, child, link);
     removed++;
   }
-  return { ok: true, id: removed };
+  return { count: removed };
 }
 
 /**
@@ -83,8 +81,7 @@ function isExpendable(context: Context, inode: Inode): boolean {
  * leader does this periodically, so that small drift does not add up. After a clock jump, the
  * command fails unless `accept` is set.
  */
-export function setTtlClock(context: Context, { accept }: CommandOf<"setTtlClock">): CommandResult {
-  if (accept) requireSuperuser(context);
+export function setTtlClock(context: Context, { accept }: CommandOf<"setTtlClock">): void {
   const before = context.state.read(stateClock, ttlClockKey);
   if (before !== undefined && !accept && !isClockTrusted(before, context)) {
     refuse("Unavailable", "the wall clock has jumped; an operator must accept the new time");
@@ -92,5 +89,4 @@ export function setTtlClock(context: Context, { accept }: CommandOf<"setTtlClock
   const { clusterTimeMs, wallTime } = context;
   const now: StateClock = { clusterTimeMs, wallTime };
   context.state.write(stateClock, ttlClockKey, now);
-  return { ok: true };
 }

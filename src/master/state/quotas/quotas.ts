@@ -4,7 +4,6 @@
  * Unlinking is never rejected, even though removing one hard link can move the file's usage to
  * another link's directory and exceed the quota there.
  */
-import type { Command } from "../../../rpc/protocol/commands.ts";
 import { type Quota, type Usage, wholeUsage } from "../../../rpc/protocol/namespace.ts";
 import { type Context, refuse } from "../core/context.ts";
 import type { InodeId } from "../../../lib/ids.ts";
@@ -13,22 +12,6 @@ import { bitOf, ownPolicy } from "../policies/path-policies.ts";
 import { ancestorsOf, inodeOf, pathOf } from "../core/queries.ts";
 import { noUsage } from "./usage.ts";
 import type { LedgerMark } from "./usage-ledger.ts";
-
-/** Commands that are subject to quotas. */
-export const limitedCommands: ReadonlySet<Command["kind"]> = new Set([
-  "create",
-  "createFile",
-  "publish",
-  "putMarker",
-  "link",
-  "rename",
-  "truncate",
-  "commit",
-  "mount",
-  "recordLineage",
-  "commitAttempt",
-  "acceptOutputs",
-]);
 
 /**
  * Fails with `QuotaExceeded` if usage has grown since the savepoint `since` and exceeds a quota.

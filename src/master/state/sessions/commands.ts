@@ -3,8 +3,7 @@
  * `closeSession`, so that all masters end it at the same log position.
  */
 import type { SessionId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { releaseHold } from "../content/commands.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { abandonDraft } from "../writeback/drafts.ts";
@@ -38,8 +37,11 @@ export const closeStepLimit = 1000;
 export const userOwnerPrefix = "user:";
 export const maxSessionsPerUser = 4096;
 
-/** Opens a session and returns its `id`. */
-export function openSession(context: Context, command: CommandOf<"openSession">): CommandResult {
+/** Opens a session and returns its id. */
+export function openSession(
+  context: Context,
+  command: CommandOf<"openSession">,
+): ResultOf<"openSession"> {
   const id = context.position as number as SessionId;
   const { clientName, timeoutMs, owner } = command;
   countSession(context, owner, 1);
@@ -53,7 +55,7 @@ export function openSession(context: Context, command: CommandOf<"openSession">)
     owner,
   });
   context.notes.events.push({ kind: "sessionOpened", session: id });
-  return { ok: true, id };
+  return { session: id };
 }
 
 function countSession({ state }: Context, owner: string | undefined, change: 1 | -1): void {
@@ -71,11 +73,11 @@ export function putSession(context: Pick<Context, "state">, id: SessionId, value
   context.state.write(session, sessionKey(id), value);
 }
 
-/** Renews the timeouts of the given sessions. The result's `id` is the number renewed. */
+/** Renews the timeouts of the given sessions. The result's `count` is the number renewed. */
 export function touchSessions(
   context: Context,
   command: CommandOf<"touchSessions">,
-): CommandResult {
+): ResultOf<"touchSessions"> {
   let touched = 0;
   for (const id of command.sessions) {
     const session = sessionOf(context.state, id);
@@ -87,17 +89,17 @@ export function touchSessions(
     putSession(context, id, { ...session, expiresAtMs });
     touched++;
   }
-  return { ok: true, id: touched };
+  return { count: touched };
 }
 
-/**
- * Closes a session, freeing a limited number of its resources per call. The result's `id` is 1 if
- * the command must be repeated to finish, and 0 once the session is gone.
- */
-export function closeSession(context: Context, command: CommandOf<"closeSession">): CommandResult {
+/** Closes a session, freeing a limited number of its resources per call. */
+export function closeSession(
+  context: Context,
+  command: CommandOf<"closeSession">,
+): ResultOf<"closeSession"> {
   const id = command.session;
   const session = sessionOf(context.state, id);
-  if (session === undefined) return { ok: true, id: 0 };
+  if (session === undefined) return { hasMore: false };
   endReservations(context, id);
   let left = closeStepLimit;
   const take = (range: ReturnType<typeof leaseRange>, end: (key: string) => void) => {
@@ -121,23 +123,22 @@ export function closeSession(context: Context, command: CommandOf<"closeSession"
   if (left === 0) {
     // Read the session record again, because releasing its locks may have updated it.
     putSession(context, id, { ...sessionOf(context.state, id)!, closing: true });
-    return { ok: true, id: 1 };
+    return { hasMore: true };
   }
   context.state.delete(sessionKey(id));
   countSession(context, session.owner, -1);
   context.notes.events.push({ kind: "sessionClosed", session: id });
-  return { ok: true, id: 0 };
+  return { hasMore: false };
 }
 
 /**
  * Cleans up a session that a restarted client takes over. Releases its write leases and abandons
- * its partly written files, except those in `keptDrafts`. The result's `id` is 1 if the command
- * must be repeated to finish.
+ * its partly written files, except those in `keptDrafts`.
  */
 export function resumeSession(
   context: Context,
   command: CommandOf<"resumeSession">,
-): CommandResult {
+): ResultOf<"resumeSession"> {
   const { state, session } = context;
   endReservations(context, session);
   endDirectoryLeases(context, { session });
@@ -150,8 +151,8 @@ export function resumeSession(
     ...orphans.map((inode) => ({ end: abandonDraft, inode })),
   ];
   for (const { end, inode } of steps.slice(0, closeStepLimit)) {
-    if (isEntryFull(context)) return { ok: true, id: 1 };
+    if (isEntryFull(context)) return { hasMore: true };
     end(context, inode);
   }
-  return { ok: true, id: steps.length >= closeStepLimit ? 1 : 0 };
+  return { hasMore: steps.length >= closeStepLimit };
 }

@@ -7,8 +7,7 @@
  * 2. `reserved/<writeId>` exists if and only if its session lists that write id.
  */
 import type { InodeId, SessionId, WriteId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import {
   inodesPerReservation,
   maxReservationsPerSession,
@@ -19,7 +18,7 @@ import { counterKey, reservationKey, sessionKey } from "../core/keys.ts";
 import { reservation, session, storedId } from "../core/model.ts";
 import { isReserved, nextId, reservationOf, sessionOf } from "../core/queries.ts";
 
-export function reserveInodes(context: Context): CommandResult {
+export function reserveInodes(context: Context): ResultOf<"reserveInodes"> {
   const { state, session: owner } = context;
   if (owner === 0) refuse("InvalidArgument", "only a client session can reserve inode ids");
   const held = reservationsOf(context, owner);
@@ -32,18 +31,14 @@ export function reserveInodes(context: Context): CommandResult {
   state.write(storedId, counterKey("Inode"), first + inodesPerReservation);
   state.add(reservation, reservationKey(writeId), { session: owner, first, used });
   setReservations(context, owner, [...held, writeId]);
-  return { ok: true, id: first, writeId };
+  return { inode: first, writeId };
 }
 
-export function releaseInodes(
-  context: Context,
-  { writeId }: CommandOf<"releaseInodes">,
-): CommandResult {
+export function releaseInodes(context: Context, { writeId }: CommandOf<"releaseInodes">): void {
   const held = reservationsOf(context, context.session);
-  if (!held.includes(writeId)) return { ok: true };
+  if (!held.includes(writeId)) return;
   context.state.delete(reservationKey(writeId));
   setReservations(context, context.session, held.toSpliced(held.indexOf(writeId), 1));
-  return { ok: true };
 }
 
 /** Releases all inode ids that a session has reserved. */

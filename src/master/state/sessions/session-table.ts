@@ -10,7 +10,7 @@
  * 3. No request numbered `executedBelow` or higher has a response.
  */
 import type { Position, SessionId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
+import type { CommandResult, Failure } from "../../../rpc/protocol/command-result.ts";
 import type { Request } from "../../../rpc/protocol/commands.ts";
 import type { PointReader, StateWriter } from "../../metastore/types.ts";
 import {
@@ -48,9 +48,9 @@ export type Admission =
       readonly position: Position;
       readonly results: readonly CommandResult[];
     }
-  | { readonly kind: "refuse"; readonly result: Extract<CommandResult, { ok: false }> };
+  | { readonly kind: "refuse"; readonly result: Failure };
 
-function refusal(code: Extract<CommandResult, { ok: false }>["code"], detail: string): Admission {
+function refusal(code: Failure["code"], detail: string): Admission {
   return { kind: "refuse", result: { ok: false, code, detail } };
 }
 

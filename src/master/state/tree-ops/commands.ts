@@ -1,5 +1,5 @@
 /**
- * Commands for tree operations: recursive attribute changes, data policy runs, data jobs and
+ * Commands for tree operations: recursive attribute changes, migration policy runs, data jobs and
  * removals (removal.ts). The leader proposes bounded steps. Progress is replicated, so a new leader
  * can continue.
  *
@@ -13,11 +13,10 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { isOwner, permission } from "../../../rpc/inode-rules/access.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../../rpc/protocol/leader-commands.ts";
 import { changedMode, validateModeChange } from "../../../rpc/inode-rules/mode-change.ts";
-import type { TreeChange, TreeWork } from "../../../rpc/protocol/namespace.ts";
+import { type TreeChange, type TreeWork, uidOf } from "../../../rpc/protocol/namespace.ts";
 import {
   type Context,
   Refusal,
@@ -36,8 +35,11 @@ import { beginTreeOp, stopTreeOp, TreeProgress } from "./progress.ts";
 import { stepRemoval } from "./removal.ts";
 import { isEntryFull } from "../writeback/queue.ts";
 
-/** Starts a recursive attribute change. Returns the root's status and the operation `id`. */
-export function startTreeOp(context: Context, command: CommandOf<"startTreeOp">): CommandResult {
+/** Starts a recursive attribute change. Returns the root's status and the operation. */
+export function startTreeOp(
+  context: Context,
+  command: CommandOf<"startTreeOp">,
+): ResultOf<"startTreeOp"> {
   const { change } = command;
   const root = requireInode(context, command.inode);
   if (change.mode === undefined && change.uid === undefined && change.gid === undefined) {
@@ -51,13 +53,16 @@ export function startTreeOp(context: Context, command: CommandOf<"startTreeOp">)
   const progress = new TreeProgress(context, id, treeOpOf(context.state, id)!);
   progress.done++;
   progress.put();
-  return { ...statusResult(context, root.id), id } as CommandResult;
+  return { ...statusResult(context, root.id), treeOp: id };
 }
 
 /**
- * Starts loading, replicating, freeing or persisting a file or tree. Returns the operation `id`.
+ * Starts loading, replicating, freeing or persisting a file or tree. Returns the operation.
  */
-export function startDataJob(context: Context, command: CommandOf<"startDataJob">): CommandResult {
+export function startDataJob(
+  context: Context,
+  command: CommandOf<"startDataJob">,
+): ResultOf<"startDataJob"> {
   const { job } = command;
   const root = requireInode(context, command.inode);
   if (root.kind !== "directory" && root.kind !== "file") {
@@ -70,7 +75,7 @@ export function startDataJob(context: Context, command: CommandOf<"startDataJob"
   }
   // `isTree` is set even for a single file, which the job treats as a directory with one entry.
   const id = beginTreeOp(context, { root: root.id, isTree: true, work: { kind: "data", job } });
-  return { ok: true, id };
+  return { treeOp: id };
 }
 
 function requireWorkersFor({ state }: Context, replicas: number): void {
@@ -85,27 +90,29 @@ function requireWorkersFor({ state }: Context, replicas: number): void {
   );
 }
 
-export function cancelTreeOp(context: Context, command: CommandOf<"cancelTreeOp">): CommandResult {
+export function cancelTreeOp(context: Context, command: CommandOf<"cancelTreeOp">): void {
   const id = command.treeOp;
   const treeOp = treeOpOf(context.state, id);
-  if (treeOp === undefined) refuse("NotFound", `no operation ${id} is known`);
+  if (treeOp === undefined) refuse("NotFound", `no data job ${id} is known`);
   const { caller } = context;
-  if (caller !== undefined && caller.uid !== treeOp.caller?.uid) {
-    refuse("NotPermitted", `operation ${id} was started by another user`);
+  if (caller !== "superuser" && caller.uid !== uidOf(treeOp.caller)) {
+    refuse("NotPermitted", `data job ${id} was started by another user`);
   }
   stopTreeOp(context, id);
-  return { ok: true, id };
 }
 
 /**
  * Applies a tree operation to the next entries of one directory. The result's `id` field holds the
  * number of directories that are still unfinished.
  */
-export function stepTreeOp(context: Context, command: CommandOf<"stepTreeOp">): CommandResult {
+export function stepTreeOp(
+  context: Context,
+  command: CommandOf<"stepTreeOp">,
+): ResultOf<"stepTreeOp"> {
   const { treeOp: id, directory, after, names, upTo, scanned, last } = command;
   requireAtMost(Math.max(names.length, scanned), maxTreeStep, "names");
   const treeOp = treeOpOf(context.state, id);
-  if (treeOp === undefined) refuse("NotFound", `no operation ${id} is known`);
+  if (treeOp === undefined) refuse("NotFound", `no data job ${id} is known`);
   const { work } = treeOp;
   if (work.kind === "remove") return stepRemoval(context, command, treeOp, work);
   const key = treeDirectoryKey(id, directory);
@@ -140,7 +147,7 @@ export function stepTreeOp(context: Context, command: CommandOf<"stepTreeOp">): 
     }
   }
   progress.put();
-  return { ok: true, id: progress.openDirectories };
+  return { count: progress.openDirectories };
 }
 
 /**
@@ -232,7 +239,7 @@ function changeOne(context: Context, inode: Inode, change: TreeChange): void {
     (mode ?? inode.mode) === inode.mode &&
     (uid ?? inode.uid) === inode.uid &&
     (gid ?? inode.gid) === inode.gid;
-  if (isSame && context.caller === undefined) return;
+  if (isSame && context.caller === "superuser") return;
   const none = { atime: undefined, mtime: undefined };
   setAttributes(context, { kind: "setAttributes", inode: inode.id, mode, uid, gid, ...none });
 }

@@ -45,8 +45,14 @@ export function beginTreeOp(
     startedAt: context.wallTime,
     state: options.isTree ? "running" : "done",
     openDirectories: options.isTree ? 1 : 0,
-    ...{ pendingFiles: 0, done: 0, failed: 0, failures: [] },
-    ...{ scanned: 0, matched: 0, matchedBytes: 0, samples: [] },
+    pendingFiles: 0,
+    done: 0,
+    failed: 0,
+    failures: [],
+    scanned: 0,
+    matched: 0,
+    matchedBytes: 0,
+    samples: [],
   });
   if (options.isTree) {
     openDirectory(context, id, options.root);

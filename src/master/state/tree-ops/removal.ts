@@ -11,8 +11,7 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import type { TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { type Context, requireWritable, Refusal, refuse } from "../core/context.ts";
 import { hasImmutablePaths } from "../policies/immutable.ts";
@@ -31,26 +30,29 @@ type Removal = Extract<TreeWork, { kind: "remove" }>;
  * Removes a tree. If that cannot be done in one command, starts a background operation and returns
  * its `id`.
  */
-export function deleteTree(context: Context, command: CommandOf<"deleteTree">): CommandResult {
+export function deleteTree(
+  context: Context,
+  command: CommandOf<"deleteTree">,
+): ResultOf<"deleteTree"> {
   const parent = requireWritableDirectory(context, command.parent);
   const name: Link = { parent: parent.id, name: command.name };
   const child = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
   requireRemovable(context, parent, child);
   if (child.kind !== "directory") {
     dropFileLink(context, child, name);
-    return { ok: true };
+    return {};
   }
   requireNoMountBelow(context, child);
   const obstacle = obstacleOf(context, child);
   if (obstacle === undefined) {
     if (child.childCount === 0) dropDirectory(context, child, name);
     else moveToTrash(context, child, name);
-    return { ok: true };
+    return {};
   }
   const isInSteps = command.inSteps === true;
   if (!isInSteps || !hasSpaceForTreeOp(context)) refuse("NotEmpty", obstacle);
   const work = { kind: "remove", ...name } as const;
-  return { ok: true, id: beginTreeOp(context, { root: child.id, isTree: true, work }) };
+  return { treeOp: beginTreeOp(context, { root: child.id, isTree: true, work }) };
 }
 
 function requireNoMountBelow({ state, caller }: Context, directory: Inode): void {
@@ -58,14 +60,14 @@ function requireNoMountBelow({ state, caller }: Context, directory: Inode): void
   if (mount === undefined) return;
   // Show the mount's URI only to the superuser. It may be mounted in a subdirectory that the caller
   // has no permission to see.
-  refuse("Busy", `${caller === undefined ? `"${mount.uri}"` : "a UFS"} is mounted there`);
+  refuse("Busy", `${caller === "superuser" ? `"${mount.uri}"` : "a UFS"} is mounted there`);
 }
 
 /** Returns why the directory cannot be removed in one command, or undefined if it can. */
 function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (directory.childCount === 0 && directory.loaded) return undefined;
   if (hasImmutablePaths(context.state)) return "it may contain an immutable path";
-  if (context.caller !== undefined && !mayRemoveAll(context, directory)) {
+  if (context.caller !== "superuser" && !mayRemoveAll(context, directory)) {
     return "its entries need individual permission checks";
   }
   // Files in the trash would still count as unpersisted outputs of their job, so the job could not
@@ -101,7 +103,7 @@ export function stepRemoval(
   command: CommandOf<"stepTreeOp">,
   treeOp: TreeOp,
   work: Removal,
-): CommandResult {
+): ResultOf<"stepTreeOp"> {
   const { treeOp: id, directory, names, error, last } = command;
   const key = treeDirectoryKey(id, treeOp.root);
   if (context.state.get(key) === undefined) refuse("Stale", `operation ${id} has ended`);
@@ -131,7 +133,7 @@ export function stepRemoval(
     progress.openDirectories--;
   }
   progress.put();
-  return { ok: true, id: progress.openDirectories };
+  return { count: progress.openDirectories };
 }
 
 interface Entry {

@@ -12,7 +12,6 @@
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { isExchangePath } from "../../../lib/reserved-names.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   type BaseVersion,
@@ -135,7 +134,7 @@ export function releaseName(context: Context, link: Link): void {
 export function ufsAttempt(
   context: Context,
   { op: id, size, mtime, version, uid }: CommandOf<"ufsAttempt">,
-): CommandResult {
+): void {
   const op = writebackOpOf(context.state, id);
   if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
   const link = targetNameOf(op);
@@ -143,7 +142,6 @@ export function ufsAttempt(
   const uploads = [...base.uploads, { size, mtime, op: id, version, uid }];
   if (uploads.length > 2 * rememberedUploads) uploads.splice(rememberedUploads, 1);
   putBase(context, link, { ...base, uploads });
-  return { ok: true };
 }
 
 /**

@@ -10,7 +10,6 @@
  * 4. A file's persisted version never decreases.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
 import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
@@ -48,12 +47,11 @@ function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"
  * abandoned. If an upload reports no fingerprint, a newer version made it unnecessary. In all other
  * cases the operation was executed.
  */
-export function ufsDone(context: Context, done: CommandOf<"ufsDone">): CommandResult {
+export function ufsDone(context: Context, done: CommandOf<"ufsDone">): void {
   const op = requireOp(context, done);
   if (op.isConditional === true) endConditional(context, op, done, () => finish(context, op, done));
   else finish(context, op, done);
   ufsChanged(context, [op]);
-  return { ok: true };
 }
 
 function finish(
@@ -80,10 +78,7 @@ function finish(
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
 }
 
-export function filesRemoved(
-  context: Context,
-  { files }: CommandOf<"filesRemoved">,
-): CommandResult {
+export function filesRemoved(context: Context, { files }: CommandOf<"filesRemoved">): void {
   const ended: WritebackOp[] = [];
   for (const { op: id, aside, skipped } of files) {
     const op = writebackOpOf(context.state, id);
@@ -93,7 +88,6 @@ export function filesRemoved(
   }
   if (ended.length === 0) refuse("NotFound", "no removal of these files is queued");
   ufsChanged(context, ended);
-  return { ok: true };
 }
 
 /** Invalidates earlier UFS listings of the directories that these operations changed. */
@@ -107,7 +101,7 @@ function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
 }
 
 /** Marks an operation as permanently failed. It stays queued until it is retried or discarded. */
-export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): CommandResult {
+export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): void {
   const op = requireOp(context, failed);
   if (op.isConditional === true)
     refuse("InvalidArgument", "a conditional write cannot stay queued");
@@ -116,7 +110,6 @@ export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): Com
   attributesEnded(context, op);
   const inode = persistedBy(context, op);
   if (inode !== undefined) patchInode(context, inode, { persistence: "none" });
-  return { ok: true };
 }
 
 /** If this operation is the latest one queued to write its inode to the UFS, returns that inode. */
@@ -129,9 +122,6 @@ function requireFailed(
   context: Context,
   command: CommandOf<"retryWriteback"> | CommandOf<"discardWriteback">,
 ): WritebackOp {
-  if (context.caller !== undefined) {
-    refuse("NotPermitted", "only the superuser may retry or discard write-back operations");
-  }
   const op = requireOp(context, command);
   if (op.failed === undefined) refuse("InvalidArgument", `operation ${op.id} has not failed`);
   return op;
@@ -141,15 +131,12 @@ function requireFailed(
  * Retries a failed write-back operation. A delete or rename runs again unchanged. Any other kind is
  * replaced by a new operation built from the inode's current state.
  */
-export function retryWriteback(
-  context: Context,
-  command: CommandOf<"retryWriteback">,
-): CommandResult {
+export function retryWriteback(context: Context, command: CommandOf<"retryWriteback">): void {
   const op = requireFailed(context, command);
   const { action } = op;
   if (action.kind === "delete" || action.kind === "rename") {
     putOp(context, { ...op, failed: undefined });
-    return { ok: true };
+    return;
   }
   const isLatest = persistedBy(context, op) !== undefined;
   const file = inodeOf(context.state, action.inode);
@@ -159,13 +146,13 @@ export function retryWriteback(
       draft: undefined,
       pendingRestore: undefined,
     });
-    return { ok: true };
+    return;
   }
   const isAt = (path: string) => (link: Link) => ufsPathOfLink(context.state, link) === path;
   dequeueOp(context, op);
   settle(context, op, { fingerprint: undefined, error: op.failed?.error });
   const inode = inodeOf(context.state, action.inode);
-  if (inode === undefined) return { ok: true };
+  if (inode === undefined) return;
   switch (action.kind) {
     case "persist":
       if (action.primary) {
@@ -200,7 +187,6 @@ export function retryWriteback(
       break;
     }
   }
-  return { ok: true };
 }
 
 /**
@@ -221,10 +207,7 @@ function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) 
  * namespace and later operations rely on it. The rename runs again instead, and gets a substitute
  * target name if the UFS still refuses the original.
  */
-export function discardWriteback(
-  context: Context,
-  command: CommandOf<"discardWriteback">,
-): CommandResult {
+export function discardWriteback(context: Context, command: CommandOf<"discardWriteback">): void {
   const op = requireFailed(context, command);
   const { action, failed } = op;
   requireDiscardable(context, op);
@@ -238,7 +221,6 @@ export function discardWriteback(
       "a rename can be discarded only if the UFS rejected the new name; fix the cause, then run weir writeback retry",
     );
   }
-  return { ok: true };
 }
 
 /** Removes an operation without executing it. */

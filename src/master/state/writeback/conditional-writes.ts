@@ -10,8 +10,7 @@
  * 2. The name is reserved until the operation ends (reserved-entries.ts).
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import type { ConditionalOutcome } from "../../../rpc/protocol/conflicts.ts";
 import type { UploadCompletion } from "../../../rpc/protocol/multipart.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -34,6 +33,8 @@ import {
 import { promoteHardLink } from "../mounts/load-commands.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { completeUpload } from "../multipart/commands.ts";
+import { undoJoin } from "../multipart/join.ts";
+import { requireOutsideUpload } from "../multipart/parts.ts";
 import { uploadOf } from "../multipart/rows.ts";
 import { requireExpected, requireWritableDirectory } from "../namespace/commands.ts";
 import { prune, unlinkAndPrune } from "../namespace/implicit-directories.ts";
@@ -107,11 +108,12 @@ function requireQuotas(context: Context, { link, file, old }: Change): void {
 export function unlinkConditionally(
   context: Context,
   command: CommandOf<"unlinkConditionally">,
-): CommandResult {
+): ResultOf<"unlinkConditionally"> {
   const file = requireInode(context, command.inode);
   if (file.unpublished?.session !== context.session || file.conditional !== undefined) {
     refuse("LeaseLost", "it is not an unnamed temporary file that this session created");
   }
+  requireOutsideUpload(context, file);
   const parent = requireWritableDirectory(context, command.parent);
   const link = { parent: parent.id, name: command.name };
   const old = requireInode(context, requireEdge(context, parent, link.name).child);
@@ -125,7 +127,7 @@ export function unlinkConditionally(
   const inode = old.nlink === 1 && old.source !== undefined ? old.id : undefined;
   const path = requirePath(context, link);
   begin(context, { link, file, old }, { kind: "delete", path, of: "file", inode });
-  return { ok: true };
+  return {};
 }
 
 function requirePath({ state }: Context, link: Link): string {
@@ -173,9 +175,8 @@ export function endConditional(
   const outcome = done.error !== undefined ? "failed" : isRejected ? "rejected" : "applied";
   setOutcome(context, write.file, outcome, done.error);
   const { parent, name, completes } = write;
-  if (outcome === "applied" && completes && uploadOf(state, completes.upload)?.isOpen === true) {
-    completeUpload(context, completes);
-  }
+  const upload = completes && uploadOf(state, completes.upload, "superuser");
+  if (outcome === "applied" && upload?.isOpen === true) completeUpload(context, completes!);
   // A TTL or a recursive removal does not wait for the reservation. The write then counts as a
   // change made outside Weir.
   const isReachable = ufsPathOfLink(state, write) !== undefined;
@@ -193,6 +194,7 @@ export function endConditional(
       queueForgetAside(context, op.mountId, write.old);
   }
   releaseName(context, write);
+  undoJoin(context, requireInode(context, write.file));
   retireInode(context, write.file);
   // After a failure, the UFS may have an object in the directory, or the mount may be going away.
   if (isReachable && outcome !== "failed") prune(context, parent);

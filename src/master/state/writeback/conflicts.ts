@@ -6,7 +6,6 @@
  * change, so open descriptors and other hard links still refer to Weir's version.
  */
 import type { WritebackOpId, InodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/conflicts.ts";
 import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
@@ -72,16 +71,10 @@ export function recordConflict(
   context.state.write(conflict, conflictKey(parent, name), record);
 }
 
-export function dismissConflicts(
-  context: Context,
-  { ids }: CommandOf<"dismissConflicts">,
-): CommandResult {
-  if (context.caller !== undefined)
-    refuse("NotPermitted", "only the superuser may dismiss conflicts");
+export function dismissConflicts(context: Context, { ids }: CommandOf<"dismissConflicts">): void {
   for (const key of ids.map((id) => conflictPrefix + id)) {
     if (context.state.get(key) !== undefined) context.state.delete(key);
   }
-  return { ok: true };
 }
 
 /** Tracks a path through a sequence of queued operations, following renames of its ancestors. */
@@ -117,17 +110,16 @@ export class NameTracker {
 }
 
 /** Resolves a conflict that a worker reported. Fails with `Stale` if it is already resolved. */
-export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">): CommandResult {
+export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">): void {
   const op = writebackOpOf(context.state, command.op);
   const { reason, path, rights, denied } = command.obstacle;
   if (reason === "denied") {
     if (op?.action.kind !== "rename" || op.action.from !== path || denied === undefined)
       refuse("Stale", `write-back operation ${command.op} does not rename "${path}"`);
     putOp(context, { ...op, action: { ...op.action, remaining: denied.remaining } });
-    return { ok: true };
+    return;
   }
-  if (op !== undefined && rights !== undefined && takeRights(context, op, rights))
-    return { ok: true };
+  if (op !== undefined && rights !== undefined && takeRights(context, op, rights)) return;
   if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {
     refuse(
       "Stale",
@@ -142,7 +134,6 @@ export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">)
   }
   if (reason !== "baseLost") divertName(context, op, { ...command, path });
   else salvage(context, op, command);
-  return { ok: true };
 }
 
 /** Handles rights that were changed outside Weir. Returns false if the upload `op` conflicts. */

@@ -12,8 +12,7 @@
  * 2. Neither an unfinished overwrite nor an empty draft is ever written to the UFS.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, requireInode, patchInode } from "../core/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
@@ -89,12 +88,12 @@ export function noteCommit(context: Context, id: InodeId, release: boolean): voi
  * Ends a file's draft (unfinished write) and returns the file's status. Changes nothing if the
  * draft began after `version` or belongs to another session.
  */
-export function endDraft(context: Context, { inode, version, outcome }: EndDraft): CommandResult {
+export function endDraft(context: Context, { inode, version, outcome }: EndDraft): StatusResult {
   const { draft } = requireInode(context, inode);
   if (draft?.session === context.session && draft.version <= version) {
     settleDraft(context, inode, outcome);
   }
-  return { ok: true, status: statusOf(inodeOf(context.state, inode)!) };
+  return { status: statusOf(inodeOf(context.state, inode)!) };
 }
 
 /** Ends a file's draft (unfinished write) as interrupted, because its writer is gone. */

@@ -33,10 +33,12 @@ export function currentLinkObjects(
   reader: PointReader,
   file: Inode,
 ): { link: Link; object: ObjectVersion }[] {
-  if (file.hasHardLinkObjects !== true) return [];
+  if (file.hasOtherObjects !== true) return [];
   return linksOf(reader, file.id).flatMap((link) => {
-    const { object, copyOf } = baseOf(reader, link);
-    return object !== undefined && copyOf === file.persistedVersion ? [{ link, object }] : [];
+    const { object, copyOf, inode } = baseOf(reader, link);
+    // Until a queued rename has run, its target holds the object of the replaced file.
+    const isCurrent = inode === file.id && copyOf === file.persistedVersion;
+    return object !== undefined && isCurrent ? [{ link, object }] : [];
   });
 }
 

@@ -4,7 +4,6 @@
  * Invariant: a directory that is stricter than its parent has a marker, because it would otherwise
  * become more open when the bucket is mounted again (access/prefix-rights.ts).
  */
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { isStricterThan } from "../access/prefix-rights.ts";
 import { type Context, patchInode } from "../core/context.ts";
@@ -35,16 +34,12 @@ export function preserveRights(context: Context, inode: Inode, parent: Inode): v
 }
 
 /** Keeps the invariant for directories whose parent is about to get other rights. */
-export function markPrefixes(
-  context: Context,
-  { inodes }: CommandOf<"markPrefixes">,
-): CommandResult {
+export function markPrefixes(context: Context, { inodes }: CommandOf<"markPrefixes">): void {
   for (const id of inodes) {
     const prefix = inodeOf(context.state, id);
     if (prefix?.hasMarker !== false || prefix.attributesPending === true) continue;
     if (prefix.nlink > 0 && !prefix.mountPoint) setMarker(context, prefix, true);
   }
-  return { ok: true };
 }
 
 /** Records whether the object store had the directory's marker at log index `seenAtIndex`. */

@@ -6,7 +6,7 @@
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
 import type { ObjectVersion, Observation } from "../../../rpc/protocol/conflicts.ts";
-import type { Caller } from "../../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
 import { type Context, patchInternal, refuse, requireAtMost } from "../core/context.ts";
@@ -28,7 +28,7 @@ const maxFingerprintLength = 1024;
  */
 export function mayReplaceUnloaded(
   reader: PointReader,
-  caller: Caller | undefined,
+  caller: Actor,
   { parent, name }: Link,
 ): boolean {
   const edge = edgeOf(reader, parent, name);
@@ -38,7 +38,7 @@ export function mayReplaceUnloaded(
   const pending = reader.get(tombstoneKey(parent, name)) ?? reader.get(arrivalKey(parent, name));
   if (pending !== undefined) return false;
   return (
-    caller === undefined ||
+    caller === "superuser" ||
     (isObjectStoreUri(mountOf(reader, file.mountId)?.uri ?? "") &&
       mayTraverse(reader, caller, parent) &&
       !isDeniedBySticky(caller, inodeOf(reader, parent)!, { ...file, ...superuserOnly }) &&

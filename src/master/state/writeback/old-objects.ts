@@ -1,7 +1,7 @@
 /** Remembers the UFS object of a file truncated to zero, and restores it if the overwrite fails. */
 import type { WriteId } from "../../../lib/ids.ts";
 import { baseOf, targetNameOf, patchBase } from "./base-versions.ts";
-import { startClearing } from "../content/truncation.ts";
+import { startClearing } from "../content/clearing.ts";
 import { withoutRunning } from "../content/compaction.ts";
 import { moveAside, putOp } from "./conflicts.ts";
 import { type Context, createInode, patchInode, patchInternal } from "../core/context.ts";

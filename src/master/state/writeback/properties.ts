@@ -10,8 +10,7 @@
  */
 import { type ClientProperties, propertyFault } from "../../../lib/object-properties.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { xattrRefusal } from "../access/xattr-permissions.ts";
 import {
   type Context,
@@ -35,10 +34,7 @@ export function unwrittenProperties(inode: Inode | undefined): ClientProperties 
 }
 
 /** Changes properties, with the permissions of a user attribute. Returns the status. */
-export function setProperties(
-  context: Context,
-  command: CommandOf<"setProperties">,
-): CommandResult {
+export function setProperties(context: Context, command: CommandOf<"setProperties">): StatusResult {
   const { state, caller } = context;
   const inode = requireInode(context, command.inode);
   requireWritable(context, inode);
@@ -51,7 +47,7 @@ export function setProperties(
     refuse("ReadOnly", "the object is in a read-only layer; copy it onto itself first");
   }
   queueProperties(context, putProperties(context, inode, command.properties));
-  return { ok: true, status: statusOf(patchInode(context, inode.id, { ctime: context.wallTime })) };
+  return { status: statusOf(patchInode(context, inode.id, { ctime: context.wallTime })) };
 }
 
 /** Validates a change and records it in the inode. Queues nothing. */

@@ -57,7 +57,7 @@ import type { PointReader } from "../../metastore/types.ts";
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
 export function ufsMayHold(inode: Inode): boolean {
   if (inode.oldObject !== undefined || inode.draft?.kind === "overwrite") return true;
-  if (inode.hasHardLinkObjects === true) return true;
+  if (inode.hasOtherObjects === true) return true;
   return (
     inode.persistence !== "none" || inode.persistedVersion > 0 || inode.persistOp !== undefined
   );
@@ -363,7 +363,7 @@ function persistLink(context: Context, node: Inode, link: Link, primary: boolean
     ...(primary ? {} : { arrival: link }),
   });
   if (primary) patchInode(context, node.id, { persistence: "pending", persistOp: op });
-  else patchInternal(context, node.id, { hasHardLinkObjects: true });
+  else patchInternal(context, node.id, { hasOtherObjects: true });
 }
 
 /** Queues the write-back of an additional hard link, which becomes a separate copy in the UFS. */

@@ -4,14 +4,14 @@
  */
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import { minus } from "../../../rpc/inode-rules/relatime.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Context, StateEvent } from "../core/context.ts";
 import { arrivalKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, type Mount, writebackOp } from "../core/model.ts";
-import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
+import { inodeOf, linksOf, mountOf } from "../core/queries.ts";
 import { baseOf, putBase, sourceNameOf, targetNameOf } from "./base-versions.ts";
+import type { InodeId } from "../../../lib/ids.ts";
 
 /** Returns for how long a new object would still get this time, which is at most a second. */
 export function ambiguityMs({ sec, nsec }: Timestamp, wallMs: number): number {
@@ -23,7 +23,7 @@ export function ambiguityMs({ sec, nsec }: Timestamp, wallMs: number): number {
 /** Returns the names in buckets whose objects an executed request has begun to change. */
 export function changedNames(
   reader: PointReader,
-  commands: readonly Command[],
+  written: readonly InodeId[],
   events: readonly StateEvent[],
 ): Link[] {
   const names: Link[] = [];
@@ -33,23 +33,11 @@ export function changedNames(
     if (op === undefined || !["delete", "rename", "persist"].includes(op.action.kind)) continue;
     names.push(sourceNameOf(op), targetNameOf(op));
   }
-  for (const command of commands) {
-    const id = writtenFile(reader, command);
-    const file = id && inodeOf(reader, id);
+  for (const id of written) {
+    const file = inodeOf(reader, id);
     if (file && hasBucket(mountOf(reader, file.mountId))) names.push(...linksOf(reader, file.id));
   }
   return names;
-}
-
-/**
- * Returns the file whose content the command changes, or lets a client change. Its upload may be
- * queued much later, and so may the commit of a write that has long returned.
- */
-function writtenFile(reader: PointReader, command: Command) {
-  const { kind } = command;
-  if (kind === "lease" || kind === "truncate" || kind === "punch") return command.inode;
-  const mayOpen = kind === "create" && command.lease && !command.exclusive;
-  return mayOpen ? edgeOf(reader, command.parent, command.name)?.child : undefined;
 }
 
 /** Returns how long a request that changes `names` must be postponed, or 0. */

@@ -4,7 +4,6 @@
  */
 import { type Infer, list, name, optional, struct, unsigned } from "../../../lib/codec/schema.ts";
 import type { InodeId, WritebackOpId } from "../../../lib/ids.ts";
-import type { Command } from "../../../rpc/protocol/commands.ts";
 import { inodeId } from "../../../rpc/protocol/ids.ts";
 import { uploadCompletion } from "../../../rpc/protocol/multipart.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -12,6 +11,7 @@ import { type Context, refuse } from "../core/context.ts";
 import { conditionalWritesKey } from "../core/keys.ts";
 import type { Link } from "../core/model.ts";
 import { edgeOf } from "../core/queries.ts";
+import type { Entry, Target } from "../core/targets.ts";
 
 const conditionalWrite = struct({
   op: unsigned<WritebackOpId>(),
@@ -42,20 +42,16 @@ export function hasReservedEntries(reader: PointReader, directory: InodeId): boo
   return conditionalWritesOf(reader).some(({ parent }) => parent === directory);
 }
 
-/** Commands that address a file without changing it. */
-const harmless = new Set<Command["kind"]>(["retain", "release", "lock", "unlock", "endLockWait"]);
-
 /**
  * Fails with `Locked` if a client's command would change a reserved entry, or the old or new file
  * of a conditional write. Clients retry.
  */
-export function requireNoReservation({ state, session }: Context, command: Command): void {
-  if (session === 0 || harmless.has(command.kind)) return;
+export function requireNoReservation({ state }: Context, targets: readonly Target[]): void {
   const writes = conditionalWritesOf(state);
   if (writes.length === 0) return;
-  const links = linksChangedBy(state, command);
+  const links = targets.flatMap((each) => (typeof each === "number" ? [] : linkOf(state, each)));
   const inodes = links.flatMap(({ parent, name }) => edgeOf(state, parent, name)?.child ?? []);
-  if ("inode" in command && command.inode !== undefined) inodes.push(command.inode);
+  inodes.push(...targets.filter((each) => typeof each === "number"));
   if (
     links.some((link) => isReserved(state, link)) ||
     inodes.some((id) => writes.some(({ file, old }) => id === file || id === old))
@@ -64,17 +60,11 @@ export function requireNoReservation({ state, session }: Context, command: Comma
   }
 }
 
-function linksChangedBy(reader: PointReader, command: Command): Link[] {
-  if (command.kind === "rename") {
-    return [
-      { parent: command.sourceParent, name: command.sourceName },
-      { parent: command.targetParent, name: command.targetName },
-    ];
-  }
-  if (!("parent" in command && "name" in command)) return [];
-  if (command.kind === "create" && command.unnamed === true) return [];
-  let link: Link = command;
-  for (const name of "below" in command ? (command.below ?? []) : []) {
+/** Returns the link that a command changes, if any: the first on its path that may be missing. */
+function linkOf(reader: PointReader, entry: Entry): Link[] {
+  if (entry.unnamed === true) return [];
+  let link: Link = entry;
+  for (const name of entry.below ?? []) {
     const parent = edgeOf(reader, link.parent, link.name)?.child;
     if (parent === undefined) break;
     link = { parent, name };

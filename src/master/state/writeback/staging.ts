@@ -10,14 +10,19 @@
  * 3. Every upload has a path of its own, so a late upload or delete cannot affect another one.
  */
 import { isStagingPath } from "../../../lib/reserved-names.ts";
-import type { CommandResult } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type BlockFileName, markStaged } from "../content/block-files.ts";
 import { type Context, requireInode, requireWritableMount, refuse } from "../core/context.ts";
 import { stagingKey } from "../core/keys.ts";
 import { type Staging, staging } from "../core/model.ts";
-import { blockFileOf, blockFileUse, mountOf, mountTargetOf } from "../core/queries.ts";
+import {
+  blockFileOf,
+  blockFileUse,
+  mountOf,
+  mountTargetOf,
+  writerLeaseOf,
+} from "../core/queries.ts";
 
 /** Returns the record of a block file's temporary copy in the UFS. The upload may be unfinished. */
 export function stagingOf(
@@ -40,7 +45,7 @@ export function isStagingInUse(reader: PointReader, id: BlockFileName): boolean 
  * Records that a completely written block file, or a job's output, is about to be uploaded to a
  * hidden UFS object. Idempotent.
  */
-export function startStaging(context: Context, command: CommandOf<"startStaging">): CommandResult {
+export function startStaging(context: Context, command: CommandOf<"startStaging">): void {
   const { state } = context;
   const { inode, writeId, path } = command;
   if (!isStagingPath(path))
@@ -51,13 +56,13 @@ export function startStaging(context: Context, command: CommandOf<"startStaging"
   const file = requireInode(context, inode);
   requireWritableMount(context, file);
   if (blockFileUse(state, command) === "unknown") refuse("NotFound", "no such block file");
-  if (file.lease?.writeId === writeId && file.lease.sealedOn === undefined)
+  const lease = writerLeaseOf(state, command);
+  if (lease !== undefined && lease.sealedOn === undefined)
     refuse("Busy", "the block file is still being written");
   if ((stagingOf(state, command)?.path ?? path) !== path)
     refuse("Busy", "a temporary UFS copy of the block file is already recorded");
   const mount = mountTargetOf(mountOf(state, file.mountId)!);
   state.write(staging, stagingKey(inode, writeId), { path, mount });
-  return { ok: true };
 }
 
 /**
@@ -66,21 +71,17 @@ export function startStaging(context: Context, command: CommandOf<"startStaging"
 export function finishStaging(
   context: Context,
   command: Omit<CommandOf<"finishStaging">, "kind">,
-): CommandResult {
+): void {
   const { inode, writeId, path, fingerprint } = command;
   const started = stagingOf(context.state, command);
   if (started?.path !== path || blockFileOf(context.state, inode, writeId) === undefined) {
     refuse("Stale", "the temporary UFS copy of the block file is no longer needed");
   }
   markStaged(context, { inode, writeId }, { mountId: started.mount.id, path, fingerprint });
-  return { ok: true };
 }
 
 /** Removes the record of a block file's temporary copy, after the copy was deleted from the UFS. */
-export function forgetStaging(
-  context: Context,
-  command: CommandOf<"forgetStaging">,
-): CommandResult {
+export function forgetStaging(context: Context, command: CommandOf<"forgetStaging">): void {
   const { inode, writeId, path } = command;
   if (stagingOf(context.state, command)?.path !== path)
     refuse("NotFound", "no temporary UFS copy of the block file is recorded at this path");
@@ -88,5 +89,4 @@ export function forgetStaging(
     refuse("Busy", "the temporary UFS copy of the block file is still in use");
   }
   context.state.delete(stagingKey(inode, writeId));
-  return { ok: true };
 }

@@ -13,6 +13,7 @@ import {
   maxTargetBytes,
   partOf,
 } from "../../../lib/s3-limits.ts";
+import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
 import { markNameBytes, markPrefix } from "../../../lib/reserved-names.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -36,7 +37,8 @@ function prefixBytesOf(reader: PointReader, mountId: MountId): number | undefine
   let longest: number | undefined;
   for (const { uri, readOnly } of mount.layers ?? [mount]) {
     if (readOnly || !isObjectStoreUri(uri)) continue;
-    const prefix = uri.replace(/^\w+:\/\/[^/]*\/*|\/+$/g, "");
+    const address = tryParseUfsUri(uri);
+    const prefix = typeof address === "string" || address.scheme === "file" ? "" : address.prefix;
     longest = Math.max(longest ?? 0, prefix === "" ? 0 : Buffer.byteLength(prefix) + 1);
   }
   return longest;

@@ -1,22 +1,17 @@
-/** The master's RPC methods for status, membership, backups and the change feed. */
-import type { Position } from "../../../lib/ids.ts";
+/** The master's RPC methods for status, membership and backups. */
 import {
   appended,
   boolean,
   type Infer,
   list,
   optional,
-  pair,
   struct,
   text,
-  union,
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
 import { backupItem } from "../backup-items.ts";
-import { leaseRecall } from "../directory-leases.ts";
 import { fsckItem } from "../fsck-items.ts";
-import { inodeId as inode } from "../ids.ts";
 import { method, streamMethod } from "../../tcp/method.ts";
 import { nothing, optionalCaller } from "./fields.ts";
 
@@ -60,7 +55,6 @@ export const clusterMethods = {
       stateHash: text,
       inodes: unsigned(),
       masters: list(struct({ name: text, address: text })),
-      natsUrl: text,
       /** The master's software version. */
       version: optional(text),
       /** The log index that `stateHash` belongs to. */
@@ -85,8 +79,15 @@ export const clusterMethods = {
     struct({ than: text, waitMs: unsigned() }),
     struct({ leaderAddress: optional(text) }),
   ),
-  /** Issues a NATS login that expires no later than the caller's credential. Needs no leader. */
-  natsLogin: method("natsLogin", nothing, struct({ connectionId: text, jwt: text })),
+  /**
+   * Issues a login for the named NATS server. It expires no later than the caller's credential.
+   * Needs no leader.
+   */
+  natsLogin: method(
+    "natsLogin",
+    struct({ server: text }),
+    struct({ connectionId: text, jwt: text }),
+  ),
   /** Returns the leader's active Raft configuration and each member's replication progress. */
   clusterMembers: method(
     "clusterMembers",
@@ -134,36 +135,5 @@ export const clusterMethods = {
     "fsck",
     struct({ rowsPerSecond: unsigned(), limit: unsigned(), caller: optionalCaller }),
     fsckItem,
-  ),
-  /**
-   * Streams metadata change notifications. An ordinary user is notified only of inodes whose parent
-   * directories that user may traverse.
-   */
-  subscribe: streamMethod(
-    "subscribe",
-    struct({ after: unsigned() }),
-    union({
-      /** The inodes whose attributes or content changed in the log entries up to `index`. */
-      change: {
-        index: unsigned(),
-        inodes: list(inode),
-        /**
-         * Inodes that another client is waiting to write. The writer must commit and release its
-         * lease.
-         */
-        recalled: appended(list(inode)),
-        /** (directory, inode) for each directory entry that was added or removed. */
-        links: appended(list(pair(inode, inode))),
-        /**
-         * The queued lock requests that were granted or cancelled, identified by their log
-         * positions.
-         */
-        endedWaits: appended(list(unsigned<Position>())),
-        /** Directory leases that must be given up. A client ignores those of other sessions. */
-        leaseRecalls: appended(list(leaseRecall)),
-      },
-      /** Some changes were missed. Drop all caches; the stream resumes at `index`. */
-      gap: { index: unsigned() },
-    }),
   ),
 };

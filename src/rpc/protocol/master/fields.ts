@@ -14,7 +14,7 @@ export const appliedIndex = unsigned();
 
 export const nothing = struct({});
 
-/** The calling user; absent for the superuser. */
+/** The user that the client claims to act for. Without one, its credential decides who it is. */
 export const optionalCaller = appended(caller);
 /**
  * The reading client's session, if it uses directory leases. It is sent so that a client's own

@@ -18,7 +18,7 @@ import { inodeId as inode, writeId } from "../ids.ts";
 import { inputChanges } from "../lineage/inputs.ts";
 import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "../lineage/status.ts";
 import { method } from "../../tcp/method.ts";
-import { lineageInfo, lineageNode, lineageOutput, recoveryBound } from "../namespace.ts";
+import { actor, lineageInfo, lineageNode, lineageOutput, recoveryBound } from "../namespace.ts";
 import { codeFile } from "../lineage/job-code.ts";
 import { appliedIndex, nothing, optionalCaller } from "./fields.ts";
 
@@ -52,8 +52,8 @@ export const lineageMethods = {
     struct({ name: optional(text), outputs: list(name), caller: optionalCaller }),
     struct({
       lineage: optional(unsigned<LineageId>()),
-      /** The caller after the masters' user mapping. Absent for an admin. */
-      caller: optionalCaller,
+      /** The caller after the masters' user mapping. */
+      caller: actor,
     }),
   ),
   /** Returns the code files of a running attempt, with their content. */

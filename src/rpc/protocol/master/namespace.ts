@@ -23,8 +23,16 @@ import { clientProperties, propertyFaultSchema } from "../../../lib/object-prope
 export const namespaceMethods = {
   lookup: method(
     "lookup",
-    struct({ parent: inode, name, consistency, caller: optionalCaller, holder }),
-    struct({ appliedIndex, status: fileStatus }),
+    struct({
+      parent: inode,
+      name,
+      consistency,
+      caller: optionalCaller,
+      holder,
+      /** Adds the layout of the file's first window, if that is short and the caller may read it. */
+      withLayout: appended(boolean),
+    }),
+    struct({ appliedIndex, status: fileStatus, layout: appended(fileLayout) }),
   ),
   /**
    * Resolves an absolute path. If `follow` is set, a symbolic link in the last component is
@@ -40,7 +48,7 @@ export const namespaceMethods = {
       holder,
       /** Also checks read permission, which saves a round trip when opening a file. */
       forReading: appended(boolean),
-      /** With `forReading`, the leader adds the file's complete layout if that is short. */
+      /** With `forReading`, as in `lookup`. */
       withLayout: appended(boolean),
       /**
        * Disables following symbolic links. A link before the last component causes `NotDirectory`.
@@ -71,15 +79,7 @@ export const namespaceMethods = {
   getStatus: method(
     "getStatus",
     struct({ inode, consistency, caller: optionalCaller, access: appended(unsigned()), holder }),
-    struct({
-      appliedIndex,
-      status: fileStatus,
-      /**
-       * Log index of the latest event on the `subscribe` stream. A client that has received that
-       * event has seen every change up to `appliedIndex`.
-       */
-      feedIndex: unsigned(),
-    }),
+    struct({ appliedIndex, status: fileStatus }),
   ),
   /** Reads an extended attribute. `NoData` if it is missing or hidden from the caller. */
   getXattr: method(
@@ -125,12 +125,12 @@ export const namespaceMethods = {
       caller: optionalCaller,
       /** Do not fetch attributes that would cost a UFS request for each name. */
       namesOnly: appended(boolean),
-      /** Also return `layouts` and `token`. Only the leader can do this. */
+      /** Also return `layouts` and `token`. */
       withLayouts: appended(boolean),
       holder,
       /**
        * Requests a lease on the directory for the session in `holder`. Only the leader can grant
-       * it.
+       * it, but any master can renew it.
        */
       lease: appended(leaseMode),
       /** An extended attribute to return with each entry, if it is readable and at most 1 KiB. */
@@ -198,6 +198,8 @@ export const namespaceMethods = {
        */
       attemptTimeoutMs: appended(unsigned()),
       holder,
+      /** Asks the workers where the data in the UFS is cached. Too slow for the read path. */
+      verified: appended(boolean),
     }),
     struct({ appliedIndex, layout: fileLayout, waitsFor: appended(text) }),
   ),

@@ -50,7 +50,7 @@ export const pathMethods = {
     struct({ appliedIndex, usages: list(inodeUsage) }),
   ),
   /**
-   * Caches files on `workers`, each on the one that its readers choose. Returns those that were
+   * Caches files on their owners, in the zone of the first of `workers`. Returns those that were
    * read from the UFS, in order. Skips files that fail or have `NO_CACHE`.
    */
   prefetch: method(
@@ -155,7 +155,7 @@ export const pathMethods = {
    */
   pinned: method(
     "pinned",
-    struct({ inodes: list(inode) }),
+    struct({ inodes: list(inode), worker: workerId }),
     struct({
       any: boolean,
       pinned: list(inode),

@@ -7,6 +7,7 @@ import {
   list,
   name,
   optional,
+  pair,
   signed,
   struct,
   text,
@@ -47,7 +48,45 @@ export const writebackEntry = struct({
 });
 export type WritebackEntry = Infer<typeof writebackEntry>;
 
+/** A state of one master's worker list. Versions are comparable only within an epoch. */
+const listVersion = struct({ epoch: unsigned(), version: unsigned() });
+export type ListVersion = Infer<typeof listVersion>;
+
+const workerChanges = struct({
+  at: listVersion,
+  rows: list(workerInfo),
+  dirtyBytes: list(pair(unsigned<WorkerId>(), unsigned())),
+});
+export type WorkerChanges = Infer<typeof workerChanges>;
+
+export const maxFreshnessQueries = 1024;
+
 export const storageMethods = {
+  /**
+   * Tells a follower the cluster times at which the leader last compared each directory's listing,
+   * its rights and one of its names with the UFS.
+   */
+  freshness: method(
+    "freshness",
+    struct({ queries: list(struct({ directory: inode, name: optional(name) })) }),
+    struct({
+      term: unsigned(),
+      clusterTimeMs: unsigned(),
+      appliedIndex,
+      times: list(
+        struct({
+          listedAtMs: optional(unsigned()),
+          rightsAtMs: optional(unsigned()),
+          nameAtMs: optional(unsigned()),
+        }),
+      ),
+    }),
+  ),
+  /**
+   * Returns the changes of the worker list after `since`, or the whole list if the epoch differs.
+   * Rows report no tier usage or disk problems, and `silentMs` only tells whether a worker is silent.
+   */
+  workerChanges: method("workerChanges", struct({ since: optional(listVersion) }), workerChanges),
   workers: method(
     "workers",
     struct({ consistency }),
@@ -81,6 +120,15 @@ export const storageMethods = {
     "pendingWritebackOps",
     struct({ inode: optional(inode) }),
     struct({ count: unsigned() }),
+  ),
+  /**
+   * Counts the queued renames, deletions and attribute changes under an inode, up to the operation
+   * `lastOp` (default: the newest, which is returned). Of those, `failing` have had an error.
+   */
+  pendingChanges: method(
+    "pendingChanges",
+    struct({ inode, lastOp: optional(unsigned()) }),
+    struct({ count: unsigned(), failing: unsigned(), lastOp: unsigned() }),
   ),
   /** Reports whether a writer that is blocked by full workers can expect space to be freed. */
   spaceOutlook: method("spaceOutlook", struct({ inode }), spaceOutlook),

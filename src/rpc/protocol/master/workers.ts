@@ -2,6 +2,7 @@
 import type { WorkerId, WriteId } from "../../../lib/ids.ts";
 import {
   appended,
+  boolean,
   list,
   name,
   optional,
@@ -9,9 +10,9 @@ import {
   text,
   unsigned,
 } from "../../../lib/codec/schema.ts";
-import { inodeId as inode } from "../ids.ts";
+import { blockFileId, inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
-import { medium, stagedObject } from "../namespace.ts";
+import { medium, natsServer, stagedObject } from "../namespace.ts";
 import { heartbeat, heartbeatReply, mountTarget, taskResult } from "../tasks.ts";
 import { formatMark } from "../../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "../durability.ts";
@@ -33,6 +34,9 @@ export const workerMethods = {
        * configured with the wrong secret. It does not authenticate the worker.
        */
       secretFingerprint: appended(text),
+      zone: appended(text),
+      cachePerZone: appended(boolean),
+      nats: appended(natsServer),
     }),
     struct({
       worker: unsigned<WorkerId>(),
@@ -49,6 +53,12 @@ export const workerMethods = {
     "taskResults",
     struct({ worker: unsigned<WorkerId>(), results: list(taskResult) }),
     nothing,
+  ),
+  /** Returns those of up to 1,000 cached block files that are not copies of UFS data. */
+  checkCached: method(
+    "checkCached",
+    struct({ blockFiles: list(blockFileId) }),
+    struct({ orphaned: list(blockFileId), unpersisted: list(blockFileId) }),
   ),
   /** Registers a hidden UFS path to which a worker will upload a job output. Returns the mount. */
   stageOutput: method(

@@ -40,6 +40,7 @@ function commandEntry(index: number): Entry {
         sequence: 0,
         acknowledgedBelow: 0,
         atomic: true,
+        caller: "superuser",
         commands: [
           { kind: "openSession", clientName: "a", timeoutMs: 1000 },
           { kind: "touchSessions", sessions: [] },
@@ -156,7 +157,7 @@ describe("weir journal", () => {
     assert.match(stdout, new RegExp(`000000000000\\.wal, byte ${at}: the frame body is corrupt`));
     assert.match(stdout, /\n +3 +2 +command/);
     assert.doesNotMatch(stdout, /configuration/);
-    const exported = await weir("export", directory.path);
+    const exported = await weir("inspect", "--export", directory.path);
     assert.equal(exported.status, 65);
     assert.equal(exported.stdout.trim().split("\n").length, 2);
     assert.match(exported.stderr, /The readable entries were exported/);
@@ -167,7 +168,15 @@ describe("weir journal", () => {
   });
 
   it("writes the entries of a range as JSON lines", async () => {
-    const { status, stdout } = await weir("export", directory.path, "--from", "2", "--to", "4");
+    const { status, stdout } = await weir(
+      "inspect",
+      "--export",
+      directory.path,
+      "--from",
+      "2",
+      "--to",
+      "4",
+    );
     assert.equal(status, 0);
     const lines = stdout.trim().split("\n");
     const entries = lines.map((line) => JSON.parse(line) as Record<string, unknown>);
@@ -181,14 +190,14 @@ describe("weir journal", () => {
     );
     const payload = Buffer.from(String(entries[2]!["payload"]), "base64");
     assert.equal(payload.toString(), "no command");
-    const wrong = await weir("export", directory.path, "--from", "0");
+    const wrong = await weir("inspect", "--export", directory.path, "--from", "0");
     assert.equal(wrong.status, 64);
   });
 
   it("rejects a journal in use by a master, and a directory without a journal", async () => {
     const journal = await directory.open();
-    for (const verb of ["inspect", "verify", "export"]) {
-      const { status, stderr } = await weir(verb, directory.path);
+    for (const args of [["inspect"], ["verify"], ["inspect", "--export"]]) {
+      const { status, stderr } = await weir(...args, directory.path);
       assert.notEqual(status, 0);
       assert.match(
         stderr,

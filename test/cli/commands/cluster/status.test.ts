@@ -6,22 +6,27 @@ import type { DiskTrouble } from "../../../../src/rpc/protocol/namespace.ts";
 describe("weir status", () => {
   const linesOf = (disks: DiskTrouble | undefined) => {
     const worker = {
-      ...{ id: 7 as WorkerId, uuid: "u", host: "h", address: "h:1", silentMs: 0, tiers: [] },
+      id: 7 as WorkerId,
+      uuid: "u",
+      host: "h",
+      address: "h:1",
+      silentMs: 0,
+      tiers: [],
       ...({ state: "live", misplaced: undefined } as const),
       disks,
     };
     const text = statusText({
       problems: [],
       warnings: [],
-      ...{
-        clusterName: "c",
-        clusterId: undefined,
-        leader: "m",
-        inodes: 1,
-        elections: [],
-        underReplicatedPaths: 0,
-      },
-      ...{ masters: [], mounts: [], workers: [worker], mount: { path: "/mnt", mounted: false } },
+      clusterName: "c",
+      clusterId: undefined,
+      leader: "m",
+      inodes: 1,
+      elections: [],
+      underReplicatedPaths: 0,
+      masters: [],
+      workers: [worker],
+      mount: { path: "/mnt", mounted: false },
     });
     return text.split("\n").filter((line) => line.startsWith("Worker "));
   };

@@ -81,7 +81,7 @@ describe("weir workers", () => {
     assert.deepEqual(kept, [0]);
     kept = [2, 1, 0];
     assert.equal(
-      (await run("drain", "1", "--no-wait")).stdout,
+      (await run("drain", "1", "--background")).stdout,
       "Worker 1 holds 2 block files with 2.00 kB\n",
     );
     assert.equal((await run("drain", "1", "--cancel")).stdout, "Worker 1 is back in service\n");

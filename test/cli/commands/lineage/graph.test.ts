@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { dotOf, estimateOf } from "../../../../src/cli/commands/lineage/graph.ts";
+import { estimateOf } from "../../../../src/api/lineage.ts";
+import { dotOf } from "../../../../src/cli/commands/lineage/graph.ts";
 import type { LineageNode } from "../../../../src/rpc/protocol/namespace.ts";
 
 describe("a lineage graph", () => {

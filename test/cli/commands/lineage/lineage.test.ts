@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { lineageSheet, lineageValue } from "../../../../src/cli/commands/lineage/lineage.ts";
+import { logsOf } from "../../../../src/api/lineage.ts";
+import { lineageSheet } from "../../../../src/cli/commands/lineage/lineage.ts";
 import type { LineageInfo } from "../../../../src/rpc/protocol/namespace.ts";
 
 describe("a lineage", () => {
@@ -24,8 +25,8 @@ describe("a lineage", () => {
   });
 
   it("gives cluster time a JSON key that does not suggest a date", () => {
-    const [first] = lineageValue(lineage)["attempts"] as Record<string, unknown>[];
-    assert.equal(first?.["startedClusterTimeMs"], 114_200);
+    const [first] = logsOf(lineage).attempts;
+    assert.equal(first?.startedClusterTimeMs, 114_200);
     assert.equal("startedMs" in first, false);
   });
 });

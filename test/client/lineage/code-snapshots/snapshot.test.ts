@@ -19,9 +19,17 @@ describe("a code snapshot", () => {
     await writeFiles(cwd, {
       "main.py": "import os, util as u\nfrom pkg import (\n  a,  # first (of one)\n)\n",
       "pkg/a.py": "def f():\n    from .b import c\n",
-      ...{ "util.py": "", "unused.py": "", "pkg/__init__.py": "", "pkg/b.py": "", "pkg/.env": "" },
-      ...{ "run it.sh": ". ./lib.sh", "lib.sh": "", "params.yaml": "", log: "" },
-      ...{ "venv/pyvenv.cfg": "", "venv/bin/python": "#!" },
+      "util.py": "",
+      "unused.py": "",
+      "pkg/__init__.py": "",
+      "pkg/b.py": "",
+      "pkg/.env": "",
+      "run it.sh": ". ./lib.sh",
+      "lib.sh": "",
+      "params.yaml": "",
+      log: "",
+      "venv/pyvenv.cfg": "",
+      "venv/bin/python": "#!",
     });
   });
   afterEach(() => rm(cwd, { recursive: true }));

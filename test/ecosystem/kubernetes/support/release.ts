@@ -8,7 +8,7 @@ import type { Namespace } from "./namespace.ts";
 
 export type Values = Readonly<Record<string, unknown>>;
 
-/** One master, one worker, one NATS server and no gateway. */
+/** One master, one worker and no gateway. */
 export const smallValues = parse(
   readFileSync(join(import.meta.dirname, "small-values.yaml"), "utf8"),
 ) as Values;

@@ -10,6 +10,5 @@ worker:
   memory: { size: 64Mi }
   storage: { size: 1Gi }
   resources: *small
-nats: { replicas: 1, resources: *small }
 gateway: { replicas: 0, resources: *small }
 datasets: { allowedUris: ["s3://photos", "s3://lake"], allowedEndpoints: ["http://s3:9000"] }

@@ -14,7 +14,8 @@ describe("file attributes in the kernel's cache", () => {
     isOwn: (_inode: number, _from: number, to: number) => to === 2,
   };
   const clock = new ManualClock();
-  const make = (state = new SavedState()) => new CachedAttributes(files, 1000, clock, state);
+  const make = (state = new SavedState()) =>
+    new CachedAttributes({ files, opened: files.opened }, 1000, clock, state);
 
   it("fail one open of another client's version, so that the kernel refreshes them", () => {
     const cached = make();

@@ -4,7 +4,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../../../src/client/client.ts";
-import type { ProblemDetails } from "../../../../src/gateway/http/schemas/common.ts";
+import type { ProblemDetails } from "../../../../src/api/schemas/common.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { startGateway, type TestGateway } from "../../../support/gateway.ts";
 import { LocalCluster, type LocalClusterOptions } from "../../../support/local-cluster.ts";

@@ -1,9 +1,5 @@
 import assert from "node:assert/strict";
-import type {
-  Cluster,
-  ProblemList,
-  WorkerDetail,
-} from "../../../../src/gateway/http/schemas/cluster.ts";
+import type { Cluster, ProblemList, WorkerDetail } from "../../../../src/api/schemas/cluster.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { AdminApi } from "./admin-api.ts";

@@ -35,8 +35,8 @@ describe("An extreme value causes no server error", function () {
       await send("POST /data-jobs", { kind: "replicate", replicas: 1, path: "/u", ...fields });
     }
     for (const fields of [...common, ...each(["everyMs", "olderThanMs", "minSizeBytes"], [huge])]) {
-      await send("PUT /data-policies/p", { path: "/u", from: "hot", to: "cold", ...fields });
-      await send("POST /data-policies/p/run", { dryRun: true });
+      await send("PUT /migration-policies/p", { path: "/u", from: "hot", to: "cold", ...fields });
+      await send("POST /migration-policies/p/run", { dryRun: true });
     }
     const policies = [
       { ttl: { seconds: huge } },

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type * as schemas from "../../../../src/gateway/http/schemas/lineage.ts";
+import type * as schemas from "../../../../src/api/schemas/lineage.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { AdminApi } from "./admin-api.ts";
 
@@ -33,7 +33,12 @@ describe("The lineage routes", function () {
 
     await api.cluster.workers[0]!.kill();
     await eventually("the loss", async () => (await states()) === "lost,lost");
-    assert.deepEqual(await api.ok("GET /lineage/plan?path=/b"), { steps: impact.jobs });
+    assert.deepEqual(await api.ok("GET /lineage/plan?path=/b"), {
+      steps: impact.jobs,
+      totalMs: impact.computeMs,
+      longestChainMs: impact.computeMs,
+      unknown: 0,
+    });
     await api.fails("409 NotEmpty", "DELETE /workers/1");
     await api.fails("410 Lost", "POST /lineage/recover", { path: "/only-cached" });
     await api.client.remove("/only-cached");
@@ -67,7 +72,9 @@ describe("The lineage routes", function () {
     const job = await record({
       argv: ['until [ -e "$GO" ]; do sleep 0.1; done; echo broken >&2; exit 3'],
       environment: { GO: `${api.cluster.directory}/root/secret` },
-      ...{ shell: true, maxAttempts: 1, outputs: ["/failing"] },
+      shell: true,
+      maxAttempts: 1,
+      outputs: ["/failing"],
     });
     assert.doesNotMatch(JSON.stringify(job), /secret/);
     const url = `/lineage/jobs/${job.id}`;

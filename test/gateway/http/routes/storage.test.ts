@@ -5,13 +5,10 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { mkdir, readdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import type { DataJob } from "../../../../src/gateway/http/schemas/data-jobs.ts";
-import type { Mount } from "../../../../src/gateway/http/schemas/mounts.ts";
-import type { DataPolicy, PathPolicy } from "../../../../src/gateway/http/schemas/policies.ts";
-import type {
-  ConflictPage,
-  WritebackPage,
-} from "../../../../src/gateway/http/schemas/writeback.ts";
+import type { DataJob } from "../../../../src/api/schemas/data-jobs.ts";
+import type { Mount } from "../../../../src/api/schemas/mounts.ts";
+import type { DataPolicy, PathPolicy } from "../../../../src/api/schemas/policies.ts";
+import type { ConflictPage, WritebackPage } from "../../../../src/api/schemas/writeback.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { AdminApi } from "./admin-api.ts";
 
@@ -112,15 +109,16 @@ describe("The routes for mounts, policies, data jobs and write-back", function (
       { name: "cold", uri: await newUfs("cold") },
     ];
     await api.ok("POST /mounts", { path: "/u", layers, writeLayer: "hot" });
-    await api.ok("PUT /data-policies/cool", { path: "/u", from: "hot", to: "cold" });
-    assert.deepEqual((await finish("POST /data-policies/cool/run", { dryRun: true })).samples, [
-      "/u/f",
-    ]);
-    await finish("POST /data-policies/cool/run");
+    await api.ok("PUT /migration-policies/cool", { path: "/u", from: "hot", to: "cold" });
+    assert.deepEqual(
+      (await finish("POST /migration-policies/cool/run", { dryRun: true })).samples,
+      ["/u/f"],
+    );
+    await finish("POST /migration-policies/cool/run");
     assert.ok((await readdir(onHost("cold"))).includes("f"));
-    assert.equal((await api.ok<DataPolicy>("GET /data-policies/cool")).runs.at(-1)!.done, 1);
-    await api.ok("DELETE /data-policies/cool");
-    await api.fails("404 NotFound", "GET /data-policies/cool");
+    assert.equal((await api.ok<DataPolicy>("GET /migration-policies/cool")).runs.at(-1)!.done, 1);
+    await api.ok("DELETE /migration-policies/cool");
+    await api.fails("404 NotFound", "GET /migration-policies/cool");
   });
 
   it("list and dismiss a conflict", async () => {

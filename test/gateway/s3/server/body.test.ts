@@ -60,7 +60,7 @@ describe("the body of an S3 request", () => {
     }
   });
 
-  it("has the standard check value for each CRC", () => {
+  it("has the standard check value for each CRC", async () => {
     const cases = [
       ["CRC32", "cbf43926"],
       ["CRC32C", "e3069283"],
@@ -72,7 +72,7 @@ describe("the body of an S3 request", () => {
         const hasher = createHasher(algorithm);
         hasher.update(bytes.subarray(0, split));
         hasher.update(bytes.subarray(split));
-        assert.equal(hasher.digest().toString("hex"), expected);
+        assert.equal(Buffer.from(await hasher.digest()).toString("hex"), expected);
       }
     }
   });

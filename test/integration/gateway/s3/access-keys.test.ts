@@ -85,7 +85,7 @@ describe("S3 access keys", () => {
 
   it("are managed by the CLI, audited, and outlive sign-in links", async () => {
     const { configPath } = parts.cluster;
-    const key = await weirJson<Key>(configPath, "user", "s3-key");
+    const key = await weirJson<Key>(configPath, "token", "create", "--s3");
     await eventually(
       "the gateway registers",
       async () => (await weir(configPath, "dashboard")).stdout !== "",

@@ -21,7 +21,7 @@ describe("caching through the S3 API", () => {
     assert.equal(await (await s3.send(footer)).Body?.transformToString(), "PAR1");
     await eventually("the page to be cached", async () => {
       const { segments } = await admin.replicas.locations("/tables/wide");
-      return segments[0]!.partial?.[0]?.bytes === pageBytes;
+      return segments.at(-1)!.partial?.[0]?.bytes === pageBytes;
     });
   });
 });

@@ -2,10 +2,13 @@ import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import * as sdk from "@aws-sdk/client-s3";
 import { formatUploadId } from "../../../../src/gateway/s3/multipart/upload.ts";
+import type { WriteType } from "../../../../src/rpc/protocol/namespace.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { startGateway } from "../../../support/gateway.ts";
 import { assertS3Error, s3ClientOf, s3KeyOf } from "../../../support/s3-api.ts";
 import { useS3Cluster } from "./s3-cluster.ts";
+import { metricsUrlOf } from "../../../support/servers/prometheus.ts";
+import { weir } from "../../support/weir-command.ts";
 
 const mebibyte = 1024 * 1024;
 const large = randomBytes(5 * mebibyte);
@@ -194,6 +197,100 @@ describe("S3 multipart uploads", function () {
     for (let number = 1; number <= 6; number++) parts.push(await upload.part(number, large));
     await upload.complete(parts);
     assert.ok((await contentOf("/shared/huge")).equals(Buffer.concat(parts.map(() => large))));
+  });
+});
+
+describe("the completion of an S3 multipart upload", function () {
+  this.timeout(180_000);
+  const replicas = 2;
+  const world = useS3Cluster({
+    workers: replicas,
+    startTimeoutMs: 120_000,
+    quotaBytes: { MEM: 64 * mebibyte, SSD: 256 * mebibyte },
+    overrides: {
+      client: { writeReplicas: replicas, shortCircuit: false },
+      // The scrubber would read blocks of its own accord.
+      worker: { scrubBytesPerSecond: 0 },
+    },
+  });
+  const bodies = [large, randomBytes(5 * mebibyte + 1), Buffer.from("end")];
+  const content = Buffer.concat(bodies);
+
+  /** Sums counters over all workers. */
+  async function total(...names: string[]): Promise<number> {
+    let sum = 0;
+    for (const worker of world.cluster.workers) {
+      const text = await (await fetch(new URL("/metrics", await metricsUrlOf(worker)))).text();
+      for (const line of text.split("\n")) {
+        const isWanted = names.some((name) => line.startsWith(`weir_worker_${name}_bytes_total`));
+        if (isWanted) sum += Number(line.split(" ").at(-1));
+      }
+    }
+    return sum;
+  }
+
+  async function uploadAll(bucket: string, writeType: WriteType) {
+    await world.admin.mkdir(`/${bucket}`);
+    await world.admin.policies.set(`/${bucket}`, { writeType });
+    const before = await total("tier_written");
+    const upload = await begin(world.s3, `/${bucket}/key`);
+    const parts = await Promise.all(bodies.map((body, index) => upload.part(index + 1, body)));
+    return { upload, parts, before };
+  }
+
+  async function assertContent({ Bucket, Key }: sdk.GetObjectRequest): Promise<void> {
+    const { Body } = await world.s3.send(new sdk.GetObjectCommand({ Bucket, Key }));
+    assert.ok(content.equals(await Body!.transformToByteArray()));
+  }
+
+  for (const writeType of ["MUST_CACHE", "THROUGH", "CACHE_THROUGH", "ASYNC_THROUGH"] as const) {
+    it(`moves no data with ${writeType}`, async () => {
+      const bucket = writeType.toLowerCase().replace("_", "-");
+      const { upload, parts, before } = await uploadAll(bucket, writeType);
+      const [written, streamed] = [await total("tier_written"), await total("streamed")];
+      const checksummed = await total("checksummed");
+      await upload.complete(parts);
+      // Write-back, which may start at once, ends by caching the object.
+      const isCached = writeType.endsWith("_THROUGH");
+      if (!isCached) assert.equal(await total("tier_written"), written);
+      const copies = (written - before) / content.length;
+      assert.ok(copies >= replicas && copies <= 1.05 * replicas, `${copies} copies were written`);
+      // With the other write types, write-back reads the object at once.
+      if (writeType === "MUST_CACHE") {
+        assert.equal(await total("streamed"), streamed);
+        // RPC messages, such as heartbeats, have checksums too.
+        assert.ok((await total("checksummed")) - checksummed < mebibyte);
+      }
+      const status = await world.admin.stat(`/${bucket}/key`);
+      assert.equal(status.writeType, writeType);
+      if (writeType === "MUST_CACHE") await assertContent(upload.id);
+      else await world.admin.inodes.waitPersisted(status.inode, status.version);
+      if (!isCached) return;
+      const loaded = await total("loaded");
+      await eventually("the object is cached", async () => {
+        const { segments } = await world.admin.replicas.locations(`/${bucket}/key`);
+        return segments.every(({ locations }) => locations.length > 0);
+      });
+      await assertContent(upload.id);
+      assert.equal(await total("loaded"), loaded);
+      assert.equal(await total("tier_written"), written + content.length);
+    });
+  }
+
+  it("writes the joined parts back", () => assertContent({ Bucket: "through", Key: "key" }));
+
+  it("survives a restart of the leader and the loss of a worker", async () => {
+    const { cluster } = world;
+    const { upload, parts } = await uploadAll("failures", "MUST_CACHE");
+    await cluster.workers[0]!.kill();
+    await cluster.masters[0]!.kill();
+    cluster.masters[0]!.start();
+    await cluster.masters[0]!.ready(120_000);
+    // The gateway refuses requests until it has found the leader again.
+    await eventually("the completion", () => upload.complete(parts));
+    await assertContent(upload.id);
+    const { status, stdout } = await weir(cluster.configPath, "fsck");
+    assert.equal(status, 0, stdout);
   });
 });
 

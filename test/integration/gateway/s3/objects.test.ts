@@ -124,7 +124,12 @@ describe("S3 objects", () => {
       });
       await assert.rejects(forging, { code: "InvalidArgument" });
     }
-    await parts.admin.setXattr("/objects/forged", digestXattr, Buffer.from("garbage"));
+    await parts.admin.update("/objects/forged", {
+      kind: "setXattr",
+      name: digestXattr,
+      value: Buffer.from("garbage"),
+      how: "set",
+    });
     assert.equal((await get("forged")).text, "data");
   });
 

@@ -12,7 +12,7 @@ const objectBytes = 4096;
  * The lease that short-circuit I/O takes on unpersisted data is released by a timer too.
  */
 const periodic =
-  /heartbeat|pinned|taskResults|Session|pollRelay|traffic|touch|release|status|workers|S3Key|verifyToken|mutate/i;
+  /heartbeat|pinned|taskResults|Session|pollRelay|traffic|touch|release|status|confirmFeed|workerChanges|S3Key|verifyToken|mutate/i;
 
 /** Counts a server's RPCs by method. Reads over NATS count as `streamed`. */
 async function requestsOf(server: ControlledProcess): Promise<Map<string, number>> {

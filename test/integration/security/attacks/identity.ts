@@ -133,6 +133,23 @@ export const attacks: Attack[] = [
     },
   },
   {
+    goal: "read the status of any inode by repeating a request with another command",
+    isAlwaysRefused: true,
+    async run(scene) {
+      const { inode: parent } = await scene.admin.mkdir(`/${scene.name}`, { mode: 0o700 });
+      const commands = [{ kind: "rmdir", parent, name: "none" } as const];
+      let isShown = false;
+      await accepts(scene, async (master) => {
+        const session = await open(master);
+        await execute(master, { kind: "resumeSession", keptDrafts: [] }, { session });
+        const repeated = { session, sequence: 1, acknowledgedBelow: 0, atomic: false, commands };
+        const { postOpAttributes } = await master.call(masterApi.mutate, repeated, within);
+        isShown = postOpAttributes !== undefined;
+      });
+      return isShown;
+    },
+  },
+  {
     goal: "keep another's session alive",
     async run(scene) {
       const session = await open(scene.admin.masters.leader);

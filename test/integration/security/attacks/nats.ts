@@ -2,13 +2,17 @@
 import { text } from "node:stream/consumers";
 import { connect, type Msg, type NatsConnection } from "nats";
 import { encodeMessage, streamOfInbox } from "../../../../src/blocks/messages.ts";
-import { natsOptions } from "../../../../src/blocks/nats-connection/access.ts";
+import { type NatsServer, natsOptions } from "../../../../src/blocks/nats-connection/access.ts";
 import { WeirClient } from "../../../../src/client/client.ts";
 import { bufferChecksumOf } from "../../../../src/lib/codec/chunk-checksums.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { loadSecret } from "../../../../src/security/tls/credentials.ts";
 import { NatsAccount } from "../../../../src/security/nats-logins/account.ts";
-import { natsLoginOf, openBlockConnection } from "../../../support/block-connection.ts";
+import {
+  natsLoginOf,
+  natsServersOf,
+  openBlockConnection,
+} from "../../../support/block-connection.ts";
 import { eventually } from "../../../support/eventually.ts";
 import type { Attack, Scene } from "../attack.ts";
 
@@ -17,6 +21,7 @@ const content = "only for the admin";
 const alive = encodeMessage({ kind: "alive" });
 
 interface NatsScene extends Scene {
+  readonly server: NatsServer;
   readonly nats: NatsConnection;
   /** The intruder's connection id. */
   readonly id: string;
@@ -32,8 +37,10 @@ function overNats(goal: string, run: (scene: NatsScene) => Promise<boolean>): At
       const refused = (error: unknown): undefined => {
         if (kind === "user") throw error;
       };
-      const login = credentials && (await natsLoginOf(config, credentials).catch(refused));
-      const nats = await connect(natsOptions(config.nats.urls, credentials, login)).catch(refused);
+      const server = (await natsServersOf(scene.cluster.config, scene.cluster.credentials()))[0]!;
+      const login =
+        credentials && (await natsLoginOf(config, credentials, server.name).catch(refused));
+      const nats = await connect(natsOptions(server, credentials, login)).catch(refused);
       if (nats === undefined) return false;
       const opened: { close(): Promise<void> }[] = [nats];
       const closeLater: NatsScene["closeLater"] = (each) => {
@@ -41,7 +48,13 @@ function overNats(goal: string, run: (scene: NatsScene) => Promise<boolean>): At
         return each;
       };
       try {
-        return await run({ ...scene, nats, id: login?.connectionId ?? "intruder", closeLater });
+        return await run({
+          ...scene,
+          server,
+          nats,
+          id: login?.connectionId ?? "intruder",
+          closeLater,
+        });
       } finally {
         await Promise.all(opened.map((each) => each.close()));
       }
@@ -123,8 +136,9 @@ export const attacks: Attack[] = [
   overNats("send to a worker on a stream of the admin", async (scene) => {
     const { config } = scene.cluster;
     const stream = streamOfInbox((await adminsInbox(scene)).subject);
-    const login = await new NatsAccount(loadSecret(config)!, config.clusterName).workerLogin("w");
-    const options = natsOptions(config.nats.urls, scene.cluster.credentials("worker"), login);
+    const of = { clusterName: config.clusterName, server: scene.server.name };
+    const login = await new NatsAccount(loadSecret(config)!, of).workerLogin("w");
+    const options = natsOptions(scene.server, scene.cluster.credentials("worker"), login);
     const worker = scene.closeLater(await connect(options));
     const subjects: string[] = [];
     await listen(worker, `${root}.w.0.>`, ({ subject }) => subjects.push(subject));

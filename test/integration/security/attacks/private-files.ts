@@ -5,6 +5,8 @@ import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import type { RpcClient } from "../../../../src/rpc/tcp/client.ts";
 import type { Attack, Scene } from "../attack.ts";
 import { accepts, execute } from "./identity.ts";
+import { directoryTopic, inodeTopic } from "../../../../src/rpc/protocol/master/feed.ts";
+import { watchFeed } from "../../../support/feed.ts";
 
 const within = { deadlineMs: 20_000 };
 const consistency = "linearizable";
@@ -49,6 +51,9 @@ export const attacks: Attack[] = [
   attack("stat a file in a private directory", (master, { inode }) =>
     master.call(masterApi.persistProgress, { inode }, within),
   ),
+  attack("count the changes in a private directory", (master, { inode }) =>
+    master.call(masterApi.pendingChanges, { inode, lastOp: undefined }, within),
+  ),
   attack("list below a private directory", (master, { directory }) =>
     master.call(masterApi.list, { directory, after: undefined, limit: 9, consistency }, within),
   ),
@@ -63,17 +68,14 @@ export const attacks: Attack[] = [
     await admin.setAttributes(path, { mode: 0o600 });
     await execute(master, { kind: "retain", inode, version: 1 });
   }),
-  attack("watch changes in a private directory", async (master, { admin, path, inode }) => {
-    const { appliedIndex: after } = await master.call(masterApi.status, { exact: false }, within);
-    await admin.setAttributes(path, { mode: 0o644 });
-    const { feedIndex } = await admin.masters.leader.call(
-      masterApi.getStatus,
-      { inode, consistency },
-      within,
-    );
-    for await (const item of master.stream(masterApi.subscribe, { after }, new AbortController())) {
-      if (item.kind === "change" && item.inodes.includes(inode)) return;
-      requireRevealed(item.index < feedIndex);
-    }
-  }),
+  attack(
+    "watch changes in a private directory",
+    async (master, { admin, path, inode, directory }) => {
+      const { appliedIndex: after } = await master.call(masterApi.status, { exact: false }, within);
+      await admin.setAttributes(path, { mode: 0o644 });
+      const feed = await watchFeed(master, [inodeTopic(inode), directoryTopic(directory)], after);
+      const changes = await feed.changes().finally(feed.close);
+      requireRevealed(changes.some(({ inodes }) => inodes.includes(inode)));
+    },
+  ),
 ];

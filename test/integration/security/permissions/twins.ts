@@ -111,7 +111,12 @@ export async function performInWeir(
       return client.setAttributes(path, { gid });
     case "access":
     case "default":
-      return client.setXattr(path, `system.posix_acl_${kind}`, Buffer.from(step.acl, "hex"));
+      return client.update(path, {
+        kind: "setXattr",
+        name: `system.posix_acl_${kind}`,
+        value: Buffer.from(step.acl, "hex"),
+        how: "set",
+      });
   }
 }
 

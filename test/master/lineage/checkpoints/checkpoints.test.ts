@@ -66,11 +66,17 @@ describe("checkpoints", () => {
       after: (delayMs, callback) => clock.after(delayMs, callback),
     };
     const made = new Checkpoints({
-      ...{ reader, propose, leaderTerm, clock: ownClock, logger: silentLogger },
-      ...{ slots: () => 1, clusterTimeMs: () => machine.clusterTimeMs },
+      reader,
+      propose,
+      leaderTerm,
+      clock: ownClock,
+      logger: silentLogger,
+      slots: () => 1,
+      clusterTimeMs: () => machine.clusterTimeMs,
       lostJobs: () => lostJobs,
       isCrowded,
-      ...{ recoveryTimeMaxMs: 10_000, checkpointBytesPerSecond: bytesPerSecond },
+      recoveryTimeMaxMs: 10_000,
+      checkpointBytesPerSecond: bytesPerSecond,
     });
     machine.onApplied = ({ events }) => made.applied(events);
     return made;
@@ -84,7 +90,7 @@ describe("checkpoints", () => {
       return { path: input, inode, version };
     });
     const command = { kind: "recordLineage", inputs: from, outputs, job, uid: 0, gid: 0 } as const;
-    return machine.done({ ...command, job: { ...job, checkpoint } }).id as LineageId;
+    return machine.done({ ...command, job: { ...job, checkpoint } }).lineage!;
   }
 
   /** Records a nondeterministic job. */
@@ -93,7 +99,7 @@ describe("checkpoints", () => {
     const outputs = [{ path, parent: machine.at("/").id, name: nameOf(path) }];
     const drawing = { ...job, deterministic: false };
     const command = { kind: "recordLineage", inputs: [], outputs, job: drawing } as const;
-    return machine.done({ ...command, uid: 0, gid: 0 }).id as LineageId;
+    return machine.done({ ...command, uid: 0, gid: 0 }).lineage!;
   }
 
   function run(lineage: LineageId, path: string, durationMs = 3000, size = 100): void {
@@ -316,7 +322,10 @@ describe("checkpoints", () => {
     assert.equal(checkpoints.isAwaited(replacing), true);
     const reader = machine.state;
     const layouts = new Layouts({
-      ...{ reader, locations, pendingRenames: () => [], silentMs: () => 0 },
+      reader,
+      locations,
+      pendingRenames: () => [],
+      silentMs: () => 0,
     });
     const former = layouts.formerLayoutOf(inode, input, 100);
     assert.deepEqual([former?.ufs?.path, former?.ufs?.fingerprint], ["in", "former"]);
@@ -407,15 +416,18 @@ describe("checkpoints", () => {
     const change = stored("/second");
     const parent = machine.at("/").id;
     const lineage = machine.done({
-      ...{ kind: "recordLineage", job, uid: 0, gid: 0 },
+      kind: "recordLineage",
+      job,
+      uid: 0,
+      gid: 0,
       inputs: [{ path: "/*", kind: "glob", inode: parent, version: 0 }],
       outputs: [{ path: "/out", parent, name: "out" }],
-    }).id as LineageId;
+    }).lineage!;
     let manifest: number | undefined;
     for (const path of ["/first", "/second"]) {
       const { id: inode, version } = machine.at(path);
       const page = { files: [{ input: 0, path, inode, version }], isLast: path === "/second" };
-      manifest = machine.done({ kind: "expandInputs", lineage, manifest, ...page }).id;
+      manifest = machine.done({ kind: "expandInputs", lineage, manifest, ...page }).manifest;
     }
     run(lineage, "/out");
     const checkpoints = lead();
@@ -434,9 +446,13 @@ describe("checkpoints", () => {
     const { machine } = fixture;
     machine.isChecked = false;
     const lineage = machine.done({
-      ...{ kind: "recordLineage", inputs: [], job, uid: 0, gid: 0 },
+      kind: "recordLineage",
+      inputs: [],
+      job,
+      uid: 0,
+      gid: 0,
       outputs: [{ path: "/d", parent: machine.at("/").id, name: "d", kind: "directory" }],
-    }).id as LineageId;
+    }).lineage!;
     const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
     const empty = { size: 0, hash: "h", extents: [] };
     for (let from = 0; from < 1200; from += 200) {
@@ -485,7 +501,10 @@ describe("checkpoints", () => {
     machine.done({ kind: "persist", inode });
     assert.equal(checkpoints.isAwaited(machine.pending().at(-1)!), true);
     const layouts = new Layouts({
-      ...{ reader: machine.state, locations, pendingRenames: () => [], silentMs: () => 0 },
+      reader: machine.state,
+      locations,
+      pendingRenames: () => [],
+      silentMs: () => 0,
     });
     assert.equal(layouts.formerLayoutOf(inode, { version }, 100)?.status.size, 100);
   });

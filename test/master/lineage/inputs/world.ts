@@ -88,10 +88,12 @@ export class World {
       inputs: inputs.map((input) => this.#declare(input)),
       outputs: [{ path, kind: "directory", ...this.place(path) }],
       job: shellJob("true", { captureStdout: false }),
-      ...{ uid: 0, gid: 0, replaces: options.replaces },
+      uid: 0,
+      gid: 0,
+      replaces: options.replaces,
     };
     const result = options.as ? this.machine.runAs(options.as, command) : this.apply(command);
-    return unwrap(result, "Cannot record").id as LineageId;
+    return unwrap(result, "Cannot record").lineage!;
   }
 
   #declare(path: string): LineageInput {
@@ -135,7 +137,7 @@ export class World {
 
   /** Returns the changes of a job's inputs, such as "added /raw/a". */
   async changes(id: LineageId): Promise<string[]> {
-    const { changes } = await this.expander.changes(id, undefined, this.#term.signal);
+    const { changes } = await this.expander.changes(id, "superuser", this.#term.signal);
     return changes.map(({ change, path }) => `${change} ${path}`);
   }
 }

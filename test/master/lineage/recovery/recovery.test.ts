@@ -195,7 +195,7 @@ class Cluster {
       job: { ...job, ...options },
       uid: 0,
       gid: 0,
-    }).id as LineageId;
+    }).lineage!;
   }
 
   lineage(id: LineageId): model.Lineage {

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { cp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { seededRandom, systemClock } from "../../../../src/lib/clock.ts";
-import { crc32c } from "../../../../src/lib/codec/crc32.ts";
+import { crc32c } from "@node-rs/crc32";
 import { hasCode } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { openMetastore } from "../../../../src/master/metastore/level-store.ts";

@@ -374,7 +374,7 @@ describe("permissions", () => {
             session,
             sequence,
             acknowledgedBelow: sequence,
-            caller: step.by,
+            caller: step.by ?? "superuser",
           });
           const result = machine.apply(request).results[0]![0]!;
           const made = () => (result.ok ? result.status!.inode : (0 as InodeId));

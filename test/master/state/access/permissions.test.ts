@@ -492,8 +492,8 @@ describe("recording a job", () => {
     const users = new Users();
     users.refused({ ...ann, uid: 0 }, "NotPermitted", record(rootInodeId));
     users.refused({ ...ann, gid: 0 }, "NotPermitted", record(rootInodeId));
-    const { id } = users.machine.done(record(rootInodeId));
-    users.refused(ann, "NotFound", { kind: "deleteLineage", lineage: id as never });
+    const { lineage } = users.machine.done(record(rootInodeId));
+    users.refused(ann, "NotFound", { kind: "deleteLineage", lineage: lineage! });
   });
 });
 

@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import type { SessionId } from "../../../../src/lib/ids.ts";
 import { accountOf, maxTokensPerUser } from "../../../../src/master/state/access/users.ts";
 import { maxSessionsPerUser } from "../../../../src/master/state/sessions/commands.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
@@ -48,7 +47,7 @@ describe("users", () => {
     assert.equal(outcomeOf(open), "QuotaExceeded");
     assert.equal(outcomeOf({ ...open, owner: "user:bob:2" }), "ok");
     assert(result?.ok);
-    apply({ kind: "closeSession", session: result.id as SessionId });
+    apply({ kind: "closeSession", session: result.session! });
     assert.equal(outcomeOf(open), "ok");
   });
 });

@@ -13,7 +13,7 @@ import {
 } from "../../../../src/rpc/inode-rules/acl.ts";
 import type { CommandResult } from "../../../../src/rpc/protocol/command-result.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
-import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
+import type { Actor, Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { maxXattrBytes, maxXattrs } from "../../../../src/rpc/inode-rules/xattr.ts";
 import { createCommand, Machine, requestOf } from "../machine-fixture.ts";
 
@@ -142,7 +142,7 @@ describe("extended attributes", () => {
     const machine = Machine.make();
     const file = machine.create("/f", { mode: 0o640 }).inode;
     const link = machine.create("/l", { fileKind: "symlink", target: "f" }).inode;
-    const read = (inode: InodeId, name: string, caller?: Caller) =>
+    const read = (inode: InodeId, name: string, caller: Actor = "superuser") =>
       xattrRefusal(machine.state, caller, machine.inode(inode), { name, isWrite: false })?.code;
     assert.equal(read(file, "user.a", member), undefined);
     assert.equal(read(file, "user.a", stranger), "PermissionDenied");

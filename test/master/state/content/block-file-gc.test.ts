@@ -54,7 +54,9 @@ describe("block file garbage collection", () => {
         for (let to = 60_000; to <= 120_000; to += 30_000) file.write(to - 30_000, to);
         machine.isChecked = false;
         machine.done({ kind: "truncate", inode: file.inode, size: 10 });
-        while (machine.done({ kind: "clearExtents", inode: file.inode, generation: 0 }).id === 1);
+        while (
+          machine.done({ kind: "clearExtents", inode: file.inode, generation: 0 }).hasMore === true
+        );
         file.write(0, 1);
       },
       "for holes": () => {
@@ -93,7 +95,7 @@ describe("block file garbage collection", () => {
     const before = file.of;
     const writeId = start();
     assert.equal(blockFileUse(machine.state, { inode: file.inode, writeId }), "writing");
-    assert.equal(machine.done(move(writeId, extents)).id, 2);
+    assert.equal(machine.done(move(writeId, extents)).count, 2);
     const [first, , last] = await places();
     assert.deepEqual(first, [90, 10, writeId, 0]);
     assert.deepEqual(last, [160, 40, writeId, 10]);
@@ -111,7 +113,7 @@ describe("block file garbage collection", () => {
     const { sparse, extents } = await leftovers();
     const writeId = start();
     const over = [file.write(90, 100), file.write(170, 180)];
-    assert.equal(machine.done(move(writeId, extents)).id, 1);
+    assert.equal(machine.done(move(writeId, extents)).count, 1);
     const [first, , ...last] = await places();
     assert.deepEqual(first, [90, 10, over[0], 0]);
     assert.deepEqual(last, [
@@ -129,7 +131,7 @@ describe("block file garbage collection", () => {
     const writeId = start();
     file.write(310, 320, { release: false });
     file.write(200, 210, { release: false });
-    assert.equal(machine.done(move(writeId, extents)).id, 0);
+    assert.equal(machine.done(move(writeId, extents)).count, 0);
     assert.equal(blockFileUse(machine.state, { inode: file.inode, writeId }), "unknown");
   });
 

@@ -13,7 +13,13 @@ import { compactKey, blockFileKey } from "../../../../src/master/state/core/keys
 import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
-import { blockSizeBytes, commitCommand, createCommand, Machine } from "../machine-fixture.ts";
+import {
+  blockSizeBytes,
+  commitCommand,
+  createCommand,
+  Machine,
+  requestOf,
+} from "../machine-fixture.ts";
 
 const count = compactionThreshold + 200;
 
@@ -102,8 +108,7 @@ describe("compaction of extents", function () {
     const writeId = world.start();
     const { machine } = world;
     const command = world.compactCommand(writeId);
-    const request = { session: 0 as SessionId, sequence: 0, acknowledgedBelow: 0, atomic: false };
-    const { changes } = machine.apply({ ...request, commands: [command] });
+    const { changes } = machine.apply(requestOf([command]));
     assert.deepEqual([...changes.inodes], [world.inode]);
     assert.ok(world.of.placement! > writeId);
   });

@@ -53,11 +53,17 @@ class Costs {
     const { writeId, status } = this.done({ kind: "lease", inode }, this.session);
     const offset = of.at % blockSizeBytes;
     const extent: Extent = {
-      ...{ fileOffset, length: of.length, writeId: writeId!, offset },
+      fileOffset,
+      length: of.length,
+      writeId: writeId!,
+      offset,
       blockIndex: (of.at - offset) / blockSizeBytes,
     };
     const command = commitCommand({
-      ...{ inode, writeId: writeId!, extents: [extent], holders: [this.worker] },
+      inode,
+      writeId: writeId!,
+      extents: [extent],
+      holders: [this.worker],
       size: Math.max(status!.size, fileOffset + of.length),
       release: of.release,
     });

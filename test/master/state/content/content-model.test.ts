@@ -225,8 +225,8 @@ class World {
   clear(): boolean {
     const [first, ...others] = this.machine.state.entries("clearing/");
     if (first === undefined) return false;
-    const { id } = this.machine.done({ kind: "clearExtents", ...clearingOfKey(first[0]) });
-    return id === 1 || others.length > 0;
+    const { hasMore } = this.machine.done({ kind: "clearExtents", ...clearingOfKey(first[0]) });
+    return hasMore === true || others.length > 0;
   }
 
   scatter(at: number, count: number): void {
@@ -610,7 +610,7 @@ describe("content", () => {
           "compact/",
           "sparse/",
           "blockFile/",
-          "kept/",
+          "dirty/",
           "short/",
           "garbage/",
         ]) {

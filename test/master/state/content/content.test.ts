@@ -11,7 +11,7 @@ import { stagingPath } from "../../../../src/lib/reserved-names.ts";
 import type { Timestamp } from "../../../../src/rpc/protocol/namespace.ts";
 import {
   visibleSource,
-  isKept,
+  isHolder,
   isBlockFileLost,
   blockFileOf,
   blockFileUse,
@@ -196,7 +196,7 @@ describe("commit", () => {
       staged: undefined,
       wanted: 2,
     });
-    assert.ok(isKept(machine.state, { worker, inode, writeId }));
+    assert.ok(isHolder(machine.state, { worker, inode, writeId }));
     assert.deepEqual(
       await heldBlockFilesPage(machine.state, worker, { after: undefined, limit: 9 }),
       [{ inode, writeId }],
@@ -293,11 +293,11 @@ describe("commit", () => {
     assert.deepEqual(await garbageBefore(machine.state, 1999, 10), []);
     const keys = await garbageBefore(machine.state, 2000, 10);
     assert.equal(keys.length, 1);
-    assert.ok(isKept(machine.state, { worker, inode, writeId }), "readers of the old version");
+    assert.ok(isHolder(machine.state, { worker, inode, writeId }), "readers of the old version");
     machine.done({ kind: "reapGarbage", keys: [...keys, "garbage/nonsense", "inode/x"] });
-    assert.ok(!isKept(machine.state, { worker, inode, writeId }));
+    assert.ok(!isHolder(machine.state, { worker, inode, writeId }));
     assert.equal(blockFileUse(machine.state, { inode, writeId }), "unknown");
-    assert.equal(blockFileUse(machine.state, { inode, writeId: second }), "kept");
+    assert.equal(blockFileUse(machine.state, { inode, writeId: second }), "dirty");
   });
 
   it("does not reap a block file that is written again under the same lease", async () => {
@@ -489,7 +489,7 @@ describe("unlinked files", () => {
     machine.done({ kind: "releaseLease", inode, writeId: other }, session);
     machine.done({ kind: "reapGarbage", keys: await garbageBefore(machine.state, 9999, 9) });
     assert.equal(machine.inode(inode), undefined);
-    for (const prefix of ["extent/", "blockFile/", "kept/", "garbage/", "lease/"]) {
+    for (const prefix of ["extent/", "blockFile/", "dirty/", "garbage/", "lease/"]) {
       assert.deepEqual(machine.state.entries(prefix), [], prefix);
     }
   });
@@ -501,7 +501,9 @@ describe("held versions", () => {
     const { machine, session, worker, inode, writeId } = opened();
     machine.done({ kind: "releaseLease", inode, writeId }, session);
     return {
-      ...{ machine, session, inode },
+      machine,
+      session,
+      inode,
       write: (): WriteId => {
         const leased = machine.done({ kind: "lease", inode }, session);
         const id = leased.writeId!;
@@ -607,7 +609,7 @@ describe("live holders that lack the data", () => {
     const blockFiles = [{ inode, writeId }];
     machine.done({ kind: "holderGone", worker: holders[0], blockFiles });
     assert.deepEqual(holdersOf(machine, inode, writeId), [holders[1]]);
-    assert.equal(isKept(machine.state, { worker: holders[0], inode, writeId }), false);
+    assert.equal(isHolder(machine.state, { worker: holders[0], inode, writeId }), false);
     assert.equal(await isLost(machine.state, inode), false);
     machine.done({ kind: "holderGone", worker: holders[1], blockFiles });
     assert.deepEqual(holdersOf(machine, inode, writeId), []);

@@ -13,7 +13,7 @@ function prepared() {
   const machine = Machine.make();
   const content = { size: 50, holders: [machine.worker("a"), machine.worker("b")], wanted: 2 };
   const session = machine.openSession();
-  const { id: first, writeId } = machine.done({ kind: "reserveInodes" }, session);
+  const { inode: first, writeId } = machine.done({ kind: "reserveInodes" }, session);
   const id = (offset: number) => ({ inode: (first! + offset) as InodeId, writeId: writeId! });
   return { machine, session, content, id };
 }
@@ -60,10 +60,10 @@ describe("A reserved inode id", () => {
       const uses = () => [0, 1].map((offset) => blockFileUse(machine.state, id(offset)));
       machine.done(file("f", id(0), { content }), session);
       machine.refused("AlreadyExists", file("f", id(1), { content }), session);
-      assert.deepEqual(uses(), ["kept", "writing"]);
+      assert.deepEqual(uses(), ["dirty", "writing"]);
       const command = { kind, writeId: id(0).writeId, keptDrafts: [], session };
       machine.done(command, kind === "closeSession" ? undefined : session);
-      assert.deepEqual(uses(), ["kept", "unknown"]);
+      assert.deepEqual(uses(), ["dirty", "unknown"]);
       assert.equal(machine.run(file("g", id(1), { content }), session).ok, false);
     });
   }

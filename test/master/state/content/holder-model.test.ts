@@ -32,7 +32,8 @@ const step = fc.oneof(
   fc.record({ kind: fc.constant("remove" as const), file: fc.nat(6) }),
   fc.record({
     kind: fc.constant("add" as const),
-    ...{ worker, size: fc.constantFrom(150, 150, 150, 149) },
+    worker,
+    size: fc.constantFrom(150, 150, 150, 149),
     files: fc.uniqueArray(fc.nat(6), { maxLength: 4 }),
   }),
   fc.record({
@@ -74,7 +75,7 @@ describe("holders", () => {
             const command = { kind: "registerWorker", uuid, host: "h", address: "a:1" } as const;
             const result = driver.run({ ...command, tiers: [] });
             assert.ok(result.ok);
-            const id = result.id as WorkerId;
+            const id = result.worker!;
             assert.equal(ids.get(step.worker) ?? id, id, "it was another one before");
             assert.ok(!forgotten.has(id), "it is one that was forgotten");
             ids.set(step.worker, id);
@@ -113,13 +114,17 @@ describe("holders", () => {
           case "write": {
             const name = String(files.length);
             const wanted = createCommand(rootInodeId, name, {
-              ...{ lease: true, writeType: "MUST_CACHE" },
+              lease: true,
+              writeType: "MUST_CACHE",
             });
             const made = driver.run(wanted, session);
             assert.ok(made.ok);
             const [inode, writeId] = [made.status!.inode, made.writeId!];
             const commit = commitCommand({
-              ...{ inode, writeId, size: 150, release: !step.isOpen },
+              inode,
+              writeId,
+              size: 150,
+              release: !step.isOpen,
               extents: extentsOver(writeId, 0, 150),
               holders: step.holders.map(idOf),
             });
@@ -132,7 +137,11 @@ describe("holders", () => {
             assert.equal(driver.answer(commit, session), isKept ? "done" : refusal);
             const holders = isKept ? named : [];
             files.push({
-              ...{ inode, writeId, holders, hasContent: isKept, hasName: true },
+              inode,
+              writeId,
+              holders,
+              hasContent: isKept,
+              hasName: true,
               isOpen: step.isOpen || !isKept,
             });
             return;
@@ -164,14 +173,16 @@ describe("holders", () => {
             const copied = step.files.flatMap((place) => files[place] ?? []);
             const blockFiles = copied.map(({ inode, writeId }) => ({ inode, writeId, size }));
             const result = driver.run({
-              ...{ kind: "addHolder", worker: id, blockFiles },
+              kind: "addHolder",
+              worker: id,
+              blockFiles,
             });
             if (!acceptsNewReplicas(id)) {
               assert.equal(result.ok || result.code, ids.has(step.worker) ? "Stale" : "NotFound");
               return;
             }
             const kept = copied.filter((file) => file.hasContent && !file.isOpen && size === 150);
-            assert.equal(result.ok && result.id, kept.length);
+            assert.equal(result.ok && result.count, kept.length);
             for (const file of kept) {
               if (file.holders.includes(id)) continue;
               // Replace a lost holder if there is one, otherwise a draining one.

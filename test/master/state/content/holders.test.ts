@@ -24,9 +24,10 @@ describe("new holders", () => {
     const written = machine.write("/x", size, { holders: [a, b], session });
     const add = (worker: WorkerId, of: { writeId?: WriteId; size?: number } = {}) =>
       machine.done({
-        ...{ kind: "addHolder", worker },
+        kind: "addHolder",
+        worker,
         blockFiles: [{ ...written, size, ...of }],
-      }).id;
+      }).count;
     const holders = () => blockFileOf(machine.state, written.inode, written.writeId)!.holders;
     return { machine, session, a, b, c, add, holders, ...written };
   }

@@ -41,8 +41,13 @@ class Model {
 
   constructor(inodes: readonly InodeId[]) {
     this.files = inodes.map((inode, i) => ({
-      ...{ inode, name: String(i), hasName: true, isGone: false, version: 1 },
-      ...{ lease: undefined, holders: new Set<number>() },
+      inode,
+      name: String(i),
+      hasName: true,
+      isGone: false,
+      version: 1,
+      lease: undefined,
+      holders: new Set<number>(),
     }));
   }
 

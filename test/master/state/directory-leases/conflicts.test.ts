@@ -39,7 +39,10 @@ describe("directory leases in the state machine", () => {
     kind: "setAttributes",
     inode: id(path),
     mode: 0o700,
-    ...{ uid: undefined, gid: undefined, atime: undefined, mtime: undefined },
+    uid: undefined,
+    gid: undefined,
+    atime: undefined,
+    mtime: undefined,
   });
   const quota = (): Command => ({
     kind: "setPathPolicy",
@@ -48,7 +51,10 @@ describe("directory leases in the state machine", () => {
   });
   const moveAncestor = (): Command => ({
     kind: "rename",
-    ...{ sourceParent: rootInodeId, sourceName: "a", targetParent: id("/b"), targetName: "a" },
+    sourceParent: rootInodeId,
+    sourceName: "a",
+    targetParent: id("/b"),
+    targetName: "a",
     noReplace: false,
   });
 
@@ -81,7 +87,9 @@ describe("directory leases in the state machine", () => {
         mount: rootMountId,
         set: { syncIntervalMs: "0" },
         unset: [],
-        ...{ readOnly: undefined, shared: undefined, overlap: undefined },
+        readOnly: undefined,
+        shared: undefined,
+        overlap: undefined,
       }),
       "release",
     ],
@@ -171,8 +179,13 @@ describe("directory leases in the state machine", () => {
     const pending = entryOf("f", { attributesPending: true });
     const update = (immutable: boolean): Command => ({
       kind: "updateMount",
-      ...{ mount: machine.at("/b/set").mountId, set: {}, unset: [], immutable },
-      ...{ readOnly: undefined, shared: undefined, overlap: undefined },
+      mount: machine.at("/b/set").mountId,
+      set: {},
+      unset: [],
+      immutable,
+      readOnly: undefined,
+      shared: undefined,
+      overlap: undefined,
     });
 
     beforeEach(() => {

@@ -23,6 +23,8 @@ import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/proto
 import { blockSizeBytes, commitCommand, createCommand, extentsOver } from "../machine-fixture.ts";
 import { migrationOf } from "../union-fixture.ts";
 import { type Makers, names, type Present } from "./present.ts";
+import { uploadPart } from "../../../../src/rpc/protocol/multipart.ts";
+import { appended } from "../upload-fixture.ts";
 
 const kinds: readonly FileKind[] = [
   ...(["file", "file", "file", "directory", "directory"] as const),
@@ -60,6 +62,12 @@ function written(present: Present, writeId: WriteId, before: number) {
     blockIndex: each.blockIndex + skipped,
   }));
   return { extents, size: Math.max(to, before) };
+}
+
+/** Generates the fields that make a `create` start a part or a join. */
+function ofUpload(present: Present) {
+  const role = present.once(2) ? { partOf: present.upload() } : { joins: present.upload() };
+  return { ...role, unnamed: true, exclusive: true, draft: present.once(20) };
 }
 
 function policy(present: Present): PathPolicy {
@@ -105,6 +113,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       writeType: present.one(writeTypes),
       ...(fileKind === "charDevice" ? { rdev: 5 } : {}),
       ...(isPlain && present.once(4) && { unnamed: true, exclusive: true, draft: false }),
+      ...(isPlain && present.once(5) && ofUpload(present)),
     });
   },
   reserveInodes: () => ({ kind: "reserveInodes" }),
@@ -118,8 +127,14 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     ] as const;
     return {
       kind: "createFile",
-      ...{ parent: present.directory(), name: present.name(), reserved: reservedId(present) },
-      ...{ mode: 0o644, uid: 1000, gid: 1000, umask: undefined, byDefault: undefined },
+      parent: present.directory(),
+      name: present.name(),
+      reserved: reservedId(present),
+      mode: 0o644,
+      uid: 1000,
+      gid: 1000,
+      umask: undefined,
+      byDefault: undefined,
       writeType: present.one(writeTypes),
       content: present.once(4) ? undefined : { size, holders: present.holders(), wanted: 2 },
       changes: present.some(changes, 2),
@@ -131,11 +146,13 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const inode = present.file(
       ({ unpublished, lease }) => unpublished?.session === present.session && !lease,
     );
-    const parent =
-      inodeOf(present.machine.state, inode)?.unpublished?.parent ?? present.directory();
+    const { unpublished, upload, version = 1 } = inodeOf(present.machine.state, inode) ?? {};
+    const parent = unpublished?.parent ?? present.directory();
     const expected = present.once(5) ? { inode: undefined, version: undefined } : undefined;
     const below = present.perhaps(present.some(names, 2));
-    const completes = present.once(4) ? { upload: present.upload(), result: "" } : undefined;
+    const completed = present.once(8) ? present.perhaps(present.upload()) : upload;
+    const completes =
+      completed === undefined ? undefined : { upload: completed, version, result: "" };
     const isConditional = present.once(3);
     return {
       kind: "publish",
@@ -164,16 +181,32 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   }),
   startUpload: (present) => ({
     kind: "startUpload",
-    ...{ directory: present.directory(), targetParent: present.directory(), key: present.name() },
-    ...{ initiator: { uid: 7, name: "ann" }, attributes: "" },
+    directory: present.directory(),
+    targetParent: present.directory(),
+    key: present.name(),
+    initiator: { uid: 7, name: "ann" },
+    attributes: "",
   }),
-  putPart: (present) => ({
-    kind: "putPart",
-    ...{ upload: present.upload(), number: present.below(9), attributes: "" },
-    inode: present.file(
-      ({ unpublished, lease }) => unpublished?.session === present.session && !lease,
-    ),
-  }),
+  putPart: (present) => {
+    const inode = present.file(
+      ({ unpublished, lease, partOf }) =>
+        unpublished?.session === present.session && !lease && partOf !== undefined,
+    );
+    const upload = inodeOf(present.machine.state, inode)?.partOf?.upload ?? present.upload();
+    return { kind: "putPart", upload, number: present.below(4), inode, attributes: "" };
+  },
+  joinParts: (present) => {
+    const inode = present.file(
+      ({ unpublished, upload }) => unpublished?.session === present.session && upload !== undefined,
+    );
+    const { upload = present.upload(), version = 1 } = inodeOf(present.machine.state, inode) ?? {};
+    const parts = present
+      .records("uploadPart/", uploadPart)
+      .filter((part) => inodeOf(present.machine.state, part.inode)!.partOf!.upload === upload)
+      .map((part) => ({ number: part.number, inode: part.inode }));
+    const offset = present.once(5) ? 50 * present.below(4) : 0;
+    return { kind: "joinParts", upload, inode, version, parts: present.some(parts, 3), offset };
+  },
   abortUpload: (present) => ({ kind: "abortUpload", upload: present.upload() }),
   link: (present) => ({
     kind: "link",
@@ -201,8 +234,10 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const exchange = present.once(3) || undefined;
     return {
       kind: "rename",
-      ...{ sourceParent: from.parent, sourceName: from.name },
-      ...{ targetParent: to.parent, targetName: to.name },
+      sourceParent: from.parent,
+      sourceName: from.name,
+      targetParent: to.parent,
+      targetName: to.name,
       noReplace: exchange === undefined && present.once(4),
       ...(exchange === undefined ? {} : { exchange }),
     };
@@ -320,13 +355,17 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     }
     const writeId = inode.lease!.writeId;
     return commitCommand({
-      ...{ inode: inode.id, writeId, holders: present.holders() },
+      inode: inode.id,
+      writeId,
+      holders: present.holders(),
       baseVersion: present.once(20) ? 0 : inode.version,
       release: present.once(2),
       sealOnly: present.once(10),
       wanted: present.perhaps(1 + present.below(3)),
       seenAt: present.perhaps({ sec: inode.ctime.sec + present.below(20) - 5, nsec: 1 }),
-      ...written(present, writeId, inode.size),
+      ...(inode.partOf === undefined || present.once(5)
+        ? written(present, writeId, inode.size)
+        : appended(writeId, inode.size, 1 + present.below(250))),
     });
   },
   releaseLease: (present) => {
@@ -355,15 +394,22 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const from = family === "flock" ? 0 : present.below(20);
     return {
       kind: "lock",
-      ...{ inode: present.locked(), family, from, owner: present.one(["p", "q"]) },
+      inode: present.locked(),
+      family,
+      from,
+      owner: present.one(["p", "q"]),
       to: family === "flock" || present.once(4) ? endless : from + 1 + present.below(20),
-      ...{ isExclusive: present.once(2), process: 1, waits: !present.once(3) },
+      isExclusive: present.once(2),
+      process: 1,
+      waits: !present.once(3),
     };
   },
   unlock: (present) => ({
     kind: "unlock",
-    ...{ inode: present.locked(), family: present.one(["flock", "fcntl", "fcntl"] as const) },
-    ...{ owner: present.one(["p", "q"]), from: present.once(2) ? 0 : present.below(20) },
+    inode: present.locked(),
+    family: present.one(["flock", "fcntl", "fcntl"] as const),
+    owner: present.one(["p", "q"]),
+    from: present.once(2) ? 0 : present.below(20),
     to: present.once(2) ? endless : 30,
   }),
   acquireDirectories: (present) => ({
@@ -401,7 +447,8 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const isUnion = present.once(2);
     return {
       kind: "mount",
-      ...{ parent: present.directory(), name: present.name() },
+      parent: present.directory(),
+      name: present.name(),
       uri: isUnion ? "" : `file:///store${String(present.below(6))}`,
       readOnly: !isUnion && present.once(5),
       options: {},
@@ -434,7 +481,8 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const fits = present.inodes((inode) => isDirectory(inode) && ids.includes(inode.mountId));
     return {
       kind: "setDataPolicy",
-      ...{ name: present.one(names), inode: present.id(fits) },
+      name: present.one(names),
+      inode: present.id(fits),
       migration: { ...migrationOf({ keep: present.once(2) }), bytesPerSecond: present.perhaps(9) },
       everyMs: present.perhaps(60_000),
     };
@@ -471,15 +519,24 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       inputs: present.once(2) ? [] : [{ path: "/input", inode: input, version }],
       outputs,
       job: {
-        ...{ argv: ["true"], environment: {}, timeoutMs: 1000, captureStdout: false },
+        argv: ["true"],
+        environment: {},
+        timeoutMs: 1000,
+        captureStdout: false,
         deterministic: present.once(4) ? false : undefined,
       },
-      ...{ uid: 1000, gid: 1000 },
+      uid: 1000,
+      gid: 1000,
     };
   },
   configureLineage: (present) => ({
-    ...{ kind: "configureLineage", lineage: present.lineage().id, labels: {}, timeoutMs: 2000 },
-    ...{ name: present.once(2) ? "renamed" : undefined, attempts: undefined, checkpoint: "lazy" },
+    kind: "configureLineage",
+    lineage: present.lineage().id,
+    labels: {},
+    timeoutMs: 2000,
+    name: present.once(2) ? "renamed" : undefined,
+    attempts: undefined,
+    checkpoint: "lazy",
   }),
   deleteLineage: (present) => ({ kind: "deleteLineage", lineage: present.lineage().id }),
   invalidateLineage: (present) => {

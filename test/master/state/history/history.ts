@@ -15,6 +15,8 @@ import { union } from "../union-fixture.ts";
 import { clientMakers } from "./client-commands.ts";
 import { leaderMakers } from "./leader-commands.ts";
 import { type Makers, Present } from "./present.ts";
+import { Upload } from "../upload-fixture.ts";
+import { rootInodeId } from "../../../../src/lib/ids.ts";
 
 const makers: Makers<Command["kind"]> = { ...clientMakers, ...leaderMakers };
 export const allKinds = Object.keys(makers) as readonly Command["kind"][];
@@ -65,10 +67,14 @@ export class History {
     for (const size of [1, 2]) this.machine.run(jobs.stage(differing, [], size));
     const two = this.machine.worker("two");
     for (let i = 0; i < 3; i++) {
-      // Likewise for a finished unnamed file, which can be published or become a part.
+      // Likewise for a finished unnamed file, which can be published, and for multipart uploads.
       const session = this.machine.openSession();
       this.machine.write("/new", 1, { session, holders: [two], exclusive: true, unnamed: true });
-      this.#sequences.set(session, 2);
+      const upload = new Upload(this.machine, { session, holders: [two], directory: rootInodeId });
+      upload.put(1, 150);
+      upload.part(2, 10);
+      upload.startJoin();
+      this.#sequences.set(session, this.machine.nextSequence(session));
     }
     for (const [i, entry] of this.machine.entries.entries()) {
       applyTo(this.#clean, i + 1, entry);
@@ -116,7 +122,9 @@ export class History {
     const sequence = this.#sequences.get(session) ?? 0;
     this.#sequences.set(session, sequence + 1);
     return requestOf(commands, {
-      ...{ session, sequence, acknowledgedBelow: Math.max(0, sequence - present.below(20)) },
+      session,
+      sequence,
+      acknowledgedBelow: Math.max(0, sequence - present.below(20)),
       atomic: present.once(6),
       ...(isClient && present.once(5) ? { caller: present.caller() } : {}),
     });

@@ -35,7 +35,11 @@ function filesDone(present: Present, aheadBytes = 0): FilesDone {
   const failed = present.below(2);
   const inode = present.id(present.inodes());
   return {
-    ...{ matched: 1 + failed, matchedBytes: present.below(400), done: 1, movedBytes: 1, failed },
+    matched: 1 + failed,
+    matchedBytes: present.below(400),
+    done: 1,
+    movedBytes: 1,
+    failed,
     failures: failed === 0 ? [] : [{ inode, code: "Unavailable", detail: "no" }],
     ahead: present.once(2) ? { was: aheadBytes, is: present.below(9) } : undefined,
   };
@@ -100,24 +104,31 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   registerWorker: (present) => ({
     kind: "registerWorker",
     uuid: present.one(["one", "two", "three", ""]),
-    ...{ host: "host", address: "127.0.0.1:1", tiers: [] },
+    host: "host",
+    address: "127.0.0.1:1",
+    tiers: [],
   }),
   workerSuspect: (present) => ({ kind: "workerSuspect", worker: present.id(present.workers()) }),
   workerLost: (present) => ({ kind: "workerLost", worker: present.id(present.workers()) }),
   holderGone: (present) => {
     const worker = present.id(present.workers());
-    const kept = present.keys("kept/").filter((key) => firstIdOf(key) === worker);
-    return { kind: "holderGone", worker, blockFiles: present.some(kept, 5).map(blockFileOfKey) };
+    const dirty = present.keys("dirty/").filter((key) => firstIdOf(key) === worker);
+    return { kind: "holderGone", worker, blockFiles: present.some(dirty, 5).map(blockFileOfKey) };
   },
   addHolder: (present) => {
-    const blockFiles = present.some(present.keys("kept/"), 5).map((key) => {
+    const blockFiles = present.some(present.keys("dirty/"), 5).map((key) => {
       const { inode, writeId } = blockFileOfKey(key);
       const { size } = blockFileOf(present.machine.state, inode, writeId)!;
       return { inode, writeId, size: present.once(5) ? 1 : size };
     });
     return { kind: "addHolder", worker: present.id(present.workers()), blockFiles };
   },
-  startStaging: (present) => ({ kind: "startStaging", ...stagingAmong(present, "kept/") }),
+  setLastHolders: (present) => {
+    const inode = present.file();
+    const writeId = inodeOf(present.machine.state, inode)?.source?.writeId ?? (1 as WriteId);
+    return { kind: "setLastHolders", inode, writeId, holders: present.holders() };
+  },
+  startStaging: (present) => ({ kind: "startStaging", ...stagingAmong(present, "dirty/") }),
   finishStaging: (present) => ({
     kind: "finishStaging",
     ...stagingAmong(present, "staging/"),
@@ -199,7 +210,8 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   ufsFailed: (present) => ({
     kind: "ufsFailed",
     op: present.writebackEntry(false),
-    ...{ error: "no", attempts: 5 },
+    error: "no",
+    attempts: 5,
   }),
   startAttempt: (present) => ({
     kind: "startAttempt",
@@ -251,7 +263,9 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       kind: "failAttempt",
       lineage: id,
       epoch: of?.running?.epoch ?? (1 as WriteId),
-      ...{ exitCode: 1, error: "no", durationMs: 5 },
+      exitCode: 1,
+      error: "no",
+      durationMs: 5,
       blameless: present.once(2),
       final: present.once(2),
     };
@@ -319,7 +333,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   },
   reapUpload: (present) => {
     const upload = present.upload();
-    const idleSinceMs = uploadOf(present.machine.state, upload)?.idleSinceMs ?? 0;
+    const idleSinceMs = uploadOf(present.machine.state, upload, "superuser")?.idleSinceMs ?? 0;
     const numbers = present.some([1, 2, 3, 4, 5, 6, 7, 8, 8], 9);
     return { kind: "reapUpload", upload, idleSinceMs, numbers };
   },
@@ -350,7 +364,12 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     }
     return {
       kind: "stepTreeOp",
-      ...{ treeOp, directory, after, names: step, upTo: step.at(-1), scanned: step.length },
+      treeOp,
+      directory,
+      after,
+      names: step,
+      upTo: step.at(-1),
+      scanned: step.length,
       last: step.length === left.length,
       error: present.once(10) ? "no" : undefined,
       files: present.once(isOfData ? 2 : 20) ? filesDone(present, aheadBytes) : undefined,
@@ -366,7 +385,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
 };
 
 /** Picks a block file from a table, with its existing staging path or a new one. */
-function stagingAmong(present: Present, table: "kept/" | "staging/") {
+function stagingAmong(present: Present, table: "dirty/" | "staging/") {
   const [id = { inode: 1 as InodeId, writeId: 1 as WriteId }] = present
     .some(present.keys(table), 5)
     .map(blockFileOfKey);

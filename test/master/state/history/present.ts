@@ -150,7 +150,11 @@ export class Present {
 
   /** Picks recalls for some of the directory leases. */
   recalls(): LeaseRecall[] {
-    const leases = this.some(this.records("dirlease/", directoryLeases).flat(), 8);
+    const rows = this.records("dirlease/", directoryLeases);
+    const leases = this.some(
+      rows.flatMap(({ items }) => items),
+      8,
+    );
     return leases.map((lease) => recallOf(lease, this.once(4)));
   }
 

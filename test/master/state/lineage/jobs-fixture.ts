@@ -45,7 +45,7 @@ export class Jobs {
   }
 
   record(names: readonly string[], more: Partial<Recording> = {}): LineageId {
-    return this.#machine.done(recording(names, more)).id as LineageId;
+    return this.#machine.done(recording(names, more)).lineage!;
   }
 
   get(id: LineageId): Lineage {

@@ -86,8 +86,13 @@ describe("publishing a job's outputs", () => {
   it("refuses to give a job the name of another", () => {
     const lineage = jobs.record(["other"], { name: "other" });
     const result = machine.run({
-      ...{ kind: "configureLineage", lineage, name: "split", labels: {}, timeoutMs: 2000 },
-      ...{ attempts: undefined, checkpoint: "lazy" },
+      kind: "configureLineage",
+      lineage,
+      name: "split",
+      labels: {},
+      timeoutMs: 2000,
+      attempts: undefined,
+      checkpoint: "lazy",
     });
     assert.equal(result.ok || result.code, "AlreadyExists");
     assert.equal(named(), first);

@@ -8,7 +8,7 @@ import { locksOf, maxHeld } from "../../../../src/master/state/locks/locks.ts";
 import { session } from "../../../../src/master/state/core/model.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { endless } from "../../../../src/rpc/inode-rules/locks.ts";
-import { leader, Machine } from "../machine-fixture.ts";
+import { leader, Machine, requestOf } from "../machine-fixture.ts";
 
 type Lock = Extract<Command, { kind: "lock" }>;
 
@@ -28,8 +28,15 @@ describe("Locks on files", () => {
   });
 
   const lock = (overrides: Partial<Lock> = {}): Lock => ({
-    ...{ kind: "lock", inode: file, family: "fcntl", owner: "p", from: 0, to: endless },
-    ...{ isExclusive: true, process: 1, waits: false },
+    kind: "lock",
+    inode: file,
+    family: "fcntl",
+    owner: "p",
+    from: 0,
+    to: endless,
+    isExclusive: true,
+    process: 1,
+    waits: false,
     ...overrides,
   });
   const unlock = ({ inode, family, owner, from, to }: Lock): Command => {
@@ -37,11 +44,11 @@ describe("Locks on files", () => {
   };
   /** Requests a lock and returns the wait if the request blocks. */
   const wait = (session: SessionId, overrides: Partial<Lock> = {}) =>
-    machine.done(lock({ ...overrides, waits: true }), session).id as Position | undefined;
+    machine.done(lock({ ...overrides, waits: true }), session).wait;
   /** Returns the waits that a command ends. */
   const endedBy = (command: Command, session: SessionId = leader) => {
     const sequence = 1000 + machine.index;
-    const request = { session, sequence, acknowledgedBelow: 0, atomic: false, commands: [command] };
+    const request = requestOf([command], { session, sequence });
     return machine.apply(request).changes.endedWaits;
   };
   const holders = () => locksOf(machine.state, file).held.map((each) => each.session);
@@ -128,10 +135,10 @@ describe("Locks on files", () => {
     const late = wait(bob, { owner: "late" })!;
     const gone = wait(bob, { owner: "gone" })!;
     const endWait = (of: Position) => ({ kind: "endLockWait", inode: file, wait: of }) as const;
-    assert.equal(machine.done(endWait(gone), ann).id, 1, "it is another's");
-    assert.equal(machine.done(endWait(gone), bob).id, 0);
+    assert.equal(machine.done(endWait(gone), ann).hasEnded, true, "it is another's");
+    assert.equal(machine.done(endWait(gone), bob).hasEnded, false);
     assert.deepEqual(endedBy(unlock(lock()), ann), [late]);
-    assert.equal(machine.done(endWait(late), bob).id, 1);
+    assert.equal(machine.done(endWait(late), bob).hasEnded, true);
     assert.deepEqual(holders(), [bob]);
   });
 

@@ -65,8 +65,14 @@ class Model {
     if (step.kind === "update") {
       const { set, unset, readOnly, shared, overlap } = step;
       const command = {
-        ...{ kind: "updateMount" as const, mount: known?.id ?? (99 as MountId) },
-        ...{ set, unset, readOnly, shared, overlap, layers: undefined },
+        kind: "updateMount" as const,
+        mount: known?.id ?? (99 as MountId),
+        set,
+        unset,
+        readOnly,
+        shared,
+        overlap,
+        layers: undefined,
       };
       const wanted = known === undefined ? "NotFound" : this.#update(known, step);
       assert.equal(driver.answer(command), wanted);
@@ -90,13 +96,24 @@ class Model {
     const { machine } = this.driver;
     const [name, uri, options] = [String(place), uris[place]!, { region: "r" }];
     const made = machine.done({
-      ...{ kind: "mount", parent: rootInodeId, name, uri, readOnly: true, options, overlap: true },
+      kind: "mount",
+      parent: rootInodeId,
+      name,
+      uri,
+      readOnly: true,
+      options,
+      overlap: true,
     });
     const { inode: root, mode } = made.status!;
     machine.done(pageOf(root, []));
-    const id = made.id as MountId;
+    const id = made.mount!;
     return {
-      ...{ id, root, uri, options, readOnly: true, mode },
+      id,
+      root,
+      uri,
+      options,
+      readOnly: true,
+      mode,
       sharedMode: undefined,
       pending: 0,
     };

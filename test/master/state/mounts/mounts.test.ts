@@ -51,7 +51,7 @@ function update(
 describe("the mount table", () => {
   let machine: Machine;
   const mount = (name: string, uri: string, overrides: Partial<CommandOf<"mount">> = {}) =>
-    machine.done(mountCommand(name, uri, overrides)).id as MountId;
+    machine.done(mountCommand(name, uri, overrides)).mount!;
   /** Queues a write-back operation by creating a directory in a mount. */
   const queueOne = (path: string) => {
     machine.done(pageOf(machine.at(path).id, []));
@@ -77,9 +77,9 @@ describe("the mount table", () => {
       ["NotDirectory", { ...mountCommand("m", "file:///a"), parent: inside }, /is a file/],
       ["NotFound", { ...mountCommand("m", "file:///a"), parent: 99 as InodeId }, /no inode 99/],
       ["InvalidArgument", mountCommand("a/b", "file:///a"), /is not a valid name/],
-      ["InvalidArgument", mountCommand("m", "nonsense"), /not a UFS address, expected file:/],
+      ["InvalidArgument", mountCommand("m", "nonsense"), /not a UFS URI, expected file:/],
       ["InvalidArgument", mountCommand("m", "ftp://host/a"), /scheme "ftp" is not supported/],
-      ["InvalidArgument", mountCommand("m", "file://host/a"), /relative or names a host/],
+      ["InvalidArgument", mountCommand("m", "file://host/a"), /relative or names the host "host"/],
       ["InvalidArgument", mountCommand("m", "s3://key:secret@b"), /contains credentials/],
     ];
     for (const [code, command, message] of tried) {
@@ -235,13 +235,21 @@ describe("the mount table", () => {
     it("rejects modes that admit others", () => {
       const id = mount("m", "file:///a", { shared: false });
       const chmod = (mode: number) => ({
-        ...{ kind: "setAttributes" as const, inode: machine.at("/m").id, mode },
-        ...{ uid: undefined, gid: undefined, atime: undefined, mtime: undefined },
+        kind: "setAttributes" as const,
+        inode: machine.at("/m").id,
+        mode,
+        uid: undefined,
+        gid: undefined,
+        atime: undefined,
+        mtime: undefined,
       });
       assert.match(machine.refused("NotPermitted", chmod(0o710)), /root of a private mount/);
       const list = {
-        ...{ kind: "setXattr" as const, inode: machine.at("/m").id, name: accessAclName },
-        ...{ value: encodeAcl(aclOfMode(0o750)), how: "set" as const },
+        kind: "setXattr" as const,
+        inode: machine.at("/m").id,
+        name: accessAclName,
+        value: encodeAcl(aclOfMode(0o750)),
+        how: "set" as const,
       };
       assert.match(machine.refused("NotPermitted", list), /root of a private mount/);
       machine.done(chmod(0o500));
@@ -252,7 +260,10 @@ describe("the mount table", () => {
 
   describe("with a union mount", () => {
     const layer = (name: string, uri: string, overrides: Partial<MountLayer> = {}): MountLayer => ({
-      ...{ name, uri, readOnly: false, options: {} },
+      name,
+      uri,
+      readOnly: false,
+      options: {},
       ...overrides,
     });
     const unionOf = (layers: MountLayer[], overrides: Partial<CommandOf<"mount">> = {}) =>
@@ -260,12 +271,16 @@ describe("the mount table", () => {
     const hot = layer("hot", "file:///hot");
     const cold = layer("cold", "s3://b", { options: { secretKey: "hush", region: "r" } });
     const change = (name: string, of: object = {}) => ({
-      ...{ name, uri: undefined, readOnly: undefined, set: {}, unset: [] },
+      name,
+      uri: undefined,
+      readOnly: undefined,
+      set: {},
+      unset: [],
       ...of,
     });
 
     it("stores layers in order and hides credentials", () => {
-      const id = machine.done(unionOf([hot, cold])).id as MountId;
+      const id = machine.done(unionOf([hot, cold])).mount!;
       const mount = mountOf(machine.state, id)!;
       assert.equal(mount.uri, "union://hot+cold");
       assert.deepEqual(mount.layers, [hot, cold]);
@@ -312,7 +327,7 @@ describe("the mount table", () => {
     });
 
     it("adds, removes and reorders layers, keeping unspecified settings", () => {
-      const id = machine.done(unionOf([hot, cold])).id as MountId;
+      const id = machine.done(unionOf([hot, cold])).mount!;
       const layers = () => mountOf(machine.state, id)!.layers!;
       const more = [
         change("cold", { set: { region: "s" } }),
@@ -329,10 +344,7 @@ describe("the mount table", () => {
       const refusedWith = (wanted: ReturnType<typeof change>[]) =>
         machine.refused("InvalidArgument", update(id, { layers: wanted }));
       assert.match(refusedWith([change("cold"), change("archive")]), /no layer "hot" to write to/);
-      assert.match(
-        refusedWith([change("hot"), change("new")]),
-        /layer "new": it is not a UFS address/,
-      );
+      assert.match(refusedWith([change("hot"), change("new")]), /layer "new": it is not a UFS URI/);
       mount("m", "file:///taken");
       const taken = change("taken", { uri: "file:///taken" });
       machine.refused("Busy", update(id, { layers: [change("hot"), change("cold"), taken] }));
@@ -483,7 +495,7 @@ describe("the mount table", () => {
       const [first, ...rest] = queued(id);
       assert(rest.length > 0);
       const part = machine.done({ ...away, force: [first!, first!, ...queued(other)] });
-      assert.equal(part.id, rest.length);
+      assert.equal(part.count, rest.length);
       assert.ok(machine.exists("/m/d/f"));
       assert.equal(mountOf(machine.state, other)!.pendingOps, queued(other).length);
       machine.done({ ...away, force: rest });
@@ -522,13 +534,21 @@ describe("the mount table", () => {
     const flag = fc.option(fc.boolean(), { nil: undefined });
     const step = fc.oneof(
       fc.record({
-        ...{ kind: fc.constant("mount" as const), name, uri: fc.constantFrom(...stores) },
-        ...{ readOnly: fc.boolean(), shared: flag, overlap: flag },
+        kind: fc.constant("mount" as const),
+        name,
+        uri: fc.constantFrom(...stores),
+        readOnly: fc.boolean(),
+        shared: flag,
+        overlap: flag,
       }),
       fc.record({ kind: fc.constant("unmount" as const), name }),
       fc.record({
-        ...{ kind: fc.constant("update" as const), name, readOnly: flag, shared: flag },
-        ...{ overlap: flag, value: fc.option(fc.constantFrom("1", "2"), { nil: undefined }) },
+        kind: fc.constant("update" as const),
+        name,
+        readOnly: flag,
+        shared: flag,
+        overlap: flag,
+        value: fc.option(fc.constantFrom("1", "2"), { nil: undefined }),
       }),
     );
     const overlap = (a: string, b: string) =>
@@ -564,7 +584,7 @@ describe("the mount table", () => {
             const wanted = known === undefined && (may === true || !clashes(uri, readOnly));
             assert.equal(result.ok, wanted, JSON.stringify(each));
             if (result.ok) {
-              const id = result.id as MountId;
+              const id = result.mount!;
               table.set(each.name, { id, uri, readOnly, shared: shared ?? true });
             }
           } else if (each.kind === "unmount") {

@@ -44,6 +44,17 @@ describe("the rights of a UFS entry", () => {
   });
   afterEach(() => checkInvariants(machine.state));
 
+  it("admit only the owner if the worker reports an invalid ACL", () => {
+    for (const [name, access] of [
+      ["cut", Uint8Array.of(2)],
+      ["empty", encodeAcl([])],
+    ] as const) {
+      list(entryOf(name, { mode: 0o664, acls: { access } }));
+      assert.equal(shown(`/${name}`), "7 600");
+      chmod(`/${name}`, 0o640);
+    }
+  });
+
   it("return with its content when a draft that was renamed over it is abandoned", async () => {
     const session = machine.openSession();
     const [parent, draft] = [rootInodeId, { lease: true, draft: true }];

@@ -22,7 +22,8 @@ const step = fc.oneof(
   fc.record({ kind: fc.constant("change" as const), file }),
   fc.record({
     kind: fc.constant("set" as const),
-    ...{ file, aheadSeconds: fc.constantFrom(-2 * day, -5, 0, 100) },
+    file,
+    aheadSeconds: fc.constantFrom(-2 * day, -5, 0, 100),
   }),
   fc.record({ kind: fc.constant("pass" as const), seconds: fc.constantFrom(1, 60, day - 1, day) }),
   fc.record({ kind: fc.constant("remove" as const), file }),
@@ -63,7 +64,7 @@ class Model {
         }));
         const result = driver.run({ kind: "touchAtimes", reads });
         const moved = reads.filter((each) => this.#isMoved(each));
-        assert.equal(result.ok && result.id, moved.length);
+        assert.equal(result.ok && result.count, moved.length);
         return;
       }
       case "change": {

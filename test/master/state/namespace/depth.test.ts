@@ -47,7 +47,11 @@ function move(from: readonly [InodeId, string], to: readonly [InodeId, string]):
   const [[sourceParent, sourceName], [targetParent, targetName]] = [from, to];
   return {
     kind: "rename",
-    ...{ sourceParent, sourceName, targetParent, targetName, noReplace: false },
+    sourceParent,
+    sourceName,
+    targetParent,
+    targetName,
+    noReplace: false,
   };
 }
 
@@ -115,9 +119,9 @@ describe("the depth of a tree", function () {
     for (const instead of [[], [first], [elsewhere], [file], [top]]) {
       machine.refused("Stale", lower(first, ...instead));
     }
-    assert.equal(machine.done(lower(first, second)).id, 1);
+    assert.equal(machine.done(lower(first, second)).isLower, true);
     assert.equal(machine.inode(top!).height, depthOfName(long));
-    assert.equal(machine.done(lower(second, first)).id, 0);
+    assert.equal(machine.done(lower(second, first)).isLower, false);
   });
 
   it("counts for both halves of an exchange, and for mounts", () => {
@@ -213,11 +217,17 @@ describe("the depth of a tree", function () {
             load: () => pageOf(parent, [entryOf(name, { kind: "directory" })]),
             mount: () => ({
               kind: "mount",
-              ...{ parent, name, uri: "file:///other", readOnly: true, options: {}, overlap: true },
+              parent,
+              name,
+              uri: "file:///other",
+              readOnly: true,
+              options: {},
+              overlap: true,
             }),
             unmount: () => ({ kind: "unmount", parent, name }),
             lower: () => ({
-              ...{ kind: "lowerHeight", directory: parent },
+              kind: "lowerHeight",
+              directory: parent,
               below: ["a", long, other].flatMap((each) => machine.child(parent, each) ?? []),
             }),
           };

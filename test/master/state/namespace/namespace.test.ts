@@ -88,7 +88,7 @@ describe("create", () => {
     const { inode } = machine.mkdir("/d");
     machine.mkdir("/d/1");
     machine.create("/d/2");
-    const status = lookup(machine.state, rootInodeId, "d");
+    const status = lookup(machine.state, rootInodeId, "d", "superuser");
     assert.ok(status.found);
     assert.deepEqual([machine.inode(inode).nlink, machine.inode(inode).childCount], [3, 2]);
   });
@@ -97,7 +97,7 @@ describe("create", () => {
     const machine = Machine.make();
     const link = machine.create("/s", { fileKind: "symlink", target: "/nowhere" });
     assert.deepEqual([link.kind, link.target, link.size], ["symlink", "/nowhere", 8]);
-    const below = resolvePath(machine.state, "/s/x");
+    const below = resolvePath(machine.state, "/s/x", { caller: "superuser" });
     assert.ok(!below.found);
     assert.equal(below.code, "NotFound");
     machine.refused("InvalidArgument", createCommand(rootInodeId, "t", { fileKind: "symlink" }));
@@ -312,11 +312,11 @@ describe("paths", () => {
     machine.mkdir("/d");
     const { inode } = machine.create("/d/a");
     for (const path of ["/d/a", "//d/./a/", "/d/../d/a", "/../d/a"]) {
-      const found = resolvePath(machine.state, path);
+      const found = resolvePath(machine.state, path, { caller: "superuser" });
       assert.ok(found.found, path);
       assert.equal(found.inode.id, inode);
     }
-    const missing = resolvePath(machine.state, "/d/x/y");
+    const missing = resolvePath(machine.state, "/d/x/y", { caller: "superuser" });
     assert.ok(!missing.found);
     assert.equal(missing.code, "NotFound");
     assert.equal(missing.unloaded, undefined);

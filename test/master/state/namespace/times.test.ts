@@ -287,18 +287,18 @@ describe("access times", () => {
     machine.wallSeconds += 100;
     const first = readOf(machine, inode, 3);
     machine.done(attributes(inode, { mode: 0o600 }));
-    assert.equal(machine.done(touch(first)).id, 1);
+    assert.equal(machine.done(touch(first)).count, 1);
     assert.deepEqual(machine.inode(inode).atime, first.at);
     const second = readOf(machine, inode);
     machine.done(attributes(inode, { atime: { sec: 1, nsec: 0 } }));
-    assert.equal(machine.done(touch(second)).id, 0);
+    assert.equal(machine.done(touch(second)).count, 0);
   });
 
   it("never go back, and change nothing else", () => {
     const machine = Machine.make();
     const { inode } = machine.create("/f");
     const before = machine.inode(inode);
-    assert.equal(machine.done(touch(readOf(machine, inode, 10))).id, 0);
+    assert.equal(machine.done(touch(readOf(machine, inode, 10))).count, 0);
     machine.done(touch(readOf(machine, inode)));
     assert.deepEqual({ ...machine.inode(inode), atime: before.atime }, before);
   });
@@ -306,7 +306,7 @@ describe("access times", () => {
   it("skip deleted inodes, in bounded batches", () => {
     const machine = Machine.make();
     const read = readOf(machine, machine.create("/f").inode);
-    assert.equal(machine.done(touch({ ...read, inode: 999 as InodeId }, read)).id, 1);
+    assert.equal(machine.done(touch({ ...read, inode: 999 as InodeId }, read)).count, 1);
     const many = Array.from({ length: maxAtimes + 1 }, () => read);
     machine.refused("InvalidArgument", touch(...many));
   });

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { systemClock } from "../../../../src/lib/clock.ts";
 import { rootInodeId, type TreeOpId } from "../../../../src/lib/ids.ts";
 import { edgeRange, nameOfEdge } from "../../../../src/master/state/core/keys.ts";
 import { dataPoliciesOf, treeOpOf } from "../../../../src/master/state/core/queries.ts";
+import { workOf } from "../../../../src/master/writeback/task-builder.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Caller, Migration } from "../../../../src/rpc/protocol/namespace.ts";
 import { commitCommand, entryOf, type Machine, pageOf, requestOf } from "../machine-fixture.ts";
@@ -19,7 +21,7 @@ function set(machine: Machine, overrides: Partial<Migration> = {}, everyMs?: num
 }
 
 function run(machine: Machine, isDryRun = false): TreeOpId {
-  return machine.done({ kind: "runDataPolicy", name: "cool", isDryRun }).id as TreeOpId;
+  return machine.done({ kind: "runDataPolicy", name: "cool", isDryRun }).treeOp!;
 }
 
 /** Runs the operation to completion, as if every name matched. */
@@ -31,8 +33,14 @@ function walk(machine: Machine, treeOp: TreeOpId): void {
     const names = machine.state.entries(edgeRange(directory).from).map(([key]) => nameOfEdge(key));
     machine.done({
       kind: "stepTreeOp",
-      ...{ treeOp, directory, after, names, upTo: names.at(-1), scanned: names.length },
-      ...{ last: true, error: undefined },
+      treeOp,
+      directory,
+      after,
+      names,
+      upTo: names.at(-1),
+      scanned: names.length,
+      last: true,
+      error: undefined,
     });
   }
 }
@@ -42,7 +50,7 @@ const going = (machine: Machine) =>
 
 const policy = (machine: Machine) => dataPoliciesOf(machine.state)[0]!;
 
-describe("data policies", () => {
+describe("migration policies", () => {
   it("migrate old files and record run results", () => {
     const machine = union();
     set(machine, { olderThanMs: 30 * day });
@@ -65,6 +73,17 @@ describe("data policies", () => {
     // Migrated files are not looked up in the source layer again.
     walk(machine, run(machine));
     assert.deepEqual(going(machine), []);
+  });
+
+  it("tell the worker which version to move", async () => {
+    const machine = union();
+    set(machine, { olderThanMs: 60 * day });
+    walk(machine, run(machine));
+    const context = { reader: machine.state, clock: systemClock, isNeeded: () => false };
+    const work = await workOf(context, machine.pending()[0]!, () => Promise.resolve(undefined));
+    assert.ok(work?.action.kind === "migrate");
+    const { size, mtime } = machine.at("/u/sub/deep");
+    assert.deepEqual(work.action.base?.object, { fingerprint: "hot:deep", size, mtime });
   });
 
   it("change nothing in a dry run", () => {
@@ -262,14 +281,12 @@ describe("data policies", () => {
     for (const [overrides, message] of refusals) {
       const migration = migrationOf();
       const detail = machine.refused("InvalidArgument", {
-        ...{
-          kind: "setDataPolicy",
-          name: "cool",
-          inode,
-          migration,
-          everyMs: undefined,
-          ...overrides,
-        },
+        kind: "setDataPolicy",
+        name: "cool",
+        inode,
+        migration,
+        everyMs: undefined,
+        ...overrides,
       });
       assert.match(detail, message);
     }

@@ -127,7 +127,7 @@ class Model {
       const { seconds: max, action } = ttl ?? this.ttl ?? { seconds: Infinity, action: "free" };
       return action === "delete" && changedAt + max <= now && !isWritten;
     });
-    assert.equal(result.ok && result.id, over.length);
+    assert.equal(result.ok && result.count, over.length);
     for (const [each] of over) nodes.delete(each);
   }
 

@@ -39,9 +39,9 @@ describe("a TTL", () => {
     set(machine, "/a", { seconds: 100, action: "delete" });
     machine.create("/a/x");
     pass(machine, 97);
-    assert.equal(machine.done(expire(machine, "/a", "x")).id, 0);
+    assert.equal(machine.done(expire(machine, "/a", "x")).count, 0);
     pass(machine, 1);
-    assert.equal(machine.done(expire(machine, "/a", "x")).id, 1);
+    assert.equal(machine.done(expire(machine, "/a", "x")).count, 1);
     assert.equal(machine.exists("/a/x"), false);
   });
 
@@ -50,7 +50,7 @@ describe("a TTL", () => {
     set(machine, "/a", { seconds: 1, action: "free" });
     machine.create("/a/x");
     pass(machine, 1000);
-    assert.equal(machine.done(expire(machine, "/a", "x")).id, 0);
+    assert.equal(machine.done(expire(machine, "/a", "x")).count, 0);
     assert.equal(machine.pending().filter(({ action }) => action.kind === "delete").length, 0);
   });
 
@@ -63,8 +63,8 @@ describe("a TTL", () => {
     machine.create("/a/y");
     set(machine, "/a/y", { seconds: day, action: "free" });
     pass(machine, 1000);
-    assert.equal(machine.done(expire(machine, "/a/b", "x")).id, 0);
-    assert.equal(machine.done(expire(machine, "/a", "y", "none")).id, 0);
+    assert.equal(machine.done(expire(machine, "/a/b", "x")).count, 0);
+    assert.equal(machine.done(expire(machine, "/a", "y", "none")).count, 0);
   });
 
   it("counts from the last change of the content", () => {
@@ -74,7 +74,7 @@ describe("a TTL", () => {
     pass(machine, 90);
     machine.done({ kind: "truncate", inode, size: 7 });
     pass(machine, 50);
-    assert.equal(machine.done(expire(machine, "/a", "x")).id, 0);
+    assert.equal(machine.done(expire(machine, "/a", "x")).count, 0);
   });
 
   it("counts from a file's arrival, even with a preserved mtime", () => {
@@ -97,7 +97,7 @@ describe("a TTL", () => {
     machine.done({ kind: "rename", sourceParent, targetParent, ...names });
     const all = [expire(machine, "/a", "copied"), expire(machine, "/a/store", "x")];
     all.push(expire(machine, "/a/moved", "x"), expire(machine, "/a/store", "link"));
-    const ended = () => all.map((command) => machine.done(command).id);
+    const ended = () => all.map((command) => machine.done(command).count);
     assert.deepEqual(ended(), [0, 0, 0, 0]);
     pass(machine, 30 * day);
     assert.deepEqual(ended(), [1, 1, 1, 1]);
@@ -112,9 +112,9 @@ describe("a TTL", () => {
     machine.done(pageOf(papers, [entryOf("x")]));
     pass(machine, 1000);
     assert.equal(effectiveOf(machine.state, papers).policy.ttl, undefined);
-    assert.equal(machine.done(expire(machine, "/a/papers", "x")).id, 0);
+    assert.equal(machine.done(expire(machine, "/a/papers", "x")).count, 0);
     set(machine, "/a/papers", { seconds: 1, action: "delete" });
-    assert.equal(machine.done(expire(machine, "/a/papers", "x")).id, 1);
+    assert.equal(machine.done(expire(machine, "/a/papers", "x")).count, 1);
   });
 
   it("skips open files and directories that are nonempty or have policies", () => {
@@ -129,7 +129,7 @@ describe("a TTL", () => {
     set(machine, "/", { seconds: 1, action: "delete" });
     pass(machine, 1000);
     const names = ["x", "full", "said", "empty", "unloaded"];
-    assert.equal(machine.done(expire(machine, "/a", ...names)).id, 1);
+    assert.equal(machine.done(expire(machine, "/a", ...names)).count, 1);
     assert.equal(machine.exists("/a/empty"), false);
   });
 
@@ -139,11 +139,11 @@ describe("a TTL", () => {
     for (const path of ["/a/ann", "/a/ann/own"]) machine.mkdir(path);
     machine.mkdir("/a/ann/bobs", { uid: 7 });
     pass(machine, 1000);
-    assert.equal(machine.done(expire(machine, "/a/ann", "own", "bobs")).id, 1);
+    assert.equal(machine.done(expire(machine, "/a/ann", "own", "bobs")).count, 1);
     assert.ok(machine.exists("/a/ann/bobs"));
     machine.done({ kind: "rmdir", parent: machine.at("/a/ann").id, name: "bobs" });
     pass(machine, 1000);
-    assert.equal(machine.done(expire(machine, "/a", "ann")).id, 0);
+    assert.equal(machine.done(expire(machine, "/a", "ann")).count, 0);
   });
 
   it("that deletes cannot be overridden by owners of descendants", () => {
@@ -187,7 +187,7 @@ describe("a TTL", () => {
     const byUser = machine.apply(requestOf([accept], { caller })).results[0]![0]!;
     assert.equal(!byUser.ok && byUser.code, "NotPermitted");
     machine.done(accept);
-    assert.equal(machine.done(expire(machine, "/a", "x")).id, 1);
+    assert.equal(machine.done(expire(machine, "/a", "x")).count, 1);
   });
 
   it("deletes nothing either when the cluster's time has moved further", () => {
@@ -206,7 +206,7 @@ describe("a TTL", () => {
       machine.wallSeconds += clockToleranceMs / 2000;
       machine.done({ kind: "setTtlClock", accept: false });
     }
-    assert.equal(machine.done(expire(machine, "/a", "x")).id, 1);
+    assert.equal(machine.done(expire(machine, "/a", "x")).count, 1);
   });
 
   it("deletes nothing before a clock check, in the trash, or in oversized batches", () => {
@@ -271,8 +271,12 @@ describe("a TTL", () => {
             const known = find(step.at, step.file);
             if (known === undefined || find(step.to, step.file) !== undefined) continue;
             machine.done({
-              ...{ kind: "rename", sourceParent: idOf(step.at), sourceName: step.file },
-              ...{ targetParent: idOf(step.to), targetName: step.file, noReplace: true },
+              kind: "rename",
+              sourceParent: idOf(step.at),
+              sourceName: step.file,
+              targetParent: idOf(step.to),
+              targetName: step.file,
+              noReplace: true,
             });
             known.at = step.to;
             // A rename sets the ctime, from which the time to live counts.

@@ -174,7 +174,7 @@ type Step = typeof step extends fc.Arbitrary<infer T> ? T : never;
 /** Resolves paths before the batch runs, so inodes may move or vanish within it. */
 function commandOf(machine: Machine, step: Step): Command | undefined {
   const find = (path: string) => {
-    const found = resolvePath(machine.state, path);
+    const found = resolvePath(machine.state, path, { caller: "superuser" });
     return found.found ? found.inode : undefined;
   };
   const directory = find(step.at === "" ? "/" : step.at);

@@ -239,7 +239,7 @@ describe("sessions", () => {
     const expiry = () => sessionOf(machine.state, session)!.expiresAtMs;
     machine.clusterTimeMs = 1050;
     const touched = machine.done({ kind: "touchSessions", sessions: [session, 9 as SessionId] });
-    assert.equal(touched.id, 1);
+    assert.equal(touched.count, 1);
     assert.equal(expiry(), 1150);
     machine.clusterTimeMs = 1100;
     machine.apply(requestOf([create("a")], { session, sequence: 1 }));
@@ -260,13 +260,13 @@ describe("sessions", () => {
       ),
     );
     const other = machine.openSession();
-    assert.equal(machine.done({ kind: "closeSession", session }).id, 1);
+    assert.equal(machine.done({ kind: "closeSession", session }).hasMore, true);
     machine.refused("SessionExpired", create("b"), session);
     const last = machine.state.entries("lease/").at(-1);
     assert.ok(last, "some leases are left");
     machine.done({ kind: "lease", inode: machine.at("/gf699").id }, other);
-    assert.equal(machine.done({ kind: "closeSession", session }).id, 0);
-    assert.equal(machine.done({ kind: "closeSession", session }).id, 0);
+    assert.equal(machine.done({ kind: "closeSession", session }).hasMore, false);
+    assert.equal(machine.done({ kind: "closeSession", session }).hasMore, false);
     assert.equal(machine.state.entries("lease/").length, 1);
     assert.equal(machine.state.entries("answers/").length, 1);
     assert.equal(sessionOf(machine.state, session), undefined);

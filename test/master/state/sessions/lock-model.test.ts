@@ -16,7 +16,9 @@ const step = fc.oneof(
     weight: 5,
     arbitrary: fc.record({
       kind: fc.constant("lock" as const),
-      ...{ ...range, isExclusive: fc.boolean(), waits: fc.boolean() },
+      ...range,
+      isExclusive: fc.boolean(),
+      waits: fc.boolean(),
     }),
   },
   { weight: 2, arbitrary: fc.record({ kind: fc.constant("unlock" as const), ...range }) },
@@ -46,7 +48,7 @@ class Model {
       // Without a wait of its own, the owner tries to cancel another's, which must have no effect.
       const wait = (own ?? this.waiting[0])?.position ?? (1 as Position);
       const result = driver.run({ kind: "endLockWait", inode, wait }, session);
-      assert.equal(result.ok && result.id, own === undefined ? 1 : 0);
+      assert.equal(result.ok && result.hasEnded, own === undefined);
       this.waiting = this.waiting.filter((each) => each !== own);
     } else {
       assert.equal(driver.answer({ kind: "closeSession", session }), "done");
@@ -67,11 +69,11 @@ class Model {
       { kind: "lock", inode: this.inode, ...rangeOf(of), isExclusive, waits, process: 1 },
       this.sessions[of.owner],
     );
-    const answer = result.ok ? (result.id === undefined ? "taken" : "waits") : result.code;
+    const answer = result.ok ? (result.wait === undefined ? "taken" : "waits") : result.code;
     const otherwise = waits ? (this.#closesCircle(of) ? "Deadlock" : "waits") : "Locked";
     assert.equal(answer, this.#takes(of) ? "taken" : otherwise);
-    if (result.ok && result.id !== undefined) {
-      this.waiting.push({ ...of, position: result.id as Position });
+    if (result.ok && result.wait !== undefined) {
+      this.waiting.push({ ...of, position: result.wait });
     }
   }
 

@@ -36,7 +36,7 @@ class Model {
         const { timeoutMs } = step;
         const result = driver.run({ kind: "openSession", clientName: "c", timeoutMs });
         assert.ok(result.ok);
-        const id = result.id as SessionId;
+        const id = result.session!;
         assert.ok(!sessions.some((each) => each.id === id), "an id came again");
         sessions.push({ id, timeoutMs, endsAtMs: machine.clusterTimeMs + timeoutMs, isOpen: true });
         return;
@@ -46,13 +46,13 @@ class Model {
         const touched = step.sessions.flatMap((place) =>
           sessions[place]?.isOpen === true ? [sessions[place]] : [],
         );
-        assert.equal(result.ok && result.id, touched.length);
+        assert.equal(result.ok && result.count, touched.length);
         for (const each of touched) each.endsAtMs = machine.clusterTimeMs + each.timeoutMs;
         return;
       }
       case "close": {
         const result = driver.run({ kind: "closeSession", session: idOf(step.session) });
-        assert.equal(result.ok && result.id, 0);
+        assert.equal(result.ok && result.hasMore, false);
         const known = sessions[step.session];
         if (known !== undefined) known.isOpen = false;
         return;

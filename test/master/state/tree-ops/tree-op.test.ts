@@ -30,7 +30,7 @@ const changeOf = (overrides: Partial<TreeChange>): TreeChange => ({
 });
 
 function start(machine: Machine, inode: InodeId, change: Partial<TreeChange>): TreeOpId {
-  return machine.done({ kind: "startTreeOp", inode, change: changeOf(change) }).id as TreeOpId;
+  return machine.done({ kind: "startTreeOp", inode, change: changeOf(change) }).treeOp!;
 }
 
 /** Returns the open directories and their cursors. */
@@ -49,7 +49,10 @@ function stepOf(machine: Machine, treeOp: TreeOpId, limit = maxTreeStep): Step {
     .filter((name) => after === undefined || name > after);
   return {
     kind: "stepTreeOp",
-    ...{ treeOp, directory, after, error: undefined },
+    treeOp,
+    directory,
+    after,
+    error: undefined,
     names: names.slice(0, limit),
     upTo: names.slice(0, limit).at(-1),
     scanned: Math.min(names.length, limit),
@@ -109,7 +112,7 @@ describe("an operation on a tree", () => {
     const inode = machine.at("/t").id;
     const started = machine.runAs(ann, { kind: "startTreeOp", inode, change });
     assert.ok(started.ok);
-    finish(machine, started.id as TreeOpId);
+    finish(machine, started.treeOp!);
     assert.deepEqual(machine.inode(link.inode).ctime, link.ctime);
   });
 
@@ -133,7 +136,13 @@ describe("an operation on a tree", () => {
     const [{ directory, after } = assert.fail()] = openOf(machine);
     machine.done({
       kind: "stepTreeOp",
-      ...{ treeOp: id, directory, after, names: [], upTo: undefined, scanned: 0, last: true },
+      treeOp: id,
+      directory,
+      after,
+      names: [],
+      upTo: undefined,
+      scanned: 0,
+      last: true,
       error: "the store is away",
     });
     const info = treeOpInfoOf(machine.state, id, treeOpOf(machine.state, id)!);
@@ -244,27 +253,35 @@ describe("an operation on a tree", () => {
       change,
     });
     assert.ok(started.ok);
-    finish(machine, started.id as TreeOpId);
+    finish(machine, started.treeOp!);
     const modeOf = (path: string) => machine.at(path).mode;
     assert.deepEqual([modeOf("/t/closed/f"), modeOf("/t/open/f")], [0o600, 0o600]);
     assert.deepEqual([modeOf("/t/listed/f"), modeOf("/t/searched/f")], [0o644, 0o644]);
-    const { done, failed } = treeOpOf(machine.state, started.id as TreeOpId)!;
+    const { done, failed } = treeOpOf(machine.state, started.treeOp!)!;
     assert.deepEqual([done, failed], [4, 3]);
   });
 });
 
 describe("a data job", () => {
   const jobOf = (overrides: Partial<DataJob> = {}): DataJob => ({
-    ...{ what: "load", pattern: undefined, bytesPerSecond: undefined, ...overrides },
+    what: "load",
+    pattern: undefined,
+    bytesPerSecond: undefined,
+    ...overrides,
   });
   const nothing: FilesDone = {
-    ...{ matched: 0, matchedBytes: 0, done: 0, movedBytes: 0, failed: 0, failures: [] },
+    matched: 0,
+    matchedBytes: 0,
+    done: 0,
+    movedBytes: 0,
+    failed: 0,
+    failures: [],
   };
 
   it("only opens directories and totals the leader's reports", () => {
     const machine = tree();
     const inode = machine.at("/t").id;
-    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
+    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).treeOp!;
     const before = machine.state.entries("inode/").toString();
     const file = machine.at("/t/1").id;
     const failures = [{ inode: file, code: "NoSpace", detail: "too large" }];
@@ -273,7 +290,9 @@ describe("a data job", () => {
     assert.equal(openOf(machine).length, 3);
     machine.refused("Stale", first);
     machine.done({
-      ...{ ...first, names: [], upTo: "c" },
+      ...first,
+      names: [],
+      upTo: "c",
       files: { ...nothing, matched: 12, matchedBytes: 70, failed: 10, failures },
     });
     assert.equal(openOf(machine).length, 2);
@@ -294,7 +313,7 @@ describe("a data job", () => {
   it("counts bytes reported later exactly once", () => {
     const machine = tree();
     const inode = machine.at("/t/1").id;
-    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
+    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).treeOp!;
     const step = {
       ...stepOf(machine, treeOp),
       names: [],
@@ -335,13 +354,14 @@ describe("a data job", () => {
     const session = machine.openSession();
     for (const name of ["a", "b", "c", "d"]) machine.write(`/t/${name}`, 100, { holders, session });
     const inode = machine.at("/t").id;
-    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
+    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).treeOp!;
     const leftMs = () =>
       treeOpInfoOf(machine.state, treeOp, treeOpOf(machine.state, treeOp)!).leftMs;
     assert.equal(leftMs(), undefined);
     machine.wallSeconds += 59;
     machine.done({
-      ...{ ...stepOf(machine, treeOp, 1), names: [] },
+      ...stepOf(machine, treeOp, 1),
+      names: [],
       files: { ...nothing, matched: 1, matchedBytes: 100, done: 1 },
     });
     assert.equal(leftMs(), 180_000);
@@ -352,7 +372,7 @@ describe("a data job", () => {
   it("estimates a migration's remaining time from unmoved bytes", () => {
     const machine = Machine.make();
     const inode = machine.mkdir("/t").inode;
-    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).id as TreeOpId;
+    const treeOp = machine.done({ kind: "startDataJob", inode, job: jobOf() }).treeOp!;
     machine.wallSeconds += 59;
     machine.mkdir("/other");
     const migration = migrationOf();
@@ -365,7 +385,10 @@ describe("a data job", () => {
     const { leftMs, totalBytes } = treeOpInfoOf(machine.state, treeOp, {
       ...treeOpOf(machine.state, treeOp)!,
       work: { ...work, after: undefined, before: undefined },
-      ...{ openDirectories: 0, pendingFiles: 3, matchedBytes: 400, movedBytes: 100 },
+      openDirectories: 0,
+      pendingFiles: 3,
+      matchedBytes: 400,
+      movedBytes: 100,
     });
     assert.deepEqual([leftMs, totalBytes], [180_000, 400]);
   });
@@ -388,8 +411,8 @@ describe("a data job", () => {
       });
     const begun = begin("/t");
     assert.ok(begun.ok);
-    machine.done(stepOf(machine, begun.id as TreeOpId));
-    const treeOp = treeOpOf(machine.state, begun.id as TreeOpId)!;
+    machine.done(stepOf(machine, begun.treeOp!));
+    const treeOp = treeOpOf(machine.state, begun.treeOp!)!;
     assert.deepEqual(
       treeOp.failures.map(({ path, code }) => [path, code]),
       [["/t/closed", "PermissionDenied"]],

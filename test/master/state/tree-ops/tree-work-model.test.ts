@@ -28,12 +28,10 @@ const step = fc.oneof(
   ...[1, 2, 3].map(() =>
     fc.record({
       kind: fc.constant("go" as const),
-      ...{
-        which,
-        directory: fc.nat(1),
-        max: fc.integer({ min: 1, max: 6 }),
-        isLate: fc.boolean(),
-      },
+      which,
+      directory: fc.nat(1),
+      max: fc.integer({ min: 1, max: 6 }),
+      isLate: fc.boolean(),
     }),
   ),
   fc.record({ kind: fc.constant("cancel" as const), which }),
@@ -107,7 +105,7 @@ class Model {
         assert.ok(result.ok);
         node.mode = of.mode;
         const open = node.below === undefined ? [] : [of.path];
-        this.#begin(result.id as TreeOpId, open, { mode: of.mode, done: 1 });
+        this.#begin(result.treeOp!, open, { mode: of.mode, done: 1 });
         return;
       }
       case "job": {
@@ -115,7 +113,7 @@ class Model {
         const job = { what: of.what, pattern: undefined, bytesPerSecond: undefined };
         const result = driver.run({ kind: "startDataJob", inode, job });
         assert.ok(result.ok);
-        this.#begin(result.id as TreeOpId, [of.path], { isJob: true });
+        this.#begin(result.treeOp!, [of.path], { isJob: true });
         return;
       }
       case "go":
@@ -152,7 +150,7 @@ class Model {
         const code = known === undefined ? "NotFound" : known.running ? "Busy" : "done";
         assert.equal(result.ok ? "done" : result.code, code);
         if (!result.ok) return;
-        known!.running = this.#begin(result.id as TreeOpId, ["/u"], { policy: known, isDryRun });
+        known!.running = this.#begin(result.treeOp!, ["/u"], { policy: known, isDryRun });
         return;
       }
       case "store":
@@ -162,10 +160,19 @@ class Model {
 
   #begin(id: TreeOpId, open: readonly string[], overrides: Partial<Work>): Work {
     const work: Work = {
-      ...{ id, mode: undefined, policy: undefined, isDryRun: false, isJob: false },
-      ...{ isCancelled: false, ofFiles: new Set<string>() },
+      id,
+      mode: undefined,
+      policy: undefined,
+      isDryRun: false,
+      isJob: false,
+      isCancelled: false,
+      ofFiles: new Set<string>(),
       open: new Map(open.map((path) => [path, undefined])),
-      ...{ onTheWay: 0, done: 0, failed: 0, matched: 0, ...overrides },
+      onTheWay: 0,
+      done: 0,
+      failed: 0,
+      matched: 0,
+      ...overrides,
     };
     this.works.push(work);
     return work;
@@ -190,12 +197,22 @@ class Model {
     const files = node.below === undefined ? 1 : names.filter((name) => !isDirectory(name)).length;
     const failed = Math.min(files, 1);
     const command: Command = {
-      ...{ kind: "stepTreeOp", treeOp: work.id, directory: node.inode, after },
+      kind: "stepTreeOp",
+      treeOp: work.id,
+      directory: node.inode,
+      after,
       names: work.isJob ? [] : names,
-      ...{ upTo: names.at(-1), scanned: names.length, last, error: undefined },
+      upTo: names.at(-1),
+      scanned: names.length,
+      last,
+      error: undefined,
       files: work.isJob
         ? {
-            ...{ matched: files, matchedBytes: 0, done: files - failed, movedBytes: 0, failed },
+            matched: files,
+            matchedBytes: 0,
+            done: files - failed,
+            movedBytes: 0,
+            failed,
             failures: [],
           }
         : undefined,
@@ -225,8 +242,15 @@ class Model {
     const upTo = last ? undefined : looked.at(-1);
     const names = looked.filter((name) => this.nodes.get(`${path}/${name}`)!.below !== undefined);
     const command: Command = {
-      ...{ kind: "stepTreeOp", treeOp: work.id, directory: inode, after, names },
-      ...{ upTo, scanned: 0, last, error: undefined },
+      kind: "stepTreeOp",
+      treeOp: work.id,
+      directory: inode,
+      after,
+      names,
+      upTo,
+      scanned: 0,
+      last,
+      error: undefined,
     };
     assert.equal(this.driver.answer(command), "done");
     if (work.isCancelled) {

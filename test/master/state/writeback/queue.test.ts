@@ -8,7 +8,6 @@ import {
 } from "../../../../src/lib/ids.ts";
 import type { WritebackOp } from "../../../../src/master/state/core/model.ts";
 import { directoriesToLoad } from "../../../../src/master/state/mounts/preload.ts";
-import { rangesOf } from "../../../../src/master/state/ranges.ts";
 import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
 import {
   mountInfoOf,
@@ -36,6 +35,7 @@ import {
   pageOf,
   requestOf,
 } from "../machine-fixture.ts";
+import { rangesOf } from "../../../../src/master/state/machine.ts";
 
 /** Formats an operation for comparison. */
 function shown({ action }: WritebackOp): string {
@@ -100,8 +100,13 @@ describe("written data", () => {
     machine.settle("etag");
     const file = machine.inode(inode);
     assert.deepEqual(file.source, {
-      ...{ writeId, fingerprint: "etag", size: 250, shown: undefined, named: undefined },
+      writeId,
+      fingerprint: "etag",
+      size: 250,
+      shown: undefined,
+      named: undefined,
       since: undefined,
+      lastHolders: holders,
       holes: undefined,
     });
     assert.deepEqual([file.persistence, file.persistedVersion, file.version], ["persisted", 2, 2]);
@@ -377,7 +382,7 @@ describe("write-back operations", () => {
     assert.ok(machine.pending().length <= 10_000);
     machine.settle();
     const change = { mode: parseModeChange("u+w"), uid: undefined, gid: undefined };
-    const { id: treeOp } = machine.done({ kind: "startTreeOp", inode: directory, change });
+    const { treeOp } = machine.done({ kind: "startTreeOp", inode: directory, change });
     const names = ["a", ...links].sort();
     const step = { directory, after: undefined, names, upTo: names.at(-1), scanned: names.length };
     const last = { last: true, error: undefined };
@@ -501,15 +506,22 @@ describe("write-back operations", () => {
       const { machine } = make();
       machine.mkdir("/d/sub");
       machine.mkdir("/d/sub/deep");
-      const treeOp = machine.done({ ...deletion, inSteps: true }).id as TreeOpId;
+      const treeOp = machine.done({ ...deletion, inSteps: true }).treeOp!;
       machine.done(unlinkCommand(rootInodeId, "b"));
       const deep = machine.at("/d/sub/deep").id;
       const store = { uri: "file:///other", readOnly: false, options: {} };
       machine.done({ kind: "mount", parent: deep, name: "m", ...store });
       const directory = machine.at("/d").id;
       machine.done({
-        ...{ kind: "stepTreeOp", treeOp, directory, names: ["sub"], last: false, scanned: 1 },
-        ...{ after: undefined, upTo: undefined, error: undefined },
+        kind: "stepTreeOp",
+        treeOp,
+        directory,
+        names: ["sub"],
+        last: false,
+        scanned: 1,
+        after: undefined,
+        upTo: undefined,
+        error: undefined,
       });
       assert.ok(machine.exists("/d/sub/deep/m"));
     });
@@ -751,7 +763,7 @@ describe("loading", () => {
     machine.refused("Stale", create);
     machine.refused("Stale", unlinkCommand(root, "a"));
     machine.refused("Stale", renameIn(root, "a", "b"));
-    const missing = resolvePath(machine.state, "/m/a");
+    const missing = resolvePath(machine.state, "/m/a", { caller: "superuser" });
     assert.ok(!missing.found);
     assert.deepEqual(missing.unloaded, { directory: root, name: "a", isAncestor: false });
     machine.done(pageOf(root, [entryOf("d", { kind: "directory" })]));
@@ -823,10 +835,10 @@ describe("mounts", () => {
       "ftp://x",
       /scheme "ftp" is not supported, expected file:\/\/\/DIRECTORY, s3:\/\/BUCKET\/PREFIX/,
     );
-    refused("/data", /not a UFS address, expected file/);
-    refused("file://data/x", /relative or names a host, expected file:\/\/\/DIRECTORY/);
+    refused("/data", /not a UFS URI, expected file/);
+    refused("file://data/x", /relative or names the host "data", expected file:\/\/\/DIRECTORY/);
     refused("file://", /names no directory/);
-    refused("s3:///x", /names no bucket/);
+    refused("s3:///x", /not a valid bucket name/);
     refused("s3://key:secret@bucket/x", /^(?!.*secret@).*credentials/);
     assert.equal(machine.exists("/m"), false);
   });

@@ -267,6 +267,50 @@ describe("a rename rejected by the UFS", () => {
     );
   });
 
+  it("leaves no object of a replaced file behind, if the replacement's upload is discarded", () => {
+    const world = new World(1);
+    const { machine } = world;
+    machine.run(createCommand(rootInodeId, "bad"));
+    const [{ id: op }] = machine.pending() as [WritebackOp];
+    world.move(machine.at("/bad"), rootInodeId, "a");
+    world.settle(Infinity);
+    machine.done({ kind: "discardWriteback", op });
+    world.move(machine.at("/a"), rootInodeId, "good");
+    world.persist();
+    world.settle(Infinity);
+    assert.deepEqual([...world.store.objects].sort(), world.shown().sort());
+  });
+
+  for (const [source, target] of [
+    ["file", "symlink"],
+    ["symlink", "file"],
+  ] as const) {
+    it(`deletes a replaced ${target}, if the creation of the ${source} in its place is discarded`, () => {
+      const world = new World(1);
+      const { machine } = world;
+      const create = (name: string, fileKind: "file" | "symlink") =>
+        machine.done(
+          createCommand(rootInodeId, name, {
+            fileKind,
+            ...(fileKind !== "file" && { target: "a" }),
+          }),
+        );
+      create("old", target);
+      machine.settle();
+      create("bad", source);
+      const [{ id: op }] = machine.pending() as [WritebackOp];
+      world.move(machine.at("/bad"), rootInodeId, "old");
+      world.settle(Infinity);
+      machine.done({ kind: "discardWriteback", op });
+      world.settle(Infinity);
+      machine.done({ kind: "unlink", parent: rootInodeId, name: "old", held: false });
+      assert.deepEqual(
+        machine.pending().map(({ action }) => action.kind),
+        ["delete"],
+      );
+    });
+  }
+
   it("can only be retried if the name was not the cause", () => {
     const world = new World(1);
     const { machine } = world;

@@ -6,17 +6,17 @@ outputs unrecoverable.
 """
 
 import ast
-import dis
 import inspect
 import io
 import math
 import os
 import pickle
+import symtable
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from glob import has_magic
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from fsspec.spec import AbstractFileSystem
@@ -156,10 +156,10 @@ class Script:
         cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
         scope = function.__globals__ | {name: cell.cell_contents for name, cell in cells}
         try:
-            code = compile(f"{_FUTURE}\n{ast.unparse(node)}", node.name, "exec")
+            table = symtable.symtable(f"{_FUTURE}\n{ast.unparse(node)}", node.name, "exec")
         except SyntaxError as error:
             raise _refusal(f'"{node.name}" cannot run alone', error.msg) from error
-        for name in sorted((set(_global_names(code)) & scope.keys()) - {"__name__", "__file__"}):
+        for name in sorted((set(_global_names(table)) & scope.keys()) - {"__name__", "__file__"}):
             value = scope[name]
             if isinstance(value, ModuleType):
                 self._imports.update(_submodules(node, name, value))
@@ -238,13 +238,16 @@ def _wrapper_count(function: object) -> int:
     return 1 + _wrapper_count(function.__wrapped__) if hasattr(function, "__wrapped__") else 0
 
 
-def _global_names(code: CodeType) -> Iterator[str]:
-    for instruction in dis.get_instructions(code):
-        if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
-            yield instruction.argval
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _global_names(constant)
+def _global_names(table: symtable.SymbolTable) -> Iterator[str]:
+    """Yields the names that the code may look up in the module's globals."""
+    # Outside a function, a local name is looked up in the globals until it has been assigned.
+    is_function = isinstance(table, symtable.Function)
+    for symbol in table.get_symbols():
+        is_hidden = symbol.is_free() or (is_function and symbol.is_local())
+        if symbol.is_declared_global() or (symbol.is_referenced() and not is_hidden):
+            yield symbol.get_name()
+    for child in table.get_children():
+        yield from _global_names(child)
 
 
 def _submodules(node: ast.AST, variable: str, module: ModuleType) -> Iterator[str]:

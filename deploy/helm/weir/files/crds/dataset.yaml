@@ -115,7 +115,7 @@ spec:
                   properties:
                     medium: { type: string, enum: [MEM, SSD, HDD] }
                 mountOptions:
-                  description: The volume's FUSE options, such as writeback.
+                  description: The volume's FUSE options, such as defer_commits.
                   type: array
                   maxItems: 32
                   items: { type: string, maxLength: 128 }
@@ -137,7 +137,7 @@ spec:
                 preload:
                   type: object
                   properties:
-                    job: { type: integer, format: int64, description: The id in `weir tree ls`. }
+                    job: { type: integer, format: int64, description: The id in `weir data-jobs ls`. }
                     revision: { type: string }
                     finished: { type: boolean }
                 conditions:

@@ -4,11 +4,6 @@ masters:
   {{- range include "weir.hosts" (list . "master") | splitList "," }}
   - { name: {{ splitList "." . | first }}, host: {{ . }}, rpcPort: 19998, raftPort: 19200 }
   {{- end }}
-nats:
-  urls:
-    {{- range include "weir.hosts" (list . "nats") | splitList "," }}
-    - nats://{{ . }}:4222
-    {{- end }}
 {{- /* Data is one level below each mount point, which belongs to root and may have lost+found. */}}
 master:
   dataDir: /var/lib/weir/master/data
@@ -16,6 +11,11 @@ master:
   rootOptions: {{ .Values.root.options | default dict | toJson }}
 worker:
   port: 29999
+  {{- with .Values.worker.sharedNats }}
+  nats: { url: {{ toJson .url }}, externalName: {{ toJson .name }} }
+  {{- else }}
+  nats: { port: 4222 }
+  {{- end }}
   scratchDir: /var/tmp/weir
   tiers:
     {{- if .Values.worker.memory.enabled }}
@@ -44,7 +44,7 @@ gateway:
   publicUrl: https://{{ include "weir.domain" (list . "gateway") }}:19999
   s3PublicUrl: https://{{ include "weir.domain" (list . "gateway") }}:19990
   {{- end }}
-  shutdownTimeoutMs: 30000
+  shutdownTimeoutMs: 30s
 {{- end }}
 
 {{/* The text of weir.yaml. */}}
@@ -67,12 +67,25 @@ gateway:
 {{ include "weir.bytes" (.Values.worker.memory.enabled | ternary .Values.worker.memory.size "0") }}
 {{- end }}
 
-{{/* The memory that a worker needs, in MiB. Deleted files take space until they are compacted. */}}
+{{/*
+The memory that a worker and its NATS server need, in MiB. Deleted files take space until they are
+compacted.
+*/}}
 {{- define "weir.workerMemoryMiB" -}}
-{{- divf (include "weir.memoryTierBytes" .) 0x1p20 | mulf 1.25 | ceil | add 512 }}
+{{- divf (include "weir.memoryTierBytes" .) 0x1p20 | mulf 1.25 | ceil | add 640 }}
 {{- end }}
 
 {{/* The size of the memory tier's file system, in MiB. A worker uses at most half of it. */}}
 {{- define "weir.tmpfsMiB" -}}
 {{- divf (include "weir.memoryTierBytes" .) 0x1p20 | mulf 2 | ceil | add 16 }}
+{{- end }}
+
+{{/* Converts a duration of weir.yaml, such as "2min" or a number of milliseconds, to seconds. */}}
+{{- define "weir.seconds" -}}
+{{- if kindIs "string" . }}
+{{- $units := dict "ms" 0.001 "s" 1 "min" 60 "h" 3600 "d" 86400 "w" 604800 }}
+{{- regexFind "[a-z]+" . | get $units | mulf (regexFind "[0-9.]+" .) | int64 }}
+{{- else }}
+{{- div . 1000 }}
+{{- end }}
 {{- end }}

@@ -1,15 +1,13 @@
 {{/* Parts that the cluster's workloads share. Unless noted, they take `(list $ COMPONENT)`. */}}
 
-{{/* The checksum restarts the pods when weir.yaml changes. NATS does not read that file. */}}
+{{/* The checksum restarts the pods when weir.yaml changes. */}}
 {{- define "weir.podMetadata" -}}
 {{- $ := first . }}
 {{- $own := get $.Values (last .) }}
 {{- $labels := include "weir.selectorLabels" . | fromYaml }}
 {{- $annotations := dict "kubectl.kubernetes.io/default-container" (last .) }}
 {{- $_ := set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
-{{- if ne (last .) "nats" }}
-{{- $_ := set $annotations "weir.io/config-checksum" (include "weir.config" $ | sha256sum) }}
-{{- end -}}
+{{- $_ := set $annotations "weir.io/config-checksum" (include "weir.config" $ | sha256sum) -}}
 labels:
   {{- merge $labels ($own.podLabels | default dict) | toYaml | nindent 2 }}
 annotations:

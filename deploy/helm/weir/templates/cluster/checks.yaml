@@ -49,13 +49,17 @@
 {{- end }}
 {{- end }}
 
+{{- if and .Values.worker.zoneFromNode (dig "worker" "zone" "" .Values.config) }}
+{{- fail "config.worker.zone needs worker.zoneFromNode=false" }}
+{{- end }}
+
 {{- $diskBytes := include "weir.bytes" .Values.worker.storage.size | int64 }}
 {{- if lt $diskBytes (mul (include "weir.memoryTierBytes" .) 2) }}
 {{- $reason := "a stopping worker saves its memory tier there" }}
 {{- fail (printf "worker.storage.size must be at least twice worker.memory.size: %s" $reason) }}
 {{- end }}
 
-{{- $generated := printf "^%s-(ca|master|worker|mount|gateway|admin|nats|metrics)$" .Release.Name }}
+{{- $generated := printf "^%s-(ca|master|worker|mount|gateway|admin|metrics)$" .Release.Name }}
 {{- range compact (list .Values.gateway.tlsSecret .Values.root.optionsSecret) }}
 {{- if and $.Values.credentials.generate (regexMatch $generated .) }}
 {{- fail (printf "Rename your Secret %q: the chart generates one with that name" .) }}

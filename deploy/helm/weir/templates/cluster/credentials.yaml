@@ -29,7 +29,7 @@ template:
           - credentials
           - --release={{ .Release.Name }}
           - {{ printf "--cluster-name=%s" (include "weir.clusterName" .) | quote }}
-          - --lifetime-days={{ $own.lifetimeDays }}
+          - --lifetime={{ $own.lifetimeDays }}d
           {{- with $own.existingCaSecret }}
           - --ca-secret={{ . }}
           {{- end }}
@@ -39,10 +39,6 @@ template:
           {{- /* Prometheus verifies these names. */}}
           {{- range list "master" "worker" }}
           - --{{ . }}-host={{ include "weir.name" (list $ .) }}.{{ $.Release.Namespace }}.svc
-          {{- end }}
-          - --nats-host=*.{{ include "weir.domain" (list . "nats") }}
-          {{- range include "weir.hosts" (list . "nats") | splitList "," }}
-          - --nats-route={{ . }}:6222
           {{- end }}
         resources: {{ toJson $own.resources }}
 {{- end }}
@@ -65,7 +61,7 @@ rules:
     resources: [secrets]
     verbs: [get, create, patch]
     resourceNames:
-      {{- range list "master" "worker" "mount" "gateway" "admin" "nats" "metrics" }}
+      {{- range list "master" "worker" "mount" "gateway" "admin" "metrics" }}
       - {{ include "weir.name" (list $ .) }}
       {{- end }}
   - apiGroups: [""]

@@ -1,5 +1,5 @@
 {{- if .Values.cluster.enabled }}
-{{- range list "master" "worker" "nats" "gateway" }}
+{{- range list "master" "worker" "gateway" }}
 {{- /* Pods that need one node can only move together, so a budget would block every drain. */}}
 {{- if and (get $.Values .).replicas (not (include "weir.needsOneNode" (list $ .))) }}
 ---

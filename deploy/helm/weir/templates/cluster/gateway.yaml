@@ -1,7 +1,7 @@
 {{- if and .Values.cluster.enabled .Values.gateway.replicas }}
 {{- $gateway := list . "gateway" }}
 {{- $own := .Values.gateway }}
-{{- $drainSeconds := div (include "weir.config" . | fromYaml).gateway.shutdownTimeoutMs 1000 }}
+{{- $drainSeconds := include "weir.seconds" (include "weir.config" . | fromYaml).gateway.shutdownTimeoutMs }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,7 +1,7 @@
 {{- if and .Values.cluster.enabled .Values.networkPolicy.enabled }}
-{{- $peerPorts := dict "master" 19200 "nats" 6222 }}
-{{- $clientPorts := dict "master" (list 19998 19300) "worker" (list 29999 19310) }}
-{{- $clientPorts = merge $clientPorts (dict "nats" (list 4222) "gateway" (list 19999 19990)) }}
+{{- $peerPorts := dict "master" 19200 }}
+{{- $workerPorts := empty .Values.worker.sharedNats | ternary (list 29999 19310 4222) (list 29999 19310) }}
+{{- $clientPorts := dict "master" (list 19998 19300) "worker" $workerPorts "gateway" (list 19999 19990) }}
 {{- range $component, $ports := $clientPorts }}
 {{- $labels := include "weir.selectorLabels" (list $ $component) | fromYaml }}
 ---

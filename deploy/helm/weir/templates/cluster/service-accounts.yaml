@@ -1,5 +1,5 @@
 {{- if .Values.cluster.enabled }}
-{{- range list "master" "worker" "nats" "gateway" "cli" }}
+{{- range list "master" "worker" "gateway" "cli" }}
 ---
 apiVersion: v1
 kind: ServiceAccount

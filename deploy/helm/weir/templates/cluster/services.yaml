@@ -1,5 +1,5 @@
 {{- if .Values.cluster.enabled }}
-{{- range $component, $port := dict "master" 19998 "worker" 29999 "nats" 4222 }}
+{{- range $component, $port := dict "master" 19998 "worker" 29999 }}
 ---
 apiVersion: v1
 kind: Service

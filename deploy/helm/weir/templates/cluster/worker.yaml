@@ -2,7 +2,7 @@
 {{- $worker := list . "worker" }}
 {{- $own := .Values.worker }}
 {{- $disks := include "weir.diskTiers" . | fromYamlArray }}
-{{- $writebackSeconds := div (dig "worker" "shutdownTimeoutMs" 60000 .Values.config) 1000 }}
+{{- $writebackSeconds := include "weir.seconds" (dig "worker" "shutdownTimeoutMs" 60000 .Values.config) }}
 {{- $requests := dict "memory" (printf "%sMi" (include "weir.workerMemoryMiB" .)) }}
 {{- $resources := mergeOverwrite (dict "requests" $requests) ($own.resources | default dict) }}
 apiVersion: apps/v1
@@ -18,10 +18,31 @@ spec:
       {{- include "weir.podSpec" $worker | nindent 6 }}
       automountServiceAccountToken: {{ eq .Values.jobs.engine "kubernetes" }}
       terminationGracePeriodSeconds: {{ add $writebackSeconds $own.shutdownGraceSeconds }}
+      {{- if $own.zoneFromNode }}
+      initContainers:
+        - name: zone
+          {{- include "weir.restrictedContainer" . | nindent 10 }}
+          args:
+            - kubernetes
+            - zone
+            - --service={{ include "weir.name" $worker }}
+            - --pod-uid=$(POD_UID)
+            - --out=/tmp/zone
+          env:
+            - { name: POD_UID, valueFrom: { fieldRef: { fieldPath: metadata.uid } } }
+          resources: {{ toJson $resources }}
+          volumeMounts:
+            - { name: tmp, mountPath: /tmp }
+            - { name: zone-account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount }
+      {{- end }}
       containers:
         - name: worker
           {{- include "weir.restrictedContainer" . | nindent 10 }}
+          {{- if $own.zoneFromNode }}
+          command: [sh, -ec, 'WEIR_WORKER_ZONE=`cat /tmp/zone` exec weir worker']
+          {{- else }}
           args: [worker]
+          {{- end }}
           {{- include "weir.environment" $worker | nindent 10 }}
             - { name: WEIR_METRICS_HOST, value: $(POD_IP) }
             - { name: WEIR_WORKER_HOST, value: $(POD_NAME).{{ include "weir.domain" $worker }} }
@@ -34,6 +55,9 @@ spec:
             - { name: MALLOC_TRIM_THRESHOLD_, value: "16777216" }
           ports:
             - { name: rpc, containerPort: 29999 }
+            {{- if not $own.sharedNats }}
+            - { name: nats, containerPort: 4222 }
+            {{- end }}
             - { name: metrics, containerPort: 19310 }
           {{- include "weir.probes" (list "metrics" .Values.cluster.minReadySeconds) | nindent 10 }}
           resources: {{ toJson $resources }}
@@ -51,6 +75,16 @@ spec:
             {{- end }}
       volumes:
         {{- include "weir.volumes" $worker | nindent 8 }}
+        {{- if $own.zoneFromNode }}
+        # Only the init container gets this token.
+        - name: zone-account
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, expirationSeconds: 600 }
+              - configMap: { name: kube-root-ca.crt }
+              - downwardAPI:
+                  items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }]
+        {{- end }}
         - name: scratch
           {{- if eq .Values.jobs.engine "kubernetes" }}
           persistentVolumeClaim: { claimName: {{ include "weir.jobsClaim" . }} }

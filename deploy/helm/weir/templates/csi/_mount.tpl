@@ -20,7 +20,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 securityContext: { privileged: true, runAsUser: 0, runAsGroup: 0 }
 {{- end }}
 
-{{/* A mount pod. The driver adds its name, its node and its volumes. */}}
+{{/* A mount pod. The driver adds its name, its node, its zone and its volumes. */}}
 {{- define "weir.csi.mountPod" -}}
 metadata:
   labels:
@@ -39,7 +39,7 @@ spec:
   containers:
     - name: mount
       {{- include "weir.csi.container" . | nindent 6 }}
-      command: [weir, fuse, --config, /etc/weir/weir.yaml]
+      command: [weir, fuse, mount, --foreground, --config, /etc/weir/weir.yaml]
       lifecycle:
         preStop:
           exec:
@@ -50,6 +50,7 @@ spec:
         - { name: WEIR_FUSE_MOUNT_POINT, value: /mnt/weir/volume }
         - { name: WEIR_FUSE_TRANSPORT, value: kernel }
         - { name: WEIR_FUSE_ALL_SQUASH, value: "true" }
+        - { name: WEIR_CLIENT_MACHINE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
         # Long enough for a server's pod to be replaced.
         - { name: WEIR_CLIENT_OPERATION_TIMEOUT_MS, value: "120000" }
         {{- if .Values.csi.shortCircuit }}

@@ -36,7 +36,7 @@ roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects:
   - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }} }
 ---
-# A mount pod's owner reference needs the uid of its node.
+# A mount pod's owner reference needs the uid of its node, and the mount needs its zone.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

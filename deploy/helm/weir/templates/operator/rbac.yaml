@@ -25,6 +25,7 @@ rules:
   - { apiGroups: [apps], resources: [statefulsets, deployments], verbs: {{ $manage }} }
   - { apiGroups: [batch], resources: [jobs, cronjobs], verbs: {{ $manage }} }
   - { apiGroups: [batch], resources: [jobs], verbs: [deletecollection] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list] }
   - { apiGroups: [policy], resources: [poddisruptionbudgets], verbs: {{ $manage }} }
   - { apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: {{ $manage }} }
   - apiGroups: [rbac.authorization.k8s.io]

@@ -1,0 +1,84 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  full:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    # The scripts install Debian packages. The tests need root, FUSE and network namespaces.
+    container:
+      image: node:20-bookworm
+      options: --privileged --init --shm-size 4g
+    env:
+      WEIR_TEST_WITHOUT: docker,kubernetes # The job `containers` runs these.
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: npm test
+      - run: npm run test:full
+        if: ${{ !cancelled() }}
+
+  # These suites use the runner's own Docker engine, so they cannot run in a container.
+  containers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [deployment, kubernetes]
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
+          package-manager-cache: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Start a cluster with kind, because the suite's own needs cgroup v1
+        if: matrix.suite == 'kubernetes'
+        run: |
+          # First, because npm ci empties node_modules, where Helm is installed.
+          sh scripts/setup.sh --npm-only
+          helm=$(sed -n 's/^ARG HELM_VERSION=//p' Dockerfile)
+          echo "$(sh scripts/conda.sh helm "kubernetes-helm=$helm")/bin" >>"$GITHUB_PATH"
+          kind create cluster
+          docker build -t weir:test -t weir:next .
+          kind load docker-image weir:test weir:next
+          {
+            echo "WEIR_TEST_KUBECONFIG=$HOME/.kube/config"
+            echo WEIR_TEST_IMAGE=weir:test
+            echo WEIR_TEST_NEXT_IMAGE=weir:next
+          } >>"$GITHUB_ENV"
+      - run: sudo --preserve-env env "PATH=$PATH" npm run test:full "$SUITE"
+        env:
+          SUITE: ${{ matrix.suite }}
+
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: npm audit
+      - name: Audit the pinned Python packages
+        if: ${{ !cancelled() }}
+        run: >-
+          pipx run pip-audit==2.10.1 --no-deps --disable-pip
+          -r clients/python/requirements.txt

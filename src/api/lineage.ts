@@ -1,0 +1,126 @@
+/** Converts recorded jobs, their graph and their staleness to their JSON form. */
+import type * as runs from "../client/lineage/incremental-runs/jobs.ts";
+import type { JobCode } from "../rpc/protocol/lineage/job-code.ts";
+import type { JobStatus } from "../rpc/protocol/lineage/status.ts";
+import type { LineageInfo, LineageNode, LineageOutput } from "../rpc/protocol/namespace.ts";
+import { pick } from "./fields.ts";
+import { toApiPath } from "./paths.ts";
+import type {
+  JobLogs,
+  LineageGraph,
+  LineageJob,
+  PlanStep,
+  RecoveryPlan,
+} from "./schemas/lineage.ts";
+import type { LineageStatus, ReproResult } from "./schemas/repro.ts";
+
+export function jobOf(lineage: LineageInfo): LineageJob {
+  const { job, owner, inputs, outputs } = lineage;
+  return {
+    ...pick(lineage, "id", "name", "state", "failures", "replaces", "replacedBy"),
+    ...pick(job, "timeoutMs", "captureStdout", "directory", "cpuMillis", "memoryBytes"),
+    shell: job.shell ?? false,
+    deterministic: job.deterministic ?? true,
+    labels: job.labels ?? {},
+    ...describeCode(job.code),
+    superseded: lineage.isSuperseded === true,
+    diverged: lineage.diverged !== undefined,
+    checkpoint: job.checkpoint ?? "eager",
+    inputs: inputs.map(({ path, kind, version }) => ({
+      path: toApiPath(path),
+      kind: kind ?? "file",
+      version,
+    })),
+    outputs: outputs.map((each) => ({
+      ...outputFileOf(each),
+      kind: each.kind ?? "file",
+      files: each.files,
+    })),
+    argv: [...job.argv],
+    mountPoint: job.mount?.point,
+    maxAttempts: job.attempts,
+    environmentNames: Object.keys(job.environment),
+    uid: owner.isAdmin ? undefined : owner.uid,
+  };
+}
+
+export function outputFileOf({ path, size, hash }: Pick<LineageOutput, "path" | "size" | "hash">) {
+  return { path: toApiPath(path), size, blake3: hash };
+}
+
+function describeCode(code: JobCode | undefined) {
+  return {
+    code: code?.files.map(({ path, hash }) => ({ path, sha256: hash })) ?? [],
+    workingDirectory: code?.directory,
+    declaredCode: [...(code?.declared ?? [])],
+  };
+}
+
+export function logsOf({ attempts, state }: LineageInfo): JobLogs {
+  return {
+    attempts: attempts.map((attempt, index) => {
+      const isRunning = state === "running" && index === attempts.length - 1;
+      const outcome = attempt.error === undefined ? "done" : "failed";
+      return {
+        id: attempt.epoch,
+        ...pick(attempt, "worker", "durationMs", "exitCode"),
+        state: isRunning ? "running" : outcome,
+        startedClusterTimeMs: attempt.startedMs,
+        log: attempt.error ?? attempt.log ?? "",
+      };
+    }),
+  };
+}
+
+export function stepOf({ id, name, parents, path, outputs, durationMs }: LineageNode): PlanStep {
+  return { id, name, parents: [...parents], path: toApiPath(path), outputs, durationMs };
+}
+
+/**
+ * Estimates the sequential and the fully parallel run time of a plan from each job's last run.
+ * `unknown` counts the jobs that never ran.
+ */
+export function estimateOf(steps: readonly LineageNode[]): Omit<RecoveryPlan, "steps"> {
+  const endMs = new Map<number, number>();
+  let totalMs = 0;
+  for (const { id, parents, durationMs = 0 } of steps) {
+    const startMs = Math.max(0, ...parents.map((parent) => endMs.get(parent) ?? 0));
+    endMs.set(id, startMs + durationMs);
+    totalMs += durationMs;
+  }
+  const unknown = steps.filter(({ durationMs }) => durationMs === undefined).length;
+  return { totalMs, longestChainMs: Math.max(0, ...endMs.values()), unknown };
+}
+
+export function planOf(steps: readonly LineageNode[]): RecoveryPlan {
+  return { steps: steps.map(stepOf), ...estimateOf(steps) };
+}
+
+export function graphOf({
+  jobs,
+  more,
+}: {
+  jobs: readonly JobStatus[];
+  more: boolean;
+}): LineageGraph {
+  const ids = new Set(jobs.map(({ node }) => node.id));
+  const nodes = jobs.map(({ node, condition, command, worker }) => {
+    const parents = node.parents.filter((id) => ids.has(id));
+    return { ...stepOf(node), parents, state: condition, command, worker };
+  });
+  return { nodes, truncated: more };
+}
+
+export function freshnessOf(job: runs.JobFreshness): LineageStatus["jobs"][number] {
+  const { stale, own, parents, code } = job;
+  return { ...summaryOf(job), stale, own, parents: [...parents], ...describeCode(code) };
+}
+
+export function reproStepOf(step: runs.ReproStep): ReproResult["steps"][number] {
+  return { ...summaryOf(step), result: step.result };
+}
+
+function summaryOf({ id, name, path, reasons }: runs.JobSummary) {
+  // Only a job in the CLI's pipeline file can be unrecorded, and so lack an id.
+  return { id: id!, name, path: toApiPath(path), reasons: [...reasons] };
+}

@@ -1,0 +1,82 @@
+/** Converts path policies, migration policies and data jobs to their JSON form. */
+import type { WeirClient } from "../client/client.ts";
+import {
+  type DataPolicyInfo,
+  type DataPolicyRun,
+  type TreeOpInfo,
+  uidOf,
+} from "../rpc/protocol/namespace.ts";
+import { epochMsOf, pick } from "./fields.ts";
+import { toApiMessage, toApiPath } from "./paths.ts";
+import type { DataJob } from "./schemas/data-jobs.ts";
+import type { DataPolicy, PathPolicy } from "./schemas/policies.ts";
+
+/** Reads the policies and the usage of a namespace path. */
+export async function policyAt({ policies }: WeirClient, path: string): Promise<PathPolicy> {
+  const [{ own, effective, replicas }, { usage, complete }] = await Promise.all([
+    policies.get(path),
+    policies.usage(path),
+  ]);
+  const sources = Object.fromEntries(effective.sources.map((at) => [at.key, toApiPath(at.path)]));
+  const totals = pick(usage, "bytes", "unpersistedBytes", "files", "directories");
+  return { own, effective: effective.policy, sources, replicas, usage: { ...totals, complete } };
+}
+
+export function dataPolicyOf(policy: DataPolicyInfo): DataPolicy {
+  const { name, path, migration, everyMs, nextRunAt } = policy;
+  return {
+    name,
+    ...pick(migration, "from", "to", "olderThanMs", "bytesPerSecond"),
+    path: path && toApiPath(path),
+    copy: migration.keep,
+    pattern: migration.pattern && toApiPath(migration.pattern),
+    minSizeBytes: migration.atLeastBytes,
+    everyMs,
+    nextRunAtMs: nextRunAt && epochMsOf(nextRunAt),
+    runningJob: policy.running,
+    runs: policy.runs.map((run) => ({
+      ...progressOf(run),
+      id: run.treeOp,
+      dryRun: run.isDryRun,
+      endedAtMs: epochMsOf(run.endedAt),
+    })),
+  };
+}
+
+export function dataJobOf(treeOp: TreeOpInfo): DataJob {
+  const { id, work, path, caller, totalBytes, leftMs } = treeOp;
+  const job = work.kind === "data" ? work.job : undefined;
+  const settings = work.kind === "migrate" ? work.migration : job;
+  return {
+    ...progressOf(treeOp),
+    id,
+    kind: work.kind === "data" ? work.job.what : work.kind,
+    path: path && toApiPath(path),
+    pattern: settings?.pattern && toApiPath(settings.pattern),
+    replicas: job?.replicas,
+    bytesPerSecond: settings?.bytesPerSecond,
+    dryRun: work.kind === "migrate" && work.isDryRun,
+    uid: uidOf(caller),
+    totalBytes,
+    remainingMs: leftMs,
+  };
+}
+
+export function progressOf(progress: TreeOpInfo | DataPolicyRun) {
+  // Recursive remove, chmod and chown have no filter, so the master does not count matches for
+  // them. Report every processed entry as matched.
+  const matched = Math.max(progress.matched, progress.done + progress.failed);
+  return {
+    ...pick(progress, "state", "scanned", "done", "failed"),
+    matched,
+    movedBytes: progress.movedBytes ?? 0,
+    startedAtMs: epochMsOf(progress.startedAt),
+    processedBytes: progress.matchedBytes,
+    failures: progress.failures.map(({ path, code, detail }) => ({
+      path: toApiPath(path),
+      code,
+      detail: toApiMessage(detail),
+    })),
+    samples: progress.samples.map(toApiPath),
+  };
+}

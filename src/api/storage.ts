@@ -1,0 +1,40 @@
+/** Converts mounts, write-back operations and conflicts to their JSON form. */
+import { withAbsolutePaths } from "../client/admin/writeback.ts";
+import type { ConflictInfo } from "../rpc/protocol/conflicts.ts";
+import type { WritebackEntry } from "../rpc/protocol/master/storage.ts";
+import type { MountInfo } from "../rpc/protocol/namespace.ts";
+import { epochMsOf, pick } from "./fields.ts";
+import { toApiMessage, toApiPath } from "./paths.ts";
+import type { Mount } from "./schemas/mounts.ts";
+import type { Conflict, WritebackOperation } from "./schemas/writeback.ts";
+
+export function mountOf(mount: MountInfo): Mount {
+  return {
+    path: toApiPath(mount.path),
+    ...pick(mount, "id", "uri", "readOnly", "options", "writeLayer"),
+    immutable: mount.immutable ?? false,
+    shared: mount.shared ?? true,
+    pendingWriteback: mount.pendingOps ?? 0,
+    unhealthy: [...(mount.unhealthy ?? [])],
+    layers: mount.layers && [...mount.layers],
+  };
+}
+
+export function operationOf(entry: WritebackEntry): WritebackOperation {
+  const { path, to } = withAbsolutePaths(entry);
+  return {
+    id: entry.op,
+    ...pick(entry, "mountId", "kind", "state", "attempts", "ageMs"),
+    path: toApiPath(path),
+    to: to && toApiPath(to),
+    error: entry.error && toApiMessage(entry.error),
+  };
+}
+
+// Encodes a conflict id for use in URLs and JSON, since it can contain arbitrary bytes.
+export const encodeId = (id: string) => Buffer.from(id, "latin1").toString("base64url");
+export const decodeId = (id: string) => Buffer.from(id, "base64url").toString("latin1");
+
+export function conflictOf({ id, kind, path, detail, at }: ConflictInfo): Conflict {
+  return { id: encodeId(id), kind, path: toApiPath(path), detail, atMs: epochMsOf(at) };
+}

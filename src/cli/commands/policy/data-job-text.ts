@@ -1,0 +1,90 @@
+/** Formats the status of data jobs, and of migration policy runs. */
+import type { Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { countOf, countText, durationText, joinParts } from "../../format/output.ts";
+import { showPath } from "../../paths.ts";
+
+type Progress = Pick<
+  TreeOpInfo,
+  "state" | "done" | "failed" | "failures" | "scanned" | "matched" | "matchedBytes" | "samples"
+>;
+
+export function timeText({ sec }: Timestamp): string {
+  return new Date(sec * 1000).toISOString().replace(".000", "");
+}
+
+/** Describes an operation in a few words. */
+export function workText({ work }: TreeOpInfo): string {
+  if (work.kind === "migrate") return work.isDryRun ? "migration dry run" : "migration";
+  if (work.kind === "data") {
+    const { what, pattern, replicas } = work.job;
+    const job = replicas === undefined ? what : `${what} to ${countOf(replicas, "worker")}`;
+    return pattern === undefined ? job : `${job}: ${showPath(pattern)}`;
+  }
+  if (work.kind === "remove") return "remove";
+  const { mode, uid, gid } = work.change;
+  return joinParts([
+    mode && "mode",
+    uid !== undefined && `user ${uid}`,
+    gid !== undefined && `group ${gid}`,
+  ]);
+}
+
+const movedWords = {
+  load: "loaded",
+  free: "freed",
+  persist: "written",
+  replicate: "copied",
+} as const;
+
+type LiveProgress = Pick<
+  TreeOpInfo,
+  "work" | "openDirectories" | "pendingFiles" | "movedBytes" | "leftMs" | "totalBytes"
+>;
+
+/** Formats an operation's progress as one line. */
+export function progressText(progress: Progress & Partial<LiveProgress>): string {
+  const { failed, openDirectories = 0, pendingFiles = 0, leftMs } = progress;
+  return joinParts([
+    ...doneTexts(progress),
+    failed > 0 && `${countText(failed)} failed`,
+    openDirectories > 0 && `${countOf(openDirectories, "directory", "directories")} left`,
+    pendingFiles > 0 && `${countOf(pendingFiles, "file")} in flight`,
+    leftMs !== undefined && `about ${durationText(leftMs)} to go`,
+  ]);
+}
+
+function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[] {
+  const { work, scanned, matched, matchedBytes, done, movedBytes = 0, totalBytes } = progress;
+  // For recursive attribute changes and removals, the number of scanned entries does not reflect
+  // progress, so omit it.
+  if (work?.kind === "change" || work?.kind === "remove") return [`${countText(done)} done`];
+  const scannedText = `${countOf(scanned, "entry", "entries")} scanned`;
+  if (work?.kind === "data") {
+    const all = totalBytes === undefined ? "" : ` of ${bytesText(totalBytes)}`;
+    return [
+      scannedText,
+      `${countOf(done, "file")} done`,
+      `${bytesText(matchedBytes)}${all} processed`,
+      `${bytesText(movedBytes)} ${movedWords[work.job.what]}`,
+    ];
+  }
+  const found = `${countOf(matched, "file")} found (${bytesText(matchedBytes)})`;
+  return [scannedText, found, `${countText(done)} done (${bytesText(movedBytes)})`];
+}
+
+/** Formats the first matching files and the first failures, one per line. */
+export function detailsText(
+  { failures, failed, samples, matched }: Progress,
+  { isDryRun }: { readonly isDryRun: boolean },
+): string {
+  const lines = [
+    ...samples.map((path) => `  ${isDryRun ? "would migrate" : "found"}: ${showPath(path)}`),
+    ...(samples.length > 0 && matched > samples.length
+      ? [`  … and ${countText(matched - samples.length)} more`]
+      : []),
+    ...failures.map(({ path, detail }) => `  failed: ${showPath(path)}: ${detail}`),
+    ...(failed > failures.length ? [`  … and ${countText(failed - failures.length)} more`] : []),
+  ];
+  return lines.map((line) => `${line}\n`).join("");
+}

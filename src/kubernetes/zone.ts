@@ -1,0 +1,44 @@
+/**
+ * `weir kubernetes zone` writes the zone of a pod's node to a file, which is empty if the node has
+ * none. Kubernetes copies that label of the node into the endpoints of the pod's Service. Reading
+ * it there needs only a Role, whereas reading the node needs a ClusterRole, which neither a
+ * namespace's admin nor a WeirCluster may grant.
+ */
+import { writeFileSync } from "node:fs";
+import { parseArgs } from "node:util";
+import { sleep } from "../lib/clock.ts";
+import { WeirError } from "../lib/errors.ts";
+import { connectKubernetes, kubernetesError } from "./client.ts";
+
+const operation = "Cannot find the node's zone";
+const pollMs = 1000;
+const timeoutMs = 60_000;
+
+export async function run(args: string[]): Promise<void> {
+  const text = { type: "string" } as const;
+  const { values } = parseArgs({ args, options: { service: text, "pod-uid": text, out: text } });
+  const { service, "pod-uid": uid, out } = values;
+  if (service === undefined || uid === undefined || out === undefined) {
+    throw new WeirError("InvalidArgument", `${operation}: expected --service, --pod-uid and --out`);
+  }
+  const { discovery, namespace } = connectKubernetes();
+  const labelSelector = `kubernetes.io/service-name=${service}`;
+  const deadlineMs = performance.now() + timeoutMs;
+  while (performance.now() < deadlineMs) {
+    const { items } = await discovery
+      .listNamespacedEndpointSlice({ namespace, labelSelector })
+      .catch((thrown: unknown) => {
+        throw kubernetesError(thrown, operation);
+      });
+    // An earlier pod of the same name may still be listed, with another node. A slice without
+    // endpoints has null instead of a list.
+    const endpoints = items.flatMap((slice) => (slice as Partial<typeof slice>).endpoints ?? []);
+    const own = endpoints.find(({ targetRef }) => targetRef?.uid === uid);
+    if (own !== undefined) {
+      writeFileSync(out, own.zone ?? "");
+      return;
+    }
+    await sleep(pollMs);
+  }
+  throw new WeirError("NotFound", `${operation}: the Service "${service}" does not list this pod`);
+}

@@ -1,0 +1,100 @@
+/**
+ * Keeps the object of a multipart upload cached after its write-back. A file that one write produced
+ * stays cached by itself, because its object takes over the block file. An object of several parts
+ * cannot, so the owners of its stripes copy them from the parts before those are collected.
+ */
+import pMap from "p-map";
+import { timeoutSignal } from "../../lib/clock.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../metastore/types.ts";
+import type { Layouts } from "../reads/layouts.ts";
+import { type CachePlan, storedObjectOf } from "../replication/cache-plan.ts";
+import type { ByteRange } from "../state/content/extents.ts";
+import { inodeOf } from "../state/core/queries.ts";
+import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+
+const stripesPerTask = 8;
+const tasksPerObject = 4;
+/** Few, so that the copies leave task slots for write-back. */
+const objectsAtOnce = 2;
+/** Further objects are not cached. */
+const maxWaiting = 1000;
+const taskTimeoutMs = 120_000;
+
+export interface JoinedObjectsOptions {
+  readonly reader: PointReader;
+  readonly layouts: Pick<Layouts, "objectOf">;
+  readonly dispatcher: Pick<TaskDispatcher, "run">;
+  readonly plan: () => CachePlan;
+}
+
+export class JoinedObjects {
+  readonly #options: JoinedObjectsOptions;
+  readonly #waiting: FileLayout[] = [];
+  #runners = 0;
+
+  constructor(options: JoinedObjectsOptions) {
+    this.#options = options;
+  }
+
+  /** Call with the first layout page of an upload to the UFS, once its result is applied. */
+  uploaded(layout: FileLayout): void {
+    if (this.#objectOf(layout) === undefined || this.#waiting.length >= maxWaiting) return;
+    this.#waiting.push(layout);
+    if (this.#runners < objectsAtOnce) void this.#run();
+  }
+
+  async #run(): Promise<void> {
+    this.#runners++;
+    for (let next = this.#waiting.shift(); next !== undefined; next = this.#waiting.shift()) {
+      // After a failure, readers find the rest in the UFS.
+      await this.#cache(next).catch(() => undefined);
+    }
+    this.#runners--;
+  }
+
+  /** Returns the object that has exactly the layout's content, if it should be cached. */
+  #objectOf({ status, segments, ufs: former, cache }: FileLayout) {
+    const { reader, layouts } = this.#options;
+    const file = inodeOf(reader, status.inode);
+    if (file?.upload === undefined || file.form !== "source" || file.nlink === 0) return undefined;
+    if (file.version !== status.version || former !== undefined) return undefined;
+    if (file.writeType === "THROUGH" || cache === false) return undefined;
+    const [object, ufs] = [storedObjectOf(file), layouts.objectOf(file)];
+    const isAdopted = segments[0]?.block?.writeId === object?.writeId;
+    return object && ufs && !isAdopted ? { object, ufs } : undefined;
+  }
+
+  async #cache(layout: FileLayout): Promise<void> {
+    const { dispatcher, plan } = this.#options;
+    const object = this.#objectOf(layout)?.object;
+    if (object === undefined) return;
+    const tasks: { worker: WorkerId; stripes: ByteRange[]; segments: Set<Segment> }[] = [];
+    const open = new Map<WorkerId, (typeof tasks)[number]>();
+    for await (const stripe of plan().stripesOf(object)) {
+      if (stripe.to > (layout.end ?? object.size)) break;
+      const segments = layout.segments.filter(
+        ({ fileOffset, length }) => fileOffset < stripe.to && fileOffset + length > stripe.from,
+      );
+      const [worker] = plan().rank(object, stripe.from);
+      // A part that has spilled is no longer on any worker.
+      if (worker === undefined || segments.some(({ block }) => block?.staged)) continue;
+      let task = open.get(worker);
+      if (task === undefined || task.stripes.length === stripesPerTask) {
+        tasks.push((task = { worker, stripes: [], segments: new Set() }));
+        open.set(worker, task);
+      }
+      task.stripes.push(stripe);
+      for (const segment of segments) task.segments.add(segment);
+    }
+    const run = async ({ worker, stripes, segments }: (typeof tasks)[number]) => {
+      const ufs = this.#objectOf(layout)?.ufs;
+      if (ufs === undefined) return;
+      const parts = { ...layout, segments: [...segments] };
+      const task = { kind: "cacheJoined", layout: parts, ufs, stripes } as const;
+      await dispatcher.run(task, { only: worker, urgent: false }, timeoutSignal(taskTimeoutMs));
+    };
+    await pMap(tasks, run, { concurrency: tasksPerObject });
+  }
+}

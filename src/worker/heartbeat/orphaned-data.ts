@@ -1,0 +1,93 @@
+/**
+ * Removes deleted and replaced data from the cache. The masters do not know who caches it, so the
+ * leader announces it to all workers. A worker that may have missed an announcement sweeps its index:
+ * it asks any master about each block file.
+ *
+ * Invariant: a dirty replica is never removed here. Only the leader may order that.
+ */
+import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
+import { sleep } from "../../lib/clock.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { HeartbeatReply } from "../../rpc/protocol/tasks.ts";
+import type { BlockStore } from "../storage/block-store.ts";
+
+const pageSize = 500;
+/** The masters limit the rate of all sweeps, so a request may have to wait for its turn. */
+const deadlineMs = 60_000;
+const pollMs = 250;
+const retryMs = 2000;
+/** Finds data that was still loading when it was announced. */
+const sweepEveryMs = 60 * 60_000;
+
+export interface OrphanedDataOptions {
+  readonly masters: Pick<MasterConnection, "call">;
+  readonly blockStore: BlockStore;
+  readonly logger: Logger;
+}
+
+export class OrphanedData {
+  /** The log index up to which announcements were received, or are covered by a sweep. */
+  obsoleteAfter: number | undefined;
+  readonly #options: OrphanedDataOptions;
+  #sweepAtMs = Infinity;
+
+  constructor(options: OrphanedDataOptions) {
+    this.#options = options;
+  }
+
+  /** Handles the leader's announcement. */
+  async take({ blockFiles, upTo, hasGap }: NonNullable<HeartbeatReply["obsolete"]>): Promise<void> {
+    this.obsoleteAfter = upTo;
+    if (hasGap) this.#sweepAtMs = 0;
+    for (const id of blockFiles) await this.#drop(id);
+  }
+
+  /** Sweeps whenever that is due, until `signal` aborts. Never rejects. */
+  async run(signal: AbortSignal): Promise<void> {
+    await this.#options.blockStore.scanned;
+    while (!signal.aborted) {
+      if (performance.now() >= this.#sweepAtMs) {
+        this.#sweepAtMs = performance.now() + sweepEveryMs;
+        await this.#sweep(signal);
+      }
+      await sleep(pollMs, signal).catch(() => undefined);
+    }
+  }
+
+  async #sweep(signal: AbortSignal): Promise<void> {
+    const page = new Map<string, BlockFileId>();
+    for await (const { id } of this.#options.blockStore.index.summaries(signal)) {
+      const object = { inode: id.inode, writeId: id.writeId };
+      if (page.set(blockFileName(object), object).size < pageSize) continue;
+      await this.#check([...page.values()], signal);
+      page.clear();
+    }
+    if (page.size > 0) await this.#check([...page.values()], signal);
+  }
+
+  async #check(blockFiles: readonly BlockFileId[], signal: AbortSignal): Promise<void> {
+    const { masters, blockStore, logger } = this.#options;
+    const options = { deadlineMs, idempotent: true, from: "any", signal } as const;
+    while (!signal.aborted) {
+      try {
+        const found = await masters.call(masterApi.checkCached, { blockFiles }, options);
+        // After a restore from a backup, cached data may count as unpersisted again.
+        for (const id of found.unpersisted) blockStore.track(id);
+        for (const id of found.orphaned) await this.#drop(id);
+        return;
+      } catch (error) {
+        logger.debug({ error: String(error) }, "failed to check cached data; will retry");
+        await sleep(retryMs, signal).catch(() => undefined);
+      }
+    }
+  }
+
+  async #drop(id: BlockFileId): Promise<void> {
+    const { blockStore } = this.#options;
+    const blockFile = blockStore.peek(id);
+    if (blockFile?.dirty === false) blockStore.dropClean(blockFile);
+    await blockStore.stripes.drop(id);
+  }
+}

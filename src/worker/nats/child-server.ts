@@ -1,0 +1,198 @@
+/**
+ * Runs a worker's own nats-server: starts it, restarts it with backoff, and reloads it when the
+ * worker's certificate changes.
+ *
+ * Invariants
+ * 1. The kernel kills the server when this process ends, even by SIGKILL. No file remains either.
+ * 2. The server keeps the port of its first start, because the worker has advertised it.
+ */
+import { type ChildProcess, spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { closeSync, openSync, unlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { backoffMs } from "../../lib/backoff.ts";
+import { sleep } from "../../lib/clock.ts";
+import { toWeirError, WeirError } from "../../lib/errors.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { natsCommand } from "../../lib/os/nats-program.ts";
+import { rateLimited } from "../../lib/rate-limited-logger.ts";
+
+export interface ChildServerOptions {
+  /** 0 selects a free port. */
+  readonly port: number;
+  /** Returns the text of the configuration file. */
+  readonly configOf: (port: number) => Promise<string>;
+  /** Returns the certificate that the server should have. */
+  readonly certificate: () => string | undefined;
+  /** Whether the worker is connected to the server. */
+  readonly responds: () => boolean;
+  readonly logger: Logger;
+  /** The interval of the checks of `certificate` and `responds`. Default: 1 s. */
+  readonly checkMs?: number | undefined;
+}
+
+const operation = "Cannot start nats-server";
+/** A server that fails this many checks in a row is hung, and is replaced. */
+const hungAfterChecks = 30;
+const firstRestartMs = 100;
+const longestRestartMs = 5000;
+/** A server that has run for this long is restarted without backoff. */
+const stableMs = 10_000;
+const startTimeoutMs = 60_000;
+const environment = {
+  // The heap is small compared with the data that passes through it, so by default Go collects
+  // garbage too often. GODEBUG lets it reuse freed memory without page faults.
+  GOGC: "400",
+  GODEBUG: "madvdontneed=0",
+};
+
+export class ChildServer {
+  readonly #options: ChildServerOptions;
+  readonly #logger: Logger;
+  readonly #stopping = new AbortController();
+  #port: number;
+  #child: ChildProcess | undefined;
+  /** Resolves when the latest process has ended. */
+  #ended: Promise<unknown> = Promise.resolve();
+  /** False until the server handles SIGHUP, which would kill it before. */
+  #isReady = false;
+  #certificate: string | undefined;
+  #failedChecks = 0;
+  #supervising: Promise<void> | undefined;
+
+  private constructor(options: ChildServerOptions) {
+    this.#options = options;
+    this.#logger = rateLimited(options.logger);
+    this.#port = options.port;
+  }
+
+  /**
+   * Resolves once the server accepts connections.
+   * @throws WeirError `Unavailable` with a hint, if the program is missing or the port is taken
+   */
+  static async start(options: ChildServerOptions): Promise<ChildServer> {
+    const server = new ChildServer(options);
+    await server.#launch();
+    server.#supervising = server.#supervise();
+    return server;
+  }
+
+  get port(): number {
+    return this.#port;
+  }
+
+  get pid(): number | undefined {
+    return this.#child?.pid;
+  }
+
+  async stop(): Promise<void> {
+    this.#stopping.abort();
+    // The server stores nothing, and a hung one would ignore other signals.
+    this.#child?.kill("SIGKILL");
+    await this.#supervising;
+  }
+
+  async #supervise(): Promise<void> {
+    const { signal } = this.#stopping;
+    const timer = setInterval(() => this.#check(), this.#options.checkMs ?? 1000);
+    for (let restarts = 0; ; restarts++) {
+      const startMs = performance.now();
+      await this.#ended;
+      if (signal.aborted) break;
+      const { exitCode, signalCode } = this.#child!;
+      this.#logger.warn({ exitCode, signalCode }, "nats-server has ended; restarting it");
+      if (performance.now() - startMs > stableMs) restarts = 0;
+      try {
+        await sleep(backoffMs(restarts, firstRestartMs, longestRestartMs), signal);
+        await this.#launch();
+      } catch (err) {
+        if (!signal.aborted) this.#logger.error({ err }, "cannot restart nats-server");
+      }
+    }
+    clearInterval(timer);
+  }
+
+  #check(): void {
+    if (!this.#isReady) return;
+    this.#failedChecks = this.#options.responds() ? 0 : this.#failedChecks + 1;
+    const certificate = this.#options.certificate();
+    if (this.#failedChecks >= hungAfterChecks) {
+      this.#logger.warn({}, "nats-server does not respond; killing it");
+      this.#child!.kill("SIGKILL");
+    } else if (certificate !== this.#certificate) {
+      this.#certificate = certificate;
+      this.#child!.kill("SIGHUP");
+    }
+  }
+
+  /** Starts one process. If that fails, the process has ended when this rejects. */
+  async #launch(): Promise<void> {
+    const text = await this.#options.configOf(this.#port);
+    this.#stopping.signal.throwIfAborted();
+    this.#certificate = this.#options.certificate();
+    this.#failedChecks = 0;
+    const [program, ...args] = natsCommand();
+    const file = unlinkedFile(text);
+    let child: ChildProcess;
+    try {
+      child = spawn(program, [...args, "-c", "/proc/self/fd/3"], {
+        stdio: ["ignore", "ignore", "pipe", file],
+        // The worker's own environment may hold credentials.
+        env: environment,
+        // A signal for the worker's process group must not end the server before the worker.
+        detached: true,
+      });
+    } finally {
+      closeSync(file);
+    }
+    this.#child = child;
+    let reason = "it has ended";
+    this.#ended = once(child, "close")
+      .catch((error: unknown) => (reason = String(error)))
+      .finally(() => (this.#isReady = false));
+    const timer = setTimeout(() => child.kill("SIGKILL"), startTimeoutMs);
+    const isStarted = await new Promise<boolean>((resolve) => {
+      void this.#ended.then(() => resolve(false));
+      if (child.stderr == null) return;
+      createInterface(child.stderr).on("line", (line) => {
+        const [, level, message = line] = /\[(INF|WRN|ERR|FTL)\] (.*)/.exec(line) ?? [];
+        const port = /^Listening for client connections on .*:(\d+)$/.exec(message)?.[1];
+        if (port !== undefined) this.#port = Number(port);
+        if (message === "Server is ready") resolve((this.#isReady = true));
+        if (level === "FTL" || level === undefined) reason = message;
+        // Errors are mostly those of single clients, such as failed handshakes.
+        if (level === "INF") this.#options.logger.debug({ message }, "nats-server");
+        else this.#logger.warn({ message }, "nats-server");
+      });
+    });
+    clearTimeout(timer);
+    if (isStarted) return;
+    const hint = reason.includes("Error listening on port")
+      ? "Stop the program on that port, or change worker.nats.port or worker.host"
+      : "Check that nats-server is version 2.9 or later";
+    throw new WeirError("Unavailable", `${operation}: ${reason}. Hint: ${hint}`);
+  }
+}
+
+/** Returns the descriptor of a private file without a name. Either directory may be full. */
+function unlinkedFile(text: string): number {
+  let failure: unknown;
+  for (const directory of ["/dev/shm", tmpdir()]) {
+    const path = join(directory, `weir-nats-${randomUUID()}`);
+    let file: number | undefined;
+    try {
+      file = openSync(path, "wx", 0o600);
+      unlinkSync(path);
+      writeFileSync(file, text);
+      return file;
+    } catch (error) {
+      if (file !== undefined) closeSync(file);
+      failure = error;
+    }
+  }
+  const { message } = toWeirError(failure, operation);
+  throw new WeirError("Unavailable", `${message}. Hint: set TMPDIR to a writable directory`);
+}

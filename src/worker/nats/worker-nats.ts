@@ -1,0 +1,102 @@
+/** A worker's side of NATS: its server, its connection to it, and those to other workers. */
+import type { NatsSecurity, NatsServer } from "../../blocks/nats-connection/access.ts";
+import { BlockConnection } from "../../blocks/nats-connection/connection.ts";
+import { ConnectionPool } from "../../blocks/nats-connection/pool.ts";
+import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
+import type { Config } from "../../lib/config/config.ts";
+import type { Logger } from "../../lib/logger.ts";
+import type { WorkerList } from "../../rpc/worker-list.ts";
+import { NatsAccount } from "../../security/nats-logins/account.ts";
+import { natsServerConfig } from "../../security/nats-logins/config.ts";
+import { certsLayout, type Credentials } from "../../security/tls/credentials.ts";
+import { ChildServer } from "./child-server.ts";
+
+export interface WorkerNats {
+  readonly advertised: NatsServer;
+  /** Receives the requests for this worker. */
+  readonly connection: BlockConnection;
+  /** Sends this worker's requests to others. */
+  readonly peers: ConnectionPool;
+  close(): Promise<void>;
+}
+
+interface Options {
+  readonly config: Config;
+  readonly uuid: string;
+  readonly secret: ClusterSecret | undefined;
+  readonly credentials: Credentials | undefined;
+  readonly workerList: WorkerList;
+  readonly logger: Logger;
+}
+
+const listDeadlineMs = 10_000;
+/** Long, because the expiry of a login ends the streams that use it. */
+const peerLoginMs = 365 * 86_400_000;
+
+/**
+ * Starts the worker's server, unless it is external, and begins to connect to it.
+ * @throws WeirError `Unavailable` if the server cannot be started
+ */
+export async function openNats(options: Options): Promise<WorkerNats> {
+  const { config, uuid, secret, credentials, workerList, logger } = options;
+  const { clusterName, worker } = config;
+  const name = worker.nats.externalName ?? uuid;
+  const child =
+    worker.nats.externalName === undefined
+      ? await startChild(options, () => connection.connected)
+      : undefined;
+  const url = child ? `nats://${bracketed(worker.host)}:${child.port}` : worker.nats.url!;
+  const client = { name: `weir-worker-${uuid.slice(0, 8)}`, logger };
+  const securityOf = (issue: (account: NatsAccount) => ReturnType<NatsSecurity["login"]>) =>
+    credentials && {
+      credentials,
+      login: (server: string) => issue(new NatsAccount(secret!, { clusterName, server })),
+    };
+  const connection: BlockConnection = new BlockConnection({
+    ...client,
+    server: { url, name },
+    security: securityOf((account) => account.workerLogin(client.name)),
+    staysConnected: true,
+  });
+  const peers = new ConnectionPool({
+    ...client,
+    workers: {
+      get: (id) => workerList.known.get(id),
+      refresh: () => workerList.refresh({ deadlineMs: listDeadlineMs }),
+    },
+    security: securityOf((account) => account.clientLogin(client.name, Date.now() + peerLoginMs)),
+    credit: connection.credit,
+  });
+  return {
+    advertised: { url: worker.nats.url ?? url, name },
+    connection,
+    peers,
+    close: async () => {
+      await Promise.all([peers.close(), connection.close()]);
+      await child?.stop();
+    },
+  };
+}
+
+function startChild(options: Options, responds: () => boolean): Promise<ChildServer> {
+  const { config, uuid: name, secret, credentials, logger } = options;
+  const { clusterName, worker } = config;
+  const { certFile = certsLayout(config.security.certsDir).certificate("worker") } =
+    config.security;
+  const { keyFile = certFile } = config.security;
+  const security = credentials && { secret: secret!, certFile, keyFile };
+  return ChildServer.start({
+    port: worker.nats.port,
+    configOf: (port) => {
+      const listen = `${bracketed(worker.host)}:${port || -1}`;
+      return natsServerConfig({ clusterName, name, listen, security });
+    },
+    certificate: () => credentials?.tls().options.cert,
+    responds,
+    logger,
+  });
+}
+
+function bracketed(host: string): string {
+  return host.includes(":") ? `[${host}]` : host;
+}

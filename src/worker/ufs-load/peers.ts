@@ -1,0 +1,190 @@
+/**
+ * Decides which other workers a miss is read from before the UFS. A *forward* goes to the stripe's
+ * owner, which loads it once for everyone. A *probe* asks only for cached data, and goes to the
+ * file's last holders and to the workers that may have owned the stripe before.
+ *
+ * Invariants
+ * 1. Only a read from this machine is forwarded, so a forwarded read is never forwarded again.
+ * 2. No failure of a peer fails a read, and a peer that is down delays few.
+ */
+import type { BlockClient, BlockRead, UfsSource } from "../../blocks/types.ts";
+import { type Clock, waitAtMost } from "../../lib/clock.ts";
+import { hasCode } from "../../lib/errors.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import type { StripeAt } from "../../rpc/placement.ts";
+import { neverHeardMs } from "../../rpc/protocol/namespace.ts";
+import { isSilent } from "../../rpc/protocol/worker-silence.ts";
+import type { WorkerList } from "../../rpc/worker-list.ts";
+
+/** A miss refreshes a worker list that is older than `freshMs`, and waits if it is stale. */
+const freshMs = 1000;
+const staleMs = 5000;
+const listWaitMs = 1000;
+const listDeadlineMs = 10_000;
+/** A peer that has failed is left alone for this long. */
+const avoidMs = 5000;
+/** Requests of each kind for one miss. Readers name the holders, so this bounds their effect. */
+const maxAsked = { owners: 2, holders: 3, previous: 3 };
+/**
+ * How many probes in a row may find nothing at a possible previous owner, before and after its first
+ * hit. It then gets only one probe in `sampledOneIn`, until the members change.
+ */
+const maxEmptyProbes = { first: 16, later: 1024 };
+const sampledOneIn = 32;
+
+type Range = Pick<BlockRead, "offset" | "length">;
+/** A byte of a block. */
+type BlockByte = Pick<BlockRead, "blockFile" | "blockIndex" | "offset">;
+
+export interface PeerRead extends BlockByte, Range, Pick<BlockRead, "blockLength" | "holders"> {
+  /** If set, the read is forwarded first, for the owner to serve from this source. */
+  readonly forward?: Pick<BlockRead, "cache"> & { readonly ufs: UfsSource };
+  /** This worker will cache the bytes as their owner. */
+  readonly isHandover: boolean;
+}
+
+export interface PeersOptions {
+  readonly list: Pick<WorkerList, "known" | "placement" | "refresh">;
+  readonly worker: () => WorkerId | undefined;
+  readonly client: Pick<BlockClient, "read">;
+  /** Like `client`, but gives up on a silent worker sooner. */
+  readonly probeClient: Pick<BlockClient, "read">;
+  readonly blockSizeBytes: number;
+  readonly clock: Clock;
+}
+
+export class Peers {
+  readonly #options: PeersOptions;
+  #refreshedMs = Number.NEGATIVE_INFINITY;
+  #waiting: Promise<unknown> | undefined;
+  readonly #avoidedUntilMs = new Map<WorkerId, number>();
+  /** The probes that each peer has left, under the placement with `#signature`. */
+  readonly #probesLeft = new Map<WorkerId, number>();
+  #signature = "";
+
+  constructor(options: PeersOptions) {
+    this.#options = options;
+  }
+
+  /** Keeps the worker list current. Waits briefly if it is stale, and never rejects. */
+  async refresh(): Promise<void> {
+    const { list, clock } = this.#options;
+    const ageMs = clock.monotonicMs() - this.#refreshedMs;
+    if (ageMs > freshMs) {
+      this.#refreshedMs = clock.monotonicMs();
+      const fetched = list.refresh({ deadlineMs: listDeadlineMs }).catch(() => undefined);
+      if (ageMs > staleMs) this.#waiting = waitAtMost(listWaitMs, fetched);
+    }
+    await this.#waiting;
+  }
+
+  /** Returns whether this worker owns the stripe, which it assumes until it has a list. */
+  owns(at: BlockByte): boolean {
+    const own = this.#own;
+    const owner = own && this.#options.list.placement.owner(this.#stripeOf(at), own.cacheZone);
+    return owner === undefined || owner === own?.id;
+  }
+
+  /** Yields as much of the start of a range within one stripe as the peers supply. */
+  async *read(read: PeerRead, signal: AbortSignal): AsyncIterable<Uint8Array> {
+    const { client, probeClient, clock } = this.#options;
+    const { blockFile, blockIndex, blockLength, forward, isHandover } = read;
+    const end = read.offset + read.length;
+    let { offset } = read;
+    const holders = this.#usable(read.holders ?? []).slice(0, maxAsked.holders);
+    let isDeclined = false;
+    for (const [worker, kind] of this.#candidates(read, holders)) {
+      if (kind === "owner" && isDeclined) continue;
+      const range = { blockFile, blockIndex, blockLength, offset, length: end - offset };
+      const chunks =
+        kind === "owner"
+          ? client.read(worker, { ...range, ...forward!, holders, purpose: "forward" }, { signal })
+          : probeClient.read(
+              worker,
+              { ...range, cache: false, purpose: isHandover ? "handover" : "probe" },
+              { signal },
+            );
+      try {
+        for await (const chunk of chunks) {
+          offset += chunk.length;
+          yield chunk;
+        }
+        if (kind === "previous") this.#probesLeft.set(worker, maxEmptyProbes.later);
+        return;
+      } catch (error) {
+        signal.throwIfAborted();
+        if (hasCode(error, "Unavailable", "DeadlineExceeded", "Busy")) {
+          this.#avoidedUntilMs.set(worker, clock.monotonicMs() + avoidMs);
+        } else isDeclined = true;
+        if (offset === end) return;
+      }
+    }
+  }
+
+  get #own() {
+    const id = this.#options.worker();
+    return id === undefined ? undefined : this.#options.list.known.get(id);
+  }
+
+  /** Yields the workers to ask. It is lazy, because most reads need only the first. */
+  *#candidates(
+    read: PeerRead,
+    holders: readonly WorkerId[],
+  ): Iterable<[WorkerId, "owner" | "holder" | "previous"]> {
+    const own = this.#own;
+    if (own === undefined) return;
+    const { placement } = this.#options.list;
+    const stripe = this.#stripeOf(read);
+    if (read.forward !== undefined) {
+      const rank = placement.rankLive(stripe, own.cacheZone);
+      const better = rank.includes(own.id) ? rank.slice(0, rank.indexOf(own.id)) : rank;
+      for (const id of this.#usable(better).slice(0, maxAsked.owners)) yield [id, "owner"];
+    }
+    for (const id of this.#usable(holders)) yield [id, "holder"];
+    const previous = previousOwners(placement.rankAll(stripe, own.cacheZone), own.id);
+    // Loads and readers without a zone use the owner among all zones.
+    if (own.cacheZone !== undefined) previous.push(...placement.rankAll(stripe).slice(0, 1));
+    for (const id of this.#usable(previous)) {
+      if (!holders.includes(id) && this.#takeProbe(id)) yield [id, "previous"];
+    }
+  }
+
+  #takeProbe(worker: WorkerId): boolean {
+    const { signature } = this.#options.list.placement;
+    if (signature !== this.#signature) this.#probesLeft.clear();
+    this.#signature = signature;
+    const left = (this.#probesLeft.get(worker) ?? maxEmptyProbes.first) - 1;
+    this.#probesLeft.set(worker, left);
+    return left >= 0 || left % sampledOneIn === 0;
+  }
+
+  /** Returns the other workers among `ids` that are probably up. */
+  #usable(ids: readonly WorkerId[]): WorkerId[] {
+    const { list, worker, clock } = this.#options;
+    return [...new Set(ids)].filter((id) => {
+      const peer = list.known.get(id);
+      if (peer?.state !== "live" || id === worker() || peer.natsProblem !== undefined) return false;
+      if (isSilent(peer) && peer.silentMs !== neverHeardMs) return false;
+      return clock.monotonicMs() >= (this.#avoidedUntilMs.get(id) ?? Number.NEGATIVE_INFINITY);
+    });
+  }
+
+  #stripeOf({ blockFile: { inode }, blockIndex, offset }: BlockByte): StripeAt {
+    const { blockSizeBytes } = this.#options;
+    return { inode, offset: blockIndex * blockSizeBytes + offset, blockSizeBytes };
+  }
+}
+
+/**
+ * Returns the best other worker in `rank`, and then the owners from before ever older workers had
+ * joined. Ids are assigned in the order of joining, and several workers may have joined at once.
+ */
+function previousOwners(rank: readonly WorkerId[], own: WorkerId): WorkerId[] {
+  const found: WorkerId[] = [];
+  for (const id of rank) {
+    const isOlder = id < Math.min(own, ...found);
+    if (id !== own && (found.length === 0 || isOlder)) found.push(id);
+    if (found.length === maxAsked.previous) break;
+  }
+  return found;
+}

@@ -1,0 +1,74 @@
+/** Reads ranges of one version of a UFS object, and counts their bytes. */
+import { pageBytes } from "../../blocks/pages.ts";
+import type { UfsSource } from "../../blocks/types.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
+import { unlinkedPath } from "../../lib/reserved-names.ts";
+import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
+
+export interface UfsReadsOptions {
+  readonly mounts: { get(id: MountId): Promise<UnderFileSystem> };
+  readonly clusterId: () => string;
+}
+
+/** `isPreload` is set if no client is reading, so that the fetch does not count as a cache miss. */
+export type Source = UfsSource &
+  Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: boolean };
+
+export class UfsReads {
+  bytes = 0;
+  /** The part of `bytes` that was not preloaded. */
+  missBytes = 0;
+  readonly #options: UfsReadsOptions;
+
+  constructor(options: UfsReadsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Reads from the UFS. If the file was deleted, tries the hidden UFS copy that Weir keeps for
+   * clients that still have the file open.
+   */
+  async *read(
+    inode: InodeId,
+    source: Source,
+    range: Pick<ReadOptions, "offset" | "length">,
+    signal: AbortSignal,
+  ): AsyncIterable<Uint8Array> {
+    if (range.length === 0) return;
+    const ufs = await this.#options.mounts.get(source.mountId);
+    const { fingerprint, onAttributes } = source;
+    const buffered = range.length <= pageBytes;
+    const options = { fingerprint, signal, buffered, onAttributes, ...range };
+    let got = 0;
+    const count = (bytes: number) => {
+      this.bytes += bytes;
+      if (source.isPreload !== true) this.missBytes += bytes;
+    };
+    const readAt = async function* (path: string) {
+      for await (const chunk of ufs.read(path, options)) {
+        got += chunk.length;
+        count(chunk.length);
+        yield chunk;
+      }
+    };
+    try {
+      yield* readAt(source.path);
+    } catch (thrown) {
+      const aside = unlinkedPath(inode, this.#options.clusterId());
+      if (got > 0 || source.path === aside || !hasCode(thrown, "NotFound", "Stale")) throw thrown;
+      try {
+        yield* readAt(aside);
+      } catch (other) {
+        // If there is no hidden copy either, report the original error.
+        throw got === 0 && hasCode(other, "NotFound", "Stale") ? thrown : other;
+      }
+    }
+    if (got !== range.length) {
+      throw new WeirError(
+        "Stale",
+        `Cannot read "${source.path}" of ${ufs.uri}: got ${got} bytes at ${range.offset}, expected ${range.length}`,
+      );
+    }
+  }
+}

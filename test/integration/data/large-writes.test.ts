@@ -1,0 +1,149 @@
+/** Counts what large writes cost, on two workers in one zone and one in another. */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
+import { WeirClient } from "../../../src/client/client.ts";
+import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { eventually } from "../../support/eventually.ts";
+import { startGateway } from "../../support/gateway.ts";
+import { LocalCluster } from "../../support/local-cluster.ts";
+import { metricsUrlOf } from "../../support/servers/prometheus.ts";
+import { weir } from "../support/weir-command.ts";
+
+const MiB = 1024 * 1024;
+const replicas = 2;
+const zones: Record<string, string> = { "worker-1": "a", "worker-2": "a", "worker-3": "b" };
+
+describe("a large write", function () {
+  this.timeout(180_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let client: WeirClient;
+  /** Its odd length keeps writes and commits off the boundaries of checksum units. */
+  const piece = randomBytes(MiB + 4321);
+
+  function connect(shortCircuit: boolean): Promise<WeirClient> {
+    const config = { ...cluster.config, client: { ...cluster.config.client, shortCircuit } };
+    return WeirClient.connect({ config, logger: silentLogger, name: "test" });
+  }
+
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-large-writes-"));
+    cluster = await LocalCluster.start({
+      directory,
+      startTimeoutMs: 120_000,
+      masters: 1,
+      workers: 3,
+      // A writer starts a second block file at half of the largest tier.
+      quotaBytes: { MEM: 320 * MiB, SSD: 320 * MiB },
+      // The scrubber would add checksum passes of its own.
+      overrides: { worker: { scrubBytesPerSecond: 0 }, master: { retiredGraceMs: 500 } },
+      environmentOf: (name) => ({ WEIR_WORKER_ZONE: zones[name] ?? "" }),
+    });
+    client = await connect(true);
+  });
+  after(async () => {
+    await client?.close();
+    await cluster?.close();
+    await rm(directory, { recursive: true, force: true });
+  });
+
+  /** Sums the series whose name starts with `weir_worker_${name}` over all workers. */
+  async function total(name: string): Promise<number> {
+    let sum = 0;
+    for (const worker of cluster.workers) {
+      const text = await (await fetch(new URL("/metrics", await metricsUrlOf(worker)))).text();
+      for (const line of text.split("\n"))
+        if (line.startsWith(`weir_worker_${name}`)) sum += Number(line.split(" ").at(-1));
+    }
+    return sum;
+  }
+
+  /** Returns the costs of `work` for each of `bytes`. */
+  async function costsOf(bytes: number, work: () => Promise<unknown>) {
+    const read = async () => [
+      await total("tier_written_bytes_total"),
+      await total('tier_written_bytes_total{medium="SSD"'),
+      await total("checksummed_bytes_total"),
+      checksummedBytes(),
+    ];
+    const before = await read();
+    await work();
+    const [tiers, disks, workerPasses, clientPasses] = (await read()).map(
+      (value, i) => (value - before[i]!) / bytes,
+    ) as [number, number, number, number];
+    return { tiers, disks, workerPasses, clientPasses };
+  }
+
+  async function zonesOf(path: string): Promise<string[]> {
+    const workers = await client.replicas.workers();
+    const zoneOf = (id: number) => workers.find((each) => each.id === id)!.zone!;
+    const { segments } = await client.replicas.locations(path);
+    return [...new Set(segments.map(({ locations }) => locations.map(zoneOf).sort().join()))];
+  }
+
+  for (const shortCircuit of [true, false]) {
+    const mode = `${shortCircuit ? "with" : "without"} short-circuit I/O`;
+    it(`is stored and checksummed once per replica, ${mode}`, async () => {
+      const count = 240;
+      const writer = await connect(shortCircuit);
+      try {
+        // A file without a name is not written back, which would verify it once more.
+        await writer.writeFile("/large", Buffer.alloc(0));
+        const file = await writer.open("/large", "r+");
+        await writer.remove("/large");
+        const costs = await costsOf(count * piece.length, async () => {
+          for (let i = 0; i < count; i++) await file.write(i * piece.length, piece);
+          await file.sync();
+        });
+        const message = JSON.stringify(costs);
+        assert.ok(costs.disks >= replicas && costs.tiers <= 1.05 * replicas, message);
+        assert.ok(costs.clientPasses >= 1 && costs.clientPasses <= 1.05, message);
+        assert.ok(costs.workerPasses <= ((shortCircuit ? 0 : 1) + 0.05) * replicas, message);
+        assert.ok((await total("block_files")) > replicas);
+        await file.close();
+      } finally {
+        await writer.close();
+      }
+      await eventually("the deletion", async () => (await total("block_files")) === 0, 60_000);
+    });
+  }
+
+  it("is stored once per replica if it is an HTTP upload", async () => {
+    const gateway = await startGateway(cluster);
+    const body = Buffer.concat(Array.from({ length: 12 }, () => piece));
+    const costs = await costsOf(body.length, async () => {
+      const response = await gateway.fetch("/api/v1/files/content?path=/upload", {
+        method: "PUT",
+        body,
+      });
+      assert.ok(response.ok, await response.text());
+    }).finally(() => gateway.stop());
+    assert.ok(costs.disks >= replicas && costs.tiers <= 1.05 * replicas, JSON.stringify(costs));
+    assert.ok((await buffer(client.readFile("/upload"))).equals(body));
+  });
+
+  it("stays in memory with MUST_CACHE, and moves to a second zone when there is one", async () => {
+    const body = Buffer.concat(Array.from({ length: 12 }, () => piece));
+    const write = (path: string) => client.writeFile(path, body, { writeType: "MUST_CACHE" });
+    assert.equal((await costsOf(body.length, () => write("/spread"))).disks, 0);
+    assert.deepEqual(await zonesOf("/spread"), ["a,b"]);
+
+    const { id } = (await client.replicas.workers()).find(({ zone }) => zone === "b")!;
+    await client.replicas.drain(id);
+    await write("/crowded");
+    assert.deepEqual(await zonesOf("/crowded"), ["a,a"]);
+    await client.replicas.drain(id, { end: true });
+    await eventually(
+      "the move",
+      async () => (await zonesOf("/crowded")).join().endsWith("b"),
+      60_000,
+    );
+    assert.ok((await buffer(client.readFile("/crowded"))).equals(body));
+    assert.match((await weir(cluster.configPath, "workers", "ls")).stdout, /HOST +ZONE +ADDRESS/);
+  });
+});

@@ -198,6 +198,11 @@ describe("a multipart upload", function () {
     assert.equal(blockFileUse(machine.state, { inode: upload.file, writeId }), "source");
   });
 
+  it("refuses a join without a session, whose end would release the file", () => {
+    const { machine, upload } = started();
+    machine.refused("InvalidArgument", upload.create("joins"));
+  });
+
   it("refuses to join a replaced or lost part", () => {
     const { machine, session, worker, upload } = started();
     const [replaced, current] = [upload.put(1, 10), upload.put(1, 10)];

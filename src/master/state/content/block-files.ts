@@ -176,6 +176,8 @@ export function retireInode(context: Context, id: InodeId): void {
 
 /** Records that the session has the inode open, so that it survives being unlinked. Idempotent. */
 export function holdInode(context: Context, inode: InodeId): void {
+  // Only the end of its session would release the hold of a client that has crashed.
+  if (context.session === 0) refuse("InvalidArgument", "only a client session can retain a file");
   const key = retainedKey(context.session, inode);
   if (context.state.get(key) !== undefined) return;
   context.state.put(key, presence);

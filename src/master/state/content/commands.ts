@@ -273,7 +273,6 @@ export function retain(context: Context, command: CommandOf<"retain">): StatusRe
   const { session } = context;
   const inode = requireInode(context, command.inode);
   requireFile(inode);
-  if (session === 0) refuse("InvalidArgument", "only a client session can retain a file version");
   if (!mayHaveOpened(context, inode)) refuse("PermissionDenied", "the caller may not open it");
   const { version } = command;
   if (version === 0 || version > inode.version) {

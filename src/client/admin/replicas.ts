@@ -1,9 +1,9 @@
 /** Inspects and controls where file data is stored: in worker tiers and in the UFS. */
-import { backoffMs } from "../../lib/backoff.ts";
-import { sleep, systemClock } from "../../lib/clock.ts";
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { systemClock } from "../../lib/clock.ts";
+import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
+import { untilChangesPersisted } from "../../rpc/pending-changes.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
   type CacheState,
@@ -22,7 +22,6 @@ import { retryWhileBusy } from "../retry-while-busy.ts";
  * after close(2) has returned, so a file that was just closed can be `Busy` for a moment.
  */
 const lastCloseWaitMs = 2000;
-const failingWaitMs = 30_000;
 
 const inodesPerRequest = 500;
 
@@ -78,31 +77,15 @@ export class Replicas {
       await retryWhileBusy({ clock: systemClock, operationTimeoutMs: lastCloseWaitMs }, request);
       if (options.wait === true) await this.#paths.inodes.waitPersisted(inode);
     }
-    if (options.wait === true) await this.untilChangesPersisted(path);
-    return files;
-  }
-
-  /**
-   * Waits for the renames, deletions and attribute changes under `path` that are queued now. A
-   * renamed file counts as persisted, although the UFS may still have it under its old name.
-   * @throws WeirError `DeadlineExceeded` if some fail, and none succeeds for `failingWaitMs`
-   */
-  async untilChangesPersisted(path: string): Promise<void> {
-    const { inode } = await this.#paths.stat(path);
-    let lastOp: number | undefined;
-    let progress = { count: Infinity, atMs: 0 };
-    for (let polls = 0; ; polls++) {
-      const now = await this.#paths.read(masterApi.pendingChanges, { inode, lastOp });
-      if (now.count === 0) return;
-      lastOp = now.lastOp;
-      const atMs = systemClock.monotonicMs();
-      if (now.failing === 0 || now.count < progress.count) progress = { count: now.count, atMs };
-      if (atMs - progress.atMs >= failingWaitMs) {
-        const reason = "the UFS rejects a rename or another change, see `weir writeback ls`";
-        throw new WeirError("DeadlineExceeded", `Cannot persist "${path}": ${reason}`);
-      }
-      await sleep(backoffMs(polls, 20, 1000));
+    if (options.wait === true) {
+      const { inode } = await this.#paths.stat(path);
+      await untilChangesPersisted(
+        (lastOp) => this.#paths.read(masterApi.pendingChanges, { inode, lastOp }),
+        `Cannot persist "${path}"`,
+        { clock: systemClock },
+      );
     }
+    return files;
   }
 
   /**

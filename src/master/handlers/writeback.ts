@@ -4,16 +4,10 @@ import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type Mount, type WritebackOp, writebackOp } from "../state/core/model.ts";
-import {
-  inodeOf,
-  mountsOf,
-  nextId,
-  pathOf,
-  statusOf,
-  writebackOpOf,
-} from "../state/core/queries.ts";
+import { inodeOf, mountsOf, pathOf, statusOf, writebackOpOf } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
-import { countWritebackOpsAt, pendingWritebackOpsPage } from "../reads/listings.ts";
+import { pendingWritebackOpsPage } from "../reads/listings.ts";
+import { pendingChangesAt } from "../writeback/pending-changes.ts";
 import type { WritebackProgress } from "../writeback/queue.ts";
 import { confirmedLeader, type MasterParts, type MasterServer, noInode } from "./context.ts";
 import { treeBarrier } from "./lease-barrier.ts";
@@ -85,16 +79,7 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
     const leader = await confirmedLeader(parts, signal);
     if (request.lastOp === undefined) await treeBarrier(parts, request.inode, signal);
     leader.hurryWriteback();
-    const { lastOp = nextId(metastore, "WritebackOp") - 1 } = request;
-    let failing = 0;
-    const counts = ({ id, mountId, action, failed }: WritebackOp) => {
-      if (id > lastOp || action.kind === "persist" || action.kind === "migrate") return false;
-      if (failed ?? leader.writeback.progressOf(mountId, id)?.error) failing++;
-      return true;
-    };
-    const node = inodeOf(metastore, request.inode);
-    const count = node === undefined ? 0 : await countWritebackOpsAt(metastore, node, counts);
-    return { count, failing, lastOp };
+    return await pendingChangesAt(metastore, leader.writeback, request.inode, request.lastOp);
   });
 
   server.handle(masterApi.persistProgress, async ({ inode }, { signal }) => {

@@ -499,14 +499,14 @@ export async function* pendingWritebackOps(
 }
 
 /**
- * Counts the queued write-back operations for a subtree, including nested mounts, for which `counts`
- * is true. A queued rename of an ancestor also counts, because operations on the subtree may still
- * be queued ahead of it under the old path.
+ * Counts the queued write-back operations for a subtree, including nested mounts. A queued rename
+ * of an ancestor also counts, because operations on the subtree may still be queued ahead of it
+ * under the old path. If given, `counts` sees all operations of those mounts in order, and decides.
  */
 export async function countWritebackOpsAt(
   reader: StateReader,
   inode: Inode,
-  counts?: (op: WritebackOp) => boolean,
+  counts?: (op: WritebackOp, isAffected: boolean) => boolean,
 ): Promise<number> {
   const [path, shown] = [ufsPathOf(reader, inode), pathOf(reader, inode.id)];
   if (path === undefined || shown === undefined) return 0;
@@ -524,8 +524,9 @@ export async function countWritebackOpsAt(
       const { action } = op;
       const at = action.kind === "rename" ? action.to : action.path;
       const movesAncestor = action.kind === "rename" && isBelow(path, at);
-      const isAffected = isNested || path === "" || at === path || isBelow(at, path);
-      if ((isAffected || movesAncestor) && counts?.(op) !== false) count++;
+      const isAffected =
+        isNested || movesAncestor || path === "" || at === path || isBelow(at, path);
+      if (counts?.(op, isAffected) ?? isAffected) count++;
     }
   }
   return count;

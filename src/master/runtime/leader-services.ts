@@ -19,6 +19,7 @@ import { Compactor } from "../gc/compactor.ts";
 import { resync } from "../writeback/conflicts.ts";
 import { BulkLoader } from "../replication/bulk-loader.ts";
 import { Replicator } from "../replication/replicator.ts";
+import { pendingChangesAt } from "../writeback/pending-changes.ts";
 import { runDataJob } from "../tree-ops/data-job.ts";
 import { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
 import { reclaimEarly } from "../gc/early-reclaim.ts";
@@ -375,6 +376,10 @@ export class LeaderServices {
           copier,
           bulkLoader: this.bulkLoader,
           workers: () => staying().length,
+          pendingChanges: (inode, lastOp) => {
+            this.hurryWriteback();
+            return pendingChangesAt(shared.reader, this.writeback, inode, lastOp);
+          },
         }),
     });
     void persistOpenFiles(shared);

@@ -16,6 +16,7 @@ import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { compileGlob, compileGlobAbove } from "../../lib/glob.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { type PendingChanges, untilChangesPersisted } from "../../rpc/pending-changes.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { type FilesDone, maxFailures, maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
@@ -44,6 +45,8 @@ export interface DataJobOptions extends FileActionsOptions {
   /** Loads a directory's entries from the UFS. */
   readonly load: (directory: InodeId, signal: AbortSignal) => Promise<void>;
   readonly loadAttributes: LoadAttributes;
+  /** Counts the queued renames, deletions and attribute changes, and ends their delay. */
+  readonly pendingChanges: (inode: InodeId, lastOp: number | undefined) => Promise<PendingChanges>;
   /** Whether all reachable workers have sent a full block report. */
   readonly isInformed: () => boolean;
   /** Called for each failed step that will be retried. */
@@ -226,6 +229,7 @@ class Run {
       }
       if (inode?.kind !== "directory") {
         open.isWhole = true;
+        if (this.#persists && directory === this.#root) open.error = await this.#persistRoot(false);
         return;
       }
       const { matches, mayContainMatch } = this.#selection;
@@ -255,8 +259,8 @@ class Run {
         open.isWhole = page.length < namesPerPage;
         this.#enqueue(open, page, (name) => matches(`${above}${name}`));
       }
-      if (this.#persists && open.isWhole && directory === this.#root && matches("")) {
-        open.error ??= await this.#persistRoot();
+      if (this.#persists && open.isWhole && directory === this.#root) {
+        open.error ??= await this.#persistRoot(matches(""));
       }
     } catch (thrown) {
       // A transient error, such as a failed proposal. Restart from the committed position.
@@ -270,16 +274,20 @@ class Run {
   }
 
   /**
-   * Persists the job's root directory, which the traversal misses because it visits only the
-   * entries inside directories. Returns the error message on failure.
+   * Does what the traversal misses, because it visits only the entries inside directories: persists
+   * the root directory if it is selected, and waits for the changes that are queued for the tree.
+   * Returns the error message on failure.
    */
-  async #persistRoot(): Promise<string | undefined> {
-    return this.#actions
-      .settle(this.#root, () => undefined)
-      .then(
-        () => undefined,
-        (thrown: unknown) => toWeirError(thrown, "Cannot persist a directory").message,
-      );
+  async #persistRoot(isSelected: boolean): Promise<string | undefined> {
+    const { pendingChanges, clock } = this.#options;
+    try {
+      if (isSelected) await this.#actions.settle(this.#root, () => undefined);
+      const poll = (lastOp: number | undefined) => pendingChanges(this.#root, lastOp);
+      await untilChangesPersisted(poll, "Cannot persist", { clock, signal: this.#signal });
+      return undefined;
+    } catch (thrown) {
+      return toWeirError(thrown, "Cannot persist a directory").message;
+    }
   }
 
   /**

@@ -11,6 +11,7 @@ import { blockFileOf, treeOpOf } from "../../../src/master/state/core/queries.ts
 import type { DataJob } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { storedObjectOf } from "../../../src/master/replication/cache-plan.ts";
+import { pendingChangesAt } from "../../../src/master/writeback/pending-changes.ts";
 import { eventually } from "../../support/eventually.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { recording } from "../state/lineage/jobs-fixture.ts";
@@ -32,11 +33,13 @@ describe("data jobs", () => {
   let load: (directory: InodeId) => Promise<void>;
   let isInformed: boolean;
   let onPage: () => void;
+  let polls: number;
 
   beforeEach(() => {
     fixture = new LeaderFixture();
     copied = [];
     refreshed = [];
+    polls = 0;
     isInformed = true;
     onPage = () => undefined;
     answer = ({ taskId }) => ({ kind: "copied", taskId });
@@ -109,6 +112,10 @@ describe("data jobs", () => {
           },
           isInformed: () => isInformed,
           workers: () => workers.length,
+          pendingChanges: (inode, lastOp) => {
+            polls++;
+            return pendingChangesAt(machine.state, { progressOf: () => undefined }, inode, lastOp);
+          },
         }),
     });
     machine.onApplied = ({ events }) => service.applied(events);
@@ -335,6 +342,40 @@ describe("data jobs", () => {
       fixture.machine.settle();
       return stateOf(id).state === "done" ? stateOf(id) : undefined;
     });
+
+  /** Renames /t/a to /t/e. */
+  function renameDirectory(): void {
+    const { machine } = fixture;
+    const parent = machine.at("/t").id;
+    const names = { sourceName: "a", targetName: "e", noReplace: false };
+    machine.done({ kind: "rename", sourceParent: parent, targetParent: parent, ...names });
+  }
+
+  for (const [path, pattern] of [["/t/e"], ["/t/e/1"], ["/t", "e/*"]] as const) {
+    it(`persist ${path} ${pattern ?? "as a whole"} only with the queued rename`, async () => {
+      stored(["/t/a/1"]);
+      renameDirectory();
+      leaderTerm();
+      const id = start(path, { what: "persist", pattern });
+      await eventually("the job to wait", () => polls > 2);
+      assert.equal(stateOf(id).state, "running");
+      assert.deepEqual((await persisted(id)).failures, []);
+    });
+  }
+
+  it("report a rename that waits for a failed upload", async () => {
+    const { machine, clock } = fixture;
+    stored(["/t/a/1"]);
+    machine.write("/t/a/2", 10, { session: machine.openSession(), holders: workers });
+    const [upload] = machine.pending();
+    renameDirectory();
+    machine.run({ kind: "ufsFailed", op: upload!.id, error: "no", attempts: 5 });
+    leaderTerm();
+    const id = start("/t/e/1", { what: "persist" });
+    await eventually("the job to wait", () => polls > 1);
+    clock.advance(30_000);
+    assert.match((await end(id)).failures[0]!.detail, /does not reach the UFS/);
+  });
 
   it("persist the caller's read-only entries below another user's directory", async () => {
     const { machine } = fixture;

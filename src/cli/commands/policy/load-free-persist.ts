@@ -118,8 +118,6 @@ function run(
     const started = await client.treeOps.startDataJob(at, job);
     const isBackground = options.background === true;
     await followTreeOp(context, { client, output, isBackground }, started);
-    if (request.what === "persist" && !isBackground)
-      await client.replicas.untilChangesPersisted(at);
   });
 }
 

@@ -123,7 +123,8 @@ export const storageMethods = {
   ),
   /**
    * Counts the queued renames, deletions and attribute changes under an inode, up to the operation
-   * `lastOp` (default: the newest, which is returned). Of those, `failing` have had an error.
+   * `lastOp` (default: the newest, which is returned). Of those, `failing` have had an error or
+   * wait for an operation that has.
    */
   pendingChanges: method(
     "pendingChanges",

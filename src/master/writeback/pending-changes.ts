@@ -1,0 +1,38 @@
+/** Counts the queued renames, deletions and attribute changes under an inode. */
+import type { InodeId } from "../../lib/ids.ts";
+import type { PendingChanges } from "../../rpc/pending-changes.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { countWritebackOpsAt } from "../reads/listings.ts";
+import type { WritebackOp } from "../state/core/model.ts";
+import { inodeOf, nextId, touchesPath } from "../state/core/queries.ts";
+import { pathsOf } from "./mount-queue.ts";
+import type { WritebackQueue } from "./queue.ts";
+
+/** Every later operation is compared with each of the failing ones that are remembered. */
+const maxRemembered = 100;
+
+/** An operation counts as failing if it has had an error, or waits for a failing one. */
+export async function pendingChangesAt(
+  reader: StateReader,
+  queue: Pick<WritebackQueue, "progressOf">,
+  inode: InodeId,
+  lastOp = nextId(reader, "WritebackOp") - 1,
+): Promise<PendingChanges> {
+  const remembered: WritebackOp[] = [];
+  let failing = 0;
+  const counts = (op: WritebackOp, isAffected: boolean) => {
+    const { id, mountId, action } = op;
+    if (id > lastOp) return false;
+    const waitsFor = (earlier: WritebackOp) =>
+      earlier.mountId === mountId && pathsOf(op).some((path) => touchesPath(earlier, path));
+    const error = op.failed?.error ?? queue.progressOf(mountId, id)?.error;
+    const isFailing = error !== undefined || remembered.some(waitsFor);
+    if (isFailing && remembered.length < maxRemembered) remembered.push(op);
+    if (!isAffected || action.kind === "persist" || action.kind === "migrate") return false;
+    if (isFailing) failing++;
+    return true;
+  };
+  const node = inodeOf(reader, inode);
+  const count = node === undefined ? 0 : await countWritebackOpsAt(reader, node, counts);
+  return { count, failing, lastOp };
+}

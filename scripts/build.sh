@@ -6,6 +6,9 @@
 #                   and not needed to run Weir, so `build.sh programs` skips it.
 set -eu
 cd "$(dirname "$0")/.."
+# Two builds at once would delete each other's outputs.
+exec 9<scripts/build.sh
+flock 9
 is_stale() {
   [ ! -e "$1" ] || [ -n "$(find src dashboard scripts/build.sh scripts/launcher.js package.json tsconfig.json tsconfig.build.json -newer "$1" -print | head -n 1)" ]
 }

@@ -32,6 +32,18 @@ export function isUnlinkedPath(path: string): boolean {
 /** Name prefix of job outputs that are not published yet. Such names never reach the UFS. */
 export const hiddenOutputPrefix = `${temporaryPrefix}output-`;
 
+const keptPrefix = `${temporaryPrefix}kept-`;
+
+/** Returns the directory in a mount's root for the trash and for earlier outputs of jobs. */
+export function keptPath(directory: InodeId, clusterId: string): string {
+  return `${keptPrefix}${directory}.${clusterId}`;
+}
+
+/** Returns whether a mount-relative UFS path is a `keptPath` or below one. */
+export function isKeptPath(path: string): boolean {
+  return path.startsWith(keptPrefix);
+}
+
 const exchangePrefix = `${temporaryPrefix}exchange-`;
 
 /** Returns the temporary path, next to `path`, that operation `op` uses to swap two objects. */

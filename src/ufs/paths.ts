@@ -16,6 +16,7 @@ import {
   stagingDirectory,
   temporaryPrefix,
   unlinkedDirectory,
+  isKeptPath,
 } from "../lib/reserved-names.ts";
 import { isUtf8 } from "node:buffer";
 
@@ -36,14 +37,15 @@ export function componentsOf(path: string, operation: string): readonly string[]
   if (path === "") return [];
   const names = path.split("/");
   if (isStagingPath(path)) return names;
-  for (const name of names) {
+  for (const [level, name] of names.entries()) {
     if (name === "" || name === "." || name === ".." || name.includes("\0")) {
       throw new WeirError(
         "InvalidArgument",
         `${operation}: a component is ${JSON.stringify(name)}, expected a normalized path relative to the mount's root`,
       );
     }
-    if (name.startsWith(temporaryPrefix) && !isExchangePath(name)) {
+    const isAllowed = isExchangePath(name) || (level === 0 && isKeptPath(name));
+    if (name.startsWith(temporaryPrefix) && !isAllowed) {
       throw new WeirError(
         "InvalidArgument",
         `${operation}: names that begin with "${temporaryPrefix}" are reserved for writes in progress`,

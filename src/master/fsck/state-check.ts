@@ -26,6 +26,7 @@ import { TableRows } from "./table-rows.ts";
 import { TreeOpRows, treeOpTables } from "./tree-op-rows.ts";
 import type { FsckProgress } from "../../rpc/protocol/fsck-items.ts";
 import { DirectoryLeaseRows, directoryLeaseTables } from "./directory-lease-rows.ts";
+import { checkKeptUsageRow } from "./retention-rows.ts";
 
 /**
  * One scan over several key ranges. `row` receives their rows merged by the first id in the key, so
@@ -83,6 +84,7 @@ const keyPrefixes = [
   "inputpage/",
   "jobName/",
   "jobVersions/",
+  "keptUsage/",
   "lease/",
   "lineage/",
   "lock/",
@@ -263,6 +265,7 @@ export class StateCheck {
     inputs.end();
     yield passOver(codeTables, (...row) => checkCodeRow(this.#context, ...row));
     yield passOver(multipartTables, (...row) => checkMultipartRow(this.#context, ...row));
+    yield passOver(["keptUsage/"], (_, key, value) => checkKeptUsageRow(this.#context, key, value));
     yield passOver(sessionTables, (table, key, value) => this.#sessions.row(table, key, value));
     this.#sessions.end();
     yield passOver(["dirty/", "short/"], (table, key) => {

@@ -41,7 +41,7 @@ import { markPrefixes } from "./writeback/markers.ts";
 import { putMarker, rmdirAndPrune, unlinkAndPrune } from "./namespace/implicit-directories.ts";
 import { loadAttributes } from "./mounts/pending-attributes.ts";
 import { edgeOf, inodeOf } from "./core/queries.ts";
-import { reapGarbage, reapTrash } from "./namespace/reap-commands.ts";
+import { reapGarbage, reapRemoved } from "./namespace/reap-commands.ts";
 import { closeSession, openSession, resumeSession, touchSessions } from "./sessions/commands.ts";
 import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-ops/commands.ts";
 import { deleteTree } from "./tree-ops/removal.ts";
@@ -337,7 +337,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
 
   // Background
   reapGarbage: describe(reapGarbage, "leader", "selfChecked", "noQuota", scan.reapGarbage),
-  reapTrash: describe(reapTrash, "leader", namesIn, "noQuota", "noScan"),
+  reapRemoved: describe(reapRemoved, "leader", namesIn, "noQuota", "noScan"),
   reapUpload: describe(reapUpload, "leader", "noInodes", "noQuota", "noScan"),
   expire: describe(expire, "leader", namesIn, "noQuota", "noScan"),
   stepTreeOp: describe(stepTreeOp, "leader", namesIn, "noQuota", "noScan"),

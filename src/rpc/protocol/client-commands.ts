@@ -194,7 +194,7 @@ export const clientCommands = {
    */
   rmdir: { parent: inode, name, prune, whenEmpty: appended(boolean), seenAt },
   /**
-   * Moves a subtree to the trash, where it is deleted in the background. If the caller's
+   * Detaches a subtree, which is then deleted in the background. If the caller's
    * permissions must first be checked inside the subtree, the command fails with `NotEmpty` or,
    * with `inSteps`, starts a background tree operation that removes the entries one by one.
    */

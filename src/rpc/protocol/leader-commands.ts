@@ -450,8 +450,8 @@ export const leaderCommands = {
    * bytes. If `deadBytes` is 0, the file stays queued for collection.
    */
   endBlockFileGc: { inode, deadBytes: unsigned() },
-  /** Removes a bounded batch of entries from a directory in the trash. */
-  reapTrash: { directory: inode, names: list(name) },
+  /** Removes a bounded batch of entries from a directory in a removed tree. */
+  reapRemoved: { directory: inode, names: list(name) },
   /**
    * Aborts a multipart upload if it is open, and otherwise releases the parts with these numbers.
    * Fails with `Stale` if the upload was used after `idleSinceMs`.

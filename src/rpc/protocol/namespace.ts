@@ -363,12 +363,17 @@ export function isPersistable({ kind }: Pick<FileStatus, "kind">): boolean {
   return kind === "file" || kind === "directory" || kind === "symlink";
 }
 
+export const keptUsage = struct({ bytes: unsigned(), inodes: unsigned() });
+export type KeptUsage = Infer<typeof keptUsage>;
+
 /** The usage of a directory's subtree, or of a single file. */
 export const inodeUsage = struct({
   inode: inodeId,
   usage,
   /** False if part of the subtree is not yet loaded or counted. */
   complete: boolean,
+  /** For a mount root or a directory with a quota: its trash and earlier outputs of jobs. */
+  kept: appended(keptUsage),
 });
 export type InodeUsage = Infer<typeof inodeUsage>;
 

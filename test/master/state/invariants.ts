@@ -195,7 +195,7 @@ function checkNames(state: InspectableState, inodes: readonly model.Inode[]): vo
     }
     if (inode.kind === "directory") {
       assert.equal(inode.childCount, children.get(inode.id) ?? 0, "childCount is wrong");
-      const isGone = own === 0 && inode.id !== rootInodeId && inode.id !== model.trashInodeId;
+      const isGone = own === 0 && inode.id !== rootInodeId && inode.id !== model.removedInodeId;
       const isHidden = hidden.includes(inode.id);
       const wanted = isGone && !isHidden ? 0 : 2 + (directories.get(inode.id) ?? 0);
       assert.equal(inode.nlink, wanted, "nlink is wrong");

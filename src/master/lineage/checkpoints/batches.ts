@@ -41,7 +41,7 @@ export class CheckpointBatches {
       const file = inodeOf(reader, next.value.inode);
       if (file?.lineageId !== id || file.nlink === 0 || isPersisted(record, file)) continue;
       // Skip the files of an output directory that a newer job version has replaced. They are in
-      // the trash, but keep their links until they are reclaimed.
+      // the removed trees, but keep their links until they are reclaimed.
       if (record.isSuperseded === true && !isReachable(reader, file.id)) continue;
       if (canPersist(reader, file)) files.push(file);
     }

@@ -4,7 +4,7 @@
  */
 import type { InodeId, LineageId, MountId } from "../../../lib/ids.ts";
 import type { UnpersistedJob } from "../../../lineage/graph-algorithms/recovery-time.ts";
-import { type Inode, type Lineage, trashInodeId } from "../../state/core/model.ts";
+import { type Inode, type Lineage, removedInodeId } from "../../state/core/model.ts";
 import {
   canBeRecomputed,
   inodeOf,
@@ -68,7 +68,7 @@ export function unpersistedJobOf(
       // If a newer job version has replaced this directory, treat its files as deleted, even though
       // they are unlinked only gradually.
       hasDeletedParts ||= tree.deletedInputs > 0 || record.isSuperseded === true;
-      if (tree.unpersistedFiles === 0 || file?.link?.parent === trashInodeId) continue;
+      if (tree.unpersistedFiles === 0 || file?.link?.parent === removedInodeId) continue;
       const sample = sampleOf(reader, inode);
       isNeeded = true;
       found.readers += Math.max(0, ...sample.map(({ readers = 0 }) => readers));

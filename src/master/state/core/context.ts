@@ -94,7 +94,7 @@ export type StateEvent =
   /** A persisted file was modified. Its unmodified bytes may exist only in its UFS object. */
   | { readonly kind: "persistedFileChanged"; readonly inode: InodeId }
   | { readonly kind: "garbageAdded" }
-  | { readonly kind: "trashAdded" }
+  | { readonly kind: "treeRemoved" }
   | { readonly kind: "treeOpStarted"; readonly treeOp: TreeOpId }
   | { readonly kind: "treeOpCancelled"; readonly treeOp: TreeOpId };
 

@@ -565,6 +565,9 @@ export function outputChargeKey(output: InodeId): string {
 export function outputUsageKey(directory: InodeId): string {
   return `outputUsage/${id(directory)}`;
 }
+export function keptUsageKey(directory: InodeId): string {
+  return `keptUsage/${id(directory)}`;
+}
 export function outputWorkKey(root: InodeId): string {
   return `outputWork/${id(root)}`;
 }

@@ -71,7 +71,7 @@ import { storedToken, user } from "../../../rpc/protocol/users.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
-export const trashInodeId = 2 as InodeId;
+export const removedInodeId = 2 as InodeId;
 
 /** `meta/cluster`: the cluster's identity and block size, set at bootstrap. */
 export const cluster = struct({
@@ -154,6 +154,30 @@ const previousContent = struct({
   /** When the writer last gave up its lease, as it does just before the last close. */
   flushedAt: optional(timestamp),
 });
+
+/** The directory that an entry has left, and the protection that it had (retention/origin.ts). */
+export const origin = struct({
+  parent: inodeId,
+  /** The parent's rights at that time. */
+  rights,
+  /** The distinct rights of the parent and its ancestors, except those that let everybody pass. */
+  guards: list(rights),
+});
+export type Origin = Infer<typeof origin>;
+
+/** Describes an inode that is kept outside the namespace (retention/retain.ts). */
+const retained = struct({
+  /** Log position of the command that retained it. */
+  position: unsigned<Position>(),
+  /** A user deleted it. Otherwise it is an earlier output of a job. */
+  isTrash: boolean,
+  /** False for an empty directory, which has no entry in the UFS. */
+  isStored: boolean,
+  origin,
+  /** Its size at that time, and the mount roots and quotas at which it counts. */
+  charge: struct({ directories: list(inodeId), bytes: unsigned(), inodes: unsigned() }),
+});
+export type Retained = Infer<typeof retained>;
 
 /**
  * `inode/<id>`: an inode. Extents have their own rows, so this record does not grow with the file.
@@ -446,10 +470,10 @@ export const inode = struct({
    */
   part: appended(struct({ root: inodeId, index: optional(unsigned()) })),
   /**
-   * For a job's output directory that was replaced and is now in the trash: the hidden UFS path to
-   * which it was moved.
+   * The UFS path of a directory outside the namespace: a mount's `kept` directory, or a removed
+   * tree whose objects have yet to be deleted.
    */
-  trashPath: appended(name),
+  hiddenPath: appended(name),
   /**
    * The directory acts like an S3 key prefix: deleting its last entry may remove the directory too
    * (namespace/implicit-directories.ts). False if it has settings that must not be discarded.
@@ -478,6 +502,7 @@ export const inode = struct({
   upload: appended(unsigned()),
   /** For a part of a multipart upload: the upload, and the file that owns the part's block files. */
   partOf: appended(struct({ upload: unsigned(), file: inodeId })),
+  retained: appended(retained),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -648,6 +673,8 @@ export const mount = struct({
   owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
   /** Set for a data set (mounts/data-sets.ts). */
   immutable: appended(boolean),
+  /** The parentless directory of the mount's retained inodes, while there are any. */
+  kept: appended(inodeId),
 });
 export type Mount = Infer<typeof mount>;
 

@@ -4,7 +4,7 @@ import { hiddenOutputPrefix } from "../../../lib/reserved-names.ts";
 import type { JobOwner, LineageOutput, StagedResult } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { jobNameKey, jobVersionsKey, outputEntryKey, outputTreeKey } from "../core/keys.ts";
-import { type Inode, type Lineage, type Link, storedId, trashInodeId } from "../core/model.ts";
+import { type Inode, type Lineage, type Link, storedId, removedInodeId } from "../core/model.ts";
 import { edgeOf, inodeOf, isReachable, lineageOf, primaryLinkOf } from "../core/queries.ts";
 import {
   type JobVersions,
@@ -187,9 +187,9 @@ export function reasonToKeep(
       const { deletedInputs, unpersistedFiles } = outputTreeOf(reader, inode)!;
       if (deletedInputs > 0) return isRead;
       if (unpersistedFiles > 0) return isUnpersisted;
-      // Wait until the directory has left the trash. Other jobs may need its files, but
+      // Wait until the directory has been reclaimed. Other jobs may need its files, but
       // `deletedInputs` counts them only after background deletion has unlinked them.
-      if (node?.link?.parent === trashInodeId) return `"${path}" is still being removed`;
+      if (node?.link?.parent === removedInodeId) return `"${path}" is still being removed`;
     } else if (node?.lineageId === id) {
       const isSafe = record.committed && (node.size === 0 || node.persistence === "persisted");
       if (isSafe && node.nlink > 0) continue;

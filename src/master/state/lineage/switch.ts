@@ -17,7 +17,7 @@ import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
 import { requireNoOtherLease } from "../content/leases.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
-import { type Inode, type Lineage, type Link, trashInodeId } from "../core/model.ts";
+import { type Inode, type Lineage, type Link, removedInodeId } from "../core/model.ts";
 import { inodeOf, nextId } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
@@ -26,7 +26,7 @@ import { dropFileLink, moveLink } from "../namespace/links.ts";
 import { putPolicy } from "../policies/commands.ts";
 import { defaultsBelow, ownPolicy } from "../policies/path-policies.ts";
 import { requireWithinQuota } from "../quotas/quotas.ts";
-import { moveToTrash } from "../tree-ops/removal.ts";
+import { moveToRemoved } from "../tree-ops/removal.ts";
 import { queue, queueAttributes, queueCreate, ufsMayHold } from "../writeback/queue.ts";
 import { callerOf, requireAccess } from "./input-commands.ts";
 import { releaseCharge } from "./output-quotas.ts";
@@ -116,7 +116,7 @@ function remove(context: Context, old: Inode, link: Link): void {
   else if (old.childCount === 0) dropDirectory(context, old, link);
   else {
     if (ufsMayHold(old)) moveAsideInUfs(context, old, link);
-    moveToTrash(context, old, link);
+    moveToRemoved(context, old, link);
   }
 }
 
@@ -133,9 +133,9 @@ function moveAsideInUfs(context: Context, old: Inode, link: Link): void {
   queue(context, {
     mountId: old.mountId,
     action: { kind: "rename", from, to, inode: old.id, of: "directory" },
-    directories: [link.parent, trashInodeId],
+    directories: [link.parent, removedInodeId],
     tombstone: link,
     moves: true,
   });
-  patchInode(context, old.id, { trashPath: to });
+  patchInode(context, old.id, { hiddenPath: to });
 }

@@ -1,7 +1,7 @@
 /**
  * Recursive removal. Normally a tree operation unlinks entries one by one, so that only objects
- * known to Weir are deleted from the UFS. A tree that exists only in the cache is moved to the
- * trash in one command, unless `obstacleOf` finds a reason against it, such as hard links or
+ * known to Weir are deleted from the UFS. A tree that exists only in the cache is
+ * detached in one command, unless `obstacleOf` finds a reason against it, such as hard links or
  * entries that need their own permission checks.
  *
  * Invariants
@@ -17,7 +17,7 @@ import { type Context, requireWritable, Refusal, refuse } from "../core/context.
 import { hasImmutablePaths } from "../policies/immutable.ts";
 import { treeDirectoryKey } from "../core/keys.ts";
 import { dropFileLink, moveLink, requireEdge } from "../namespace/links.ts";
-import { type Inode, type Link, type TreeOp, trashInodeId } from "../core/model.ts";
+import { type Inode, type Link, type TreeOp, removedInodeId } from "../core/model.ts";
 import { dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
 import { requireRemovable, requireSearch } from "../access/permissions.ts";
 import { edgeOf, inodeOf, isInSubtree, may, mountOf, mountsOf } from "../core/queries.ts";
@@ -46,7 +46,7 @@ export function deleteTree(
   const obstacle = obstacleOf(context, child);
   if (obstacle === undefined) {
     if (child.childCount === 0) dropDirectory(context, child, name);
-    else moveToTrash(context, child, name);
+    else moveToRemoved(context, child, name);
     return {};
   }
   const isInSteps = command.inSteps === true;
@@ -70,8 +70,8 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (context.caller !== "superuser" && !mayRemoveAll(context, directory)) {
     return "its entries need individual permission checks";
   }
-  // Files in the trash would still count as unpersisted outputs of their job, so the job could not
-  // be deleted until the trash was emptied.
+  // Files in a removed tree would still count as unpersisted outputs of their job, so the job could not
+  // be deleted until the tree was reclaimed.
   if (directory.part !== undefined) return "the outputs of a job are removed one by one";
   if (ufsMayHold(directory)) return "names in the UFS are removed one by one";
   if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {
@@ -90,11 +90,11 @@ function mayRemoveAll(context: Context, directory: Inode): boolean {
   return !isDeniedBySticky(context.caller, directory, anyOwner) && mayEmpty(context, directory);
 }
 
-/** Moves a directory to the hidden trash directory, whose content is deleted in the background. */
-export function moveToTrash(context: Context, child: Inode, name: Link): void {
-  const to: Link = { parent: trashInodeId, name: String(child.id) };
+/** Moves a directory to the hidden `removedInodeId`, whose content is deleted in the background. */
+export function moveToRemoved(context: Context, child: Inode, name: Link): void {
+  const to: Link = { parent: removedInodeId, name: String(child.id) };
   moveLink(context, child, { from: name, to, isShown: false });
-  context.notes.events.push({ kind: "trashAdded" });
+  context.notes.events.push({ kind: "treeRemoved" });
 }
 
 /** Applies one step of a removal. See `stepTreeOp`. */
@@ -170,7 +170,7 @@ function removeEntry(context: Context, entry: Entry, progress: TreeProgress): vo
     if (reportsFailure) progress.fail(child.id, thrown.code, thrown.detail);
     return;
   }
-  if (mayHaveEntries) moveToTrash(context, child, link);
+  if (mayHaveEntries) moveToRemoved(context, child, link);
   else if (child.kind === "directory") dropDirectory(context, child, link);
   else dropFileLink(context, child, link);
   progress.done += 1 + (mayHaveEntries ? child.childCount : 0);

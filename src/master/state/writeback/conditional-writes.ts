@@ -29,6 +29,7 @@ import {
   linksOf,
   persistOpOf,
   ufsOwnerOf,
+  isRetained,
 } from "../core/queries.ts";
 import { promoteHardLink } from "../mounts/load-commands.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
@@ -179,7 +180,7 @@ export function endConditional(
   if (outcome === "applied" && upload?.isOpen === true) completeUpload(context, completes!);
   // A TTL or a recursive removal does not wait for the reservation. The write then counts as a
   // change made outside Weir.
-  const isReachable = ufsPathOfLink(state, write) !== undefined;
+  const isReachable = ufsPathOfLink(state, write) !== undefined && !isRetained(state, parent);
   if (outcome === "applied" && isReachable && edgeOf(state, parent, name)?.child === write.old) {
     changeEntry(context, op, write);
     if (done.aside === true && write.old !== undefined) {

@@ -337,12 +337,12 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const numbers = present.some([1, 2, 3, 4, 5, 6, 7, 8, 8], 9);
     return { kind: "reapUpload", upload, idleSinceMs, numbers };
   },
-  reapTrash: (present) => {
-    const inTrash = present.edges().filter(({ parent }) => parent === model.trashInodeId);
+  reapRemoved: (present) => {
+    const inRemoved = present.edges().filter(({ parent }) => parent === model.removedInodeId);
     const directory = present.once(3)
-      ? model.trashInodeId
-      : present.id(inTrash.map(({ child }) => child));
-    return { kind: "reapTrash", directory, names: namesIn(present, directory) };
+      ? model.removedInodeId
+      : present.id(inRemoved.map(({ child }) => child));
+    return { kind: "reapRemoved", directory, names: namesIn(present, directory) };
   },
   stepTreeOp: (present) => {
     const keys = present.keys("treedir/");

@@ -4,7 +4,7 @@ import { type LineageId, rootInodeId, type WorkerId } from "../../../../src/lib/
 import { OutputCleanup } from "../../../../src/master/gc/job-outputs.ts";
 import { proposePublishing } from "../../../../src/master/lineage/publishing.ts";
 import { edgeRange, nameOfEdge } from "../../../../src/master/state/core/keys.ts";
-import { type Lineage, trashInodeId } from "../../../../src/master/state/core/model.ts";
+import { type Lineage, removedInodeId } from "../../../../src/master/state/core/model.ts";
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { inodesToStore } from "../../../../src/master/state/lineage/outputs.ts";
 import type { Command, CommandOf } from "../../../../src/rpc/protocol/commands.ts";
@@ -103,7 +103,7 @@ export class Jobs {
     });
   }
 
-  /** Empties the trash and does all background work on outputs. */
+  /** Empties the removed trees and does all background work on outputs. */
   async cleanUp(): Promise<void> {
     const cleanup = new OutputCleanup(this.#machine.state);
     for (;;) {
@@ -118,9 +118,9 @@ export class Jobs {
     return this.#machine.state.entries(edgeRange(directory).from).map(([key]) => nameOfEdge(key));
   }
 
-  #reap(directory = trashInodeId): void {
+  #reap(directory = removedInodeId): void {
     const names = this.names(directory);
     for (const name of names) this.#reap(this.#machine.child(directory, name));
-    if (names.length > 0) this.#machine.done({ kind: "reapTrash", directory, names });
+    if (names.length > 0) this.#machine.done({ kind: "reapRemoved", directory, names });
   }
 }

@@ -177,7 +177,7 @@ describe("publishing a job's outputs", () => {
       await jobs.cleanUp();
       const job = unpersistedJobOf(machine.state, second, false);
       assert.deepEqual([job?.bytes, job?.mounts], [10 * count, [machine.at("/kept").mountId]]);
-      assert.equal(batch.length, count, "files in the trash are not uploaded");
+      assert.equal(batch.length, count, "files in a removed tree are not uploaded");
     });
   }
 

@@ -70,11 +70,11 @@ function sorted(jobs: readonly JobStatus[]): JobStatus[] {
 async function conditionOf(
   { reader, layouts, recovery, rest }: Inspection,
   id: LineageId,
-  { running, committed, state, outputs }: Lineage,
+  { running, committed, state, outputs, diverged }: Lineage,
 ): Promise<JobStatus["condition"]> {
   if (running !== undefined) return committed ? "recovering" : "running";
   if (recovery.isActive(id)) return "queued";
-  if (state === "failed") return "failed";
+  if (state === "failed") return diverged === undefined ? "failed" : "diverged";
   if (!committed) return "recorded";
   let condition: JobStatus["condition"] = "deleted";
   for (const { inode } of outputs) {

@@ -27,6 +27,7 @@ import { fencedOps } from "../writeback/fence.ts";
 import { BlockFileCollector } from "../gc/block-file-gc.ts";
 import { startHousekeeping } from "./housekeeping.ts";
 import { InputExpander } from "../lineage/inputs/expander.ts";
+import { InputHasher } from "../lineage/inputs/hasher.ts";
 import { isCapable, type JobHost } from "../lineage/job-scheduler.ts";
 import { Layouts } from "../reads/layouts.ts";
 import type { Leadership, LeaderTerm } from "./leadership.ts";
@@ -200,19 +201,26 @@ export class LeaderServices {
       latestOpAt: (mount, path) => this.writeback.latestAt(mount, path),
       hurry: (inode) => void this.hurryWriteback(inode),
     });
-    this.inputs = new InputExpander({
-      ...shared,
-      loader: this.loader,
-      attributes: this.attributes,
-      leases: this.leases,
-      syncIntervalMs: config.master.syncIntervalMs,
-    });
     const layouts = new Layouts({
       ...shared,
       pendingRenames: (file) => moves.renamesOf(file.mountId),
       silentMs: (worker) => registry.silentMs(worker),
     });
     this.layouts = layouts;
+    const hasher = new InputHasher({
+      ...shared,
+      layouts,
+      workers: () =>
+        workersOf(reader).flatMap(({ id }) => (isLive(id) && responds(id) ? [id] : [])),
+    });
+    this.inputs = new InputExpander({
+      ...shared,
+      loader: this.loader,
+      attributes: this.attributes,
+      leases: this.leases,
+      hash: hasher.hash.bind(hasher),
+      syncIntervalMs: config.master.syncIntervalMs,
+    });
     const packedLayoutOf = layouts.packedLayoutOf.bind(layouts);
     this.checkpoints = new Checkpoints({
       ...shared,
@@ -252,6 +260,7 @@ export class LeaderServices {
             isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
         ),
       expandInputs: (lineage, upstream) => this.inputs.expand(lineage, upstream),
+      compareInputs: (lineage) => this.inputs.changes(lineage, "superuser", leaderTerm.signal),
       sync: async (directory, name) => {
         if (isInDataSet(reader, directory)) return;
         if (name === undefined) await this.loader.syncNow(directory, leaderTerm.signal);

@@ -19,6 +19,7 @@ import { endDraft } from "./writeback/drafts.ts";
 import { fenceLease } from "./content/leases.ts";
 import { endLockWait, lock, unlock } from "./locks/locks.ts";
 import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
+import { recordHashes } from "./lineage/input-hashes.ts";
 import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./policies/data-policies.ts";
 import * as attempts from "./lineage/attempt-commands.ts";
 import {
@@ -319,6 +320,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   // Lineage
   expandInputs: describe(expandInputs, "leader", inputFiles, "noQuota", "noScan"),
   dropInputs: describe(dropInputs, "leader", "noInodes", "noQuota", "noScan"),
+  recordHashes: describe(recordHashes, "leader", "selfChecked", "noQuota", "noScan"),
   startAttempt: describe(attempts.startAttempt, "leader", "noInodes", "noQuota", "noScan"),
   stageOutputs: describe(stageOutputs, "leader", "noInodes", "noQuota", "noScan"),
   fillOutputs: describe(fillOutputs, "leader", "selfChecked", "noQuota", scan.fillOutputs),

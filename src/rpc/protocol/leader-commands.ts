@@ -307,6 +307,14 @@ export const leaderCommands = {
   /** Deletes one page of an input manifest that no job uses. */
   dropInputs: { manifest: unsigned() },
   /**
+   * Stores the hex BLAKE3 of file versions, skipping files that have changed. Then copies the known
+   * hashes of the file inputs of `lineage` into its record, unless the job has started.
+   */
+  recordHashes: {
+    files: list(struct({ inode, version: unsigned(), hash: text })),
+    lineage: optional(lineageId),
+  },
+  /**
    * Starts an attempt to run a job, unless one is running. The result's `writeId` identifies the
    * attempt and is passed as `epoch` to `commitAttempt` or `failAttempt`.
    */

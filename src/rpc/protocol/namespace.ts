@@ -748,6 +748,9 @@ export const lineageInput = struct({
    * by the masters.
    */
   producer: appended(lineageId),
+  /** A file's size in bytes and hex BLAKE3. Set by the masters before the job first runs. */
+  size: appended(unsigned()),
+  hash: appended(text),
 });
 export type LineageInput = Infer<typeof lineageInput>;
 

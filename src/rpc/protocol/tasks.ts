@@ -393,6 +393,8 @@ export const task = union({
     ufs: ufsObject,
     stripes: list(byteRange),
   },
+  /** Computes the BLAKE3 of whole files. If a layout is partial, the worker fetches the rest. */
+  hashFiles: { taskId: unsigned(), files: list(fileLayout) },
 });
 export type Task = Infer<typeof task>;
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
@@ -513,6 +515,8 @@ export const taskResult = union({
   /** One outcome per object of `loadObjects`; absent if the task did not load that object. */
   objectsLoaded: { taskId: unsigned(), objects: list(optional(loadedObject)) },
   swept: { taskId: unsigned(), candidates: list(name), after: optional(name) },
+  /** One hex hash per file of `hashFiles`; absent if the file could not be read. */
+  hashed: { taskId: unsigned(), hashes: list(optional(text)) },
 });
 export type TaskResult = Infer<typeof taskResult>;
 

@@ -19,6 +19,7 @@ import { cacheJoined, loadObjects, refreshBlockFiles } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
 import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob } from "../jobs/attempt.ts";
+import { hashFiles } from "../jobs/hash-files.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
 import { performBatch } from "../writeback/batch.ts";
 import { replacedParents } from "../writeback/replaced-directories.ts";
@@ -127,6 +128,8 @@ export class TaskExecutor {
         return { kind: "freeSpace", taskId, bytes: await freeBytesOf(task.uri) };
       case "runJob":
         return this.#runJob(task, signal);
+      case "hashFiles":
+        return hashFiles(task, this.#options, signal);
       case "findCached":
         return findCached(task, this.#options.blockStore);
       case "dropBlockFiles":

@@ -174,6 +174,7 @@ export function obey(task: Task): TaskResult {
     case "sweep":
       return { kind: "swept", taskId, candidates: [], after: undefined };
     case "freeSpace":
+    case "hashFiles":
     case "loadObjects":
     case "compact":
     case "runJob":

@@ -102,11 +102,12 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     return jobStatuses(inspection, ids, { viewer, limit: Math.min(limit, maxNodes) });
   });
 
-  server.handle(masterApi.inputChanges, async ({ lineage, caller }, { signal, principal }) => {
+  server.handle(masterApi.inputChanges, async (request, { signal, principal }) => {
+    const { lineage, caller, maxAgeMs } = request;
     const viewer = viewerOf(principal, caller);
     const { inputs } = await confirmedLeader(parts, signal);
     infoOf(lineage, viewer);
-    const found = await inputs.changes(lineage, caller, signal);
+    const found = await inputs.changes(lineage, caller, signal, maxAgeMs);
     const producers = found.producers.filter((id) => maySee(viewer, lineageOf(metastore, id)));
     return { ...found, producers };
   });

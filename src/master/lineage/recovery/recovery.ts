@@ -348,14 +348,27 @@ export class RecoveryService {
    * Starts the jobs that rebuild these files, reusing any that are already running. Returns
    * undefined if no data is missing. Failed jobs are retried if `viewer` may see them.
    */
-  #runsFor(
+  async #runsFor(targets: () => readonly InodeId[], viewer: Viewer) {
+    try {
+      return await this.#startPlan(targets, viewer);
+    } catch (error) {
+      if (!hasCode(error, "Lost")) throw error;
+    }
+    // An input may have been written again with the same bytes. Finding out reads the file, so do it
+    // here, where it does not hold up the plans of other callers.
+    await this.survey.plan(targets(), (lineage) => this.#runs.has(lineage));
+    return this.#startPlan(targets, viewer);
+  }
+
+  #startPlan(
     targets: () => readonly InodeId[],
     viewer: Viewer,
   ): Promise<readonly JobRun[] | undefined> {
     // Plan for one caller at a time, so that the next caller sees the jobs started here and waits
     // for them.
     const runs = this.#surveyed.then(async () => {
-      const found = await this.survey.plan(targets(), (lineage) => this.#runs.has(lineage));
+      const isInFlight = (lineage: LineageId) => this.#runs.has(lineage);
+      const found = await this.survey.plan(targets(), isInFlight, { isQuick: true });
       if (found.isWhole) return undefined;
       for (const { lineage } of found.steps) {
         const record = lineageOf(this.#options.reader, lineage);
@@ -441,6 +454,8 @@ export class RecoveryService {
       if (end === "committed") return "done";
       if (end !== "failed") {
         own().interruption = end;
+        // The worker may have found an input changed in the UFS before the masters did.
+        if (end.code === "Stale" || end.code === "NotFound") await this.survey.compareInputs(id);
         const isSpaceComing = end.code === "NoSpace" && this.#options.mayGetSpace();
         if (!transientCodes.includes(end.code) && !isSpaceComing) persistentErrors++;
         // Do not stop for repeated errors while a reader is waiting, because the reader would just

@@ -322,6 +322,7 @@ export function patchInternal(
       | "holes"
       | "height"
       | "readers"
+      | "contentHash"
       | "lastParent"
       | "unpublished"
       | "draft"

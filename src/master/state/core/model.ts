@@ -503,6 +503,8 @@ export const inode = struct({
   /** For a part of a multipart upload: the upload, and the file that owns the part's block files. */
   partOf: appended(struct({ upload: unsigned(), file: inodeId })),
   retained: appended(retained),
+  /** Hex BLAKE3 of one version of a file that jobs read (lineage/input-hashes.ts). */
+  contentHash: appended(struct({ version: unsigned(), hash: text })),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -22,8 +22,8 @@ export function hasTreeInputs({ inputs }: Inputs): boolean {
 
 /** Returns the inputs that were declared as single files. */
 export function fileInputsOf({ inputs }: Inputs): InputFile[] {
-  return inputs.flatMap(({ kind, path, inode, version }, input) =>
-    kind === undefined ? { input, path, inode, version } : [],
+  return inputs.flatMap(({ kind, path, inode, version, size, hash }, input) =>
+    kind === undefined ? { input, path, inode, version, size, hash } : [],
   );
 }
 

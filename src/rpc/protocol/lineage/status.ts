@@ -17,7 +17,7 @@ export const jobStatus = struct({
   node: lineageNode,
   /**
    * The job's state. For a finished job, it describes the outputs: `lost`, `cached` (some exist
-   * only on workers), `persisted` or `deleted`.
+   * only on workers), `persisted` or `deleted`. `diverged`: a rerun gave another result.
    */
   condition: word(
     "recorded",
@@ -29,6 +29,7 @@ export const jobStatus = struct({
     "cached",
     "persisted",
     "deleted",
+    "diverged",
   ),
   /** The job's command line, truncated for display. */
   command: text,

@@ -29,12 +29,18 @@ export const lineageMethods = {
     struct({ appliedIndex, lineage: lineageInfo }),
   ),
   /**
-   * Compares the files that a job read with those that its inputs select now, by hash where it is
-   * known. Runs no jobs. Only the leader answers.
+   * Compares the files that a job read with those that its inputs select now. First syncs its paths
+   * with the UFS, and hashes the files that were written but have kept their size. Runs no jobs.
+   * Only the leader answers.
    */
   inputChanges: method(
     "inputChanges",
-    struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
+    struct({
+      lineage: unsigned<LineageId>(),
+      caller: optionalCaller,
+      /** UFS metadata that was fetched this recently is not fetched again. Default: 0. */
+      maxAgeMs: appended(unsigned()),
+    }),
     inputChanges,
   ),
   /**

@@ -38,6 +38,7 @@ export class World {
     loader: { load: nothing, loadName: nothing, freshen: (_, { name }) => this.beforeRead(name) },
     attributes: { load: nothing },
     leases: { recall: nothing },
+    hash: nothing,
     syncIntervalMs: 0,
     clusterTimeMs: () => this.machine.clusterTimeMs + 1,
     leaderTerm: this.#term,

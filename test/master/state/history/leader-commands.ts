@@ -282,6 +282,12 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const files = present.once(2) ? [] : [file];
     return { kind: "expandInputs", lineage: id, manifest, files, isLast: present.once(4) };
   },
+  recordHashes: (present) => {
+    const inode = present.file();
+    const files = [{ inode, version: present.versionOf(inode), hash: "hash" }];
+    const { id } = present.lineage(({ committed }) => !committed);
+    return { kind: "recordHashes", files, lineage: present.once(2) ? undefined : id };
+  },
   dropInputs: (present) => ({
     kind: "dropInputs",
     manifest: present.id(present.marked("inputgc/")),

@@ -1,4 +1,5 @@
 /** Converts recorded jobs, their graph and their staleness to their JSON form. */
+import { warningsOf } from "../client/lineage/incremental-runs/definition.ts";
 import type * as runs from "../client/lineage/incremental-runs/jobs.ts";
 import type { JobCode } from "../rpc/protocol/lineage/job-code.ts";
 import type { JobStatus } from "../rpc/protocol/lineage/status.ts";
@@ -25,6 +26,7 @@ export function jobOf(lineage: LineageInfo): LineageJob {
     ...describeCode(job.code),
     superseded: lineage.isSuperseded === true,
     diverged: lineage.diverged !== undefined,
+    warnings: warningsOf(lineage),
     checkpoint: job.checkpoint ?? "eager",
     inputs: inputs.map(({ path, kind, version }) => ({
       path: toApiPath(path),
@@ -112,15 +114,15 @@ export function graphOf({
 }
 
 export function freshnessOf(job: runs.JobFreshness): LineageStatus["jobs"][number] {
-  const { stale, own, parents, code } = job;
-  return { ...summaryOf(job), stale, own, parents: [...parents], ...describeCode(code) };
+  const { state, stale, own, parents, code } = job;
+  return { ...summaryOf(job), state, stale, own, parents: [...parents], ...describeCode(code) };
 }
 
 export function reproStepOf(step: runs.ReproStep): ReproResult["steps"][number] {
   return { ...summaryOf(step), result: step.result };
 }
 
-function summaryOf({ id, name, path, reasons }: runs.JobSummary) {
+function summaryOf({ id, name, path, reasons, warnings }: runs.JobSummary) {
   // Only a job in the CLI's pipeline file can be unrecorded, and so lack an id.
-  return { id: id!, name, path: toApiPath(path), reasons: [...reasons] };
+  return { id: id!, name, path: toApiPath(path), reasons: [...reasons], warnings: [...warnings] };
 }

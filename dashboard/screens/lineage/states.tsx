@@ -7,6 +7,11 @@ export type JobState = GraphNode["state"];
 /** `look` lists CSS classes. The order is that of urgency. */
 export const states: Record<JobState, { label: string; look: string; meaning: string }> = {
   failed: { label: "Failed", look: "bad", meaning: "The job has used up its attempts." },
+  diverged: {
+    label: "Diverged",
+    look: "bad",
+    meaning: "A rerun gave a different result. Lost outputs stay lost until it is accepted.",
+  },
   lost: {
     label: "Lost",
     look: "bad dashed",

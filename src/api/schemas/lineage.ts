@@ -20,6 +20,24 @@ export const recordedCode = {
   declaredCode: z.array(z.string()),
 };
 
+export const warnings = z
+  .array(z.string())
+  .describe("Why the job may be stale unnoticed, such as imported code that was not recorded");
+
+/** The state of a job, as far as it is known without examining its inputs. */
+export const jobCondition = z.enum([
+  "recorded",
+  "queued",
+  "running",
+  "recovering",
+  "failed",
+  "diverged",
+  "lost",
+  "cached",
+  "persisted",
+  "deleted",
+]);
+
 const outputFile = z.object({
   path: shownPath,
   size: count.optional(),
@@ -72,7 +90,10 @@ export type NewLineageJob = z.infer<typeof newLineageJob>;
 /** `GET /lineage/jobs/{id}` */
 export const lineageJob = z.object({
   id: count,
-  state: z.enum(["recorded", "running", "done", "failed"]),
+  state: z
+    .enum(["recorded", "running", "done", "failed"])
+    .describe("The state of its attempts. `GET /lineage/status` also describes its files."),
+  warnings,
   name: z.string().optional(),
   replaces: count.optional().describe("The previous version"),
   replacedBy: count.optional().describe("The next version, which may not have run yet"),
@@ -177,21 +198,9 @@ export const recoveryPlan = z.object({
 export type RecoveryPlan = z.infer<typeof recoveryPlan>;
 
 const node = step.extend({
-  state: z
-    .enum([
-      "recorded",
-      "queued",
-      "running",
-      "recovering",
-      "failed",
-      "lost",
-      "cached",
-      "persisted",
-      "deleted",
-    ])
-    .describe(
-      "`lost`, `cached` (not yet persisted), `persisted` and `deleted` describe a finished job's outputs",
-    ),
+  state: jobCondition.describe(
+    "`lost`, `cached` (not yet persisted), `persisted` and `deleted` describe a finished job's outputs",
+  ),
   command: z.string().describe("The start of the command line"),
   worker: count.optional().describe("Where it runs, or last ran"),
 });

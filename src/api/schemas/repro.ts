@@ -2,7 +2,7 @@
 import * as z from "zod";
 import { apiPath } from "./common.ts";
 import { count, shownPath } from "./fields.ts";
-import { codeUpload, recordedCode, jobReference } from "./lineage.ts";
+import { codeUpload, jobCondition, jobReference, recordedCode, warnings } from "./lineage.ts";
 
 /** `GET /lineage/status`: all jobs, or those that a path or job depends on */
 export const statusQuery = z.strictObject({
@@ -34,6 +34,7 @@ const summary = {
   name: z.string().optional(),
   path: shownPath.describe("Its first output"),
   reasons: z.array(reason),
+  warnings,
 };
 
 export const lineageStatus = z.object({
@@ -41,6 +42,9 @@ export const lineageStatus = z.object({
     .array(
       z.object({
         ...summary,
+        state: z
+          .enum([...jobCondition.options, "stale"])
+          .describe("As in `GET /lineage/graph`, but `stale` if an idle job is out of date"),
         stale: z.boolean(),
         own: z.boolean().describe("False for another user's job, which `repro` does not run"),
         parents: z.array(count).describe("The jobs that produce its inputs"),

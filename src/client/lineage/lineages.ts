@@ -18,10 +18,11 @@ import type { Paths } from "../paths.ts";
 import { declareInput, selectorOf } from "./inputs.ts";
 import { nameForeignFile, placeOutput } from "./outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 
 /** Timeout for an explicitly requested run or recovery. */
-const jobsTimeoutMs = 24 * 3_600_000;
+export const jobsTimeoutMs = 24 * 3_600_000;
 const pageLimit = 100;
 const concurrency = 32;
 const ifMissing = undefinedOn("NotFound", "NotDirectory");
@@ -166,6 +167,17 @@ export class Lineages {
     const { path, lineage, limit } = options;
     const inode = path === undefined ? undefined : (await this.#paths.stat(path)).inode;
     return this.#paths.read(masterApi.jobStatuses, { inode, lineage, limit });
+  }
+
+  /** Returns the live condition of those of the jobs that exist and are not superseded. */
+  async conditions(all: readonly LineageId[]): Promise<Map<LineageId, JobStatus["condition"]>> {
+    const found = new Map<LineageId, JobStatus["condition"]>();
+    for (const ids of batchesOf(all, 10 * pageLimit)) {
+      const request = { ids, inode: undefined, lineage: undefined, limit: ids.length };
+      const { jobs } = await this.#paths.read(masterApi.jobStatuses, request);
+      for (const { node, condition } of jobs) found.set(node.id, condition);
+    }
+    return found;
   }
 
   /**

@@ -169,6 +169,22 @@ export const configSchema = z
         recoveryTimeMaxMs: milliseconds.prefault("2min"),
         /** Rate limit for automatic checkpoints of job outputs to the UFS. */
         checkpointBytesPerSecond: bytes.prefault("64MiB"),
+        /** Sends an OpenLineage event when an attempt of a job starts or ends. */
+        openLineage: z
+          .strictObject({
+            /** Where events are posted, such as `http://marquez:5000/api/v1/lineage`. */
+            url: z
+              .url({ protocol: /^https?$/ })
+              .refine((url) => !/^[^/]*\/\/[^/]*@/.test(url), "expected a URL without credentials"),
+            /** An API key, which is sent as a bearer token. */
+            token: z
+              .string()
+              .regex(/^[!-~]+$/)
+              .optional(),
+            /** The namespace of the jobs. Default: `weir://` and the cluster's name. */
+            namespace: z.string().min(1).optional(),
+          })
+          .optional(),
       })
       .prefault({}),
     /** Settings for workers, which cache blocks, access the UFS and run lineage jobs. */

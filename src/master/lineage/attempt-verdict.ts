@@ -43,6 +43,7 @@ type JobOutputs = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"
 /** The result of a successful job attempt. */
 export interface AttemptOutput {
   readonly outputs: JobOutputs;
+  readonly unrecordedCode?: readonly string[] | undefined;
   readonly durationMs: number;
   /** The tail of the job's stdout and stderr. */
   readonly log: string;
@@ -93,7 +94,13 @@ export function evaluateAttempt(
     }
   }
   const log = `${tailOf(stdoutTail)}\n${tailOf(stderrTail)}`.trim();
-  return { ok: true, outputs: outputs ?? [], durationMs, log };
+  return {
+    ok: true,
+    outputs: outputs ?? [],
+    unrecordedCode: result.unrecordedCode,
+    durationMs,
+    log,
+  };
 }
 
 function tailOf(text: string): string {

@@ -21,6 +21,7 @@ import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { lineageOf, workerOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
+import type { EventType, ObservedAttempt } from "./openlineage/events.ts";
 import { proposePublishing } from "./publishing.ts";
 import { type Fault, evaluateAttempt, type AttemptOutput, refusalOf } from "./attempt-verdict.ts";
 
@@ -54,6 +55,8 @@ export interface JobAttemptsOptions {
   readonly writeReplicasFor: (lineage: LineageId, durationMs: number) => number;
   /** Sleeps. Rejects with `NotLeader` if the leader term ends. */
   readonly pause: (delayMs: number) => Promise<void>;
+  /** Called when an attempt has started or ended. Must not throw. */
+  readonly onEvent?: (type: EventType, attempt: ObservedAttempt) => void;
   readonly clock: Clock;
   readonly logger: Logger;
   /** Default number of consecutive job-caused failures after which a lineage is marked failed. */
@@ -116,7 +119,9 @@ export class JobAttempts {
     }
     const epoch = started.writeId!;
     logger.info({ lineage: id, epoch, worker }, "attempt started");
-    return this.#runToCompletion({ id, record, epoch, worker }, { inputs, resume: false });
+    const attempt = { id, record, epoch, worker };
+    this.#options.onEvent?.("START", attempt);
+    return this.#ended(attempt, await this.#runToCompletion(attempt, { inputs, resume: false }));
   }
 
   /** Resumes an attempt that a previous leader started. @throws WeirError `NotLeader` */
@@ -129,13 +134,19 @@ export class JobAttempts {
     if (!(await this.#options.mayResume(worker))) {
       const error = new WeirError("Unavailable", "The worker that ran the job is gone");
       await this.#fail(started, faultOf(error), 0);
-      return error;
+      return this.#ended(started, error);
     }
     this.#options.logger.info(
       { lineage: id, epoch, worker },
       "resuming an attempt from a previous leader",
     );
-    return this.#runToCompletion(started, { inputs: [], resume: true });
+    return this.#ended(started, await this.#runToCompletion(started, { inputs: [], resume: true }));
+  }
+
+  #ended(attempt: Started, end: AttemptEnd): AttemptEnd {
+    const type = end === "committed" ? "COMPLETE" : end === "failed" ? "FAIL" : "ABORT";
+    this.#options.onEvent?.(type, attempt);
+    return end;
   }
 
   async #runToCompletion(
@@ -181,7 +192,7 @@ export class JobAttempts {
   /** Publishes the job's outputs. */
   async #commit(
     { id: lineage, record, epoch, worker }: Started,
-    { outputs, durationMs, log }: AttemptOutput,
+    { outputs, durationMs, log, unrecordedCode }: AttemptOutput,
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, reader, writeReplicasFor, pause } = this.#options;
     const writeReplicas = writeReplicasFor(lineage, durationMs);
@@ -190,7 +201,7 @@ export class JobAttempts {
     const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted, ...logged };
     for (let retries = 0; ; retries++) {
       const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
-      const committed = await this.publish({ kind: "commitAttempt", ...attempt });
+      const committed = await this.publish({ kind: "commitAttempt", ...attempt, unrecordedCode });
       if (committed.ok) {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");
         return "committed";

@@ -29,6 +29,7 @@ import { startHousekeeping } from "./housekeeping.ts";
 import { InputExpander } from "../lineage/inputs/expander.ts";
 import { InputHasher } from "../lineage/inputs/hasher.ts";
 import { isCapable, type JobHost } from "../lineage/job-scheduler.ts";
+import { OpenLineageEmitter } from "../lineage/openlineage/emitter.ts";
 import { Layouts } from "../reads/layouts.ts";
 import type { Leadership, LeaderTerm } from "./leadership.ts";
 import { startMultipartExpiry } from "../gc/multipart-expiry.ts";
@@ -233,8 +234,11 @@ export class LeaderServices {
       isCrowded,
       lostJobs: (mount) => this.writeback.lostJobs(mount),
     });
+    const { openLineage: settings } = config.master;
+    const openLineage = settings && new OpenLineageEmitter({ ...shared, settings });
     this.recovery = new RecoveryService({
       ...shared,
+      onEvent: (type, attempt) => openLineage?.emit(type, attempt),
       propose: (commands) => proposer.propose(commands, leaderTerm.signal),
       runJob: ({ worker, ...assignment }, cancel) =>
         dispatcher.run(

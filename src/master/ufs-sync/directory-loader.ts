@@ -239,7 +239,11 @@ export class DirectoryLoader {
    */
   async freshen(
     directory: InodeId,
-    request: { readonly name?: string | undefined; readonly maxAgeMs: number; readonly isStrict?: boolean },
+    request: {
+      readonly name?: string | undefined;
+      readonly maxAgeMs: number;
+      readonly isStrict?: boolean;
+    },
     signal: AbortSignal,
   ): Promise<void> {
     const { clock, clusterTimeMs, logger, syncWaitMs } = this.#options;

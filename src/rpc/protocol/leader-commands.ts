@@ -358,6 +358,8 @@ export const leaderCommands = {
     /** The tail of the job's output, if it printed any. */
     log: appended(text),
     checked: checkedTrees,
+    /** Local modules that the job imported from outside its code snapshot. At most 10. */
+    unrecordedCode: appended(list(text)),
   },
   failAttempt: {
     lineage: lineageId,

@@ -829,6 +829,8 @@ export const lineageInfo = struct({
   /** Whether the job has run successfully. */
   committed: appended(boolean),
   ...lineageVersionFields,
+  /** Local modules that the job imported from outside its code snapshot. At most 10. */
+  unrecordedCode: appended(list(text)),
 });
 export type LineageInfo = Infer<typeof lineageInfo>;
 

@@ -485,6 +485,8 @@ export const taskResult = union({
     outputs: optional(list(attemptOutput)),
     /** The tail of standard output, unless it is captured as a job output. */
     stdoutTail: appended(text),
+    /** Local modules that the job imported from outside its code snapshot. At most 10. */
+    unrecordedCode: appended(list(text)),
   },
   staged: { taskId: unsigned(), fingerprint: text },
   freeSpace: { taskId: unsigned(), bytes: unsigned() },

@@ -5,6 +5,7 @@
 import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
+import { unrecordedImports, watchImports } from "../../lineage/unrecorded-code.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { FileLayout, Job } from "../../rpc/protocol/namespace.ts";
 import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -45,7 +46,13 @@ export async function runJob(
     const places = await createJobDirectories(root, task);
     const leader = attemptLeader(options.masters, task, signal);
     const inputs = await stageInputs(task.inputs, places.inputs, { ...options, leader, signal });
-    const attempt = { job, user, ...places, inputs, signal };
+    const attempt = {
+      job: await watchImports({ job, root, user }),
+      user,
+      ...places,
+      inputs,
+      signal,
+    };
     await stageCode(attempt, await leader.codeFiles(), inputTime);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
     const ran =
@@ -57,7 +64,8 @@ export async function runJob(
     if (ran.exitCode !== 0) return { ...answer, outputs: undefined };
     const store = new OutputStore(options, epoch, signal);
     const collection = { ...attempt, store, leader, durationMs: ran.durationMs };
-    return { ...answer, outputs: await collectOutputs(task.outputs, collection) };
+    const unrecordedCode = await unrecordedImports(root);
+    return { ...answer, unrecordedCode, outputs: await collectOutputs(task.outputs, collection) };
   } finally {
     await options.sweeper.remove(root, performance.now() - beganMs);
   }

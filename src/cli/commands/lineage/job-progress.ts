@@ -6,6 +6,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import type { CliContext, CommonOptions } from "../../context.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
 import { estimateOf } from "../../../api/lineage.ts";
+import { printWarnings } from "./warnings.ts";
 
 /**
  * Returns a progress task that counts the jobs still needed to produce `goal`: a file, or a job's
@@ -31,18 +32,25 @@ export function jobsTask(label: string, client: WeirClient, goal: string | Linea
 }
 
 /** Brings the selected jobs up to date, counting those that have finished. */
-export function reproWithProgress(
+export async function reproWithProgress(
   context: CliContext,
   options: CommonOptions,
   client: WeirClient,
   selection: SurveyOptions,
 ): Promise<ReproStep[]> {
-  return withProgress(context, options, { label: "Running", unit: "jobs" }, (progress) => {
-    let done = 0;
-    progress.update({ done });
-    return client.jobs.repro({
-      ...selection,
-      onStep: (_, total) => progress.update({ done: ++done, total }),
-    });
-  });
+  const steps = await withProgress(
+    context,
+    options,
+    { label: "Running", unit: "jobs" },
+    (progress) => {
+      let done = 0;
+      progress.update({ done });
+      return client.jobs.repro({
+        ...selection,
+        onStep: (_, total) => progress.update({ done: ++done, total }),
+      });
+    },
+  );
+  printWarnings(context, steps);
+  return steps;
 }

@@ -1,7 +1,7 @@
 /** `weir lineage`: manages the recorded jobs, from which lost files are recomputed. */
 import { type Command, Option } from "commander";
 import { jobOf, logsOf } from "../../../api/lineage.ts";
-import { declaredPath } from "../../../client/lineage/incremental-runs/definition.ts";
+import { declaredPath, warningsOf } from "../../../client/lineage/incremental-runs/definition.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import {
@@ -47,13 +47,14 @@ export function registerLineage(program: Command, context: CliContext): void {
       withClient(context, options, async (client, output) => {
         const all: LineageInfo[] = [];
         for await (const each of client.lineages.all(options.label)) all.push(each);
+        const states = output.json ? undefined : await client.jobs.states(all.map(({ id }) => id));
         printResult(output, all.map(jobOf), () =>
           table(
             ["LINEAGE", "NAME", "STATE", "OUTPUTS", "INPUTS", "JOB"],
             all.map((each) => [
               each.id,
               each.name ?? "-",
-              each.state,
+              states?.get(each.id) ?? each.state,
               each.outputs.map(declaredPath).map(showPath).join(" "),
               each.inputs.map(declaredPath).map(showPath).join(" ") || "-",
               each.job.argv.join(" "),
@@ -78,7 +79,8 @@ export function registerLineage(program: Command, context: CliContext): void {
           // The values may be secrets, so only this command prints them, and the REST API never.
           const { environment } = found.job;
           const value = { ...jobOf(found), ...logsOf(found), environment };
-          printResult(output, value, () => lineageSheet(found));
+          const state = output.json ? undefined : (await client.jobs.states([id])).get(id);
+          printResult(output, value, () => lineageSheet(found, state));
         } else await listFiles({ client, context, output }, id, options);
       }),
     );
@@ -170,10 +172,11 @@ export function printLineage(output: Output, lineage: LineageInfo, text?: string
   printResult(output, value, () => text ?? lineageSheet(lineage));
 }
 
-export function lineageSheet(lineage: LineageInfo): string {
+export function lineageSheet(lineage: LineageInfo, state: string = lineage.state): string {
   const head = sheet([
     ["lineage", lineage.id],
-    ["state", lineage.state],
+    ["state", state],
+    ...warningsOf(lineage).map((warning) => ["warning", warning] as const),
     ...versionRows(lineage),
     ["owner", lineage.owner.isAdmin ? "admin" : `uid ${lineage.owner.uid}`],
     ["job", lineage.job.argv.join(" ")],

@@ -12,6 +12,7 @@ import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { reproWithProgress } from "./job-progress.ts";
 import { loadPipeline, type PipelineOptions, withParams } from "./pipeline.ts";
+import { printWarnings } from "./warnings.ts";
 
 interface GoalOptions extends PipelineOptions {
   readonly job?: string;
@@ -39,6 +40,7 @@ export function registerRepro(program: Command, context: CliContext): void {
           const jobs = await withProgress(context, options, { label: "Checking jobs" }, () =>
             client.jobs.status(selection),
           );
+          printWarnings(context, jobs);
           printResult(output, jobs.map(freshnessOf), () => {
             const stale = jobs.filter((job) => job.stale);
             return `${reasonTable(stale)}${countOf(stale.length, "job")} stale, ${jobs.length - stale.length} up to date`;

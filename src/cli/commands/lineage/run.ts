@@ -9,6 +9,7 @@ import { printLineage } from "./lineage.ts";
 import { jobToTrace, runTraced, tracedBefore } from "./trace.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
 import { jobsTask } from "./job-progress.ts";
+import { printWarnings } from "./warnings.ts";
 
 interface RunOptions extends JobOptions {
   readonly trace?: true;
@@ -107,5 +108,7 @@ async function run(
     }),
   );
   const text = action === "unchanged" ? `Lineage ${id} is up to date` : undefined;
-  printLineage(output, await client.lineages.get(id), text);
+  const lineage = await client.lineages.get(id);
+  printWarnings(context, [jobOf(lineage)]);
+  printLineage(output, lineage, text);
 }

@@ -17,6 +17,15 @@ export interface StaleReason {
   readonly job?: number | undefined;
 }
 
+/** Returns the reasons to doubt that a recorded job is up to date, as Unicode text. */
+export function warningsOf({ unrecordedCode = [] }: LineageInfo): string[] {
+  if (unrecordedCode.length === 0) return [];
+  const files = unrecordedCode.map((path) => `"${path}"`).join(", ");
+  return [
+    `imported code that is not recorded, so edits to it go unnoticed: ${files}. Hint: add it with --code, and its directory with --env PYTHONPATH`,
+  ];
+}
+
 /** Returns the path of an input or output, with a final slash if it is a directory. */
 export function declaredPath({ path, kind }: { path: string; kind?: string | undefined }): string {
   return kind === "directory" ? path.replace(/\/?$/, "/") : path;

@@ -3,14 +3,15 @@
  * All progress is kept in lineage records, so an interrupted call can simply be repeated.
  */
 import pMap from "p-map";
-import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
+import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { JobCode } from "../../../rpc/protocol/lineage/job-code.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { Lineages } from "../lineages.ts";
 import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
-import type { JobDefinition, StaleReason } from "./definition.ts";
+import { type JobDefinition, type StaleReason, warningsOf } from "./definition.ts";
+import { type JobState, jobStateOf } from "./job-state.ts";
 import { plainPath } from "./producers.ts";
 import { survey, type SurveyContext, type SurveyedJob, type SurveyOptions } from "./survey.ts";
 import { type Submitted, Versions } from "./versions.ts";
@@ -22,10 +23,13 @@ export interface JobSummary {
   /** The path of the job's first output. */
   readonly path: string;
   readonly reasons: readonly StaleReason[];
+  /** Why `reasons` may be incomplete. Each continues a sentence that starts with the job. */
+  readonly warnings: readonly string[];
 }
 
 export interface JobFreshness extends JobSummary {
   readonly stale: boolean;
+  readonly state: JobState;
   /** False for another user's job, which only admins see. */
   readonly own: boolean;
   readonly parents: readonly LineageId[];
@@ -119,7 +123,10 @@ export class Jobs {
    */
   async status(options: SurveyOptions = {}): Promise<JobFreshness[]> {
     const stale = new Set<SurveyedJob>();
-    return (await survey(this.#context, options)).map((job) => {
+    const jobs = await survey(this.#context, options);
+    const ids = jobs.flatMap(({ record }) => record?.id ?? []);
+    const conditions = await this.#context.lineages.conditions(ids);
+    return jobs.map((job) => {
       const upstream = job.parents.filter((parent) => stale.has(parent)).map(upstreamReason);
       const reasons = [...job.reasons, ...upstream];
       if (reasons.length > 0) stale.add(job);
@@ -128,11 +135,24 @@ export class Jobs {
         ...summaryOf(job),
         reasons,
         stale: stale.has(job),
+        state: jobStateOf((job.record && conditions.get(job.record.id)) ?? "recorded", reasons),
         own: job.own,
         parents,
         code: job.record?.job.code,
       };
     });
+  }
+
+  /**
+   * Returns the states of recorded jobs as `status` reports them, given their recorded code. Omits
+   * superseded versions.
+   */
+  async states(ids: readonly LineageId[]): Promise<Map<LineageId, JobState>> {
+    const job = ids.length === 1 ? ids[0] : undefined;
+    const jobs = await this.status({ job }).catch(undefinedOn("NotFound"));
+    const states = new Map<LineageId, JobState>(await this.#context.lineages.conditions(ids));
+    for (const { id, state } of jobs ?? []) if (id && states.has(id)) states.set(id, state);
+    return states;
   }
 
   /**
@@ -193,16 +213,19 @@ export class Jobs {
     const { id } = await versions.update(record, wanted);
     if (id === record?.replaces) return { ...step, id, reasons: [], result: "unchanged" };
     onRun?.();
-    return { ...step, id: await versions.run(id, wanted, signal), result: "ran" };
+    const ran = await versions.run(id, wanted, signal);
+    const done = await lineages.get(ran).catch(undefinedOn("NotFound"));
+    return { ...step, id: ran, warnings: done ? warningsOf(done) : [], result: "ran" };
   }
 }
 
-function summaryOf({ record, wanted, reasons }: SurveyedJob): JobSummary {
+function summaryOf({ record, wanted, reasons, warnings = [] }: SurveyedJob): JobSummary {
   return {
     id: record?.id,
     name: wanted.name ?? record?.name,
     path: plainPath(wanted.outputs[0]!),
     reasons,
+    warnings,
   };
 }
 

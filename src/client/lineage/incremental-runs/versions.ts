@@ -4,7 +4,7 @@ import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
-import type { Lineages } from "../lineages.ts";
+import { jobsTimeoutMs, type Lineages } from "../lineages.ts";
 import { placeholdersOf } from "../trace-placeholders.ts";
 import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
@@ -13,6 +13,7 @@ import {
   type JobDefinition,
   settingsOf,
   type StaleReason,
+  warningsOf,
 } from "./definition.ts";
 import { plainPath } from "./producers.ts";
 
@@ -28,6 +29,8 @@ export interface Inspection {
   readonly reasons: readonly StaleReason[];
   /** The jobs that produce its inputs now. */
   readonly producers: readonly LineageId[];
+  /** Why `reasons` may be incomplete. */
+  readonly warnings?: readonly string[] | undefined;
 }
 
 const neverRan: StaleReason = { kind: "new", message: "has not run yet" };
@@ -70,16 +73,23 @@ export class Versions {
     );
   }
 
-  /** Compares `wanted` and the current files with the job's last successful run. */
-  async inspect(record: LineageInfo | undefined, wanted: JobDefinition): Promise<Inspection> {
+  /**
+   * Compares `wanted` and the current files with the job's last successful run. The files are
+   * synced with the UFS, unless that has happened since `sinceMs` (as of `performance.now`).
+   */
+  async inspect(
+    record: LineageInfo | undefined,
+    wanted: JobDefinition,
+    sinceMs?: number,
+  ): Promise<Inspection> {
     if (record === undefined) return { reasons: [neverRan], producers: [] };
-    const own = await this.#changes(record, wanted);
+    const own = await this.#changes(record, wanted, sinceMs);
     if (record.committed === true) return own;
     const previous = await this.#published(record);
     const reasons =
-      previous === undefined ? [] : [...(await this.#changes(previous, wanted)).reasons];
+      previous === undefined ? [] : [...(await this.#changes(previous, wanted, sinceMs)).reasons];
     if (record.state === "failed") reasons.push({ kind: "new", message: "its last run failed" });
-    return { reasons: reasons.length > 0 ? reasons : [neverRan], producers: own.producers };
+    return { ...own, reasons: reasons.length > 0 ? reasons : [neverRan] };
   }
 
   /**
@@ -175,10 +185,20 @@ export class Versions {
     return (await this.#changes(record, wanted)).reasons.length === 0;
   }
 
-  async #changes(record: LineageInfo, wanted: JobDefinition): Promise<Inspection> {
+  async #changes(
+    record: LineageInfo,
+    wanted: JobDefinition,
+    sinceMs = performance.now(),
+  ): Promise<Inspection> {
     const reasons = definitionChanges(record, wanted);
     const request = { lineage: record.id };
     try {
+      // This call comes first, because it also syncs the outputs. It may have to hash large files.
+      const inputs = await this.#paths.masters.call(
+        masterApi.inputChanges,
+        { ...request, maxAgeMs: Math.floor(performance.now() - sinceMs) },
+        { deadlineMs: jobsTimeoutMs, idempotent: true },
+      );
       // Skip the output check for an update that has not run yet: its outputs are not at their
       // paths.
       if (record.committed === true || record.replaces === undefined) {
@@ -186,10 +206,16 @@ export class Versions {
           ...fileReasons("output", await this.#paths.read(masterApi.outputChanges, request)),
         );
       }
-      const inputs = await this.#paths.read(masterApi.inputChanges, request);
+      const warnings = warningsOf(record);
+      if (inputs.ufsError !== undefined) {
+        warnings.push(
+          `was compared with cached metadata, because the UFS could not be read (${inputs.ufsError})`,
+        );
+      }
       return {
         reasons: [...fileReasons("input", inputs), ...reasons],
         producers: inputs.producers,
+        warnings,
       };
     } catch (error) {
       // If this job's inputs are unusable or it was just replaced, the other jobs must still be

@@ -98,7 +98,7 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     const file = inode === undefined ? undefined : { inode };
     const start = lineage === undefined ? file : { lineage };
     const related = start && (await graphOf(metastore, start, viewer, inspection.rest));
-    const ids = related?.map(({ id }) => id).reverse() ?? newestJobs(metastore);
+    const ids = request.ids ?? related?.map(({ id }) => id).reverse() ?? newestJobs(metastore);
     return jobStatuses(inspection, ids, { viewer, limit: Math.min(limit, maxNodes) });
   });
 

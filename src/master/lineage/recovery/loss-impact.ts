@@ -52,7 +52,9 @@ export async function lossImpactOf(
       .plan([inode], (id) => steps.has(id), { isQuick: true })
       .catch(undefinedOn("Lost"));
     if (found?.isWhole === true) continue;
-    const isDoubtful = found?.steps.some(({ lineage }) => hasFailedRerun(lineageOf(reader, lineage)));
+    const isDoubtful = found?.steps.some(({ lineage }) =>
+      hasFailedRerun(lineageOf(reader, lineage)),
+    );
     const plan = isDoubtful === true ? undefined : found;
     if (plan === undefined) unrecoverable.add(inode);
     for (const { lineage, after } of plan?.steps ?? []) {

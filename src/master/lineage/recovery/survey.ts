@@ -137,7 +137,8 @@ export class RecoverySurvey {
     const caller = callerOf(record);
     const at = resolvePath(this.#reader, path, { caller, follow: true });
     if (!at.found || contentHashOf(this.#reader, at.inode) !== hash) return undefined;
-    const isUsable = at.inode.kind === "file" && may(this.#reader, caller, at.inode, permission.read);
+    const isUsable =
+      at.inode.kind === "file" && may(this.#reader, caller, at.inode, permission.read);
     return isUsable && !(await this.isMissing(at.inode.id)) ? at.inode : undefined;
   }
 

@@ -918,6 +918,8 @@ export const lineage = struct({
   hidden: appended(inodeId),
   /** The outputs that the running attempt has written (staged) in the `hidden` directory so far. */
   staged: appended(stagedResult),
+  /** Local modules that the job imported from outside its code snapshot. At most 10. */
+  unrecordedCode: appended(list(text)),
 });
 export type Lineage = Infer<typeof lineage>;
 

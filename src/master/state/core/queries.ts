@@ -617,10 +617,10 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
           ...lineage.attempts,
           { ...running, durationMs: undefined, exitCode: undefined, error: undefined },
         ].slice(-8);
-  const { inputs, outputs, job, owner, state, failures } = lineage;
+  const { inputs, outputs, job, owner, state, failures, unrecordedCode } = lineage;
   const { committed, name, replaces, replacedBy, isSuperseded, diverged } = lineage;
   const version = { committed, name, replaces, replacedBy, isSuperseded, diverged };
-  return { id, inputs, outputs, job, owner, state, attempts, failures, ...version };
+  return { id, inputs, outputs, job, owner, state, attempts, failures, unrecordedCode, ...version };
 }
 
 /**

@@ -91,7 +91,13 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
   for (const each of outputsToPublish(context.state, lineage)) {
     switchOutput(context, command, lineage, each);
   }
-  finish(context, id, ended(lineage, { durationMs, exitCode: 0, log }), results);
+  const { unrecordedCode } = command;
+  finish(
+    context,
+    id,
+    ended({ ...lineage, unrecordedCode }, { durationMs, exitCode: 0, log }),
+    results,
+  );
   if (versionsOf(context.state, id, lineage)?.pending === id) {
     setVersions(context, id, { current: id, pending: undefined });
   }

@@ -109,6 +109,8 @@ export const lineageMethods = {
       lineage: optional(unsigned<LineageId>()),
       limit: unsigned(),
       caller: optionalCaller,
+      /** Selects exactly these jobs. */
+      ids: appended(list(unsigned<LineageId>())),
     }),
     struct({ jobs: list(jobStatus), more: boolean }),
   ),

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import warnings
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from dataclasses import replace
@@ -84,6 +85,7 @@ class Lineage:
     def compute(self, job: JobReference) -> Job:
         """Runs a recorded job, after the jobs that produce its missing inputs, and waits."""
         *_, last = self._poll(f"{_route(job)}/run")
+        _warn([last["job"]])
         return replace(job_of(last["job"]), action=job.action if isinstance(job, Job) else None)
 
     def get(self, job: JobReference) -> Job:
@@ -98,12 +100,14 @@ class Lineage:
     def status(self, path: StrPath | None = None, *, job: JobReference | None = None) -> Status:
         """Reports why jobs are stale: all jobs, or those that a path or job depends on.
 
-        Recorded scripts, modules and functions are compared with those on this machine.
+        Recorded scripts, modules and functions are compared with those on this machine. Issues a
+        `UserWarning` if a job has imported code that is not recorded, or the UFS cannot be read.
         """
         selection = self._selection(path, job)
         body = selection | code_edits(self._own_jobs(selection))
         answer = self.client.request("POST", "/lineage/status", json=body, idempotent=True)
         _add_function_edits(answer["jobs"])
+        _warn(answer["jobs"])
         return Status(tuple(JobStatus(*summary_of(each)) for each in answer["jobs"]))
 
     def repro(self, path: StrPath | None = None, *, job: JobReference | None = None) -> list[Step]:
@@ -124,6 +128,7 @@ class Lineage:
         for answer in self._poll("/lineage/repro", selection | code_edits(jobs)):
             ran |= {each["path"]: each for each in answer["steps"] if each["result"] == "ran"}
         steps = [ran.get(each["path"], each) for each in answer["steps"]]
+        _warn(steps)
         return [Step(*summary_of(each), each["result"]) for each in steps]
 
     def recover(self, path: StrPath) -> None:
@@ -225,6 +230,12 @@ class JobFunction(Definition, Generic[P, R]):
     def run(self, /, *args: object, **kwargs: object) -> Job:
         """Like `record`, but also runs the job unless it is up to date, and waits for it."""
         return self._lineage.compute(self.record(*args, **kwargs))
+
+
+def _warn(jobs: list[Any]) -> None:
+    for job in jobs:
+        for text in job["warnings"]:
+            warnings.warn(f"Job {job.get('name', job['id'])!r} {text}", stacklevel=3)
 
 
 def _add_function_edits(jobs: list[Any]) -> None:

@@ -167,7 +167,8 @@ describe("directory and glob inputs", () => {
     unlink("/raw/a.csv");
     world.write("/raw/a.csv");
     assert.deepEqual(await world.changes(id), []);
-    machine.done({ kind: "setAttributes", inode: machine.at("/raw/a.csv").id, mode: 0o600 });
+    const rest = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    machine.done({ kind: "setAttributes", inode: machine.at(all[0]!).id, mode: 0o600, ...rest });
     assert.deepEqual(await world.changes(id), ["modified /raw/a.csv"]);
   });
 

@@ -110,7 +110,7 @@ export class WeirClient {
     this.processes = new Processes(connection.masters, connection.config);
     this.treeOps = new TreeOps(paths);
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
-    this.lineages = new Lineages(paths);
+    this.lineages = new Lineages(paths, this);
     this.jobs = new Jobs(paths, this.lineages);
     this.removals = new KeyRemovals(paths);
     this.users = new Users(paths);

@@ -90,12 +90,12 @@ export interface JobOptions {
   /** Program and arguments. `{in}`, `{out}`, `{in:N}` and `{out:N}` are replaced by paths. */
   readonly argv: readonly string[];
   /**
-   * Run `argv[0]` with `/bin/sh -c`; paths are in `$WEIR_IN_0`, `$WEIR_OUT_0`, etc. Default: false.
+   * Run `argv[0]` with `/bin/sh -c`; placeholders in it are quoted for the shell. Default: false.
    */
   readonly shell?: boolean | undefined;
   /** Environment variables to set for the program. Default: none. */
   readonly environment?: Readonly<Record<string, string>> | undefined;
-  /** Time limit of one attempt, in milliseconds. Default: one hour. */
+  /** Time limit of one attempt, in milliseconds. Default: no limit. */
   readonly timeoutMs?: number | undefined;
   /** Write the program's standard output to output 0. Default: false. */
   readonly captureStdout?: boolean | undefined;
@@ -115,7 +115,7 @@ export interface JobOptions {
   readonly deterministic?: boolean | undefined;
   /** `lazy` leaves intermediate outputs unpersisted while recovery is fast. Default: `eager`. */
   readonly checkpoint?: "eager" | "lazy" | undefined;
-  /** Consecutive failed attempts before the job fails, 1 to 100. Default: `master.jobAttempts`. */
+  /** Attempts of a program that fails, 1 to 100. Default: 1. A lost worker does not count. */
   readonly attempts?: number | undefined;
   /** CPU limit in thousandths of a core: 1500 is 1.5 cores. Default: no limit of its own. */
   readonly cpuMillis?: number | undefined;
@@ -136,6 +136,11 @@ export interface LineageOptions {
    * the scripts in `argv`, the working directory and the Python environment, as `weir run` does.
    */
   readonly code?: readonly string[] | undefined;
+  /**
+   * Replace the files that are at the output paths now, once the job has succeeded. Default: false,
+   * so that files which the job did not produce are adopted if identical, and otherwise kept.
+   */
+  readonly force?: boolean | undefined;
 }
 
 /** Selects jobs together with their upstream jobs. Default: all jobs. */
@@ -451,7 +456,7 @@ export class Weir {
    * Records that `job` computes the paths `outputs` from the current versions of `inputs`, so that
    * lost outputs can be recomputed. An input may be a file, a directory or a glob. An output that
    * ends in "/" is a directory. Creates empty placeholders for the outputs and returns the id.
-   * @throws WeirError `AlreadyExists` if an output exists; `InvalidArgument` for an invalid job;
+   * @throws WeirError `AlreadyExists` if an output is another job's; `InvalidArgument` for an invalid job;
    *   `PermissionDenied` if the caller may not read an input or create an output
    * @example
    * ```ts
@@ -487,10 +492,12 @@ export class Weir {
   /**
    * Runs the stale jobs. An output that turns out unchanged does not cause downstream jobs to run.
    * Returns the outcome for each job.
+   * @param options.force As in `LineageOptions`.
    * @throws WeirError `NotFound`, `JobFailed`
    */
-  async repro(selection: JobSelection = {}): Promise<ReproStep[]> {
-    return decodePaths(await this.#client.jobs.repro(await this.#select(selection)));
+  async repro(options: JobSelection & Pick<LineageOptions, "force"> = {}): Promise<ReproStep[]> {
+    const selection = await this.#select(options);
+    return decodePaths(await this.#client.jobs.repro({ ...selection, force: options.force }));
   }
 
   async #select({ path, job, recordedCode }: JobSelection): Promise<SurveyOptions> {
@@ -513,8 +520,8 @@ export class Weir {
   }
 
   /**
-   * Runs the job with this id or name, after any jobs it needs. Waits up to 24 hours for the
-   * outputs and returns the updated record.
+   * Runs the job with this id or name, after any jobs it needs. Waits for the outputs
+   * and returns the updated record.
    * @throws WeirError `NotFound`, `JobFailed`
    */
   async runLineage(lineage: number | string): Promise<LineageInfo> {
@@ -596,7 +603,7 @@ export class Weir {
   }
 
   /**
-   * Recomputes a lost file or the lost files of a directory, waiting up to 24 hours. Retries the
+   * Recomputes a lost file or the lost files of a directory and waits for them. Retries the
    * caller's failed jobs. Returns the number of jobs run: 0 if nothing was lost.
    * @throws WeirError `Lost` if lineage cannot restore the file; `JobFailed`
    */
@@ -620,17 +627,13 @@ async function definitionOf({
   outputs,
   job: options,
   code,
+  force,
 }: LineageOptions): Promise<JobDefinition> {
-  const {
-    environment = {},
-    timeoutMs = 3_600_000,
-    captureStdout = false,
-    mountPoint,
-    ...rest
-  } = options;
+  const { environment = {}, timeoutMs, captureStdout = false, mountPoint, ...rest } = options;
   const job = { ...rest, ...atMountPoint(mountPoint), environment, timeoutMs, captureStdout };
   return {
     name,
+    force,
     inputs: inputs.map(fromText),
     outputs: outputs.map(fromText),
     job:

@@ -41,7 +41,8 @@ export interface ProcessOptions {
   readonly stdout: number | undefined;
   /** The user that the command switches to, who must own the output pipes to reopen them. */
   readonly user?: JobUser | undefined;
-  readonly timeoutMs: number;
+  /** Undefined for no limit. */
+  readonly timeoutMs: number | undefined;
   /** Terminates the process when aborted. */
   readonly signal: AbortSignal;
   /** Delay between SIGTERM and SIGKILL. */
@@ -98,13 +99,16 @@ function supervise(
       killGroup(child, "SIGTERM");
       killTimer = setTimeout(() => killGroup(child, "SIGKILL"), options.killGraceMs);
     };
-    const timer = setTimeout(
-      () => {
-        timedOut = true;
-        end();
-      },
-      Math.min(timeoutMs, maxTimerMs),
-    );
+    const timer =
+      timeoutMs === undefined
+        ? undefined
+        : setTimeout(
+            () => {
+              timedOut = true;
+              end();
+            },
+            Math.min(timeoutMs, maxTimerMs),
+          );
     signal.addEventListener("abort", end, { once: true });
     const cleanUp = () => {
       clearTimeout(timer);
@@ -123,7 +127,7 @@ function supervise(
       }, streamWaitMs);
       void drained.then(() => {
         clearTimeout(streamTimer);
-        if (timedOut) stderr.add(Buffer.from(timeoutNote(timeoutMs)));
+        if (timedOut) stderr.add(Buffer.from(timeoutNote(timeoutMs!)));
         const status = code ?? 128 + (signalName === null ? 0 : constants.signals[signalName]);
         const exitCode = timedOut ? timedOutExitCode : status;
         cleanUp();

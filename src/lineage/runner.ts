@@ -29,6 +29,8 @@ export interface JobAttempt {
   readonly root: string;
   /** Absolute path of the job's home directory, which must exist. The job starts in or below it. */
   readonly directory: string;
+  /** The Weir path of each input and output, as text. For a glob, that of its base directory. */
+  readonly weirPaths?: Readonly<Record<"inputs" | "outputs", readonly string[]>>;
   /** If set, the job runs under strace(1), which logs to this host path below `root`. */
   readonly traceLog?: string;
   /** Terminates the job and all of its child processes. */

@@ -90,7 +90,7 @@ export function JobDetails({
                 Checkpoints: rest.checkpoint,
                 "Working directory": rest.workingDirectory && <Name text={rest.workingDirectory} />,
                 Owner: uid === undefined ? "admin" : `uid ${uid}`,
-                Timeout: formatDuration(timeoutMs),
+                Timeout: timeoutMs === undefined ? "None" : formatDuration(timeoutMs),
                 Recomputable: deterministic ? undefined : "No, it is nondeterministic",
                 Labels:
                   Object.entries(labels)

@@ -1,5 +1,6 @@
 /** Schemas for recorded jobs, their graph and the recovery of lost files. */
 import * as z from "zod";
+import { maxJobTimeoutMs } from "../../rpc/protocol/lineage/job-validation.ts";
 import { queryFlag, apiPath } from "./common.ts";
 import { count, epochMs, nextCursor, pageLimit, shownPath, textMap, totalBytes } from "./fields.ts";
 
@@ -50,9 +51,9 @@ const offset = z
 
 const settings = {
   argv: z.array(z.string()).describe("{in}, {out}, {in:N} and {out:N} stand for the files"),
-  timeoutMs: count,
+  timeoutMs: count.optional().describe("Absent if the job has no time limit"),
   captureStdout: z.boolean().default(false).describe("Standard output becomes the first output"),
-  shell: z.boolean().default(false).describe('Run with /bin/sh; files are "$WEIR_IN_0" and so on'),
+  shell: z.boolean().default(false).describe("Run `argv[0]` with /bin/sh"),
   directory: z.string().optional().describe("Relative working directory"),
   mountPoint: z
     .string()
@@ -64,13 +65,23 @@ const settings = {
     .enum(["eager", "lazy"])
     .default("eager")
     .describe("`eager` eventually persists every output"),
-  maxAttempts: z.int().min(1).max(100).optional(),
+  maxAttempts: z
+    .int()
+    .min(1)
+    .max(100)
+    .optional()
+    .describe("Attempts of a program that fails; default: 1"),
   cpuMillis: z.int().min(10).optional().describe("Limit in thousandths of a core"),
   memoryBytes: z
     .int()
     .min(2 ** 20)
     .optional(),
 };
+
+export const force = z
+  .boolean()
+  .default(false)
+  .describe("Replace existing files at the output paths, even if they differ from the result");
 
 /** Body of `POST /lineage/jobs`, which records or updates a job without running it. */
 export const newLineageJob = z.strictObject({
@@ -79,7 +90,8 @@ export const newLineageJob = z.strictObject({
   outputs: z.array(apiPath).min(1).max(10_000).describe("A directory ends in /"),
   ...settings,
   argv: settings.argv.min(1),
-  timeoutMs: z.int().min(1).max(86_400_000).default(600_000),
+  timeoutMs: z.int().min(1).max(maxJobTimeoutMs).optional().describe("Default: no limit"),
+  force,
   environment: textMap.default({}),
   code: z.array(codeUpload).max(10_000).default([]).describe("The scripts that the job runs"),
   workingDirectory: codePath.optional().describe("The job starts in a copy that holds only `code`"),
@@ -153,6 +165,11 @@ export type JobLogs = z.infer<typeof jobLogs>;
 
 export const waitQuery = z.strictObject({
   waitMs: z.coerce.number().int().min(1000).max(3_600_000).default(30_000),
+});
+export const runQuery = waitQuery.extend({
+  discard: queryFlag.describe(
+    "If the job fails without ever having succeeded, remove this version and its empty outputs",
+  ),
 });
 const finished = z.boolean().describe("False if `waitMs` ran out; the jobs then continue");
 

@@ -2,7 +2,14 @@
 import * as z from "zod";
 import { apiPath } from "./common.ts";
 import { count, shownPath } from "./fields.ts";
-import { codeUpload, jobCondition, jobReference, recordedCode, warnings } from "./lineage.ts";
+import {
+  codeUpload,
+  force,
+  jobCondition,
+  jobReference,
+  recordedCode,
+  warnings,
+} from "./lineage.ts";
 
 /** `GET /lineage/status`: all jobs, or those that a path or job depends on */
 export const statusQuery = z.strictObject({
@@ -19,6 +26,7 @@ export const reproRequest = statusQuery.extend({
     .default([])
     .describe("Edited code files. Files that are not listed count as unchanged."),
   removedCode: z.array(z.string()).max(10_000).optional().describe("Paths of deleted code files"),
+  force: force.unwrap().optional().describe(force.description!),
 });
 export type ReproRequest = z.infer<typeof reproRequest>;
 

@@ -22,8 +22,6 @@ export interface PipelineJob {
   readonly key: string;
 }
 
-const defaultTimeoutMs = 600_000;
-
 const path = z.string().transform((text, context) => {
   try {
     return text.endsWith("/") ? parsePath(text).replace(/\/?$/, "/") : parsePath(text);
@@ -73,7 +71,7 @@ const jobSchema = options.extend({
   out: paths.refine((made) => made.length > 0, expectedPaths),
   run: z.union(
     [z.string().min(1), z.array(plain.transform(String)).min(1)],
-    'expected a shell command, such as sort "$WEIR_IN_0" > "$WEIR_OUT_0", or a list of a program and its arguments',
+    "expected a shell command, such as sort {in} > {out}, or a list of a program and its arguments",
   ),
 });
 const file = z.strictObject({
@@ -214,7 +212,7 @@ function jobOf(
     job: {
       argv: typeof run === "string" ? [run] : run,
       environment: { ...defaults.env, ...own.env },
-      timeoutMs: timeout ?? defaultTimeoutMs,
+      timeoutMs: timeout,
       captureStdout: stdout ?? false,
       shell: typeof run === "string" ? true : undefined,
       directory,

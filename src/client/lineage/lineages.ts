@@ -1,8 +1,9 @@
 /** Records, runs and manages lineage: the jobs that compute files and can recompute them. */
 import pMap from "p-map";
-import { WeirError, undefinedOn } from "../../lib/errors.ts";
+import { hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId } from "../../lib/ids.ts";
 import {
+  type ExistingOutput,
   hasLabels,
   type FileStatus,
   type Job,
@@ -16,12 +17,13 @@ import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lin
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
 import { declareInput, selectorOf } from "./inputs.ts";
-import { nameForeignFile, placeOutput } from "./outputs.ts";
+import { describeExisting, type FileReader } from "./existing-outputs.ts";
+import { placeOutput } from "./outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 
-/** Timeout for an explicitly requested run or recovery. */
+/** The longest deadline of one call. A wait for jobs, which may run longer, repeats the call. */
 export const jobsTimeoutMs = 24 * 3_600_000;
 const pageLimit = 100;
 const concurrency = 32;
@@ -39,13 +41,35 @@ export interface LineageDefinition {
   readonly name?: string | undefined;
   /** The version to update. Its outputs stay in place until the new version has run. */
   readonly replaces?: LineageId | undefined;
+  /**
+   * Replace the files that are at the output paths now, once the job has succeeded. By default,
+   * files that the job did not produce are replaced only by identical ones.
+   */
+  readonly force?: boolean | undefined;
+  /** The result of `existingOutputs`, if the caller already has it. */
+  readonly existing?: readonly (ExistingOutput | undefined)[] | undefined;
 }
 
 export class Lineages {
   readonly #paths: Paths;
+  readonly #files: FileReader;
 
-  constructor(paths: Paths) {
+  constructor(paths: Paths, files: FileReader) {
     this.#paths = paths;
+    this.#files = files;
+  }
+
+  /**
+   * Describes, for each output, the files at its path that the job would adopt or replace. Keeps
+   * the descriptions in `recorded` that still apply.
+   */
+  existingOutputs(
+    { outputs, force }: Pick<LineageDefinition, "outputs" | "force">,
+    recorded: readonly LineageOutput[] = [],
+  ): Promise<(ExistingOutput | undefined)[]> {
+    const describe = (path: string, i: number) =>
+      describeExisting(this.#files, path, { force, known: recorded[i]?.existing });
+    return pMap(outputs, describe, { concurrency });
   }
 
   /**
@@ -55,27 +79,32 @@ export class Lineages {
   async record(lineage: LineageDefinition): Promise<LineageId> {
     const { job, name, replaces } = lineage;
     const inputs = await Promise.all(lineage.inputs.map((path) => declareInput(this.#paths, path)));
+    const existing =
+      lineage.existing ?? (lineage.madeAt ? [] : await this.existingOutputs(lineage));
     const outputs = await Promise.all(
       lineage.outputs.map(async (path, i) => ({
         path: path.replace(/(?<=[^/])\/+$/, ""),
         kind: path.endsWith("/") ? ("directory" as const) : undefined,
+        existing: existing[i],
         ...(await placeOutput(this.#paths, lineage.madeAt?.[i] ?? path)),
       })),
     );
     const operation = "Cannot record the lineage";
-    const recorded = await this.#paths
-      .execute(
-        { kind: "recordLineage", inputs, outputs, job, name, replaces, ...this.#paths.owner },
-        operation,
-      )
-      .catch((error: unknown) => nameForeignFile(this.#paths, outputs, error));
+    const recorded = await this.#paths.execute(
+      { kind: "recordLineage", inputs, outputs, job, name, replaces, ...this.#paths.owner },
+      operation,
+    );
     return recorded.lineage;
   }
 
   /** Runs the job and its prerequisites to completion. @throws WeirError `JobFailed` */
   async run(lineage: LineageId, signal?: AbortSignal): Promise<LineageInfo> {
-    const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
-    return (await this.#paths.masters.call(masterApi.runLineage, { lineage }, options)).lineage;
+    const { masters } = this.#paths;
+    return (
+      await untilDone((options) =>
+        masters.call(masterApi.runLineage, { lineage }, { ...options, signal }),
+      )
+    ).lineage;
   }
 
   async get(lineage: LineageId): Promise<LineageInfo> {
@@ -405,9 +434,26 @@ export class Lineages {
   }
 
   async #recover(inode: InodeId, signal?: AbortSignal): Promise<number> {
-    const options = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
+    const { masters } = this.#paths;
     const request = { inode, verify: true };
-    return (await this.#paths.masters.call(masterApi.recover, request, options)).jobs;
+    return (
+      await untilDone((options) => masters.call(masterApi.recover, request, { ...options, signal }))
+    ).jobs;
+  }
+}
+
+/** Repeats a call that waits for jobs whenever it has used up its own deadline. */
+async function untilDone<T>(
+  call: (options: { deadlineMs: number; idempotent: true }) => Promise<T>,
+): Promise<T> {
+  for (;;) {
+    const startedMs = performance.now();
+    try {
+      return await call({ deadlineMs: jobsTimeoutMs, idempotent: true });
+    } catch (error) {
+      const hasWaited = performance.now() - startedMs > jobsTimeoutMs / 2;
+      if (!hasWaited || !hasCode(error, "DeadlineExceeded")) throw error;
+    }
   }
 }
 

@@ -160,7 +160,10 @@ export const configSchema = z
             "expected an endpoint without credentials",
           )
           .default({}),
-        /** Consecutive failed attempts after which a job's lineage is marked failed. */
+        /**
+         * Attempts of a job that is killed, or that fails during a recovery. A program that fails in
+         * its first run is not retried, unless the job sets `attempts`.
+         */
         jobAttempts: z.number().int().min(1).max(100).default(3),
         /**
          * Target for the time to recompute a lost job output, estimated from past runs. Files are

@@ -92,7 +92,15 @@ export class EngineRunner implements JobRunner {
     );
     const [path = program] = places;
     requirePermittedProgram({ path, realPath: path }, { programs }, environment);
-    const script = nodeScript({ ...times, start, places, timeoutMs, stdout: capturePath(attempt) });
+    const shortensTmp = environment["TMPDIR"] === undefined;
+    const script = nodeScript({
+      ...times,
+      start,
+      places,
+      timeoutMs,
+      shortensTmp,
+      stdout: capturePath(attempt),
+    });
     const runsAs = attempt.user ?? owner.user;
     const user = runsAs.uid === process.getuid?.() ? undefined : runsAs;
     await prepareDirectory(attempt, start.directory, user);
@@ -107,7 +115,9 @@ export class EngineRunner implements JobRunner {
     const { engine, times, logger } = this.#options;
     const command = nodeCommand(mailbox.scriptPath, user.uid);
     const lifetimeMs =
-      Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.heartbeatTimeoutMs;
+      job.timeoutMs === undefined
+        ? undefined
+        : Math.min(job.timeoutMs, maxTimerMs) + times.killGraceMs + times.heartbeatTimeoutMs;
     // Renew the job's lease on a separate timer, so that a slow engine call cannot let it expire.
     const renewing = setInterval(() => {
       void (signal.aborted ? mailbox.revokeLease() : mailbox.renewLease());
@@ -152,7 +162,7 @@ export class EngineRunner implements JobRunner {
     if (report.end === "abandoned")
       throw failure("Unavailable", `its ${title} node lost contact with this worker`);
     if (report.end === "late") {
-      return { exitCode: timedOutExitCode, stderrTail: stderrTail + timeoutNote(job.timeoutMs) };
+      return { exitCode: timedOutExitCode, stderrTail: stderrTail + timeoutNote(job.timeoutMs!) };
     }
     // If no exit status was recorded, the wrapper script was killed along with the job.
     return { exitCode: report.end ?? killedExitCode, stderrTail };

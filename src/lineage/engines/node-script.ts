@@ -11,6 +11,7 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import { exportsOf, type JobStart, quoted } from "../sandbox/confinement.ts";
+import { linkDirectories, newLinkName } from "../temporary-directory.ts";
 
 /**
  * Exit statuses with which the script reports why it could not start the job. The job's own exit
@@ -45,7 +46,10 @@ export interface NodeOrder extends NodeTimes {
   readonly places: readonly string[];
   /** File that captures standard output, if any. */
   readonly stdout: string | undefined;
-  readonly timeoutMs: number;
+  /** Replace TMPDIR by a short link on the node, if one can be made. */
+  readonly shortensTmp?: boolean;
+  /** Undefined for no limit. */
+  readonly timeoutMs: number | undefined;
 }
 
 /**
@@ -65,6 +69,9 @@ export function nodeCommand(path: string, uid: number): string[] {
 export function nodeScript(order: NodeOrder): string {
   const { command, directory, environment, variables } = order.start;
   const capture = order.stdout === undefined ? "" : `>${quoted(order.stdout)}`;
+  const tmp = quoted(environment["TMPDIR"] ?? directory);
+  const links =
+    order.shortensTmp === true ? linkDirectories.map((each) => `${each}/${newLinkName()}`) : [];
   const script = `
 supervise() {
   cd "\${0%/*}" && [ -w report ] || exit ${refusals.notShared}
@@ -77,15 +84,19 @@ supervise() {
   [ -n "$program" ] || exit ${refusals.noProgram}
   # Order matters: the worker first revokes the lease, then checks whether the job has begun.
   echo begun >>report
+  for link in ${links.join(" ")} ''; do
+    [ -n "$link" ] && ln -sT ${tmp} "$link" 2>/dev/null && break
+  done
   [ -e lease ] && {
     setsid /bin/sh "$0" guard "$program" </dev/null | tail -c ${tailBytes} >stderr
   } 3>&1 | tail -c ${tailBytes} >stdout
+  [ -z "$link" ] || rm -f "$link"
   echo ended >>report
 }
 
 guard() {
   trap '' TERM
-  { sleep ${order.timeoutMs / 1000}; end late; } &
+  ${order.timeoutMs === undefined ? "" : `{ sleep ${order.timeoutMs / 1000}; end late; } &`}
   { hold_lease; end abandoned; } &
   # cat dies with the group, so tail ends even if an escaped process keeps a stream open.
   {
@@ -121,6 +132,9 @@ run() {
   cd ${quoted(directory)} || exit
   unset OLDPWD
 ${exportsOf(Object.entries({ ...environment, ...variables }))}
+  for weir_link in ${links.join(" ")} ''; do
+    [ -n "$weir_link" ] && [ "$weir_link" -ef ${tmp} ] && TMPDIR=$weir_link
+  done
   exec "$1" ${command.slice(1).map(quoted).join(" ")}
 }
 

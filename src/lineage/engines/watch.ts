@@ -20,7 +20,7 @@ export interface Watched {
   readonly mailbox: Mailbox;
   readonly stateOf: () => Promise<EngineState>;
   /** Run time after which the job is abandoned, regardless of what its node reports. */
-  readonly lifetimeMs: number;
+  readonly lifetimeMs: number | undefined;
   readonly signal: AbortSignal;
 }
 
@@ -55,7 +55,7 @@ export async function untilEnd(
       return lost(
         `it sent no heartbeat for ${heartbeatTimeoutMs} ms (worker.engine.heartbeatTimeoutMs)`,
       );
-    } else if (phaseMs > lifetimeMs) {
+    } else if (lifetimeMs !== undefined && phaseMs > lifetimeMs) {
       return lost("it is still running long after its timeout");
     }
     await sleepOn(systemClock, Math.min(shortestPauseMs + phaseMs / 20, beatMs), signal);

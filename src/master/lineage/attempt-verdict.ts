@@ -38,6 +38,19 @@ export interface Fault {
   readonly durationMs?: number;
 }
 
+/** The exit statuses of a program that was ended by SIGHUP, SIGKILL or SIGTERM. */
+const killedStatuses: readonly (number | undefined)[] = [129, 137, 143];
+
+/**
+ * Returns whether the program itself has failed, so that another attempt would only repeat that. A
+ * job that has succeeded with the same inputs probably failed because of its machine. So did one
+ * that was killed, for example at a shutdown, unless its own memory limit can explain it.
+ */
+export function isOwnFailure({ code, exitCode }: Fault, { committed, job }: Lineage): boolean {
+  if (committed || (code !== "JobFailed" && code !== "InvalidArgument")) return false;
+  return !killedStatuses.includes(exitCode) || (exitCode === 137 && job.memoryBytes !== undefined);
+}
+
 type JobOutputs = NonNullable<Extract<TaskResult, { kind: "jobDone" }>["outputs"]>;
 
 /** The result of a successful job attempt. */

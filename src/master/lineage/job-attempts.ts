@@ -22,8 +22,14 @@ import type { Lineage } from "../state/core/model.ts";
 import { lineageOf, workerOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { EventType, ObservedAttempt } from "./openlineage/events.ts";
-import { proposePublishing } from "./publishing.ts";
-import { type Fault, evaluateAttempt, type AttemptOutput, refusalOf } from "./attempt-verdict.ts";
+import { proposePublishing, type PublishingOptions } from "./publishing.ts";
+import {
+  type Fault,
+  evaluateAttempt,
+  isOwnFailure,
+  type AttemptOutput,
+  refusalOf,
+} from "./attempt-verdict.ts";
 
 /** A request for a worker to run one attempt. */
 export interface JobAssignment {
@@ -38,7 +44,7 @@ export interface JobAssignment {
   readonly resume: boolean;
 }
 
-export interface JobAttemptsOptions {
+export interface JobAttemptsOptions extends Pick<PublishingOptions, "loadAttributes"> {
   readonly reader: StateReader;
   /** Resolves with the command's result once it is applied. Rejects with `NotLeader`. */
   readonly propose: (command: Command) => Promise<CommandResult>;
@@ -59,7 +65,7 @@ export interface JobAttemptsOptions {
   readonly onEvent?: (type: EventType, attempt: ObservedAttempt) => void;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Default number of consecutive job-caused failures after which a lineage is marked failed. */
+  /** Default number of attempts after failures that the program may not have caused. */
   readonly jobAttempts: number;
 }
 
@@ -225,7 +231,7 @@ export class JobAttempts {
 
   async #fail({ id, record, epoch, worker }: Started, fault: Fault, tookMs: number): Promise<void> {
     const { jobAttempts, logger, propose } = this.#options;
-    const max = record.job.attempts ?? jobAttempts;
+    const max = record.job.attempts ?? (isOwnFailure(fault, record) ? 1 : jobAttempts);
     const final = fault.isFinal === true || (!fault.blameless && record.failures + 1 >= max);
     logger.warn({ lineage: id, epoch, worker, ...fault, final }, "attempt failed");
     const { durationMs = tookMs, error, exitCode, blameless } = fault;

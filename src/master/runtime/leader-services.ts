@@ -270,6 +270,7 @@ export class LeaderServices {
         if (name === undefined) await this.loader.syncNow(directory, leaderTerm.signal);
         else await this.loader.syncName(directory, name, leaderTerm.signal);
       },
+      loadAttributes: (inodes) => this.attributes.load(inodes, leaderTerm.signal),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>

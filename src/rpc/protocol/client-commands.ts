@@ -28,6 +28,7 @@ import {
   extent,
   fileKind,
   job,
+  existingOutput,
   lineageInput,
   migration,
   mountLayer,
@@ -489,7 +490,15 @@ export const clientCommands = {
   /** Records a job and atomically creates empty placeholders for its outputs. */
   recordLineage: returning(["lineage"], {
     inputs: list(lineageInput),
-    outputs: list(struct({ path: name, parent: inode, name, kind: appended(word("directory")) })),
+    outputs: list(
+      struct({
+        path: name,
+        parent: inode,
+        name,
+        kind: appended(word("directory")),
+        existing: appended(existingOutput),
+      }),
+    ),
     job,
     /**
      * The uid and gid that own the output files if the caller is an admin. For any other caller
@@ -507,7 +516,7 @@ export const clientCommands = {
     lineage: lineageId,
     name: optional(text),
     labels: textMap,
-    timeoutMs: unsigned(),
+    timeoutMs: optional(unsigned()),
     attempts: optional(unsigned()),
     checkpoint: word("eager", "lazy"),
   },

@@ -75,8 +75,25 @@ export const attemptOutput = struct({
   staged: appended(text),
 });
 
+/** A file, directory or symbolic link that a job has created. */
+export const outputEntry = struct({
+  /** Relative to the declared output. Empty if that output is this file. */
+  path: name,
+  kind: word("file", "directory", "symlink"),
+  /** For a symbolic link: a relative path that stays inside the output. */
+  target: appended(name),
+});
+
 /** Directory outputs that contained only their job's files as of log index `index`. */
 const checkedTrees = appended(list(struct({ root: inode, index: unsigned() })));
+
+/** An entry that a job may replace without having produced it, as the leader found it. */
+const checkedEntry = struct({
+  inode,
+  version: unsigned(),
+  ctime: timestamp,
+  childCount: unsigned(),
+});
 
 /** Maximum number of failures that one step reports individually. */
 export const maxFailures = 8;
@@ -328,7 +345,7 @@ export const leaderCommands = {
     epoch: writeId,
     output: unsigned(),
     from: unsigned(),
-    entries: list(struct({ path: name, kind: word("file", "directory") })),
+    entries: list(outputEntry),
   },
   /** Sets the content of staged files, or restores files of a published directory. Idempotent. */
   fillOutputs: {
@@ -360,6 +377,7 @@ export const leaderCommands = {
     checked: checkedTrees,
     /** Local modules that the job imported from outside its code snapshot. At most 10. */
     unrecordedCode: appended(list(text)),
+    existing: appended(list(checkedEntry)),
   },
   failAttempt: {
     lineage: lineageId,

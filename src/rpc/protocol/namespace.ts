@@ -654,13 +654,13 @@ export const job = struct({
    */
   argv: list(text),
   environment: textMap,
-  /** Maximum run time, after which the job fails. */
-  timeoutMs: unsigned(),
+  /** Maximum run time, after which the job fails. Default: no limit. */
+  timeoutMs: optional(unsigned()),
   /** Standard output becomes output 0 (for programs that only write there, such as `gzip -c`). */
   captureStdout: boolean,
   /**
-   * Runs `argv[0]` with `/bin/sh -c`, passing the rest as `$1`, `$2`, … To prevent shell injection,
-   * paths are available only as variables such as `"$WEIR_IN_0"`.
+   * Runs `argv[0]` with `/bin/sh -c`, passing the rest as `$1`, `$2`, … Placeholders in the command
+   * become quoted words.
    */
   shell: appended(boolean),
   /** Working directory, relative to the attempt's scratch directory. Created if missing. */
@@ -674,7 +674,10 @@ export const job = struct({
    * bound the recovery time, that no job reads, or that many jobs read.
    */
   checkpoint: appended(word("eager", "lazy")),
-  /** Consecutive job failures before retries stop. Default: `master.jobAttempts`. */
+  /**
+   * Consecutive job failures before retries stop. By default, a program that fails is not retried,
+   * unless it has succeeded before or was killed; `master.jobAttempts` applies then.
+   */
   attempts: appended(unsigned()),
   /** CPU limit in thousandths of a core. Workers that cannot enforce it reject the job. */
   cpuMillis: appended(unsigned()),
@@ -754,6 +757,18 @@ export const lineageInput = struct({
 });
 export type LineageInput = Infer<typeof lineageInput>;
 
+/**
+ * The entries at an output's path that the job did not produce, but that its first run may replace.
+ * Both fields are digests (lineage/job-outputs.ts).
+ */
+export const existingOutput = struct({
+  /** Covers their inodes and versions. Any later change withdraws the permission. */
+  versions: text,
+  /** Covers their content, which the run must reproduce. Absent if it may differ (`--force`). */
+  content: optional(text),
+});
+export type ExistingOutput = Infer<typeof existingOutput>;
+
 export const lineageOutput = struct({
   path: name,
   inode: inodeId,
@@ -767,6 +782,8 @@ export const lineageOutput = struct({
   kind: appended(word("directory")),
   /** Number of files in a computed directory. */
   files: appended(unsigned()),
+  /** Set only until the first attempt commits. */
+  existing: appended(existingOutput),
 });
 export type LineageOutput = Infer<typeof lineageOutput>;
 

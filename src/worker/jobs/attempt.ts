@@ -9,12 +9,13 @@ import { unrecordedImports, watchImports } from "../../lineage/unrecorded-code.t
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { FileLayout, Job } from "../../rpc/protocol/namespace.ts";
 import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
+import { textOf } from "../../ufs/paths.ts";
 import { attemptLeader } from "./attempt-leader.ts";
 import { collectOutputs } from "./collect-outputs.ts";
 import { type OutputStorage, OutputStore } from "./output-store.ts";
 import { inputTime, stageInputs } from "./stage-inputs.ts";
 import { type JobUsers, userFor } from "./job-user.ts";
-import { createJobDirectories } from "./staging-paths.ts";
+import { baseOf, createJobDirectories } from "./staging-paths.ts";
 import { type JobTreeOptions, runInTree } from "./traced-job.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
 
@@ -46,11 +47,16 @@ export async function runJob(
     const places = await createJobDirectories(root, task);
     const leader = attemptLeader(options.masters, task, signal);
     const inputs = await stageInputs(task.inputs, places.inputs, { ...options, leader, signal });
+    const weirPaths = {
+      inputs: task.inputs.map((each) => textOf(baseOf(each))),
+      outputs: task.outputs.map((each) => textOf(baseOf(each))),
+    };
     const attempt = {
       job: await watchImports({ job, root, user }),
       user,
       ...places,
       inputs,
+      weirPaths,
       signal,
     };
     await stageCode(attempt, await leader.codeFiles(), inputTime);

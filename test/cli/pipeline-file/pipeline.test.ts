@@ -188,6 +188,7 @@ jobs:
         if (id === 2) throw lostAnswer;
         return id;
       },
+      existingOutputs: async () => [],
       get: async (id: LineageId) => recorded.get(id)!,
       delete: async (id: LineageId) => {
         deleting();

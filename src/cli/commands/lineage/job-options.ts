@@ -2,6 +2,7 @@
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { atMountPoint, type LineageDefinition } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import { maxJobTimeoutMs } from "../../../rpc/protocol/lineage/job-validation.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, type CommonOptions, configOf } from "../../context.ts";
 import { parsePath } from "../../paths.ts";
@@ -16,7 +17,8 @@ export interface JobOptions extends CommonOptions {
   readonly name?: string;
   readonly checkpoint?: Job["checkpoint"];
   readonly env?: Record<string, string>;
-  readonly timeout: number;
+  readonly timeout?: number;
+  readonly force?: true;
   readonly stdout?: true;
   readonly shell?: true;
   readonly directory?: string;
@@ -30,6 +32,14 @@ export interface JobOptions extends CommonOptions {
 
 const collect = (text: string, before: readonly string[] = []) => [...before, text];
 
+/** The option with which `run`, `repro` and `lineage apply` may overwrite a user's files. */
+export function forceOption(): Option {
+  return new Option(
+    "--force",
+    "Replace existing files at the output paths, even if they differ from the result",
+  );
+}
+
 export function withJobOptions(command: Command): Command {
   return command
     .option("--in <path>", "Input file, directory or quoted glob (repeatable)", collect)
@@ -41,13 +51,10 @@ export function withJobOptions(command: Command): Command {
     )
     .option("--name <name>", "Name by which other commands can refer to the job")
     .option("--env <key=value>", "Environment variable for the job (repeatable)", collectPairs)
-    .addOption(
-      new Option("--timeout <duration>", "Maximum run time of the job")
-        .argParser(parseTimeout)
-        .default(600_000, "10min"),
-    )
+    .option("--timeout <duration>", "Maximum run time of the job (default: no limit)", parseTimeout)
+    .addOption(forceOption())
     .option("--stdout", "Write standard output to the first output file")
-    .option("--shell", 'Run the command with /bin/sh; paths are "$WEIR_IN_0", "$WEIR_OUT_0", …')
+    .option("--shell", "Run the command with /bin/sh; {in} and {out} are quoted for it")
     .option(
       "--directory <dir>",
       "Working directory, relative to --mount-point if given, else to the job's copy of the current directory",
@@ -67,7 +74,7 @@ export function withJobOptions(command: Command): Command {
         "Persist all outputs eventually (eager, the default), or only as recovery requires (lazy)",
       ).choices(["eager", "lazy"]),
     )
-    .option("--attempts <count>", "Maximum number of consecutive failed attempts", integerUpTo(100))
+    .option("--attempts <count>", "Attempts of a program that fails (default: 1)", integerUpTo(100))
     .option("--cpus <count>", "CPU limit, such as 0.5", parseCpus)
     .option("--memory <size>", "Memory limit, such as 2GiB", parseSize);
 }
@@ -94,7 +101,7 @@ export async function lineageOf(
     job: jobOf(argv, options),
   };
   const job = await localJob(declared, await settingOf(options, context));
-  return { ...declared, job, name: options.name };
+  return { ...declared, job, name: options.name, force: options.force };
 }
 
 export async function settingOf(options: JobOptions, context: CliContext): Promise<LocalSetting> {
@@ -126,8 +133,8 @@ export function jobOf(argv: readonly string[], options: JobOptions): Job {
 
 function parseTimeout(text: string): number {
   const timeoutMs = parseDuration(text);
-  if (timeoutMs >= 1000 && timeoutMs <= 86_400_000) return timeoutMs;
-  throw new InvalidArgumentError("expected a duration from 1s to 1d");
+  if (timeoutMs >= 1000 && timeoutMs <= maxJobTimeoutMs) return timeoutMs;
+  throw new InvalidArgumentError("expected a duration from 1s to 21d");
 }
 
 function parseCpus(text: string): number {

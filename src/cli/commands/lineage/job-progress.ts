@@ -1,7 +1,6 @@
 /** Measures the progress of running or recomputing jobs. */
 import type { WeirClient } from "../../../client/client.ts";
-import type { ReproStep } from "../../../client/lineage/incremental-runs/jobs.ts";
-import type { SurveyOptions } from "../../../client/lineage/incremental-runs/survey.ts";
+import type { ReproOptions, ReproStep } from "../../../client/lineage/incremental-runs/jobs.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { CliContext, CommonOptions } from "../../context.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
@@ -36,7 +35,7 @@ export async function reproWithProgress(
   context: CliContext,
   options: CommonOptions,
   client: WeirClient,
-  selection: SurveyOptions,
+  selection: ReproOptions,
 ): Promise<ReproStep[]> {
   const steps = await withProgress(
     context,

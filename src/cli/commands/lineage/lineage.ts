@@ -223,7 +223,9 @@ function versionRows({ id, name, replaces, replacedBy, diverged }: LineageInfo) 
 function jobRows(job: Job): (readonly [string, string | number])[] {
   const { timeoutMs, shell, directory, labels = {}, deterministic, attempts } = job;
   const { cpuMillis, memoryBytes, mount } = job;
-  const rows: (readonly [string, string | number])[] = [["timeout", durationText(timeoutMs)]];
+  const rows: (readonly [string, string | number])[] = [
+    ["timeout", timeoutMs === undefined ? "none" : durationText(timeoutMs)],
+  ];
   if (shell === true) rows.push(["shell", "/bin/sh"]);
   if (mount !== undefined) rows.push(["mount point", mount.point]);
   if (directory !== undefined) rows.push(["directory", directory]);

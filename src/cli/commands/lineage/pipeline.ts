@@ -12,6 +12,7 @@ import { printResult, table } from "../../format/output.ts";
 import { parsePipeline, type PipelineJob } from "../../pipeline-file/pipeline.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
+import { forceOption } from "./job-options.ts";
 import { reproWithProgress } from "./job-progress.ts";
 
 /** The client methods needed to record a pipeline. */
@@ -26,12 +27,13 @@ interface Applied extends Submitted {
 
 export interface PipelineOptions extends CommonOptions {
   readonly param?: Record<string, string>;
+  readonly force?: true;
 }
 
 export function withParams(command: Command): Command {
   return command.option(
     "--param <key=value>",
-    "Override a parameter of the pipeline (repeatable)",
+    "Override a parameter of the pipeline, such as top=5 or train.trees=50 (repeatable)",
     collectPairs,
   );
 }
@@ -43,17 +45,23 @@ export function registerApply(command: AddCommand, context: CliContext): void {
       "apply pipeline.yaml --param top=5 --run",
     ]),
   )
+    .addOption(forceOption())
     .option("--run", "Also run the stale jobs")
     .action(async (file: string, options: PipelineOptions & { readonly run?: true }) => {
       const definitions = await loadPipeline(context, file, options);
+      const { force } = options;
       await withClient(context, options, async (client, output) => {
         const task = { label: "Recording", unit: "jobs", total: async () => definitions.length };
         const applied = await withProgress(context, options, task, (progress) =>
-          recordAll(client, definitions, progress),
+          recordAll(
+            client,
+            definitions.map((each) => ({ ...each, force })),
+            progress,
+          ),
         );
         const steps =
           options.run === true
-            ? await reproWithProgress(context, options, client, { definitions })
+            ? await reproWithProgress(context, options, client, { definitions, force })
             : [];
         // Use the ids of the job versions that actually ran. A job gets a new version, and thus a
         // new id, if its upstream jobs changed its inputs.

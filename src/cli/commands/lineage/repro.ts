@@ -10,6 +10,7 @@ import { type CliContext, commandsBelow, withClient } from "../../context.ts";
 import { countOf, printResult, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
+import { forceOption } from "./job-options.ts";
 import { reproWithProgress } from "./job-progress.ts";
 import { loadPipeline, type PipelineOptions, withParams } from "./pipeline.ts";
 import { printWarnings } from "./warnings.ts";
@@ -30,6 +31,7 @@ export function registerRepro(program: Command, context: CliContext): void {
     ),
   )
     .option("--dry-run", "Show which jobs are stale and why, without running them")
+    .addOption(forceOption())
     .option("--job <job>", "Select this job, by id or name, and its upstream jobs")
     .option("--recorded-code", "Ignore local edits to the scripts of recorded jobs")
     .option("--file <file>", "Use the current job definitions in this pipeline file")
@@ -47,7 +49,10 @@ export function registerRepro(program: Command, context: CliContext): void {
           });
           return;
         }
-        const steps = await reproWithProgress(context, options, client, selection);
+        const steps = await reproWithProgress(context, options, client, {
+          ...selection,
+          force: options.force,
+        });
         printResult(output, steps.map(reproStepOf), () => {
           const having = (result: string) => steps.filter((step) => step.result === result);
           const [ran, skipped] = [having("ran"), having("skipped").length];

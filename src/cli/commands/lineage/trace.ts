@@ -87,6 +87,7 @@ export async function tracedBefore(
   }
   return {
     name: options.name,
+    force: options.force,
     inputs: [...new Set([...inputs, ...(options.in ?? []).map(parsePath)])],
     outputs,
     job: withoutCodeAt({ ...job, mount: found.job.mount }, outputs),

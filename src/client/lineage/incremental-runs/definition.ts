@@ -5,7 +5,10 @@ import type { Job, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import type { LineageDefinition } from "../lineages.ts";
 import { plainPath } from "./producers.ts";
 
-export type JobDefinition = Pick<LineageDefinition, "name" | "inputs" | "outputs" | "job">;
+export type JobDefinition = Pick<
+  LineageDefinition,
+  "name" | "inputs" | "outputs" | "job" | "force"
+>;
 
 /** Why a job is stale. Its strings are Unicode text, for display. */
 export interface StaleReason {

@@ -43,6 +43,8 @@ export interface ReproStep extends JobSummary {
 }
 
 export interface ReproOptions extends SurveyOptions {
+  /** Replaces files at the output paths that the jobs did not produce, even if they differ. */
+  readonly force?: boolean | undefined;
   /** Stops waiting and starts no further jobs. Running jobs continue. */
   readonly signal?: AbortSignal | undefined;
   /** Called before a job is run. */
@@ -100,21 +102,26 @@ export class Jobs {
       readonly onSubmit?: (submitted: Submitted) => void;
     } = {},
   ): Promise<Submitted> {
-    const { versions, lineages } = this.#context;
+    const { versions } = this.#context;
     const submitted = await this.submit(definition);
     options.onSubmit?.(submitted);
     try {
       return { ...submitted, id: await versions.run(submitted.id, definition, options.signal) };
     } catch (error) {
-      if (submitted.isReversible && !hasCode(error, "Cancelled", "DeadlineExceeded")) {
-        // Delete the new job version only if it has committed no outputs. The job may have
-        // succeeded even though this call failed.
-        const record = await lineages.get(submitted.id).catch(() => undefined);
-        if (record && record.committed !== true)
-          await lineages.delete(record.id).catch(() => undefined);
-      }
+      if (submitted.isReversible) await this.withdrawAfter(error, submitted.id);
       throw error;
     }
+  }
+
+  /**
+   * Deletes a new job version, and thus its empty outputs, after its run has failed with `error`.
+   * Keeps a version that is still running, or that has succeeded even though the call failed.
+   */
+  async withdrawAfter(error: unknown, id: LineageId): Promise<void> {
+    if (hasCode(error, "Cancelled", "DeadlineExceeded")) return;
+    const { lineages } = this.#context;
+    const record = await lineages.get(id).catch(() => undefined);
+    if (record && record.committed !== true) await lineages.delete(id).catch(() => undefined);
   }
 
   /**
@@ -201,7 +208,7 @@ export class Jobs {
   }
 
   /** Checks a job again, now that its upstream jobs are up to date, and runs it if it is stale. */
-  async #refresh(job: SurveyedJob, { signal, onRun }: ReproOptions): Promise<ReproStep> {
+  async #refresh(job: SurveyedJob, { signal, onRun, force }: ReproOptions): Promise<ReproStep> {
     const { versions, lineages } = this.#context;
     const { wanted, own } = job;
     const newest = own ? await versions.find(wanted) : undefined;
@@ -210,7 +217,7 @@ export class Jobs {
     const step = { ...summaryOf(job), id: record?.id, reasons };
     if (reasons.length === 0) return { ...step, result: "unchanged" };
     if (!own) return { ...step, result: "skipped" };
-    const { id } = await versions.update(record, wanted);
+    const { id } = await versions.update(record, { ...wanted, force });
     if (id === record?.replaces) return { ...step, id, reasons: [], result: "unchanged" };
     onRun?.();
     const ran = await versions.run(id, wanted, signal);

@@ -4,7 +4,7 @@ import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
-import { jobsTimeoutMs, type Lineages } from "../lineages.ts";
+import { jobsTimeoutMs, type LineageDefinition, type Lineages } from "../lineages.ts";
 import { placeholdersOf } from "../trace-placeholders.ts";
 import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
@@ -98,7 +98,17 @@ export class Versions {
    */
   async update(record: LineageInfo | undefined, wanted: JobDefinition): Promise<Submitted> {
     if (record === undefined) return this.#record(undefined, wanted);
-    if (await this.#isCurrent(record, wanted)) {
+    // A version that has not run yet is recorded again if the files in its way have changed.
+    const existing =
+      record.committed === true
+        ? undefined
+        : await this.#lineages.existingOutputs(wanted, record.outputs);
+    const hasSameExisting =
+      existing?.every(
+        (now, i) =>
+          now === undefined || isDeepStrictEqual({ ...now }, { ...record.outputs[i]?.existing }),
+      ) ?? true;
+    if (hasSameExisting && (await this.#isCurrent(record, wanted))) {
       const action = (await this.configure(record, wanted)) ? "updated" : "unchanged";
       return { id: record.id, action, isReversible: false };
     }
@@ -114,10 +124,10 @@ export class Versions {
       }
     }
     const { mount } = wanted.job;
-    if (mount?.trace === undefined) return this.#record(record, wanted);
+    if (mount?.trace === undefined) return this.#record(record, { ...wanted, existing });
     const placeholders = await placeholdersOf(this.#paths, { ...record, job: wanted.job });
     const job = { ...wanted.job, mount: { ...mount, trace: { ...mount.trace, placeholders } } };
-    return this.#record(record, { ...wanted, job });
+    return this.#record(record, { ...wanted, job, existing });
   }
 
   /** Applies the settings that need no new version. Returns whether any of them changed. */
@@ -143,7 +153,7 @@ export class Versions {
     }
   }
 
-  async #record(previous: LineageInfo | undefined, wanted: JobDefinition): Promise<Submitted> {
+  async #record(previous: LineageInfo | undefined, wanted: LineageDefinition): Promise<Submitted> {
     const action = previous === undefined ? "recorded" : "updated";
     const isReversible = previous === undefined || previous.committed === true;
     try {
@@ -199,9 +209,10 @@ export class Versions {
         { ...request, maxAgeMs: Math.floor(performance.now() - sinceMs) },
         { deadlineMs: jobsTimeoutMs, idempotent: true },
       );
-      // Skip the output check for an update that has not run yet: its outputs are not at their
-      // paths.
-      if (record.committed === true || record.replaces === undefined) {
+      // Skip the output check for a version whose outputs are hidden until it has run.
+      const isHidden =
+        record.replaces !== undefined || record.outputs.some((each) => each.existing);
+      if (record.committed === true || !isHidden) {
         reasons.push(
           ...fileReasons("output", await this.#paths.read(masterApi.outputChanges, request)),
         );

@@ -37,14 +37,15 @@ export function lineageRoutes(api: Api): void {
       }),
     },
     async ({ client, body }, reply) => {
-      const { name, inputs, outputs, mountPoint, maxAttempts, ...rest } = body;
+      const { name, inputs, outputs, mountPoint, maxAttempts, timeoutMs, force, ...rest } = body;
       const { code: files, workingDirectory, declaredCode, ...settings } = rest;
       const code = uploadedCode({ code: files, workingDirectory, declaredCode });
       const { id, action } = await client.jobs.submit({
         name,
+        force,
         inputs: inputs.map(fromApiPath),
         outputs: outputs.map(fromApiPath),
-        job: { ...settings, ...atMountPoint(mountPoint), attempts: maxAttempts, code },
+        job: { ...settings, ...atMountPoint(mountPoint), attempts: maxAttempts, timeoutMs, code },
       });
       const job = jobOf(await client.lineages.get(id));
       return reply.code(action === "unchanged" ? 200 : 201).send({ ...job, action });
@@ -75,13 +76,18 @@ export function lineageRoutes(api: Api): void {
     "/lineage/jobs/:id/run",
     describe("runJob", "Run a job, first computing any missing inputs", {
       params: schemas.jobParams,
-      querystring: schemas.waitQuery,
+      querystring: schemas.runQuery,
       response: { 200: schemas.runResult },
     }),
     async ({ client, params, query }, reply) => {
       const { lineages } = client;
       const id = await client.jobs.resolve(params.id);
-      const done = await waitFor(reply, query.waitMs, (signal) => lineages.run(id, signal));
+      const done = await waitFor(reply, query.waitMs, (signal) => lineages.run(id, signal)).catch(
+        async (error: unknown) => {
+          if (query.discard) await client.jobs.withdrawAfter(error, id);
+          throw error;
+        },
+      );
       return { finished: done !== undefined, job: jobOf(done ?? (await lineages.get(id))) };
     },
   );

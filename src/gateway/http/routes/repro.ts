@@ -54,6 +54,7 @@ export function reproRoutes(api: Api): void {
       const all = await client.jobs
         .repro({
           ...options,
+          force: body.force,
           signal: waiting.signal,
           // Start the `waitMs` timer only when the first job runs. If it included the search for
           // stale jobs, every retry of the request could time out before running a job.

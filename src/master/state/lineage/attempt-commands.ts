@@ -32,7 +32,7 @@ import {
   setVersions,
 } from "./records.ts";
 import { requireFilled, storeContent } from "./stage-commands.ts";
-import { switchOutput } from "./switch.ts";
+import { requireUnchanged, switchOutput } from "./switch.ts";
 
 type Commit = CommandOf<"commitAttempt">;
 
@@ -85,9 +85,11 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
     const differs = staged !== undefined || known.hash !== hash || known.size !== size;
     if (lineage.committed && differs) differing.push(index);
     else if (known.kind === undefined) storeFile(context, command, lineage, output);
-    return { ...(staged ?? known), size, hash };
+    const { existing: _, ...result } = staged ?? known;
+    return { ...result, size, hash };
   });
   if (differing.length > 0) return keepAside(context, command, lineage, { results, differing });
+  requireUnchanged(context, command);
   for (const each of outputsToPublish(context.state, lineage)) {
     switchOutput(context, command, lineage, each);
   }

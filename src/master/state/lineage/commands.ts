@@ -11,7 +11,6 @@
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
-import { occupiedOutputReason } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import { validateJob, validateJobPaths } from "../../../rpc/protocol/lineage/job-validation.ts";
 import type { JobOwner } from "../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
@@ -28,7 +27,7 @@ import {
 } from "../core/context.ts";
 import { jobNameKey, lineageKey, supersededKey } from "../core/keys.ts";
 import type { Inode, Lineage } from "../core/model.ts";
-import { inodeOf, linksOf } from "../core/queries.ts";
+import { inodeOf, isInSubtree, linksOf } from "../core/queries.ts";
 import { releaseCode, retainCode } from "../job-code.ts";
 import { create, dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
 import { dropFileLink, requireLoaded } from "../namespace/links.ts";
@@ -145,9 +144,9 @@ function beginUpdate(context: Context, id: LineageId) {
 }
 
 /**
- * Creates an empty placeholder for each declared output. If an output of an earlier version of the
- * job still occupies the path, the placeholder is created in the lineage's hidden directory
- * instead.
+ * Creates an empty placeholder for each declared output. If the path is occupied, by an output of an
+ * earlier version of the job or by files that the job may replace, the placeholder is created in the
+ * lineage's hidden directory instead.
  */
 function createOutputs(
   context: Context,
@@ -159,7 +158,7 @@ function createOutputs(
   const replaced = new Set<InodeId>();
   let hidden: InodeId | undefined;
   const outputs = declared.map((output) => {
-    const { path, name, kind = "file" } = output;
+    const { path, name, kind = "file", existing } = output;
     requireAccess(context, { inode: output.parent, path }, permission.execute);
     const parent = requireWritableDirectory(context, output.parent);
     requireInTree(context, parent.id);
@@ -185,38 +184,54 @@ function createOutputs(
         writeType: "MUST_CACHE",
       });
       inode = occupantOf(context.state, output)!.id;
-    } else if (isOfJob(context.state, id, record, old) && !replaced.has(old.id)) {
+    } else if (replaced.has(old.id)) {
+      refuse("AlreadyExists", `"${path}" is declared twice`);
+    } else if (isOfJob(context.state, id, record, old) || existing !== undefined) {
+      if (!isOfJob(context.state, id, record, old))
+        requireReplaceable(context, record, output, old);
       requireRemovable(context, parent, old);
       replaced.add(old.id);
       hidden ??= createHiddenDirectory(context);
       inode = createHidden(context, hidden, { kind, owner, parent });
     } else {
-      requireEmptyDirectory(context, record, output, old);
+      requireEmptyDirectory(context, output, old);
       requireRemovable(context, parent, old);
       inode = old.id;
     }
     attach(context, id, inode);
-    return { path, inode, size: undefined, hash: undefined, kind: output.kind };
+    return { path, inode, size: undefined, hash: undefined, kind: output.kind, existing };
   });
   return { outputs, hidden };
 }
 
-/** Fails unless an existing entry is an empty directory that can serve as the placeholder. */
-function requireEmptyDirectory(
-  context: Context,
-  record: Lineage,
-  output: Declared,
-  old: Inode,
-): void {
-  const { path, name, kind } = output;
-  if (old.kind !== kind || old.lineageId !== undefined) {
-    const isNew = record.replaces === undefined;
-    refuse("AlreadyExists", isNew ? `"${name}" exists already` : foreignFileReason(path));
+/** Fails unless an entry that the job did not produce can give way to its output. */
+function requireReplaceable(context: Context, record: Lineage, output: Declared, old: Inode): void {
+  requireOrdinary(output, old);
+  requireWriteOrOwn(context, old);
+  if (record.inputs.some(({ inode }) => isInSubtree(context.state, inode, old.id))) {
+    refuse("InvalidArgument", `output "${output.path}" would replace an input of the job`);
   }
-  requireWriteIn(context, old);
+}
+
+function requireOrdinary(output: Declared, old: Inode): void {
+  const { path } = output;
+  const kind: string = output.kind ?? "file";
+  if (old.lineageId !== undefined) {
+    refuse("AlreadyExists", `"${path}" exists already as the output of a job`);
+  }
+  if (old.kind !== kind) {
+    const hint = old.kind === "directory" ? 'end a directory output with "/"' : "move it first";
+    refuse("AlreadyExists", `"${path}" exists already, and is not a ${kind}; ${hint}`);
+  }
   if (old.mountPoint) refuse("InvalidArgument", `"${path}" is a mount point; use a subdirectory`);
-  if (old.childCount > 0) {
-    refuse("AlreadyExists", occupiedOutputReason(path));
+}
+
+/** Fails unless an existing entry is an empty directory that can serve as the placeholder. */
+function requireEmptyDirectory(context: Context, output: Declared, old: Inode): void {
+  requireOrdinary(output, old);
+  if (old.kind === "directory") requireWriteIn(context, old);
+  if (old.kind !== "directory" || old.childCount > 0) {
+    refuse("AlreadyExists", foreignFileReason(output.path));
   }
   requireLoaded(old);
 }

@@ -25,10 +25,10 @@ import { outputTree } from "./output-rows.ts";
 import { releaseOutput } from "./output-work.ts";
 import { isHiddenOutput } from "./outputs.ts";
 
-export const outputModes = { file: 0o644, directory: 0o755 } as const;
+export const outputModes = { file: 0o644, directory: 0o755, symlink: 0o777 } as const;
 
 interface NewOutput {
-  readonly kind: "file" | "directory";
+  readonly kind: keyof typeof outputModes;
   readonly owner: JobOwner;
   /** The directory from which the output inherits its mount, group and ACLs. */
   readonly parent: Inode;
@@ -56,7 +56,8 @@ export function createOutput(
   fields: Partial<Inode> & { readonly link: Link },
 ): InodeId {
   const wanted = { fileKind: kind, mode: outputModes[kind] };
-  const mode = policy === undefined ? wanted.mode : policyMode(wanted, policy);
+  const mode =
+    policy === undefined || kind === "symlink" ? wanted.mode : policyMode(wanted, policy);
   const rights = rightsOfNew(context, parent, { kind, mode, umask: 0 });
   const inherited = parent.mode & setGroupId;
   const isDirectory = kind === "directory";

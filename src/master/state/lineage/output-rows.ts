@@ -23,7 +23,7 @@ import type { Inode } from "../core/model.ts";
 export const manifestEntry = struct({
   /** The entry's path relative to the output's root directory. */
   path: name,
-  kind: word("file", "directory"),
+  kind: word("file", "directory", "symlink"),
   inode: inodeId,
   /** Set for a file once its content has been stored. */
   size: optional(unsigned()),

@@ -1,6 +1,7 @@
 /** Queries on the outputs and versions of recorded jobs. */
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../../lib/reserved-names.ts";
+import { forceHint } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import type { JobOwner, LineageOutput, StagedResult } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { jobNameKey, jobVersionsKey, outputEntryKey, outputTreeKey } from "../core/keys.ts";
@@ -142,7 +143,7 @@ export function isOfJob(reader: PointReader, id: LineageId, record: Lineage, nod
 
 export function foreignFileReason(path: string): string {
   const shown = Buffer.from(path, "latin1").toString();
-  return `"${shown}" was not produced by this job, or was modified since; move or remove it first`;
+  return `"${shown}" was not produced by this job, or was modified since; ${forceHint}`;
 }
 
 /** Returns whether the inode is an output that has yet to be published. */

@@ -7,7 +7,11 @@
  */
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { maxOutputBatch, maxOutputFiles } from "../../../rpc/protocol/lineage/job-outputs.ts";
+import {
+  maxOutputBatch,
+  maxOutputFiles,
+  staysInside,
+} from "../../../rpc/protocol/lineage/job-outputs.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { type BlockFileName, retireInode, setHolders } from "../content/block-files.ts";
 import { setContent } from "../content/content.ts";
@@ -97,10 +101,13 @@ function addEntries(
   const files = (output.files ?? 0) + added;
   const total = tree.entries + entries.length;
   requireAtMost(files, maxOutputFiles, `files in "${output.path}"`);
-  requireAtMost(total - files, maxOutputFiles, `directories in "${output.path}"`);
+  requireAtMost(total - files, maxOutputFiles, `directories and links in "${output.path}"`);
   const replaced = occupantOf(state, place);
   const policy = defaultsBelow(state, replaced?.id ?? place.parent).owner;
-  for (const [i, { path, kind }] of entries.entries()) {
+  for (const [i, { path, kind, target }] of entries.entries()) {
+    if (kind === "symlink" ? !staysInside(path, target ?? "") : target !== undefined) {
+      refuse("InvalidArgument", `the link "${path}" leads out of "${output.path}"`);
+    }
     const names = path.split("/");
     const name = names.pop()!;
     let parent = requireDirectory(context, root);
@@ -114,10 +121,11 @@ function addEntries(
     // The inode has no path yet, so check its name and its future path separately.
     for (const each of [name, `${place.name}/${path}`]) {
       const future = { parent: place.parent, name: each };
-      requireStorableName(state, { mountId: parent.mountId, kind, target: undefined }, future);
+      requireStorableName(state, { mountId: parent.mountId, kind, target }, future);
     }
     const index = tree.entries + i;
-    const fields = { link: { parent: parent.id, name }, lineageId: id, part: { root, index } };
+    const link = { parent: parent.id, name };
+    const fields = { link, target, lineageId: id, part: { root, index } };
     const inode = createOutput(context, { kind, owner: record.owner, parent, policy }, fields);
     let old = replaced;
     for (const each of [...names, name]) old = childOf(state, old, each);

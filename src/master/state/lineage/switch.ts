@@ -2,9 +2,9 @@
  * Moves a hidden output to its path in constant time, replacing the job's previous output.
  *
  * Invariants
- * 1. Only unmodified outputs of the same job are replaced. Before a directory is replaced, the
- *    leader checks that it contains no other files. The replacement fails if the directory has
- *    changed since that check.
+ * 1. Only unmodified outputs of the same job are replaced, and the entries that the job adopts or
+ *    was told to replace (`existing`). Before a directory is replaced, the leader checks that it
+ *    contains no other files. The replacement fails if anything has changed since that check.
  * 2. A replaced directory is renamed in the UFS before anything is written at its path. Garbage
  *    collection then deletes its objects one by one, so objects unknown to Weir are never deleted.
  * 3. The job's owner must still be allowed to make the change.
@@ -49,10 +49,27 @@ export function requirePlace(context: Context, { path }: { path: string }, place
   return inodeOf(context.state, place.parent)!;
 }
 
+type Checks = Pick<CommandOf<"commitAttempt">, "checked" | "existing">;
+
+/** Fails with `Busy` if an entry that the job did not produce has changed since it was checked. */
+export function requireUnchanged({ state }: Context, { existing = [] }: Checks): void {
+  for (const { inode, version, ctime, childCount } of existing) {
+    const node = inodeOf(state, inode);
+    const isSame =
+      node?.version === version &&
+      node.ctime.sec === ctime.sec &&
+      node.ctime.nsec === ctime.nsec &&
+      node.childCount === childCount &&
+      node.nlink > 0 &&
+      node.lease === undefined;
+    if (!isSame) refuse("Busy", "an existing output changed while it was being replaced");
+  }
+}
+
 /** Publishes `output` in the place of the record's output number `index`. */
 export function switchOutput(
   context: Context,
-  { lineage: id, checked }: { lineage: LineageId } & Pick<CommandOf<"acceptOutputs">, "checked">,
+  { lineage: id, checked, existing = [] }: { lineage: LineageId } & Checks,
   record: Lineage,
   { index, output }: { readonly index: number; readonly output: LineageOutput },
 ): void {
@@ -70,16 +87,21 @@ export function switchOutput(
   requireWriteIn(asOwner, requireWritableDirectory(asOwner, parent.id));
   requireDepthToMove(context, node, node.link, to);
   const old = occupantOf(state, to);
+  const isExisting = existing.some((each) => each.inode === old?.id);
   if (old !== undefined) {
     if (old.kind === node.kind && isVacant(old)) requireWriteIn(asOwner, old);
-    else if (!isOfJob(state, id, record, old)) refuse("AlreadyExists", foreignFileReason(path));
+    else if (!isExisting && !isOfJob(state, id, record, old)) {
+      refuse("AlreadyExists", foreignFileReason(path));
+    }
     requireRemovable(asOwner, parent, old);
     // The new output inherits the owner of `old`, so replacing `old` needs the same permission as
     // writing it. Skip the check if a path policy would give any new file here that same owner.
     if (old.uid !== defaultsBelow(state, parent.id).owner?.uid) requireWriteOrOwn(asOwner, old);
     requireNoOtherLease(context, old);
     const checkedIndex = checked?.find(({ root }) => root === old.id)?.index ?? -1;
-    if (old.childCount > 0 && outputTreeOf(state, old.part!.root)!.changedIndex > checkedIndex) {
+    const tree =
+      old.childCount > 0 && !isExisting ? outputTreeOf(state, old.part!.root)! : undefined;
+    if (tree !== undefined && tree.changedIndex > checkedIndex) {
       refuse("Busy", `"${path}" changed while it was being replaced`);
     }
     if (old.kind === node.kind) inherit(context, output, old);
@@ -92,7 +114,7 @@ export function switchOutput(
   // Upload now if the output cannot be recomputed, or is a directory without files. Lineage
   // checkpoints upload only files, so they would never create such a directory in the UFS.
   const mustPersist = record.committed || record.job.deterministic === false || output.files === 0;
-  if (mustPersist || (wasInUfs && hadData)) persistOutput(context, output);
+  if (mustPersist || isExisting || (wasInUfs && hadData)) persistOutput(context, output);
   else if (wasInUfs && node.kind === "directory") queueCreate(context, inodeOf(state, inode)!);
 }
 

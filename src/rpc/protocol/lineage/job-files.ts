@@ -11,21 +11,14 @@ import {
   optional,
   struct,
   unsigned,
-  word,
 } from "../../../lib/codec/schema.ts";
 import { method } from "../../tcp/method.ts";
 import { inodeId, lineageId, writeId } from "../ids.ts";
-import { attemptOutput } from "../leader-commands.ts";
+import { attemptOutput, outputEntry } from "../leader-commands.ts";
 import { fileLayout } from "../namespace.ts";
 
 const attempt = { lineage: lineageId, epoch: writeId };
 
-/** A file or directory that a job has created. */
-const outputEntry = struct({
-  /** Relative to the declared output. Empty if that output is this file. */
-  path: name,
-  kind: word("file", "directory"),
-});
 export type OutputEntry = Infer<typeof outputEntry>;
 
 const outputPage = {

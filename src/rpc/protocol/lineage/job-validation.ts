@@ -9,6 +9,9 @@ export const defaultJobPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin
 /** Linux's PATH_MAX. A job could not open a longer path. */
 export const maxJobPathBytes = 4096;
 
+/** The longest time limit that a job may set: three weeks, which one timer can still measure. */
+export const maxJobTimeoutMs = 21 * 86_400_000;
+
 const maxLabels = 64;
 const maxAttempts = 100;
 /**
@@ -20,8 +23,6 @@ const minMemoryBytes = 1024 * 1024;
 
 /** Returns the reason why a job is invalid, or undefined if it is valid. */
 export function validateJob({
-  argv,
-  shell,
   directory,
   mount,
   code,
@@ -30,13 +31,6 @@ export function validateJob({
   cpuMillis = minCpuMillis,
   memoryBytes = minMemoryBytes,
 }: Job): string | undefined {
-  // Shell commands may not contain the `{in}` and `{out}` placeholders. The lookbehind exempts
-  // `${in}`, which is an ordinary shell variable.
-  const placeholder = shell === true ? /(?<!\$)\{(in|out)(?::(\d+))?\}/.exec(argv[0] ?? "") : null;
-  if (placeholder !== null) {
-    const [found, side = "in", place = "0"] = placeholder;
-    return `the shell command contains "${found}", expected "$WEIR_${side.toUpperCase()}_${place}" in double quotes`;
-  }
   if (directory !== undefined && !isBelow(directory)) {
     return `the directory of the job is "${directory}", expected a relative path without "..", such as "build/parts"`;
   }

@@ -1,6 +1,6 @@
 /** Contract tests that every job runner must pass. */
 import assert from "node:assert/strict";
-import { chmod, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { chmod, lstat, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
@@ -101,6 +101,19 @@ export function testRunner(name: string, make: () => JobRunner): void {
       const environment = { ODD: odd };
       await run(shell(script), { inputs: ["x"], outputs: 1, environment });
       assert.equal(await attempt.output(0), `x ${odd} ${join(attempt.path, "work")}`);
+    });
+
+    it("substitutes placeholders in a shell script, without a time limit", async () => {
+      const options = { inputs: ["b\n", "a\n"], outputs: 1, shell: true, timeoutMs: undefined };
+      const outcome = await run(['sort {in} > "{out}"; echo note > /dev/stderr'], options);
+      assert.deepEqual([await attempt.output(0), outcome.stderrTail], ["a\nb\n", "note\n"]);
+    });
+
+    it("provides a TMPDIR in the scratch space that is short enough for sockets", async () => {
+      await run(shell('echo "$TMPDIR" > "$TMPDIR/name"'));
+      const name = await attempt.note("name");
+      assert.match(name, /^(\/\.tmp|\/(tmp|dev\/shm)\/weir-job-[0-9a-f]{16})$/);
+      await assert.rejects(lstat(name), { code: "ENOENT" });
     });
 
     it("passes arguments to the program unchanged", async () => {

@@ -104,6 +104,17 @@ jobs:
     assert.match(refusal(text.replace("out: /all", "out: /days/01/x")), /both produce/);
   });
 
+  it("overrides nested parameters, but not their aliases", () => {
+    const text = `params: { train: &t { trees: 20, sizes: [1] }, test: *t }
+jobs: { a: { out: /a, run: [x, "\${params.train.trees}", "\${params.train.sizes}", "\${params.test.trees}"] } }`;
+    const jobWith = (overrides: Record<string, string>) =>
+      parsePipeline(text, "p", overrides)[0]!.job;
+    const { argv, timeoutMs } = jobWith({ "train.trees": "5", "train.sizes": "2,3" });
+    assert.deepEqual([argv, timeoutMs], [["x", "5", "2", "3", "20"], undefined]);
+    assert.throws(() => jobWith({ "train.tres": "5" }), /"train.tres" is not a parameter/);
+    assert.throws(() => jobWith({ train: "5" }), /"train" is a map/);
+  });
+
   it("orders jobs by the directories and globs that they read", () => {
     const waits = (input: string, output: string) =>
       parse(`jobs: { a: { in: "${input}", out: /a, run: x }, b: { out: "${output}", run: x } }`)[0]!
@@ -144,10 +155,6 @@ jobs:
     assert.match(
       refusal(`jobs:\n${job("first", "/x", "/w")}${job("a", "/z", "/y")}${job("b", "/y", "/z")}`),
       /line 3: the jobs "a", "b" are blocked by a dependency cycle/,
-    );
-    assert.match(
-      refusal(`jobs:\n${job("a", "/x", "/y", '"cat {in} > {out}"')}`),
-      /line 2: "a": the shell command contains "\{in\}", expected "\$WEIR_IN_0"/,
     );
     const own = '"out=$WEIR_OUT_0; cat /x > ${out}"';
     assert.equal(parse(`jobs:\n${job("a", "/x", "/y", own)}`).length, 1);

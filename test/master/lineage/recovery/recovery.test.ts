@@ -458,10 +458,11 @@ describe("the recovery of lost files", () => {
   it("L4: abandons a repeatedly failing job and retries on request", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
-    cluster.behaviour = async (assignment) => exited(assignment, 7, "no such column\n");
+    // A program that is killed is retried, because its machine may be at fault.
+    cluster.behaviour = async (assignment) => exited(assignment, 137, "no such column\n");
     const failure = rejected(
       "JobFailed",
-      /"\/a".*failed 3 times.*status 7; its standard error ended with: no such column$/,
+      /"\/a".*failed 3 times.*status 137; its standard error ended with: no such column$/,
     );
     await assert.rejects(cluster.recover("/a"), failure);
     assert.equal(cluster.ran.length, 3);
@@ -485,7 +486,7 @@ describe("the recovery of lost files", () => {
     assert.deepEqual(await cluster.service.recoverAll(files, never, "admin"), { jobs: 3 });
   });
 
-  it("L1: publishes nothing after a nonzero exit", async () => {
+  it("L1: publishes nothing after a nonzero exit, and does not retry", async () => {
     cluster.input("/in");
     const id = cluster.record(["/in"], ["/a"]);
     cluster.behaviour = async (assignment) => ({
@@ -497,8 +498,15 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.machine.at("/a").size, 0);
     assert.deepEqual(
       cluster.lineage(id).attempts.map((attempt) => attempt.exitCode),
-      [1, 1, 1],
+      [1],
     );
+  });
+
+  it("retries a program that fails after it has succeeded before", async () => {
+    await chain();
+    await cluster.loseHolders("/c");
+    cluster.behaviour = async (assignment) => exited(assignment, 1, "broken");
+    await assert.rejects(cluster.recover("/c"), rejected("JobFailed", /failed 3 times/));
   });
 
   it("L5: skips a failed job's children and reports the cause", async () => {

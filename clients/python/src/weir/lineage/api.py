@@ -46,7 +46,7 @@ class Lineage:
 
         Args:
             command: An argument list, in which "{in}", "{out}", "{in:N}" and "{out:N}" stand for
-                local paths. A string runs in /bin/sh, and uses "$WEIR_IN_0" and so on.
+                local paths. A string runs in /bin/sh, and the paths in it are quoted.
             inputs: Files, directories and globs.
             outputs: Files, and directories with a final "/".
         """
@@ -64,8 +64,11 @@ class Lineage:
     def run(
         self, command: Command, *, inputs: Paths = (), outputs: Paths, **options: Unpack[JobOptions]
     ) -> Job:
-        """Like `record`, but also runs the job unless it is up to date, and waits for it."""
-        return self.compute(self.record(command, inputs=inputs, outputs=outputs, **options))
+        """Like `record`, but also runs the job unless it is up to date, and waits for it.
+
+        If the job fails, nothing is recorded, and the output paths are left as they were.
+        """
+        return self._run_new(self.record(command, inputs=inputs, outputs=outputs, **options))
 
     @overload
     def job(
@@ -84,7 +87,13 @@ class Lineage:
 
     def compute(self, job: JobReference) -> Job:
         """Runs a recorded job, after the jobs that produce its missing inputs, and waits."""
-        *_, last = self._poll(f"{_route(job)}/run")
+        return self._compute(job, discard=False)
+
+    def _run_new(self, job: Job) -> Job:
+        return self._compute(job, discard=job.action != "unchanged")
+
+    def _compute(self, job: JobReference, *, discard: bool) -> Job:
+        *_, last = self._poll(f"{_route(job)}/run", discard=discard)
         _warn([last["job"]])
         return replace(job_of(last["job"]), action=job.action if isinstance(job, Job) else None)
 
@@ -110,10 +119,13 @@ class Lineage:
         _warn(answer["jobs"])
         return Status(tuple(JobStatus(*summary_of(each)) for each in answer["jobs"]))
 
-    def repro(self, path: StrPath | None = None, *, job: JobReference | None = None) -> list[Step]:
+    def repro(
+        self, path: StrPath | None = None, *, job: JobReference | None = None, force: bool = False
+    ) -> list[Step]:
         """Runs the jobs that `status` reports, and stops where an output comes out unchanged.
 
         Fails if a function was edited, because only a new call can supply the values that it uses.
+        `force` replaces files at the output paths that the jobs did not produce.
         """
         selection = self._selection(path, job)
         jobs = self._own_jobs(selection)
@@ -125,7 +137,7 @@ class Lineage:
                     "Hint: repeat the job's run() or record() call first",
                 )
         ran: dict[str, Any] = {}
-        for answer in self._poll("/lineage/repro", selection | code_edits(jobs)):
+        for answer in self._poll("/lineage/repro", selection | code_edits(jobs) | {"force": force}):
             ran |= {each["path"]: each for each in answer["steps"] if each["result"] == "ran"}
         steps = [ran.get(each["path"], each) for each in answer["steps"]]
         _warn(steps)
@@ -168,9 +180,9 @@ class Lineage:
         # Another user's job must not choose which local files are uploaded.
         return [job for job in jobs if job["own"]]
 
-    def _poll(self, route: str, body: object = None) -> Iterator[Any]:
+    def _poll(self, route: str, body: object = None, **query: object) -> Iterator[Any]:
         """Repeats a request that waits for jobs until it is finished, and yields each answer."""
-        params = {"waitMs": round(1000 * min(max(self.client.timeout / 2, 1), 30))}
+        params = {"waitMs": round(1000 * min(max(self.client.timeout / 2, 1), 30)), **query}
         while True:
             answer = self.client.request("POST", route, params=params, json=body, idempotent=True)
             yield answer
@@ -229,7 +241,7 @@ class JobFunction(Definition, Generic[P, R]):
 
     def run(self, /, *args: object, **kwargs: object) -> Job:
         """Like `record`, but also runs the job unless it is up to date, and waits for it."""
-        return self._lineage.compute(self.record(*args, **kwargs))
+        return self._lineage._run_new(self.record(*args, **kwargs))
 
 
 def _warn(jobs: list[Any]) -> None:

@@ -21,8 +21,9 @@ class JobOptions(TypedDict, total=False):
         stdout: Write standard output to the first output.
         deterministic: If false, outputs are persisted immediately and never recomputed.
         checkpoint: "eager" (default) eventually persists all outputs; "lazy" skips intermediates.
-        timeout: Seconds after which an attempt fails. Default: 600.
-        attempts: Consecutive failures after which the job fails. Default: `master.jobAttempts`.
+        timeout: Seconds after which an attempt fails. Default: no limit.
+        attempts: How often to try a program that fails. Default: 1. A lost worker does not count.
+        force: Replace existing files at the output paths, even if they differ from the result.
         cpus: A limit in cores.
         memory: A limit in bytes.
     """
@@ -36,6 +37,7 @@ class JobOptions(TypedDict, total=False):
     checkpoint: Literal["eager", "lazy"]
     timeout: float
     attempts: int
+    force: bool
     cpus: float
     memory: int
 
@@ -65,6 +67,7 @@ def job_settings(options: JobOptions, snapshot: Snapshot) -> dict[str, object]:
         "checkpoint": options.get("checkpoint"),
         "timeoutMs": _thousandths(options.get("timeout")),
         "maxAttempts": options.get("attempts"),
+        "force": options.get("force"),
         "cpuMillis": _thousandths(options.get("cpus")),
         "memoryBytes": options.get("memory"),
     }

@@ -86,6 +86,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   clusterMembers: viewers,
   lineageOf: viewers,
   inputChanges: viewers,
+  syncInputs: viewers,
   outputChanges: viewers,
   findLineage: viewers,
   lineages: viewers,

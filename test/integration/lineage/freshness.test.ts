@@ -7,7 +7,7 @@ import type { LineageStatus } from "../../../src/api/schemas/repro.ts";
 import { AdminApi } from "../../gateway/http/routes/admin-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { shellJob } from "../../support/shell-job.ts";
-import { weir } from "../support/weir-command.ts";
+import { weir, weirIn } from "../support/weir-command.ts";
 
 describe('"Up to date"', function () {
   this.timeout(120_000);
@@ -46,7 +46,6 @@ describe('"Up to date"', function () {
     it(`follows the content of a ${kind} input, in Weir and in the UFS`, async () => {
       const file = `/store/${kind}/a`;
       await putOutside(file, "one");
-      await cli("fs", "sync", "/store");
       await run(kind, [`/store/${kind}${suffix}`]);
       await putOutside(file, "one");
       assert.deepEqual(await reasons(kind), []);
@@ -64,9 +63,18 @@ describe('"Up to date"', function () {
     });
   }
 
+  it("starts a new job from what the UFS has now", async () => {
+    await putOutside("/store/new/a", "old");
+    await run("new0", ["/store/new"]);
+    await putOutside("/store/new/a", "new");
+    await run("new1", ["/store/new/a"]);
+    await putOutside("/store/new/a", "newer");
+    await run("new2", ["/store/new"]);
+    assert.deepEqual([await read("/new1"), await read("/new2")], ["new", "newer"]);
+  });
+
   it("notices files that were added or removed in the UFS", async () => {
     await putOutside("/store/set/a", "a");
-    await cli("fs", "sync", "/store");
     await run("set", ["/store/set"]);
     await putOutside("/store/set/b", "b");
     await rm(local("/store/set/a"));
@@ -126,11 +134,15 @@ describe('"Up to date"', function () {
     const load = `import sys, beside\nsys.path.append("${local("library")}")\nimport hidden\n`;
     await putOutside("/project/main.py", load);
     const args = ["--out", "/imports", "--stdout", "--", "python3", local("project/main.py")];
+    const runMain = (...options: string[]) =>
+      weirIn({}, ["run", "--config", api.cluster.configPath, ...options, ...args]);
     const warning = new RegExp(`warning: job .* unnoticed: "${local("library/hidden.py")}"\\. `);
-    assert.match((await cli("run", ...args)).stderr, warning);
+    assert.match((await runMain()).stderr, warning);
     assert.match((await cli("repro", "--dry-run", "/imports")).stderr, warning);
+    await putOutside("/library/sitecustomize.py", 'print("customized")\n');
     const declared = ["--code", local("library"), "--env", `PYTHONPATH=${local("library")}`];
-    const { status, stderr } = await cli("run", ...declared, ...args);
+    const { status, stderr } = await runMain(...declared);
     assert.deepEqual([status, stderr.includes("warning")], [0, false], stderr);
+    assert.equal(await read("/imports"), "customized\n");
   });
 });

@@ -156,6 +156,10 @@ export class Versions {
   async #record(previous: LineageInfo | undefined, wanted: LineageDefinition): Promise<Submitted> {
     const action = previous === undefined ? "recorded" : "updated";
     const isReversible = previous === undefined || previous.committed === true;
+    const request = { paths: wanted.inputs };
+    const options = { deadlineMs: jobsTimeoutMs, idempotent: true };
+    if (request.paths.length > 0)
+      await this.#paths.masters.call(masterApi.syncInputs, request, options);
     try {
       return {
         id: await this.#lineages.record({ ...wanted, replaces: previous?.id }),

@@ -2,9 +2,11 @@
 import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
+import { validateJobPaths } from "../../../rpc/protocol/lineage/job-validation.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { Actor, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../../state/core/queries.ts";
+import { maxLineageFiles } from "../../state/lineage/commands.ts";
 import { graphOf, maxNodes, nodeOf } from "../../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../../lineage/job-statuses.ts";
 import { lossImpactOf } from "../../lineage/recovery/loss-impact.ts";
@@ -110,6 +112,14 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     const found = await inputs.changes(lineage, caller, signal, maxAgeMs);
     const producers = found.producers.filter((id) => maySee(viewer, lineageOf(metastore, id)));
     return { ...found, producers };
+  });
+
+  server.handle(masterApi.syncInputs, async ({ paths, caller }, { signal }) => {
+    const { inputs } = await confirmedLeader(parts, signal);
+    // Recording the job reports what is wrong with its paths.
+    const isValid = paths.length <= maxLineageFiles && validateJobPaths(paths) === undefined;
+    if (isValid) await inputs.sync(paths, caller, signal);
+    return {};
   });
 
   server.handle(masterApi.recoveries, async ({ caller }, { signal, principal }) => {

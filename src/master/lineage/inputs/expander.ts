@@ -53,7 +53,7 @@ export interface Upstream {
 }
 
 export class InputExpander {
-  readonly #options: InputExpanderOptions & NamespaceViewOptions;
+  readonly #options: InputExpanderOptions & Pick<NamespaceViewOptions, "rest">;
 
   constructor(options: InputExpanderOptions) {
     const time = new TimeSlice(options.clock, sliceMs);
@@ -76,7 +76,7 @@ export class InputExpander {
     for (let retries = 0; ; retries++) {
       const record = lineageOf(reader, id);
       if (record?.committed !== false || record.running !== undefined) return;
-      const view = new NamespaceView(this.#options, callerOf(record), leaderTerm.signal);
+      const view = this.#viewOf(callerOf(record), leaderTerm.signal);
       await this.#hashFileInputs(view, id, record);
       if (!hasTreeInputs(record)) return;
       const entries = await this.#listComputed(view, id, record, upstream);
@@ -102,9 +102,18 @@ export class InputExpander {
    */
   changes(id: LineageId, caller: Actor, signal: AbortSignal, maxAgeMs = 0): Promise<InputChanges> {
     const record = lineageOf(this.#options.reader, id)!;
-    const options = { ...this.#options, notBeforeMs: this.#options.clusterTimeMs() - maxAgeMs };
-    const view = new NamespaceView(options, readerOf(record, caller), signal);
-    return inputChangesOf(view, id, record);
+    return inputChangesOf(this.#viewOf(readerOf(record, caller), signal, maxAgeMs), id, record);
+  }
+
+  /** Syncs the names along these paths with the UFS. */
+  async sync(paths: readonly string[], caller: Actor, signal: AbortSignal): Promise<void> {
+    const view = this.#viewOf(caller, signal);
+    for (const path of paths) await view.resolve(path);
+  }
+
+  #viewOf(caller: Actor, signal: AbortSignal, maxAgeMs = 0): NamespaceView {
+    const notBeforeMs = this.#options.clusterTimeMs() - maxAgeMs;
+    return new NamespaceView({ ...this.#options, notBeforeMs }, caller, signal);
   }
 
   /** Deletes the unused manifests, which releases the files that they list. */

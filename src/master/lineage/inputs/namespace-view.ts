@@ -32,7 +32,7 @@ export interface NamespaceViewOptions {
    * Cluster time before which cached UFS metadata is too old, whatever the sync interval. Does not
    * apply to data sets.
    */
-  readonly notBeforeMs?: number;
+  readonly notBeforeMs: number;
 }
 
 export class NamespaceView {
@@ -93,7 +93,7 @@ export class NamespaceView {
 
   async #revalidate(directory: InodeId, name: string | undefined): Promise<void> {
     const { loader, clusterTimeMs, notBeforeMs } = this.#options;
-    if (notBeforeMs === undefined || this.ufsError !== undefined) return;
+    if (this.ufsError !== undefined) return;
     const request = { name, maxAgeMs: clusterTimeMs() - notBeforeMs, isStrict: true };
     await loader.freshen(directory, request, this.#signal).catch((thrown: unknown) => {
       const { code } = toWeirError(thrown, "Cannot sync a directory");

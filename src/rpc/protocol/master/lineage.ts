@@ -44,6 +44,11 @@ export const lineageMethods = {
     inputChanges,
   ),
   /**
+   * Syncs the input paths of a job that is about to be recorded with the UFS, as far as the caller
+   * may follow them. Ignores errors of the UFS. Only the leader answers.
+   */
+  syncInputs: method("syncInputs", struct({ paths: list(name), caller: optionalCaller }), nothing),
+  /**
    * Lists a job's output files that were removed or modified. Files whose data was lost do not
    * count.
    */

@@ -1,13 +1,14 @@
 /** Converts recorded jobs, their graph and their staleness to their JSON form. */
 import { warningsOf } from "../client/lineage/incremental-runs/definition.ts";
 import type * as runs from "../client/lineage/incremental-runs/jobs.ts";
+import { plainText } from "../lib/job-output.ts";
 import type { JobCode } from "../rpc/protocol/lineage/job-code.ts";
 import type { JobStatus } from "../rpc/protocol/lineage/status.ts";
 import type { LineageInfo, LineageNode, LineageOutput } from "../rpc/protocol/namespace.ts";
 import { pick } from "./fields.ts";
 import { toApiPath } from "./paths.ts";
 import type {
-  JobLogs,
+  JobAttempts,
   LineageGraph,
   LineageJob,
   PlanStep,
@@ -58,7 +59,7 @@ function describeCode(code: JobCode | undefined) {
   };
 }
 
-export function logsOf({ attempts, state }: LineageInfo): JobLogs {
+export function attemptsOf({ attempts, state }: LineageInfo): JobAttempts {
   return {
     attempts: attempts.map((attempt, index) => {
       const isRunning = state === "running" && index === attempts.length - 1;
@@ -67,8 +68,8 @@ export function logsOf({ attempts, state }: LineageInfo): JobLogs {
         id: attempt.epoch,
         ...pick(attempt, "worker", "durationMs", "exitCode"),
         state: isRunning ? "running" : outcome,
-        startedClusterTimeMs: attempt.startedMs,
-        log: attempt.error ?? attempt.log ?? "",
+        startedMs: attempt.startedWallMs,
+        error: attempt.error && plainText(attempt.error),
       };
     }),
   };

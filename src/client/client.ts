@@ -44,6 +44,7 @@ import type { Published } from "./metadata/inode-commands.ts";
 import type { InodeUpdate } from "./metadata/inode-updates.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { Lineages } from "./lineage/lineages.ts";
+import { JobLogs } from "./lineage/logs/job-logs.ts";
 import { Jobs } from "./lineage/incremental-runs/jobs.ts";
 import { Mounts } from "./admin/mounts.ts";
 import { Processes } from "./monitoring/processes.ts";
@@ -91,6 +92,7 @@ export class WeirClient {
   readonly dataPolicies: DataPolicies;
   readonly lineages: Lineages;
   readonly jobs: Jobs;
+  readonly jobLogs: JobLogs;
   readonly users: Users;
   readonly multipart: MultipartUploads;
   readonly removals: KeyRemovals;
@@ -112,6 +114,7 @@ export class WeirClient {
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
     this.lineages = new Lineages(paths, this);
     this.jobs = new Jobs(paths, this.lineages);
+    this.jobLogs = new JobLogs(paths);
     this.removals = new KeyRemovals(paths);
     this.users = new Users(paths);
     this.multipart = new MultipartUploads(paths);

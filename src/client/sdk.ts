@@ -26,6 +26,8 @@ import type { AccessLists } from "./metadata/acls.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { atMountPoint } from "./lineage/lineages.ts";
+import type { LogEntry, ReadLogOptions } from "./lineage/logs/job-logs.ts";
+import { type Watch, withWatch } from "./lineage/logs/watch.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
 import type { MountChanges, MountOptions, UnionOptions } from "./admin/mount-options.ts";
 import { withCurrentCode, withLocalCode } from "./lineage/code-snapshots/snapshot.ts";
@@ -53,7 +55,7 @@ export type {
   MountOptions,
   UnionOptions,
 } from "./admin/mount-options.ts";
-export type { JobFreshness, Problem, RecoveryWait, ReproStep };
+export type { JobFreshness, LogEntry, Problem, ReadLogOptions, RecoveryWait, ReproStep };
 
 export interface ConnectOptions {
   /** Path of the configuration file. Default: searched for as described at `connect`. */
@@ -520,12 +522,26 @@ export class Weir {
   }
 
   /**
-   * Runs the job with this id or name, after any jobs it needs. Waits for the outputs
-   * and returns the updated record.
+   * Runs the job with this id or name, after any jobs it needs. Waits for the outputs and returns
+   * the updated record. `onOutput` receives what the jobs print meanwhile.
    * @throws WeirError `NotFound`, `JobFailed`
    */
-  async runLineage(lineage: number | string): Promise<LineageInfo> {
-    return this.#client.lineages.run(await this.#client.jobs.resolve(lineage)).then(decodeLineage);
+  async runLineage(
+    lineage: number | string,
+    { onOutput }: { readonly onOutput?: (entry: LogEntry) => void } = {},
+  ): Promise<LineageInfo> {
+    const { jobs, jobLogs, lineages } = this.#client;
+    const id = await jobs.resolve(lineage);
+    const run = (watch?: Watch) => lineages.run(id, undefined, watch);
+    return decodeLineage(await (onOutput ? withWatch(jobLogs, onOutput, run) : run()));
+  }
+
+  /**
+   * Yields what the job with this id or name has printed.
+   * @throws WeirError `NotFound`; `Unavailable` without a live worker
+   */
+  async *lineageLogs(lineage: number | string, options?: ReadLogOptions): AsyncGenerator<LogEntry> {
+    yield* this.#client.jobLogs.read(await this.#client.jobs.resolve(lineage), options);
   }
 
   /** Yields the recorded jobs that have all of `labels` (default: every job), ordered by id. */

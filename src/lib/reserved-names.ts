@@ -1,5 +1,5 @@
 /** UFS names reserved for Weir. They are hidden from listings and rejected as file names. */
-import type { InodeId, WritebackOpId } from "./ids.ts";
+import type { InodeId, LineageId, WritebackOpId } from "./ids.ts";
 
 /** Prefix of uploads in progress and other internal objects. */
 export const temporaryPrefix = ".weir-tmp-";
@@ -75,6 +75,24 @@ const staged = new RegExp(`^${stagingDirectory.replaceAll(".", "\\.")}/[0-9a-f-]
 export function isStagingPath(path: string): boolean {
   return staged.test(path);
 }
+
+/** Directory in the root mount's UFS for the logs of jobs. */
+export const logsDirectory = `${temporaryPrefix}logs`;
+
+/** Returns the UFS path of the log of one attempt. */
+export function logPath(lineage: LineageId, uuid: string, clusterId: string): string {
+  return `${logsDirectory}/${lineage}-${uuid}.${clusterId}`;
+}
+
+const logged = new RegExp(`^${logsDirectory.replaceAll(".", "\\.")}/\\d+-[0-9a-f-]{36}${owner}`);
+
+/** Returns whether a mount-relative UFS path names a log in `logsDirectory`. */
+export function isLogPath(path: string): boolean {
+  return logged.test(path);
+}
+
+/** Directories in a mount's UFS root that only the workers' user may enter. */
+export const privateDirectories = [unlinkedDirectory, stagingDirectory, logsDirectory];
 
 /** Directory in a bucket's root for the checkpoints of directory renames. */
 export const renamesDirectory = `${temporaryPrefix}renames`;

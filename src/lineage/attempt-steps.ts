@@ -47,6 +47,8 @@ export function startOf(
     TMPDIR: tmp,
     LANG: "C.UTF-8",
     TZ: "UTC",
+    // Python holds back up to 8 KiB of what it prints to a pipe.
+    ...(job.captureStdout ? {} : { PYTHONUNBUFFERED: "1" }),
     ...job.environment,
   };
   return {

@@ -29,6 +29,7 @@ import { findProgram } from "./find-program.ts";
 import { locateHidden } from "./sandbox/hidden-paths.ts";
 import { hasLimits, type JobGroup, type JobGroups } from "./sandbox/job-groups.ts";
 import { type ProcessStart, runProcess } from "./job-process.ts";
+import { OutputTails } from "./output-tails.ts";
 import { environmentsOf } from "./sandbox/python-environment.ts";
 import type { JobAttempt, JobOutcome, JobRunner } from "./runner.ts";
 import { linkTo, sandboxTmp } from "./temporary-directory.ts";
@@ -74,7 +75,8 @@ export class LocalRunner implements JobRunner {
       if (stdout !== undefined) capture = await createFor(confinement.user, stdout);
       const start = await this.#startOf(attempt, confinement, isSandboxed ? sandboxTmp : link);
       const startedMs = performance.now();
-      const options = { killGraceMs: this.#killGraceMs, tailBytes: 8192, stdout: capture?.fd };
+      const output = new OutputTails(attempt.log);
+      const options = { killGraceMs: this.#killGraceMs, output, stdout: capture?.fd };
       const ended = await runProcess(group === undefined ? start : inGroup(start, group.path), {
         ...options,
         user: confinement.user,
@@ -86,9 +88,9 @@ export class LocalRunner implements JobRunner {
         throw new WeirError("JobFailed", `Cannot run "${program}": ${reason}${hint}`, { cause });
       });
       const limitHit = ended.exitCode === 0 ? undefined : await group?.limitHit();
-      const stderrTail = ended.stderrTail + (limitHit === undefined ? "" : `\n${limitHit}\n`);
+      if (limitHit !== undefined) output.note(limitHit);
       const durationMs = Math.round(performance.now() - startedMs);
-      outcome = { ...ended, stderrTail, durationMs };
+      outcome = { ...ended, ...output.texts(), durationMs };
     } finally {
       if (link !== undefined) await rm(link, { force: true }).catch(() => undefined);
       await capture?.close();

@@ -9,13 +9,13 @@ import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
 import {
   isExchangePath,
+  isLogPath,
   isStagingPath,
   isUnlinkedPath,
   notesDirectory,
+  privateDirectories,
   renamesDirectory,
-  stagingDirectory,
   temporaryPrefix,
-  unlinkedDirectory,
   isKeptPath,
 } from "../lib/reserved-names.ts";
 import { isUtf8 } from "node:buffer";
@@ -36,7 +36,7 @@ export function replacedName(name: string): string {
 export function componentsOf(path: string, operation: string): readonly string[] {
   if (path === "") return [];
   const names = path.split("/");
-  if (isStagingPath(path)) return names;
+  if (isStagingPath(path) || isLogPath(path)) return names;
   for (const [level, name] of names.entries()) {
     if (name === "" || name === "." || name === ".." || name.includes("\0")) {
       throw new WeirError(
@@ -60,8 +60,8 @@ export function componentsOf(path: string, operation: string): readonly string[]
  * while open.
  */
 export function internalComponentsOf(path: string, operation: string): readonly string[] {
-  if ([stagingDirectory, notesDirectory, renamesDirectory].includes(path)) return [path];
-  if (path === unlinkedDirectory || isUnlinkedPath(path)) return path.split("/");
+  if ([...privateDirectories, notesDirectory, renamesDirectory].includes(path)) return [path];
+  if (isUnlinkedPath(path)) return path.split("/");
   return componentsOf(path, operation);
 }
 

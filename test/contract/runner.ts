@@ -4,8 +4,9 @@ import { chmod, lstat, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
-import type { JobOutcome, JobRunner } from "../../src/lineage/runner.ts";
+import type { JobOutcome, JobRunner, OutputSink } from "../../src/lineage/runner.ts";
 import type { Job } from "../../src/rpc/protocol/namespace.ts";
+import { eventually } from "../support/eventually.ts";
 
 export interface AttemptOptions extends Partial<Job> {
   /** Contents of the input files. */
@@ -13,6 +14,7 @@ export interface AttemptOptions extends Partial<Job> {
   /** Number of output files. */
   readonly outputs?: number;
   readonly signal?: AbortSignal;
+  readonly log?: OutputSink;
 }
 
 /** A directory laid out as a worker prepares it for a job attempt. */
@@ -33,7 +35,13 @@ export class AttemptDirectory {
   async run(
     runner: JobRunner,
     argv: readonly string[],
-    { inputs = [], outputs = 0, signal = new AbortController().signal, ...of }: AttemptOptions = {},
+    {
+      inputs = [],
+      outputs = 0,
+      log,
+      signal = new AbortController().signal,
+      ...of
+    }: AttemptOptions = {},
   ): Promise<JobOutcome> {
     const [from, to, directory] = ["in", "out", "work"].map((each) => join(this.path, each));
     for (const each of [from!, to!, directory!]) await mkdir(each, { recursive: true });
@@ -45,6 +53,7 @@ export class AttemptDirectory {
       outputs: Array.from({ length: outputs }, (_, index) => ({ path: join(to!, `out-${index}`) })),
       root: this.path,
       directory: directory!,
+      log,
       signal,
     });
   }
@@ -160,6 +169,17 @@ export function testRunner(name: string, make: () => JobRunner): void {
       assert.match(outcome.stderrTail, /x+the end\n$/);
       assert.match(outcome.stdoutTail, /x+done\n$/);
       assert(outcome.stderrTail.length < 10_000 && outcome.stdoutTail.length < 10_000);
+    });
+
+    it("passes on what a job prints while it runs", async () => {
+      const printed = { stdout: "", stderr: "" };
+      const log: OutputSink = { write: (stream, bytes) => (printed[stream] += bytes.toString()) };
+      const script = "echo out; printf err >&2; until [ -e go ]; do sleep 0.05; done; echo end";
+      const running = run(shell(script), { log });
+      await eventually("the output", () => printed.stdout !== "" && printed.stderr !== "");
+      await writeFile(join(attempt.path, "work", "go"), "");
+      await running;
+      assert.deepEqual(printed, { stdout: "out\nend\n", stderr: "err" });
     });
 
     it("L2: kills a job at its timeout, even if it ignores the termination signal", async () => {

@@ -161,7 +161,7 @@ describe("The dashboard's lineage screen [needs: browser]", function () {
       await ui.page.waitForResponse(/lineage\/graph/);
       await ui.page.waitForRequest(/lineage\/graph/);
       assert.equal(await layouts(), layoutsBefore + 1);
-      // The graph, the recoveries, the stale jobs, and the selected job with its logs.
+      // The graph, the recoveries, the stale jobs, and the selected job with its attempts.
       const urls = ui.requests.map(String).filter((url) => url.includes("/lineage/"));
       assert.equal(new Set(urls).size, 5);
     });

@@ -1,26 +1,21 @@
 /** One job: its command, its files, and the log of each attempt. */
 import { Focus, Play, RotateCw } from "lucide-preact";
 import { useEffect } from "preact/hooks";
-import type { JobLogs, LineageJob, RunResult } from "../../../src/api/schemas/lineage.ts";
+import type { LineageJob, RunResult } from "../../../src/api/schemas/lineage.ts";
 import { Action } from "../../components/actions.tsx";
 import { Group, Inspector } from "../../components/inspector.tsx";
 import { Facts } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";
-import { Badge, Loaded, Notice } from "../../components/status.tsx";
+import { Loaded, Notice } from "../../components/status.tsx";
 import { api } from "../../lib/api.ts";
 import { formatDuration, plural } from "../../lib/format.ts";
 import { useApi } from "../../lib/poll.ts";
 import { href } from "../../lib/router.ts";
 import { useUser } from "../../lib/session.ts";
+import { Attempts } from "./job-log.tsx";
 import { FileGroup, maxShown } from "./file-group.tsx";
 import { reasonsOf, Reproduce, type StaleJob } from "./stale.tsx";
 import { type JobState, StateBadge, states } from "./states.tsx";
-
-const attemptStates = {
-  running: { tone: "info", children: "Running" },
-  done: { tone: "good", children: "Succeeded" },
-  failed: { tone: "bad", children: "Failed" },
-} as const;
 
 export function JobDetails({
   id,
@@ -101,7 +96,7 @@ export function JobDetails({
             <FileGroup title="Inputs" files={inputs} />
             <FileGroup title="Outputs" files={outputs} />
             <Code files={rest.code} />
-            <Attempts job={id} />
+            <Attempts key={id} job={id} name={rest.name} />
           </>
         )}
       </Loaded>
@@ -135,32 +130,6 @@ function Code({ files }: { files: LineageJob["code"] }) {
           <code class="muted">{sha256.slice(0, 8)}</code>
         </div>
       ))}
-    </Group>
-  );
-}
-
-function Attempts({ job }: { job: number }) {
-  const logs = useApi<JobLogs>(`/lineage/jobs/${job}/logs`);
-  if (logs.data?.attempts.length === 0) return null;
-  return (
-    <Group title="Attempts and logs, newest first">
-      <Loaded resource={logs}>
-        {({ attempts }) =>
-          attempts.toReversed().map(({ id, state, worker, durationMs, exitCode, log }) => (
-            <div key={id} class="stack tight">
-              <div class="row between">
-                <Badge {...attemptStates[state]} />
-                <span class="muted small">
-                  Worker {worker}
-                  {durationMs !== undefined && ` · ${formatDuration(durationMs)}`}
-                  {Boolean(exitCode) && ` · exit ${exitCode}`}
-                </span>
-              </div>
-              {log !== "" && <pre>{log}</pre>}
-            </div>
-          ))
-        }
-      </Loaded>
     </Group>
   );
 }

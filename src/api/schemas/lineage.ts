@@ -1,6 +1,7 @@
 /** Schemas for recorded jobs, their graph and the recovery of lost files. */
 import * as z from "zod";
 import { maxJobTimeoutMs } from "../../rpc/protocol/lineage/job-validation.ts";
+import { maxWatchLength } from "../../rpc/protocol/lineage/job-logs.ts";
 import { queryFlag, apiPath } from "./common.ts";
 import { count, epochMs, nextCursor, pageLimit, shownPath, textMap, totalBytes } from "./fields.ts";
 
@@ -153,20 +154,24 @@ const attempt = z.object({
   id: count,
   worker: count,
   state: z.enum(["running", "done", "failed"]),
-  startedClusterTimeMs: count.describe("Time since the cluster began, not since 1970"),
+  startedMs: epochMs.optional(),
   durationMs: count.optional(),
   exitCode: z.int().optional(),
-  log: z.string().describe("The reason for a failure, and the tail of standard output and error"),
+  error: z.string().optional().describe("The reason for a failure"),
 });
 
-/** `GET /lineage/jobs/{id}/logs`: the last eight attempts, oldest first */
-export const jobLogs = z.object({ attempts: z.array(attempt) });
-export type JobLogs = z.infer<typeof jobLogs>;
+/** `GET /lineage/jobs/{id}/attempts`: the last eight attempts, oldest first */
+export const jobAttempts = z.object({ attempts: z.array(attempt) });
+export type JobAttempts = z.infer<typeof jobAttempts>;
 
 export const waitQuery = z.strictObject({
   waitMs: z.coerce.number().int().min(1000).max(3_600_000).default(30_000),
 });
-export const runQuery = waitQuery.extend({
+export const watchId = z.string().min(1).max(maxWatchLength);
+export const watchedWaitQuery = waitQuery.extend({
+  watch: watchId.optional().describe("A random id under which /lineage/output has the output"),
+});
+export const runQuery = watchedWaitQuery.extend({
   discard: queryFlag.describe(
     "If the job fails without ever having succeeded, remove this version and its empty outputs",
   ),

@@ -18,6 +18,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
 import { declareInput, selectorOf } from "./inputs.ts";
 import { describeExisting, type FileReader } from "./existing-outputs.ts";
+import type { Watch } from "./logs/watch.ts";
 import { placeOutput } from "./outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
@@ -98,13 +99,17 @@ export class Lineages {
   }
 
   /** Runs the job and its prerequisites to completion. @throws WeirError `JobFailed` */
-  async run(lineage: LineageId, signal?: AbortSignal): Promise<LineageInfo> {
+  async run(lineage: LineageId, signal?: AbortSignal, watch?: Watch): Promise<LineageInfo> {
     const { masters } = this.#paths;
-    return (
-      await untilDone((options) =>
-        masters.call(masterApi.runLineage, { lineage }, { ...options, signal }),
-      )
-    ).lineage;
+    const request = { lineage, watch: watch?.id };
+    try {
+      const reply = await untilDone((options) =>
+        masters.call(masterApi.runLineage, request, { ...options, signal }),
+      );
+      return reply.lineage;
+    } finally {
+      if (signal?.aborted !== true) await watch?.catchUp?.();
+    }
   }
 
   async get(lineage: LineageId): Promise<LineageInfo> {

@@ -21,6 +21,7 @@ import { dataJobRoutes } from "./routes/data-jobs.ts";
 import { writebackRoutes } from "./routes/writeback.ts";
 import { lineageRoutes } from "./routes/lineage.ts";
 import { recoveryRoutes } from "./routes/recovery.ts";
+import { jobLogRoutes } from "./routes/job-logs.ts";
 import { reproRoutes } from "./routes/repro.ts";
 import { clusterRoutes } from "./routes/cluster.ts";
 import { downloadRoutes } from "./routes/downloads.ts";
@@ -42,6 +43,7 @@ const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   writebackRoutes,
   lineageRoutes,
   recoveryRoutes,
+  jobLogRoutes,
   reproRoutes,
   clusterRoutes,
 ];

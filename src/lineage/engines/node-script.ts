@@ -26,10 +26,10 @@ export const refusals = {
 } as const;
 
 /** Programs that a node needs in addition to `/bin/sh`. */
-export const nodeTools = ["cat", "env", "id", "setsid", "sleep", "tail"] as const;
+export const nodeTools = ["cat", "dd", "env", "id", "setsid", "sleep", "wc"] as const;
 
-/** Number of trailing bytes retained from each output stream. */
-export const tailBytes = 8192;
+/** A stream moves on to its next segment file at this size, which it exceeds by 1 MiB at most. */
+export const segmentBytes = 3 * 1024 * 1024;
 
 export interface NodeTimes {
   /** Heartbeat interval between worker and node. */
@@ -88,17 +88,36 @@ supervise() {
     [ -n "$link" ] && ln -sT ${tmp} "$link" 2>/dev/null && break
   done
   [ -e lease ] && {
-    setsid /bin/sh "$0" guard "$program" </dev/null | tail -c ${tailBytes} >stderr
-  } 3>&1 | tail -c ${tailBytes} >stdout
+    setsid /bin/sh "$0" guard "$program" </dev/null | record stderr
+  } 3>&1 | record stdout
   [ -z "$link" ] || rm -f "$link"
   echo ended >>report
+}
+
+# Copies standard input to a stream's segment files (output-reader.ts). Each dd closes the file,
+# which makes NFS show the bytes to the worker.
+record() {
+  segment=0 total=0 size=2 reads=1
+  echo 0 >"$1.0"
+  while dd bs=65536 count=$reads 2>/dev/null >>"$1.$segment"; do
+    added=$(($(wc -c <"$1.$segment") - size))
+    [ $added -gt 0 ] || break
+    total=$((total + added)) size=$((size + added)) reads=1
+    if [ $added -ge 32768 ]; then reads=16; elif [ $added -lt 4096 ]; then sleep 0.05; fi
+    if [ $size -ge ${segmentBytes} ]; then
+      segment=$((segment % 2 + 1)) size=$((\${#total} + 1))
+      echo $total >"$1.$segment"
+    fi
+  done
+  # A full disk must not end the job with SIGPIPE.
+  cat >/dev/null
 }
 
 guard() {
   trap '' TERM
   ${order.timeoutMs === undefined ? "" : `{ sleep ${order.timeoutMs / 1000}; end late; } &`}
   { hold_lease; end abandoned; } &
-  # cat dies with the group, so tail ends even if an escaped process keeps a stream open.
+  # cat dies with the group, so record ends even if an escaped process keeps a stream open.
   {
     {
       (trap - TERM; exec env -i /bin/sh "$0" run "$1" 2>&4 3>&- 4>&- ${capture})

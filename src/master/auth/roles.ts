@@ -93,6 +93,8 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   lineageManifest: viewers,
   lineageGraph: viewers,
   jobStatuses: viewers,
+  jobLog: viewers,
+  watchedAttempts: viewers,
   recoveries: viewers,
   recoveryPlan: viewers,
   recoveryBound: viewers,

@@ -3,7 +3,7 @@
  */
 import { type ErrorCode, knownCode } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
-import { quoteJobOutput } from "../../lib/job-output.ts";
+import { beforeJobOutput } from "../../lib/job-output.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { stagedOutputOf } from "../state/lineage/outputs.ts";
@@ -58,15 +58,7 @@ export interface AttemptOutput {
   readonly outputs: JobOutputs;
   readonly unrecordedCode?: readonly string[] | undefined;
   readonly durationMs: number;
-  /** The tail of the job's stdout and stderr. */
-  readonly log: string;
 }
-
-/**
- * How many trailing characters of a job's stdout, and of its stderr, are saved. The limit is small
- * because every master stores this text for every job.
- */
-const logCharacters = 500;
 
 /** Checks that the job exited with 0 and that all outputs exist. */
 export function evaluateAttempt(
@@ -74,7 +66,9 @@ export function evaluateAttempt(
   record: Lineage,
 ): ({ ok: true } & AttemptOutput) | { ok: false; fault: Fault } {
   if (result.kind === "failed") {
-    const { code, message: error } = result;
+    const { code, message } = result;
+    // The error is replicated, so it must not contain the job's output.
+    const error = beforeJobOutput(message);
     const blameless = unsuitableWorkerCodes.has(code) ? record.committed : !jobFaultCodes.has(code);
     return { ok: false, fault: { code: knownCode(code), error, blameless } };
   }
@@ -83,16 +77,11 @@ export function evaluateAttempt(
     return { ok: false, fault: { code: "Internal", error, blameless: false } };
   }
   const { exitCode, durationMs, outputs } = result;
-  const [stdoutTail, stderrTail] = [result.stdoutTail?.trim() ?? "", result.stderrTail.trim()];
   const refuse = (error: string) => ({
     ok: false as const,
     fault: { code: "JobFailed" as const, error, exitCode, blameless: false, durationMs },
   });
-  if (exitCode !== 0) {
-    const stderr = quoteJobOutput("error", stderrTail);
-    const stdout = quoteJobOutput("output", tailOf(stdoutTail));
-    return refuse(`The job exited with status ${exitCode}${stderr}${stdout}`);
-  }
+  if (exitCode !== 0) return refuse(`The job exited with status ${exitCode}`);
   for (const [index, expected] of record.outputs.entries()) {
     const actual = outputs?.find((output) => output.inode === expected.inode);
     if (actual === undefined) return refuse(`The job did not create ${shownPath(expected.path)}`);
@@ -106,20 +95,7 @@ export function evaluateAttempt(
       );
     }
   }
-  const log = `${tailOf(stdoutTail)}\n${tailOf(stderrTail)}`.trim();
-  return {
-    ok: true,
-    outputs: outputs ?? [],
-    unrecordedCode: result.unrecordedCode,
-    durationMs,
-    log,
-  };
-}
-
-function tailOf(text: string): string {
-  // Split by code point, because a log entry cannot encode half of a surrogate pair.
-  const characters = Array.from(text);
-  return characters.length > logCharacters ? `…${characters.slice(-logCharacters).join("")}` : text;
+  return { ok: true, outputs: outputs ?? [], unrecordedCode: result.unrecordedCode, durationMs };
 }
 
 /** Decodes a byte-string path as UTF-8 and quotes it for display. */
@@ -140,15 +116,18 @@ export function refusalOf(record: Lineage, detail: string): string {
   return `${refusalPrefix}${shownOutputs(record)}: ${detail}`;
 }
 
-/** Explains why a job in the `failed` state is not being retried, and what its owner can do. */
-export function failureOf(id: LineageId, record: Lineage): string {
+/**
+ * Explains why a job in the `failed` state is not being retried, and what its owner can do.
+ * `quotation` is the end of its last attempt's output, from `quoteJobOutput`.
+ */
+export function failureOf(id: LineageId, record: Lineage, quotation = ""): string {
   const last = record.attempts.findLast((attempt) => attempt.error !== undefined);
   const error = last?.error ?? "no error was recorded";
   if (error.startsWith(refusalPrefix)) return error;
   const operation = `Cannot rebuild ${shownOutputs(record)}`;
   if (record.diverged === undefined || record.diverged.epoch !== last?.epoch) {
     const times = record.failures === 1 ? "" : ` ${record.failures} times, the last time`;
-    return `${operation}: its job failed${times}: ${error}`;
+    return `${operation}: its job failed${times}: ${error}${quotation}`;
   }
   const differing = shownOutputs({ outputs: record.diverged.outputs.map(({ output }) => output) });
   const result = `${operation}: its job created ${differing} with different content than the original run`;

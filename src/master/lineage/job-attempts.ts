@@ -9,17 +9,19 @@
  *    own block files, and the state machine rejects its late result.
  * 3. Deleting or invalidating a lineage also cancels its running attempt on the worker.
  */
+import { randomUUID } from "node:crypto";
 import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { logPath as logPathOf } from "../../lib/reserved-names.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command, CommandOf } from "../../rpc/protocol/commands.ts";
 import type { Job, JobOwner, LineageOutput } from "../../rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
-import { lineageOf, workerOf } from "../state/core/queries.ts";
+import { lineageOf, ufsOwnerOf, workerOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { EventType, ObservedAttempt } from "./openlineage/events.ts";
 import { proposePublishing, type PublishingOptions } from "./publishing.ts";
@@ -42,6 +44,8 @@ export interface JobAssignment {
   readonly worker: WorkerId;
   /** True if a previous leader started the attempt. `inputs` is then empty. */
   readonly resume: boolean;
+  /** Absent with `resume`. */
+  readonly logPath?: string;
 }
 
 export interface JobAttemptsOptions extends Pick<PublishingOptions, "loadAttributes"> {
@@ -117,8 +121,9 @@ export class JobAttempts {
     record: Lineage,
     { worker, inputs }: Pick<JobAssignment, "worker" | "inputs">,
   ): Promise<AttemptEnd> {
-    const { logger } = this.#options;
-    const started = await this.#options.propose({ kind: "startAttempt", lineage: id, worker });
+    const { logger, propose, reader } = this.#options;
+    const logPath = logPathOf(id, randomUUID(), ufsOwnerOf(reader));
+    const started = await propose({ kind: "startAttempt", lineage: id, worker, logPath });
     if (!started.ok) {
       logger.warn({ lineage: id, ...started }, "an attempt was not started");
       return new WeirError("Unavailable", started.detail);
@@ -127,7 +132,10 @@ export class JobAttempts {
     logger.info({ lineage: id, epoch, worker }, "attempt started");
     const attempt = { id, record, epoch, worker };
     this.#options.onEvent?.("START", attempt);
-    return this.#ended(attempt, await this.#runToCompletion(attempt, { inputs, resume: false }));
+    return this.#ended(
+      attempt,
+      await this.#runToCompletion(attempt, { inputs, resume: false, logPath }),
+    );
   }
 
   /** Resumes an attempt that a previous leader started. @throws WeirError `NotLeader` */
@@ -157,7 +165,7 @@ export class JobAttempts {
 
   async #runToCompletion(
     started: Started,
-    details: Pick<JobAssignment, "inputs" | "resume">,
+    details: Pick<JobAssignment, "inputs" | "resume" | "logPath">,
   ): Promise<AttemptEnd> {
     const { clock, reader, runJob } = this.#options;
     const { id: lineage, record, epoch, worker } = started;
@@ -198,13 +206,12 @@ export class JobAttempts {
   /** Publishes the job's outputs. */
   async #commit(
     { id: lineage, record, epoch, worker }: Started,
-    { outputs, durationMs, log, unrecordedCode }: AttemptOutput,
+    { outputs, durationMs, unrecordedCode }: AttemptOutput,
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, reader, writeReplicasFor, pause } = this.#options;
     const writeReplicas = writeReplicasFor(lineage, durationMs);
     const wanted = writeReplicas > 1 ? { wanted: writeReplicas } : {};
-    const logged = log !== "" ? { log } : {};
-    const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted, ...logged };
+    const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted };
     for (let retries = 0; ; retries++) {
       const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
       const committed = await this.publish({ kind: "commitAttempt", ...attempt, unrecordedCode });

@@ -40,6 +40,8 @@ import type { PendingMoves } from "../reads/pending-moves.ts";
 import { scheduleDataPolicies } from "../tree-ops/policy-schedule.ts";
 import type { Proposer } from "./proposer.ts";
 import { graceMs, Reaper } from "../gc/reaper.ts";
+import { JobLogs } from "../lineage/logs/job-logs.ts";
+import { Watches } from "../lineage/logs/watches.ts";
 import { RecoveryService } from "../lineage/recovery/recovery.ts";
 import { withRedactedError } from "../lineage/visibility.ts";
 import { Releases } from "../workers/releases.ts";
@@ -110,6 +112,8 @@ export class LeaderServices {
   readonly checkpoints: Checkpoints;
   readonly inputs: InputExpander;
   readonly recovery: RecoveryService;
+  readonly jobLogs: JobLogs;
+  readonly watches: Watches;
   readonly writeback: WritebackQueue;
   readonly #writebackDelay: WritebackDelay;
   readonly #pacer: WritebackPacer;
@@ -236,16 +240,24 @@ export class LeaderServices {
     });
     const { openLineage: settings } = config.master;
     const openLineage = settings && new OpenLineageEmitter({ ...shared, settings });
+    this.jobLogs = new JobLogs(shared);
+    this.watches = new Watches(shared);
     this.recovery = new RecoveryService({
       ...shared,
       onEvent: (type, attempt) => openLineage?.emit(type, attempt),
       propose: (commands) => proposer.propose(commands, leaderTerm.signal),
-      runJob: ({ worker, ...assignment }, cancel) =>
-        dispatcher.run(
+      runJob: async ({ worker, ...assignment }, cancel) => {
+        this.watches.started(assignment.lineage);
+        const result = await dispatcher.run(
           { kind: "runJob", ...assignment },
           { only: worker, urgent: false, cancel },
           leaderTerm.signal,
-        ),
+        );
+        this.jobLogs.attemptEnded(assignment.lineage, assignment.logPath);
+        return result;
+      },
+      quoteLog: (record) => this.jobLogs.quote(record),
+      onAwaited: (goal, jobs) => this.watches.awaited(goal, jobs),
       mayResume: async (worker) => {
         // After a master restart, wait until the worker sends a heartbeat or is declared lost.
         while (
@@ -465,6 +477,7 @@ export class LeaderServices {
     this.obsolete.applied(events, index);
     this.checkpoints.applied(events);
     this.recovery.applied(events);
+    this.jobLogs.applied(events);
     for (const event of events) {
       if (event.kind === "workerLost") this.dispatcher.workerLost(event.worker);
       else if (event.kind === "workerSuspect") this.dispatcher.workerSuspect(event.worker);

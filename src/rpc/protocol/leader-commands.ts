@@ -335,7 +335,11 @@ export const leaderCommands = {
    * Starts an attempt to run a job, unless one is running. The result's `writeId` identifies the
    * attempt and is passed as `epoch` to `commitAttempt` or `failAttempt`.
    */
-  startAttempt: returning(["writeId"], { lineage: lineageId, worker: workerId }),
+  startAttempt: returning(["writeId"], {
+    lineage: lineageId,
+    worker: workerId,
+    logPath: appended(name),
+  }),
   /**
    * Creates hidden inodes for the entries of a declared output, starting at manifest index `from`.
    * Paths are relative, and parents come first. For a file, `entries` is ignored. Idempotent.
@@ -372,8 +376,6 @@ export const leaderCommands = {
      * the job.
      */
     wanted: appended(unsigned()),
-    /** The tail of the job's output, if it printed any. */
-    log: appended(text),
     checked: checkedTrees,
     /** Local modules that the job imported from outside its code snapshot. At most 10. */
     unrecordedCode: appended(list(text)),

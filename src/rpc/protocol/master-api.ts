@@ -1,5 +1,6 @@
 /** The RPC methods of a master. Only the leader accepts writes; others respond with `NotLeader`. */
 import { jobFileMethods } from "./lineage/job-files.ts";
+import { jobLogMethods } from "./lineage/job-logs.ts";
 import { multipartMethods } from "./multipart.ts";
 import { processApi } from "./process-api.ts";
 import { sessionMethods } from "./master/sessions.ts";
@@ -27,4 +28,5 @@ export const masterApi = {
   ...multipartMethods,
   ...processApi,
   ...jobFileMethods,
+  ...jobLogMethods,
 } as const;

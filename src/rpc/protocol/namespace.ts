@@ -822,13 +822,16 @@ export const lineageAttempt = struct({
    */
   epoch: writeId,
   worker: workerId,
+  /** In cluster time. */
   startedMs: unsigned(),
   durationMs: optional(unsigned()),
   exitCode: optional(signed),
-  /** Why the attempt failed, followed by the tail of the job's standard error and output. */
+  /** Why the attempt failed. It never contains the job's output. */
   error: optional(text),
-  /** For a committed attempt: the tail of standard output, then the tail of standard error. */
-  log: appended(text),
+  /** The path of the attempt's log in the root mount's UFS. A silent job leaves no file there. */
+  logPath: appended(name),
+  /** The start in milliseconds since 1970, for display. */
+  startedWallMs: appended(unsigned()),
 });
 export type LineageAttempt = Infer<typeof lineageAttempt>;
 

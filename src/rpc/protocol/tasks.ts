@@ -38,6 +38,7 @@ import { cpuStarvation, retriedOp } from "./problems.ts";
 import { formatMark } from "../../lib/codec/format-version.ts";
 import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
+import { logPageFields } from "./lineage/job-logs.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
 
 const loadedObject = struct({
@@ -268,6 +269,7 @@ export const task = union({
   },
   /** Uploads one block file, described by `layout`, to a temporary (staging) object in the UFS. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },
+  /** Deletes a staging object or a log. */
   deleteStaging: { taskId: unsigned(), mount: mountTarget, path: name },
   /** Reads the S3 properties of the first of `paths` that exists. */
   readProperties: {
@@ -302,7 +304,14 @@ export const task = union({
      * with `NotFound` if the worker does not know the attempt.
      */
     resume: appended(boolean),
+    /** Where to store the attempt's log in the root mount's UFS. */
+    logPath: appended(name),
   },
+  /**
+   * Reads a page of a job's log from the worker's memory, or else from the root mount's UFS.
+   * Without `offset`, reads the end of each stream.
+   */
+  readLog: { taskId: unsigned(), path: name, offset: optional(unsigned()) },
   /**
    * Deletes block files that no file references, or evicts cached replicas that a user has freed.
    */
@@ -476,18 +485,15 @@ export const taskResult = union({
     epoch: writeId,
     exitCode: signed,
     durationMs: unsigned(),
-    /** The tail of standard error, for display. */
-    stderrTail: text,
     /**
      * One result per declared output, if the exit code is 0. An output that was reported with
      * `finishOutputs` has no extents here.
      */
     outputs: optional(list(attemptOutput)),
-    /** The tail of standard output, unless it is captured as a job output. */
-    stdoutTail: appended(text),
     /** Local modules that the job imported from outside its code snapshot. At most 10. */
     unrecordedCode: appended(list(text)),
   },
+  log: { taskId: unsigned(), ...logPageFields },
   staged: { taskId: unsigned(), fingerprint: text },
   freeSpace: { taskId: unsigned(), bytes: unsigned() },
   properties: {

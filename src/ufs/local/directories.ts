@@ -14,10 +14,8 @@ import type { LocalChanges } from "./removal.ts";
 import { OwnedDirectories } from "./owned-directories.ts";
 import { internalComponentsOf, splitPath } from "../paths.ts";
 import type { OperationControl } from "../types.ts";
-import { stagingDirectory, unlinkedDirectory } from "../../lib/reserved-names.ts";
+import { privateDirectories } from "../../lib/reserved-names.ts";
 import { isWithin } from "./boundary.ts";
-
-const privateDirectories = [unlinkedDirectory, stagingDirectory];
 
 export class LocalDirectories {
   readonly disks: LocalDisks;

@@ -15,7 +15,7 @@ import { userInfo } from "node:os";
 import { WeirError } from "../../lib/errors.ts";
 import {
   isUnlinkedPath,
-  stagingDirectory,
+  privateDirectories,
   temporaryPrefix,
   unlinkedDirectory,
 } from "../../lib/reserved-names.ts";
@@ -208,9 +208,9 @@ class WebHdfsFileSystem implements UnderFileSystem {
     rejectExchangePath(path, operation);
     const place = this.#targetOf(path, operation);
     await requireHolesWithinLimit(options, this.#maxHoleBytes, operation);
-    const isStaged = splitPath(path).parent === stagingDirectory;
-    if (isStaged && !(await this.#makePrivate(stagingDirectory, operation))) {
-      const reason = `"${stagingDirectory}" is not private to the mount's user; check its owner, mode and content`;
+    const { parent } = splitPath(path);
+    if (privateDirectories.includes(parent) && !(await this.#makePrivate(parent, operation))) {
+      const reason = `"${parent}" is not private to the mount's user; check its owner, mode and content`;
       throw new WeirError("PermissionDenied", `${operation}: ${reason}`);
     }
     const hidden = `${parentOf(place)}/${writePrefix}${randomUUID()}`;

@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { WeirError } from "../../lib/errors.ts";
 import { stageCode } from "../../lineage/code-tree.ts";
 import { unrecordedImports, watchImports } from "../../lineage/unrecorded-code.ts";
+import type { OutputSink } from "../../lineage/runner.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { FileLayout, Job } from "../../rpc/protocol/namespace.ts";
 import type { RunJobTask, TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -26,6 +27,7 @@ export interface JobOptions extends JobTreeOptions, JobUsers, OutputStorage {
   /** Parent of the per-attempt directories. */
   readonly scratchDir: string;
   readonly sweeper: ScratchSweeper;
+  readonly log?: OutputSink | undefined;
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }
 
@@ -58,6 +60,7 @@ export async function runJob(
       inputs,
       weirPaths,
       signal,
+      log: options.log,
     };
     await stageCode(attempt, await leader.codeFiles(), inputTime);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
@@ -66,10 +69,11 @@ export async function runJob(
         ? await options.runner.run(attempt)
         : await runInTree(attempt, { ...options, owner, hasChecksums });
     const { taskId, lineage, epoch } = task;
-    const answer = { kind: "jobDone", taskId, lineage, epoch, ...ran } as const;
-    if (ran.exitCode !== 0) return { ...answer, outputs: undefined };
+    const { exitCode, durationMs } = ran;
+    const answer = { kind: "jobDone", taskId, lineage, epoch, exitCode, durationMs } as const;
+    if (exitCode !== 0) return { ...answer, outputs: undefined };
     const store = new OutputStore(options, epoch, signal);
-    const collection = { ...attempt, store, leader, durationMs: ran.durationMs };
+    const collection = { ...attempt, store, leader, durationMs };
     const unrecordedCode = await unrecordedImports(root);
     return { ...answer, unrecordedCode, outputs: await collectOutputs(task.outputs, collection) };
   } finally {

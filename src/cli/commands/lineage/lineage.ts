@@ -1,8 +1,9 @@
 /** `weir lineage`: manages the recorded jobs, from which lost files are recomputed. */
 import { type Command, Option } from "commander";
-import { jobOf, logsOf } from "../../../api/lineage.ts";
+import { attemptsOf, jobOf } from "../../../api/lineage.ts";
 import { declaredPath, warningsOf } from "../../../client/lineage/incremental-runs/definition.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import { plainText } from "../../../lib/job-output.ts";
 import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import {
   type CliContext,
@@ -17,7 +18,6 @@ import { bytesText } from "../../../lib/bytes-text.ts";
 import {
   printResult,
   countOf,
-  countText,
   durationText,
   sheet,
   table,
@@ -31,6 +31,7 @@ import { collectPairs } from "../mounts/ufs-options.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
 import { jobsTask } from "./job-progress.ts";
+import { registerJobLogs } from "./logs.ts";
 
 export function registerLineage(program: Command, context: CliContext): void {
   const lineage = addGroup(
@@ -57,7 +58,7 @@ export function registerLineage(program: Command, context: CliContext): void {
               states?.get(each.id) ?? each.state,
               each.outputs.map(declaredPath).map(showPath).join(" "),
               each.inputs.map(declaredPath).map(showPath).join(" ") || "-",
-              each.job.argv.join(" "),
+              plainText(each.job.argv.join(" ")),
             ]),
           ),
         );
@@ -78,12 +79,13 @@ export function registerLineage(program: Command, context: CliContext): void {
           const found = await client.lineages.get(id);
           // The values may be secrets, so only this command prints them, and the REST API never.
           const { environment } = found.job;
-          const value = { ...jobOf(found), ...logsOf(found), environment };
+          const value = { ...jobOf(found), ...attemptsOf(found), environment };
           const state = output.json ? undefined : (await client.jobs.states([id])).get(id);
           printResult(output, value, () => lineageSheet(found, state));
         } else await listFiles({ client, context, output }, id, options);
       }),
     );
+  registerJobLogs(command, context);
   registerRecover(command, context);
   registerApply(command, context);
   registerAccept(command, context);
@@ -168,7 +170,7 @@ function registerRecover(command: AddCommand, context: CliContext): void {
 
 /** Prints a job with its attempts. */
 export function printLineage(output: Output, lineage: LineageInfo, text?: string): void {
-  const value = { ...jobOf(lineage), ...logsOf(lineage) };
+  const value = { ...jobOf(lineage), ...attemptsOf(lineage) };
   printResult(output, value, () => text ?? lineageSheet(lineage));
 }
 
@@ -192,21 +194,20 @@ export function lineageSheet(lineage: LineageInfo, state: string = lineage.state
       return ["output", showPath(declaredPath(output)) + content] as const;
     }),
   ]);
-  if (lineage.attempts.length === 0) return head;
+  if (lineage.attempts.length === 0) return plainText(head);
   const attempts = table(
     ["ATTEMPT", "EPOCH", "WORKER", "STARTED", "DURATION", "EXIT", "ERROR"],
-    lineage.attempts.map(({ epoch, worker, startedMs, durationMs, exitCode, error }, index) => [
+    lineage.attempts.map(({ epoch, worker, startedWallMs, durationMs, exitCode, error }, index) => [
       index + 1,
       epoch,
       worker,
-      `${countText(Math.floor(startedMs / 1000))} s after the cluster began`,
+      startedWallMs === undefined ? "-" : new Date(startedWallMs).toISOString(),
       durationMs === undefined ? "-" : durationText(durationMs),
       exitCode === undefined ? "-" : String(exitCode),
       error ?? "",
     ]),
   );
-  const { log } = lineage.attempts.at(-1)!;
-  return `${head}\n${attempts}${log === undefined ? "" : `\nJob output:\n${log}`}`;
+  return plainText(`${head}\n${attempts}`);
 }
 
 function versionRows({ id, name, replaces, replacedBy, diverged }: LineageInfo) {

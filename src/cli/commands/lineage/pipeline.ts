@@ -7,13 +7,14 @@ import { withLocalCode } from "../../../client/lineage/code-snapshots/snapshot.t
 import type { Submitted } from "../../../client/lineage/incremental-runs/versions.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import { attempt } from "../../attempt.ts";
-import { type CliContext, type CommonOptions, withClient, type AddCommand } from "../../context.ts";
+import { type CliContext, withClient, type AddCommand } from "../../context.ts";
 import { printResult, table } from "../../format/output.ts";
 import { parsePipeline, type PipelineJob } from "../../pipeline-file/pipeline.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 import { forceOption } from "./job-options.ts";
 import { reproWithProgress } from "./job-progress.ts";
+import { type LiveOptions, withQuiet } from "./logs.ts";
 
 /** The client methods needed to record a pipeline. */
 interface Recorder {
@@ -25,13 +26,14 @@ interface Applied extends Submitted {
   readonly name: string;
 }
 
-export interface PipelineOptions extends CommonOptions {
+export interface PipelineOptions extends LiveOptions {
   readonly param?: Record<string, string>;
   readonly force?: true;
 }
 
+/** Adds the options that `repro` and `apply` share. */
 export function withParams(command: Command): Command {
-  return command.option(
+  return withQuiet(command).option(
     "--param <key=value>",
     "Override a parameter of the pipeline, such as top=5 or train.trees=50 (repeatable)",
     collectPairs,

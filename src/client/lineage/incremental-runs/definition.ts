@@ -64,6 +64,8 @@ export function settingsOf({ name, job }: Pick<JobDefinition, "name" | "job">) {
 function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, unknown> {
   const { argv, shell = false, environment, mount, code, deterministic = true, ...rest } = job;
   const settings = settingsOf({ job });
+  // The Python package passes the positions of functions in their files, only for tracebacks.
+  const { WEIR_SOURCE_LINES: _, ...variables } = environment;
   const others = Object.fromEntries(Object.entries(rest).filter(([key]) => !(key in settings)));
   const usesDirectory = mount !== undefined || (code?.files.length ?? 0) > 0;
   return {
@@ -72,7 +74,7 @@ function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, u
     "list of outputs": outputs.map((path) => [plainPath(path), path.endsWith("/")]),
     "working directory": usesDirectory ? code?.directory : undefined,
     "mount point": mountOf(mount),
-    ...prefixed("variable", environment),
+    ...prefixed("variable", variables),
     ...prefixed("setting", { ...others, deterministic }),
   };
 }

@@ -8,6 +8,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import type { JobCode } from "../../../rpc/protocol/lineage/job-code.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { Lineages } from "../lineages.ts";
+import type { Watch } from "../logs/watch.ts";
 import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
 import { type JobDefinition, type StaleReason, warningsOf } from "./definition.ts";
@@ -47,6 +48,8 @@ export interface ReproOptions extends SurveyOptions {
   readonly force?: boolean | undefined;
   /** Stops waiting and starts no further jobs. Running jobs continue. */
   readonly signal?: AbortSignal | undefined;
+  /** Makes the jobs' output available under this watch. */
+  readonly watch?: Watch | undefined;
   /** Called before a job is run. */
   readonly onRun?: (() => void) | undefined;
   /** Called as each of the `total` jobs is finished. */
@@ -99,6 +102,7 @@ export class Jobs {
     definition: JobDefinition,
     options: {
       readonly signal?: AbortSignal | undefined;
+      readonly watch?: Watch | undefined;
       readonly onSubmit?: (submitted: Submitted) => void;
     } = {},
   ): Promise<Submitted> {
@@ -106,7 +110,10 @@ export class Jobs {
     const submitted = await this.submit(definition);
     options.onSubmit?.(submitted);
     try {
-      return { ...submitted, id: await versions.run(submitted.id, definition, options.signal) };
+      return {
+        ...submitted,
+        id: await versions.run(submitted.id, definition, options.signal, options.watch),
+      };
     } catch (error) {
       if (submitted.isReversible) await this.withdrawAfter(error, submitted.id);
       throw error;
@@ -208,7 +215,10 @@ export class Jobs {
   }
 
   /** Checks a job again, now that its upstream jobs are up to date, and runs it if it is stale. */
-  async #refresh(job: SurveyedJob, { signal, onRun, force }: ReproOptions): Promise<ReproStep> {
+  async #refresh(
+    job: SurveyedJob,
+    { signal, watch, onRun, force }: ReproOptions,
+  ): Promise<ReproStep> {
     const { versions, lineages } = this.#context;
     const { wanted, own } = job;
     const newest = own ? await versions.find(wanted) : undefined;
@@ -220,7 +230,7 @@ export class Jobs {
     const { id } = await versions.update(record, { ...wanted, force });
     if (id === record?.replaces) return { ...step, id, reasons: [], result: "unchanged" };
     onRun?.();
-    const ran = await versions.run(id, wanted, signal);
+    const ran = await versions.run(id, wanted, signal, watch);
     const done = await lineages.get(ran).catch(undefinedOn("NotFound"));
     return { ...step, id: ran, warnings: done ? warningsOf(done) : [], result: "ran" };
   }

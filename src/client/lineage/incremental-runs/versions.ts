@@ -5,6 +5,7 @@ import type { LineageId } from "../../../lib/ids.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { jobsTimeoutMs, type LineageDefinition, type Lineages } from "../lineages.ts";
+import type { Watch } from "../logs/watch.ts";
 import { placeholdersOf } from "../trace-placeholders.ts";
 import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
@@ -143,13 +144,18 @@ export class Versions {
    * Runs job version `id`. If a concurrent caller has replaced it with an identical version, runs
    * that version instead.
    */
-  async run(id: LineageId, wanted: JobDefinition, signal?: AbortSignal): Promise<LineageId> {
+  async run(
+    id: LineageId,
+    wanted: JobDefinition,
+    signal?: AbortSignal,
+    watch?: Watch,
+  ): Promise<LineageId> {
     try {
-      return (await this.#lineages.run(id, signal)).id;
+      return (await this.#lineages.run(id, signal, watch)).id;
     } catch (error) {
       const twin = signal?.aborted === true ? undefined : await this.#newerTwin(id, wanted);
       if (twin === undefined) throw error;
-      return this.run(twin, wanted, signal);
+      return this.run(twin, wanted, signal, watch);
     }
   }
 

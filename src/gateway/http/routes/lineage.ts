@@ -2,7 +2,7 @@
 import { atMountPoint } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import { jobOf, logsOf, outputFileOf } from "../../../api/lineage.ts";
+import { attemptsOf, jobOf, outputFileOf } from "../../../api/lineage.ts";
 import type { Api } from "../api.ts";
 import { codeBodyLimit, uploadedCode } from "../job-code.ts";
 import { fromApiPath } from "../../../api/paths.ts";
@@ -63,13 +63,13 @@ export function lineageRoutes(api: Api): void {
   );
 
   api.get(
-    "/lineage/jobs/:id/logs",
-    describe("getJobLogs", "Show a job's last eight attempts with their output", {
+    "/lineage/jobs/:id/attempts",
+    describe("getJobAttempts", "List a job's last eight attempts", {
       params: schemas.jobParams,
-      response: { 200: schemas.jobLogs },
+      response: { 200: schemas.jobAttempts },
     }),
     async ({ client, params }) =>
-      logsOf(await client.lineages.get(await client.jobs.resolve(params.id))),
+      attemptsOf(await client.lineages.get(await client.jobs.resolve(params.id))),
   );
 
   api.post(
@@ -82,12 +82,13 @@ export function lineageRoutes(api: Api): void {
     async ({ client, params, query }, reply) => {
       const { lineages } = client;
       const id = await client.jobs.resolve(params.id);
-      const done = await waitFor(reply, query.waitMs, (signal) => lineages.run(id, signal)).catch(
-        async (error: unknown) => {
-          if (query.discard) await client.jobs.withdrawAfter(error, id);
-          throw error;
-        },
-      );
+      const watch = query.watch === undefined ? undefined : { id: query.watch };
+      const done = await waitFor(reply, query.waitMs, (signal) =>
+        lineages.run(id, signal, watch),
+      ).catch(async (error: unknown) => {
+        if (query.discard) await client.jobs.withdrawAfter(error, id);
+        throw error;
+      });
       return { finished: done !== undefined, job: jobOf(done ?? (await lineages.get(id))) };
     },
   );

@@ -21,6 +21,7 @@ import {
 } from "../../lineage/visibility.ts";
 import { lineagesPage } from "../../reads/listings.ts";
 import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "../context.ts";
+import { serveJobLogs } from "./job-logs.ts";
 import { serveJobLookup } from "./job-lookup.ts";
 import { serveLineageOutputs } from "./outputs.ts";
 import {
@@ -37,6 +38,7 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
 
   serveLineageOutputs(server, parts);
+  serveJobLogs(server, parts);
   const time = new TimeSlice(parts.clock, inspectionSliceMs);
   serveJobLookup(server, parts, time);
 
@@ -155,10 +157,12 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     return { appliedIndex: metastore.appliedIndex, bound: leader.checkpoints.bound };
   });
 
-  server.handle(masterApi.runLineage, async ({ lineage, caller }, { signal, principal }) => {
+  server.handle(masterApi.runLineage, async (request, { signal, principal }) => {
+    const { lineage, caller, watch } = request;
     const viewer = viewerOf(principal, caller);
-    const { recovery } = await confirmedLeader(parts, signal);
+    const { recovery, watches } = await confirmedLeader(parts, signal);
     const { outputs } = infoOf(lineage, viewer);
+    if (watch !== undefined) watches.add(viewer, watch, lineage);
     // `withRedactedError` needs an output inode to find the job and decide which error details the
     // user may see. Prefer one that has not been overwritten, since it still refers to the job.
     const { inode } =

@@ -75,6 +75,10 @@ export interface RecoveryOptions
    * Returns whether full cache tiers may soon have space because job outputs are being persisted.
    */
   readonly mayGetSpace: () => boolean;
+  /** Quotes the end of the output of a job's last attempt, or returns "". Never rejects. */
+  quoteLog(record: Lineage): Promise<string>;
+  /** Called with the jobs that run because `goal` needs them. */
+  onAwaited(goal: LineageId, jobs: readonly LineageId[]): void;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
 }
 
@@ -250,7 +254,7 @@ export class RecoveryService {
       );
     }
     const targets = committed ? await this.#missingOutputs(id, outputs) : remaining;
-    return this.#restore(targets, signal, { isRead: false, viewer });
+    return this.#restore(targets, signal, { isRead: false, viewer, goal: id });
   }
 
   /**
@@ -303,7 +307,7 @@ export class RecoveryService {
   async #restore(
     inodes: readonly InodeId[],
     signal: AbortSignal,
-    { isRead, viewer = "nobody" }: { readonly isRead: boolean; readonly viewer?: Viewer },
+    { isRead, viewer = "nobody", goal }: { isRead: boolean; viewer?: Viewer; goal?: LineageId },
   ): Promise<{ jobs: number }> {
     if (inodes.length === 0) return { jobs: 0 };
     const { reader } = this.#options;
@@ -323,6 +327,11 @@ export class RecoveryService {
       }
       if (isRead) for (const run of runs) markRead(run);
       else addWithParents(seenRuns, runs);
+      if (goal !== undefined)
+        this.#options.onAwaited(
+          goal,
+          Array.from(seenRuns, (run) => run.lineage),
+        );
       const ended = Promise.all(runs.map((run) => run.ended));
       const results = await abortable(ended, waiting, operation);
       if (!isRead && results.includes("noWorker")) {
@@ -401,7 +410,7 @@ export class RecoveryService {
           this.history.ended(lineage, run.result === "done" ? "done" : shortfall);
         });
       const start = { result: undefined, isRead: false, interruption: undefined };
-      const run: JobRun = { ended, parents, ...start };
+      const run: JobRun = { lineage, ended, parents, ...start };
       // Waiters get the error from `ended`. Log it too, because there may be no waiter left.
       ended.catch((thrown: unknown) => {
         if (this.#options.leaderTerm.signal.aborted) return;
@@ -433,7 +442,7 @@ export class RecoveryService {
     if (parentResult !== "done") return parentResult;
     const { committed, state, owner } = this.#lineage(id);
     if (!committed && state === "recorded") {
-      await this.#options.expandInputs(id, this.#upstreamFor(owner.isAdmin ? "admin" : owner));
+      await this.#options.expandInputs(id, this.#upstreamFor(id, owner.isAdmin ? "admin" : owner));
       await this.#options.untilMayRun(id);
     }
     let blameless = 0;
@@ -443,7 +452,7 @@ export class RecoveryService {
     for (let retries = 0; ; retries++) {
       const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
       const record = this.#lineage(id);
-      if (record.state === "failed") throw this.#failedBefore(id, record);
+      if (record.state === "failed") throw await this.#failedBefore(id, record);
       const slot =
         record.running === undefined
           ? await this.#slotFor(record, { avoid, isRead: () => own().isRead })
@@ -466,13 +475,13 @@ export class RecoveryService {
       avoid = slot.worker;
       const after = this.#lineage(id);
       // Report a final failure without waiting for the backoff.
-      if (after.state === "failed") throw this.#failedBefore(id, after);
+      if (after.state === "failed") throw await this.#failedBefore(id, after);
       await this.#pause(pauseMs);
     }
   }
 
   /** Computes the inputs of a new job. Errors reveal only the jobs that its owner may see. */
-  #upstreamFor(owner: Viewer): Upstream {
+  #upstreamFor(goal: LineageId, owner: Viewer): Upstream {
     const {
       reader,
       leaderTerm: { signal },
@@ -480,7 +489,7 @@ export class RecoveryService {
     const restore = async (inodes: Iterable<InodeId> | AsyncIterable<InodeId>) => {
       const missing = await this.survey.missingAmong(inodes);
       return withRedactedError(reader, owner, missing, () =>
-        this.#restore(missing, signal, { isRead: false }),
+        this.#restore(missing, signal, { isRead: false, goal }),
       );
     };
     return {
@@ -531,8 +540,8 @@ export class RecoveryService {
     }
   }
 
-  #failedBefore(id: LineageId, record: Lineage): WeirError {
-    return new WeirError("JobFailed", failureOf(id, record));
+  async #failedBefore(id: LineageId, record: Lineage): Promise<WeirError> {
+    return new WeirError("JobFailed", failureOf(id, record, await this.#options.quoteLog(record)));
   }
 
   #lineage(id: LineageId): Lineage {

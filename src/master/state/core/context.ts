@@ -89,6 +89,8 @@ export type StateEvent =
   | { readonly kind: "policyChanged"; readonly inode: InodeId }
   | { readonly kind: "lineageRecorded"; readonly lineage: LineageId }
   | { readonly kind: "lineageChanged"; readonly lineage: LineageId }
+  /** No attempt refers to these logs any more. */
+  | { readonly kind: "logsDropped"; readonly paths: readonly string[] }
   /** A file that lineage jobs read was modified, or one of its names was removed. */
   | { readonly kind: "inputChanged"; readonly inode: InodeId }
   /** A persisted file was modified. Its unmodified bytes may exist only in its UFS object. */

@@ -883,12 +883,20 @@ export const lineage = struct({
   owner: jobOwner,
   state: lineageState,
   /** The attempt in flight, if `state` is `running`. */
-  running: optional(struct({ epoch: writeId, worker: workerId, startedMs: unsigned() })),
+  running: optional(
+    struct({
+      epoch: writeId,
+      worker: workerId,
+      startedMs: unsigned(),
+      logPath: appended(name),
+      startedWallMs: appended(unsigned()),
+    }),
+  ),
   /**
    * Whether the job has run successfully, so that the sizes and hashes of its outputs are known.
    */
   committed: boolean,
-  /** The history of the last eight finished attempts, oldest first. */
+  /** The finished attempts, oldest first. With `running`, there are at most eight. */
   attempts: list(lineageAttempt),
   failures: unsigned(),
   /**

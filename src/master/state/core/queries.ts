@@ -616,7 +616,7 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
       : [
           ...lineage.attempts,
           { ...running, durationMs: undefined, exitCode: undefined, error: undefined },
-        ].slice(-8);
+        ];
   const { inputs, outputs, job, owner, state, failures, unrecordedCode } = lineage;
   const { committed, name, replaces, replacedBy, isSuperseded, diverged } = lineage;
   const version = { committed, name, replaces, replacedBy, isSuperseded, diverged };

@@ -30,6 +30,7 @@ import {
   requireLineage,
   requireLive,
   setVersions,
+  trimAttempts,
 } from "./records.ts";
 import { requireFilled, storeContent } from "./stage-commands.ts";
 import { requireUnchanged, switchOutput } from "./switch.ts";
@@ -54,10 +55,14 @@ export function startAttempt(
   }
   requireExpanded(lineage);
   const epoch = context.position as number as WriteId;
+  const { worker, logPath } = command;
+  const { sec, nsec } = context.wallTime;
+  const startedWallMs = sec * 1000 + Math.floor(nsec / 1e6);
   putLineage(context, command.lineage, {
     ...lineage,
     state: "running",
-    running: { epoch, worker: command.worker, startedMs: context.clusterTimeMs },
+    attempts: trimAttempts(context, lineage),
+    running: { epoch, worker, startedMs: context.clusterTimeMs, logPath, startedWallMs },
   });
   return { writeId: epoch };
 }
@@ -69,7 +74,7 @@ export function startAttempt(
  * client to release its lease.
  */
 export function commitAttempt(context: Context, command: Commit): Failure | undefined {
-  const { lineage: id, epoch, durationMs, log } = command;
+  const { lineage: id, epoch, durationMs } = command;
   const lineage = requireAttempt(context, id, epoch);
   const byInode = requireAllOutputs(context, lineage, command);
   if (!lineage.committed) requireUnwritten(context, id, lineage);
@@ -94,12 +99,7 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
     switchOutput(context, command, lineage, each);
   }
   const { unrecordedCode } = command;
-  finish(
-    context,
-    id,
-    ended({ ...lineage, unrecordedCode }, { durationMs, exitCode: 0, log }),
-    results,
-  );
+  finish(context, id, ended({ ...lineage, unrecordedCode }, { durationMs, exitCode: 0 }), results);
   if (versionsOf(context.state, id, lineage)?.pending === id) {
     setVersions(context, id, { current: id, pending: undefined });
   }

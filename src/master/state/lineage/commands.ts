@@ -57,7 +57,15 @@ import {
   reasonToKeep,
   versionsOf,
 } from "./outputs.ts";
-import { ended, putLineage, requireLineage, requireLive, setVersions } from "./records.ts";
+import {
+  dropLogs,
+  ended,
+  logPathsOf,
+  putLineage,
+  requireLineage,
+  requireLive,
+  setVersions,
+} from "./records.ts";
 
 /** Maximum number of declared inputs, and of declared outputs, per lineage. */
 export const maxLineageFiles = 1000;
@@ -305,6 +313,7 @@ export function deleteLineage(context: Context, command: CommandOf<"deleteLineag
   for (const output of lineage.outputs) releaseOutput(context, id, output);
   releaseInputs(context, lineage);
   releaseCode(context, lineage);
+  dropLogs(context, logPathsOf(lineage));
   context.state.delete(supersededKey(id));
   context.state.delete(lineageKey(id));
   context.notes.events.push({ kind: "lineageChanged", lineage: id });

@@ -151,7 +151,12 @@ export const lineageMethods = {
   /** Runs a job and its missing dependencies. Responds once the outputs are committed. */
   runLineage: method(
     "runLineage",
-    struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
+    struct({
+      lineage: unsigned<LineageId>(),
+      caller: optionalCaller,
+      /** A random id under which `watchedAttempts` lists the attempts that this call waits for. */
+      watch: appended(text),
+    }),
     struct({ lineage: lineageInfo }),
   ),
   /** Lists the files of the directory output `root`, starting at manifest index `from`. */

@@ -5,6 +5,7 @@ import { grid } from "../../../../bench/job-graphs.ts";
 import type { Clock } from "../../../../src/lib/clock.ts";
 import { type ErrorCode, WeirError } from "../../../../src/lib/errors.ts";
 import type { InodeId, LineageId, SessionId, WorkerId } from "../../../../src/lib/ids.ts";
+import { quoteJobOutput } from "../../../../src/lib/job-output.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import type { JobAssignment } from "../../../../src/master/lineage/job-attempts.ts";
 import { RecoveryService } from "../../../../src/master/lineage/recovery/recovery.ts";
@@ -57,6 +58,9 @@ class SteppingClock implements Clock {
 }
 
 /** A real state machine with fake workers. */
+/** Standard error by epoch. */
+const printed = new Map<number, string>();
+
 class Cluster {
   readonly machine = Machine.make();
   readonly session: SessionId = this.machine.openSession();
@@ -78,6 +82,7 @@ class Cluster {
 
   /** Starts a recovery service, as a new leader would. */
   lead(): RecoveryService {
+    printed.clear();
     const leaderTerm = new AbortController();
     this.#leaderTerm = leaderTerm;
     this.service = new RecoveryService({
@@ -96,6 +101,9 @@ class Cluster {
         const able = { limitsJobs: false, isolatesJobs: false };
         return this.live().map((id) => ({ id, slots: 2, ...able }));
       },
+      quoteLog: async ({ attempts }) =>
+        quoteJobOutput("error", printed.get(attempts.at(-1)!.epoch) ?? ""),
+      onAwaited: () => undefined,
       expectsWorkerFor: () => false,
       expandInputs: async () => undefined,
       sync: async () => undefined,
@@ -235,7 +243,6 @@ function done(assignment: JobAssignment, of: { hash?: string } = {}): TaskResult
     epoch,
     exitCode: 0,
     durationMs: 5,
-    stderrTail: "",
     outputs: outputs.map(({ inode, path }) => ({
       inode,
       size: 10,
@@ -245,8 +252,9 @@ function done(assignment: JobAssignment, of: { hash?: string } = {}): TaskResult
   };
 }
 
-function exited(assignment: JobAssignment, exitCode: number, stderrTail: string): TaskResult {
+function exited(assignment: JobAssignment, exitCode: number, stderr: string): TaskResult {
   const { lineage, epoch } = assignment;
+  printed.set(epoch, stderr);
   return {
     kind: "jobDone",
     taskId: 1,
@@ -254,7 +262,6 @@ function exited(assignment: JobAssignment, exitCode: number, stderrTail: string)
     epoch,
     exitCode,
     durationMs: 5,
-    stderrTail,
     outputs: undefined,
   };
 }

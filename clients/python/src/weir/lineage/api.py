@@ -4,6 +4,7 @@ import os
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from copy import copy
 from dataclasses import replace
 from functools import partial, update_wrapper
@@ -16,8 +17,18 @@ from weir.errors import WeirError
 from weir.lineage.function_edits import SCRIPT_SUFFIX, edited_functions, remember_functions
 from weir.lineage.graph import Graph, Node
 from weir.lineage.options import JobOptions, Paths, job_settings, listed
-from weir.lineage.results import Attempt, Job, JobStatus, Status, Step, job_of, summary_of
-from weir.lineage.script import Definition, Script
+from weir.lineage.output import live_output, text_of
+from weir.lineage.results import (
+    Attempt,
+    Job,
+    JobStatus,
+    Status,
+    Step,
+    attempt_of,
+    job_of,
+    summary_of,
+)
+from weir.lineage.script import SOURCE_LINES, Definition, Script
 from weir.lineage.snapshot import Snapshot, absolute, code_edits, is_installed
 from weir.paths import StrPath, namespace_path
 
@@ -31,11 +42,13 @@ class Lineage:
     """A cluster's jobs. Methods raise `WeirError`, with the code "JobFailed" if a job fails.
 
     A path is "/a", "weir://a" or a path on the local mount. A job is given by its name, its id or
-    a `Job`. Interrupting a call stops the wait, and running jobs continue.
+    a `Job`. Interrupting a call stops the wait, and running jobs continue. While a call waits, it
+    prints the jobs' standard output and error with their names, unless `quiet` is set.
     """
 
-    def __init__(self, client: Client | None = None) -> None:
+    def __init__(self, client: Client | None = None, *, quiet: bool = False) -> None:
         self.client = client or Client()
+        self.quiet = quiet
 
     def record(
         self, command: Command, *, inputs: Paths = (), outputs: Paths, **options: Unpack[JobOptions]
@@ -93,7 +106,7 @@ class Lineage:
         return self._compute(job, discard=job.action != "unchanged")
 
     def _compute(self, job: JobReference, *, discard: bool) -> Job:
-        *_, last = self._poll(f"{_route(job)}/run", discard=discard)
+        *_, last = self._run_jobs(f"{_route(job)}/run", discard=discard)
         _warn([last["job"]])
         return replace(job_of(last["job"]), action=job.action if isinstance(job, Job) else None)
 
@@ -102,9 +115,22 @@ class Lineage:
         return job_of(self.client.request("GET", _route(job)))
 
     def attempts(self, job: JobReference) -> list[Attempt]:
-        """Returns a job's last eight attempts with their logs, oldest first."""
-        attempts = self.client.request("GET", f"{_route(job)}/logs")["attempts"]
-        return [Attempt(a["id"], a["worker"], a["state"], a["log"]) for a in attempts]
+        """Returns a job's last eight attempts, oldest first."""
+        attempts = self.client.request("GET", f"{_route(job)}/attempts")["attempts"]
+        return [attempt_of(each) for each in attempts]
+
+    def logs(self, job: JobReference, *, attempt: int | None = None) -> str:
+        """Returns what a job has printed so far, in its newest attempt or the one with this id."""
+        # A name could select a newer version between two pages.
+        route = f"{_route(self.get(job))}/logs"
+        params: dict[str, object] = {"attempt": attempt}
+        texts: list[str] = []
+        while True:
+            page = self.client.request("GET", route, params=params)
+            texts += map(text_of, page["entries"])
+            if not page["more"]:
+                return "".join(texts)
+            params["after"] = page["next"]
 
     def status(self, path: StrPath | None = None, *, job: JobReference | None = None) -> Status:
         """Reports why jobs are stale: all jobs, or those that a path or job depends on.
@@ -137,7 +163,8 @@ class Lineage:
                     "Hint: repeat the job's run() or record() call first",
                 )
         ran: dict[str, Any] = {}
-        for answer in self._poll("/lineage/repro", selection | code_edits(jobs) | {"force": force}):
+        body = selection | code_edits(jobs) | {"force": force}
+        for answer in self._run_jobs("/lineage/repro", body):
             ran |= {each["path"]: each for each in answer["steps"] if each["result"] == "ran"}
         steps = [ran.get(each["path"], each) for each in answer["steps"]]
         _warn(steps)
@@ -179,6 +206,10 @@ class Lineage:
         jobs = self.client.request("GET", "/lineage/status", params=selection)["jobs"]
         # Another user's job must not choose which local files are uploaded.
         return [job for job in jobs if job["own"]]
+
+    def _run_jobs(self, route: str, body: object = None, **query: object) -> list[Any]:
+        with nullcontext() if self.quiet else live_output(self.client) as watch:
+            return list(self._poll(route, body, watch=watch, **query))
 
     def _poll(self, route: str, body: object = None, **query: object) -> Iterator[Any]:
         """Repeats a request that waits for jobs until it is finished, and yields each answer."""
@@ -235,6 +266,7 @@ class JobFunction(Definition, Generic[P, R]):
         snapshot.add_script(Path.cwd() / file, script.text.encode())
         # A fixed hash seed makes the order of sets repeatable.
         env = {"PYTHONHASHSEED": "0", **snapshot.path_variable(), **self._options.get("env", {})}
+        env[SOURCE_LINES] = script.source_lines
         settings = job_settings(self._options | {"env": env}, snapshot)
         argv = [sys.executable, file, *script.arguments]
         return self._lineage._submit(script.inputs, script.outputs, argv=argv, **settings)

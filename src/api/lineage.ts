@@ -107,9 +107,13 @@ export function graphOf({
   more: boolean;
 }): LineageGraph {
   const ids = new Set(jobs.map(({ node }) => node.id));
-  const nodes = jobs.map(({ node, condition, command, worker }) => {
+  const nodes = jobs.map(({ node, condition, command, worker, sourceCount, ...job }) => {
     const parents = node.parents.filter((id) => ids.has(id));
-    return { ...stepOf(node), parents, state: condition, command, worker };
+    const sources = job.sources.map(({ path, kind }) => ({
+      path: toApiPath(path),
+      kind: kind ?? ("file" as const),
+    }));
+    return { ...stepOf(node), parents, state: condition, command, worker, sources, sourceCount };
   });
   return { nodes, truncated: more };
 }

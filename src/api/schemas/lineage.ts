@@ -225,6 +225,10 @@ const node = step.extend({
   ),
   command: z.string().describe("The start of the command line"),
   worker: count.optional().describe("Where it runs, or last ran"),
+  sources: z
+    .array(z.object({ path: shownPath, kind: z.enum(["file", "directory", "glob"]) }))
+    .describe("The first eight inputs that none of the caller's jobs produces"),
+  sourceCount: count.describe("The number of all such inputs"),
 });
 export type GraphNode = z.infer<typeof node>;
 

@@ -11,7 +11,7 @@ import {
   word,
 } from "../../../lib/codec/schema.ts";
 import { lineageId, workerId } from "../ids.ts";
-import { lineageNode } from "../namespace.ts";
+import { lineageInput, lineageNode } from "../namespace.ts";
 
 export const jobStatus = struct({
   node: lineageNode,
@@ -35,6 +35,9 @@ export const jobStatus = struct({
   command: text,
   /** The worker of the latest attempt. */
   worker: optional(workerId),
+  /** The first few of the `sourceCount` inputs that no visible job produces. */
+  sources: list(lineageInput),
+  sourceCount: unsigned(),
 });
 export type JobStatus = Infer<typeof jobStatus>;
 

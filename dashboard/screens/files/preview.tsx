@@ -16,7 +16,14 @@ import { send } from "../../lib/api.ts";
 import { formatBytes, formatCount, plural } from "../../lib/format.ts";
 import { printable } from "../../lib/names.ts";
 import { usePoll } from "../../lib/poll.ts";
-import { gridOf, maxImageBytes, maxTextBytes, textOf, type View, viewOf } from "./preview-content.ts";
+import {
+  gridOf,
+  maxImageBytes,
+  maxTextBytes,
+  textOf,
+  type View,
+  viewOf,
+} from "./preview-content.ts";
 
 /** A small file can describe an image that takes gigabytes to decode. */
 const maxPixels = 64_000_000;
@@ -67,7 +74,12 @@ export function Preview({ file }: { file: FileInfo }) {
               onChange={setView}
             />
           )}
-          <button class="quiet" aria-label="Expand" title="Expand" onClick={() => setExpanded(true)}>
+          <button
+            class="quiet"
+            aria-label="Expand"
+            title="Expand"
+            onClick={() => setExpanded(true)}
+          >
             <Maximize2 />
           </button>
         </div>
@@ -110,7 +122,9 @@ function Rows({ text, isComplete }: { text: string; isComplete: boolean }) {
             <thead>
               <tr>
                 {header.map((title, i) =>
-                  title === "" ? <td /> : (
+                  title === "" ? (
+                    <td />
+                  ) : (
                     <th scope="col" class={kinds[i]}>
                       {printable(title)}
                     </th>
@@ -143,10 +157,15 @@ function Rows({ text, isComplete }: { text: string; isComplete: boolean }) {
 function Picture({ image, name }: { image: HTMLImageElement; name: string }) {
   const canvas = useRef<HTMLCanvasElement>(null);
   const { naturalWidth, naturalHeight } = image;
-  const scale = Math.min(isSvg(name) ? 4 : 1, maxCanvasSidePx / Math.max(naturalWidth, naturalHeight));
+  const scale = Math.min(
+    isSvg(name) ? 4 : 1,
+    maxCanvasSidePx / Math.max(naturalWidth, naturalHeight),
+  );
   const [width, height] = [Math.ceil(naturalWidth * scale), Math.ceil(naturalHeight * scale)];
   useLayoutEffect(() => {
-    Object.assign(canvas.current!, { width, height }).getContext("2d")!.drawImage(image, 0, 0, width, height);
+    Object.assign(canvas.current!, { width, height })
+      .getContext("2d")!
+      .drawImage(image, 0, 0, width, height);
   }, [image]);
   return (
     <>
@@ -196,7 +215,9 @@ async function loadImage({ path, name, size }: FileInfo, signal: AbortSignal): P
 /** Reads at most `limit` bytes, even if a proxy ignores the range. */
 async function readStart(path: string, limit: number, signal: AbortSignal): Promise<Blob> {
   const headers = { range: `bytes=0-${limit - 1}` };
-  const reader = (await send("/files/content", { query: { path }, headers, signal })).body!.getReader();
+  const reader = (
+    await send("/files/content", { query: { path }, headers, signal })
+  ).body!.getReader();
   const chunks: BlobPart[] = [];
   for (let size = 0; size < limit; ) {
     const { done, value } = await reader.read();

@@ -33,7 +33,9 @@ export const queue = new Store<{ readonly uploads: readonly Upload[] }>({ upload
 let nextId = 0;
 
 export function enqueue(files: readonly Pick<Upload, "path" | "file">[]): void {
-  const added = files.map((each): Upload => ({ ...each, id: nextId++, status: { state: "queued" } }));
+  const added = files.map(
+    (each): Upload => ({ ...each, id: nextId++, status: { state: "queued" } }),
+  );
   update([...queue.value.uploads, ...added]);
 }
 
@@ -95,7 +97,9 @@ async function run(upload: Upload, replaces: string | undefined): Promise<void> 
     if (request.signal.aborted) return;
     upload.status = { ...running, sentBytes };
     update();
-  }).catch((error: unknown) => ({ state: "failed", message: ApiError.from(error).message }) as const);
+  }).catch(
+    (error: unknown) => ({ state: "failed", message: ApiError.from(error).message }) as const,
+  );
   if (request.signal.aborted) return;
   upload.status = status;
   update();

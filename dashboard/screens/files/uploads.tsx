@@ -35,7 +35,12 @@ export function UploadButtons({ directory }: { directory: string }) {
   };
   const start = () => {
     const files = [...input.current!.files!];
-    enqueue(files.map((file) => ({ file, path: pathIn(directory, file.webkitRelativePath || file.name) })));
+    enqueue(
+      files.map((file) => ({
+        file,
+        path: pathIn(directory, file.webkitRelativePath || file.name),
+      })),
+    );
     input.current!.value = ""; // so that the same file can be chosen again
   };
   return (
@@ -91,7 +96,9 @@ async function filesOf(entries: readonly FileSystemEntry[], directory: string) {
   const pending = [...entries];
   for (const entry of pending) {
     if (entry.isFile) {
-      const file = await new Promise<File>((...ends) => (entry as FileSystemFileEntry).file(...ends));
+      const file = await new Promise<File>((...ends) =>
+        (entry as FileSystemFileEntry).file(...ends),
+      );
       files.push({ file, path: pathIn(directory, entry.fullPath) });
       continue;
     }
@@ -145,7 +152,11 @@ export function Uploads() {
           .map((upload) => (
             <li key={upload.id}>
               <span>
-                {upload.status.state === "done" ? <PathLink path={upload.path} /> : <Name text={upload.path} />}{" "}
+                {upload.status.state === "done" ? (
+                  <PathLink path={upload.path} />
+                ) : (
+                  <Name text={upload.path} />
+                )}{" "}
                 <span class="muted small">{formatBytes(upload.file.size)}</span>
               </span>
               <div class="row end">{progressOf(upload)}</div>
@@ -174,7 +185,9 @@ function progressOf(upload: Upload) {
       return (
         <>
           <Meter share={status.sentBytes / file.size} label="Uploaded" />
-          <span class="muted small sent">{canCancel(upload) ? formatBytes(status.sentBytes) : "Saving"}</span>
+          <span class="muted small sent">
+            {canCancel(upload) ? formatBytes(status.sentBytes) : "Saving"}
+          </span>
           {canCancel(upload) && stop("Cancel")}
         </>
       );

@@ -1,6 +1,9 @@
 /** Shapes of the lineage graph, in pixels at a zoom factor of 1. */
 export const nodeWidth = 168;
-export const nodeHeight = 48;
+export const nodeHeight = 56;
+/** A graph with at most this many boxes is arranged and shown so that its labels are readable. */
+export const maxSmallGraph = 60;
+const maxLineLength = 20;
 
 export interface Point {
   readonly x: number;
@@ -12,7 +15,7 @@ export interface Size {
   readonly height: number;
 }
 
-/** A job and its producers. Lists of these are in dependency order. */
+/** A job and its producers and data sets, which have negative ids. Lists of these are in dependency order. */
 export interface Dependencies {
   readonly id: number;
   readonly parents: readonly number[];
@@ -39,6 +42,18 @@ export function arrow(from: Point, to: Point, bends: readonly Point[]): string {
     last = next;
   }
   return `${line}h${6 * side}m${-5 * side}-4l${5 * side} 4l${-5 * side} 4`;
+}
+
+/** Breaks a name into at most two lines that fit a box, preferably at punctuation. */
+export function linesOf(name: string): string[] {
+  const all = Array.from(name);
+  if (all.length <= maxLineLength) return [name];
+  const breaks = all.flatMap((each, i) => (/[@./_ -]/.test(each) && i <= maxLineLength ? i : []));
+  const fitting = breaks.filter((i) => i > 0 && all.length - i <= maxLineLength);
+  const at = fitting.find((i) => all[i] === "@") ?? fitting.at(-1) ?? maxLineLength;
+  const rest = all.slice(at);
+  const second = rest.length > maxLineLength ? ["…", ...rest.slice(1 - maxLineLength)] : rest;
+  return [all.slice(0, at).join(""), second.join("")];
 }
 
 /** Returns SVG path data for the box with this centre. */

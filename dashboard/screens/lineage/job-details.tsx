@@ -41,7 +41,7 @@ export function JobDetails({
     <Inspector
       title={
         <span class="row">
-          Job {id} {state && <StateBadge state={state} />}
+          <Name text={job.data?.name ?? `Job ${id}`} /> {state && <StateBadge state={state} />}
         </span>
       }
       onClose={onClose}
@@ -49,7 +49,7 @@ export function JobDetails({
       <Loaded resource={job}>
         {({ argv, shell, inputs, outputs, labels, uid, timeoutMs, deterministic, ...rest }) => (
           <>
-            {state && <p class="muted">{states[state].meaning}</p>}
+            {state && state !== "stale" && <p class="muted">{states[state].meaning}</p>}
             {stale && (
               <Notice tone="warn" title="Stale">
                 {reasonsOf(stale)}
@@ -81,7 +81,7 @@ export function JobDetails({
             </div>
             <Facts
               facts={{
-                Name: rest.name && <Name text={rest.name} />,
+                Id: id,
                 Checkpoints: rest.checkpoint,
                 "Working directory": rest.workingDirectory && <Name text={rest.workingDirectory} />,
                 Owner: uid === undefined ? "admin" : `uid ${uid}`,

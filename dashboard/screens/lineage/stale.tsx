@@ -1,5 +1,7 @@
 /** The jobs whose outputs are out of date, and the button that brings them up to date. */
 import { RefreshCw } from "lucide-preact";
+import { useRef } from "preact/hooks";
+import type { GraphNode } from "../../../src/api/schemas/lineage.ts";
 import type { LineageStatus, ReproResult } from "../../../src/api/schemas/repro.ts";
 import { Action } from "../../components/actions.tsx";
 import { Card } from "../../components/layout.tsx";
@@ -9,11 +11,40 @@ import { Table } from "../../components/table.tsx";
 import { api } from "../../lib/api.ts";
 import { plural } from "../../lib/format.ts";
 import { printable } from "../../lib/names.ts";
-import type { Resource } from "../../lib/poll.ts";
+import { type Resource, usePoll } from "../../lib/poll.ts";
 import { useUser } from "../../lib/session.ts";
 import { type LinkTo, usePages } from "./lists.tsx";
+import type { Job } from "./states.tsx";
 
 export type StaleJob = LineageStatus["jobs"][number];
+
+/**
+ * Asks which jobs are stale when a job has changed, and otherwise at an interval that grows with
+ * the cost of the answer, for which the leader has to examine every input.
+ */
+export function useStatus(nodes: readonly GraphNode[]): Resource<LineageStatus> {
+  const seen = useRef({ nodes, asked: "", costMs: 0, atMs: -Infinity }).current;
+  seen.nodes = nodes;
+  return usePoll<LineageStatus>("status", async (signal, last) => {
+    const startMs = performance.now();
+    const jobs = JSON.stringify(seen.nodes, ["id", "state"]);
+    const pauseMs = jobs === seen.asked ? Math.max(5000, 50 * seen.costMs) : 0;
+    if (last && startMs < seen.atMs + Math.min(pauseMs, 60_000)) return last;
+    const status = await api<LineageStatus>("/lineage/status", { signal });
+    const atMs = performance.now();
+    Object.assign(seen, { asked: jobs, costMs: atMs - startMs, atMs });
+    return status;
+  });
+}
+
+/** Marks finished jobs as stale. Any other state is more urgent. */
+export function withStaleness(nodes: readonly GraphNode[], stale: readonly StaleJob[]): Job[] {
+  const ids = new Set(stale.map(({ id }) => id));
+  const finished = ["cached", "persisted", "deleted"];
+  return nodes.map((node) =>
+    ids.has(node.id) && finished.includes(node.state) ? { ...node, state: "stale" } : node,
+  );
+}
 
 /** Omits jobs that have never run, because their state says so already. */
 export function staleJobsOf(status: LineageStatus | undefined): StaleJob[] {

@@ -123,8 +123,8 @@ describe("The dashboard's previews [needs: browser]", function () {
   });
 
   it("saves a file whose URL is opened directly, even if its writer declared it HTML", async () => {
-    const properties = { headers: { "content-type": "text/html" } };
-    await ui.client.replaceFile("/declared", [Buffer.from(html)], { properties } as object);
+    const properties = { headers: { "content-type": "text/html" }, tags: {} };
+    await ui.client.replaceFile("/declared", [Buffer.from(html)], { properties });
     // An insecure cluster, or a proxy that signs users in, accepts a plain link.
     const extraHTTPHeaders = { authorization: `Bearer ${ui.gateway.adminToken}` };
     const page = await ui.browser.newPage({ extraHTTPHeaders });

@@ -84,8 +84,18 @@ describe("The dashboard's uploads [needs: browser]", function () {
     await ui.see(".uploads li", /Already exists6 B/);
     assert.equal(await read("/old/a"), "second");
     await ui.press("Replace");
-    await ui.see(".uploads li", "Uploaded");
+    await ui.see("[role=status]", "1 of 2 files uploaded");
     assert.equal(await read("/old/a"), "mine");
+  });
+
+  it("replaces only one file on a double click", async () => {
+    await visitNew("/two");
+    for (const name of ["a", "b"]) await ui.client.writeFile(`/two/${name}`, Buffer.from("old"));
+    await choose([text("a", "new"), text("b", "new")]);
+    await ui.see("[role=status]", "2 waiting");
+    await ui.page.locator(".uploads .danger").first().dblclick();
+    await ui.see("[role=status]", "1 of 2 files uploaded, 1 waiting");
+    assert.deepEqual([await read("/two/a"), await read("/two/b")], ["new", "old"]);
   });
 
   it("keeps a file that someone writes during the upload", async () => {
@@ -151,7 +161,7 @@ describe("The dashboard's uploads [needs: browser]", function () {
     const { page, visit } = await openDashboard(ui.browser, ui.gateway, token);
     await visit("/files?path=/closed");
     await page.locator("input[type=file]").setInputFiles(text("a", "x"));
-    await page.locator(".uploads [role=alert]", { hasText: /permi/i }).waitFor();
+    await page.locator(".uploads [role=alert]", { hasText: /^Cannot / }).waitFor();
     await page.getByRole("button", { name: "Sign out" }).click();
     await page.goto(`${ui.gateway.url}/#token=${ui.gateway.adminToken}`);
     await visit("/files?path=/closed");

@@ -198,7 +198,8 @@ function progressOf(upload: Upload) {
           <span class="muted small">
             {formatBytes(status.existing.size)}, modified {formatTime(status.existing.mtimeMs)}
           </span>
-          <button class="danger" onClick={() => resume([upload])}>
+          {/* The second click of a double click would hit the row that has moved up. */}
+          <button class="danger" onClick={({ detail }) => detail < 2 && resume([upload])}>
             Replace
           </button>
           {stop("Skip")}

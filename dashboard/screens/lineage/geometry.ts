@@ -30,11 +30,12 @@ export interface Layout extends Size {
 
 /** Returns SVG path data for an arrow between the boxes with these centres. */
 export function arrow(from: Point, to: Point, bends: readonly Point[]): string {
-  const side = Math.sign(to.x - from.x) || 1;
+  const exit = Math.sign((bends[0] ?? to).x - from.x);
+  const side = Math.sign(to.x - (bends.at(-1) ?? from).x);
   if (to.x === from.x && bends.length === 0) {
     return `M${from.x} ${from.y + nodeHeight / 2}V${to.y - nodeHeight / 2 - 2}m-4-5l4 5l4-5`;
   }
-  let last = { x: from.x + (side * nodeWidth) / 2, y: from.y };
+  let last = { x: from.x + (exit * nodeWidth) / 2, y: from.y };
   let line = `M${last.x} ${last.y}`;
   for (const next of [...bends, { x: to.x - side * (nodeWidth / 2 + 8), y: to.y }]) {
     const middle = (last.x + next.x) / 2;

@@ -33,6 +33,8 @@ interface Placement extends Size {
 
 interface GridPoint extends Point {
   readonly rowTop: number;
+  /** 1 in a row that runs from left to right, and otherwise -1. */
+  readonly flow: number;
 }
 
 /** Lays out jobs that are given in dependency order. No two boxes overlap. */
@@ -155,10 +157,11 @@ function onGrid(stages: readonly number[][], perColumn: number, maxPerRow: numbe
   let top = 0;
   chunks(columns, perRow).forEach((row, rowIndex) => {
     const tallest = Math.max(...row.map((column) => column.length));
+    const flow = rowIndex % 2 === 0 ? 1 : -1;
     row.forEach((column, i) => {
-      const x = (rowIndex % 2 === 0 ? i : perRow - 1 - i) * cell.width + nodeWidth / 2;
+      const x = (flow === 1 ? i : perRow - 1 - i) * cell.width + nodeWidth / 2;
       const y = top + ((tallest - column.length) * cell.height + nodeHeight) / 2;
-      column.forEach((id, j) => centres.set(id, { x, y: y + j * cell.height, rowTop: top }));
+      column.forEach((id, j) => centres.set(id, { x, y: y + j * cell.height, rowTop: top, flow }));
     });
     top += tallest * cell.height;
   });
@@ -170,17 +173,18 @@ function onGrid(stages: readonly number[][], perColumn: number, maxPerRow: numbe
   };
 }
 
-/** Routes an edge along the grid's gaps. Behind other boxes, it would seem to connect them. */
+/**
+ * Routes an edge along the grid's gaps. Behind other boxes, it would seem to connect them. A gap has
+ * one lane for leaving edges and one for arriving edges, for the same reason.
+ */
 function betweenBoxes(from: GridPoint, to: GridPoint): Point[] {
   const dx = to.x - from.x;
   if (Math.abs(dx) + Math.abs(to.y - from.y) <= (dx === 0 ? cell.height : cell.width)) return [];
-  const reach = ((Math.sign(dx) || 1) * cell.width) / 2;
-  const [start, end] = [
-    { x: from.x + reach, y: from.y },
-    { x: to.x - reach, y: to.y },
-  ];
+  const start = { x: from.x + from.flow * (nodeWidth / 2 + 11), y: from.y };
+  const end = { x: to.x - to.flow * (nodeWidth / 2 + 16), y: to.y };
+  if (Math.abs(start.x - end.x) < gap.x) return [{ x: end.x, y: start.y }, end];
   const y = to.rowTop - gap.y / 2;
-  return start.x === end.x ? [start, end] : [start, { x: start.x, y }, { x: end.x, y }, end];
+  return [start, { x: start.x, y }, { x: end.x, y }, end];
 }
 
 function chunks<T>(items: readonly T[], size: number): T[][] {

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import type { LineageGraph } from "../../src/api/schemas/lineage.ts";
+import type { LineageGraph, LineageJob } from "../../src/api/schemas/lineage.ts";
 import { settle } from "../support/browser.ts";
 import { shellJob } from "../support/shell-job.ts";
-import { DashboardFixture } from "./fixture.ts";
+import { DashboardFixture, hostileMarkup } from "./fixture.ts";
 import { inspect } from "./inspect.ts";
 import { call } from "./workload.ts";
 
@@ -80,5 +80,52 @@ describe("The dashboard's view of a pipeline [needs: browser]", function () {
     await ui.see(".inspector h2", "features Stale");
     await ui.tab.visit("/files?name=features");
     await ui.see(".facts", "Produced byfeatures");
+  });
+
+  it("lists runs with their metrics, compares them, and checks one out", async () => {
+    const ids: number[] = [];
+    for (const depth of [1, 2, 3]) {
+      const metrics = { accuracy: 1 - 0.3 / depth, test: { loss: (depth - 2) ** 2 + 0.25 } };
+      const json = {
+        name: "tune",
+        outputs: ["/metrics.json"],
+        metrics: "/metrics.json",
+        params: { depth: String(depth) },
+        argv: ["sh", "tune.sh", String(depth)],
+        captureStdout: true,
+        workingDirectory: "/project",
+        code: [
+          {
+            path: "/project/tune.sh",
+            content: btoa(`# ${hostileMarkup}\necho '${JSON.stringify(metrics)}'\n`),
+          },
+        ],
+      };
+      const job = await call(ui.gateway, "/lineage/jobs", { method: "POST", json });
+      ids.push((JSON.parse(job) as LineageJob).id);
+      await call(ui.gateway, `/lineage/jobs/${ids.at(-1)}/run`, { method: "POST" });
+    }
+    await call(ui.gateway, `/lineage/runs/${ids[0]}/tags/baseline`, { method: "PUT" });
+    await ui.tab.visit(`/lineage?job=${ids[2]}&around=${ids[2]}`);
+    const row = (text: string) => ui.page.locator("[aria-label=Runs] tbody tr", { hasText: text });
+    await ui.see("[aria-label=Runs] thead", "Rundepthaccuracytest.lossOutputs");
+    const cells = await row("baseline").locator("td").allTextContents();
+    assert.deepEqual(cells.slice(1, 5), ["1", "0.7", "1.25", "Kept"]);
+    await ui.see(".trends", "accuracy0.9 +0.05");
+    assert.deepEqual(await inspect(ui.page, "lineage-history"), []);
+
+    await row("baseline").getByRole("button", { name: "Compare" }).click();
+    await ui.see("dialog tr", "accuracy0.70.9+0.2");
+    await ui.see("dialog tr", "depth13");
+    await ui.see(".patch .good", '"accuracy":0.9');
+    assert.deepEqual(await inspect(ui.page, "lineage-comparison"), []);
+    await ui.press("Close");
+
+    await row("baseline").getByRole("button", { name: "Check out" }).click();
+    await ui.press("Check out", "dialog");
+    await row("Current")
+      .filter({ hasText: `from #${ids[0]}` })
+      .waitFor();
+    assert.match(await call(ui.gateway, "/files/content?path=/metrics.json"), /"accuracy":0\.7/);
   });
 });

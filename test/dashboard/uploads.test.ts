@@ -161,7 +161,7 @@ describe("The dashboard's uploads [needs: browser]", function () {
     const { page, visit } = await openDashboard(ui.browser, ui.gateway, token);
     await visit("/files?path=/closed");
     await page.locator("input[type=file]").setInputFiles(text("a", "x"));
-    await page.locator(".uploads [role=alert]", { hasText: /^Cannot / }).waitFor();
+    await page.locator(".uploads [role=alert]", { hasText: "may not" }).waitFor();
     await page.getByRole("button", { name: "Sign out" }).click();
     await page.goto(`${ui.gateway.url}/#token=${ui.gateway.adminToken}`);
     await visit("/files?path=/closed");

@@ -9,6 +9,7 @@ import { Name } from "../../components/names.tsx";
 import { Loaded, Notice } from "../../components/status.tsx";
 import { api } from "../../lib/api.ts";
 import { formatDuration, plural } from "../../lib/format.ts";
+import { printable } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 import { href } from "../../lib/router.ts";
 import { useUser } from "../../lib/session.ts";
@@ -55,6 +56,11 @@ export function JobDetails({
                 {reasonsOf(stale)}
               </Notice>
             )}
+            {rest.warnings.map((warning) => (
+              <Notice tone="warn" title="Changes may go unnoticed">
+                {printable(warning)}
+              </Notice>
+            ))}
             {rest.diverged && (
               <Notice tone="warn" title="A rerun gave a different result">
                 The result is kept aside, and the lost outputs stay unreadable until you accept it.

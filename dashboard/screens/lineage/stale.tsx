@@ -37,12 +37,12 @@ export function useStatus(nodes: readonly GraphNode[]): Resource<LineageStatus> 
   });
 }
 
-/** Marks finished jobs as stale. Any other state is more urgent. */
+/** Marks the jobs that the status calls stale. The graph is newer, so activity in it wins. */
 export function withStaleness(nodes: readonly GraphNode[], stale: readonly StaleJob[]): Job[] {
-  const ids = new Set(stale.map(({ id }) => id));
-  const finished = ["cached", "persisted", "deleted"];
+  const ids = new Set(stale.filter(({ state }) => state === "stale").map(({ id }) => id));
+  const active = ["queued", "running", "recovering"];
   return nodes.map((node) =>
-    ids.has(node.id) && finished.includes(node.state) ? { ...node, state: "stale" } : node,
+    ids.has(node.id) && !active.includes(node.state) ? { ...node, state: "stale" } : node,
   );
 }
 

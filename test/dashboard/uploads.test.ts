@@ -202,7 +202,7 @@ describe("The dashboard's uploads [needs: browser]", function () {
 
   it("accepts no upload from another site, even on an insecure cluster", async () => {
     assert.deepEqual(await forgeUploads(ui.gateway), [401, 401]);
-    const options = { directory: local("insecure"), masters: 1, workers: 1 };
+    const options = { directory: local("insecure"), masters: 1, workers: 1 } as const;
     await withCluster(
       { ...options, overrides: { security: { insecure: true } } },
       async (cluster) => {

@@ -3,6 +3,7 @@ import { RefreshCw } from "lucide-preact";
 import { useRef } from "preact/hooks";
 import type { GraphNode } from "../../../src/api/schemas/lineage.ts";
 import type { LineageStatus, ReproResult } from "../../../src/api/schemas/repro.ts";
+import { jobStateOf } from "../../../src/client/lineage/incremental-runs/job-state.ts";
 import { Action } from "../../components/actions.tsx";
 import { Card } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";
@@ -37,13 +38,13 @@ export function useStatus(nodes: readonly GraphNode[]): Resource<LineageStatus> 
   });
 }
 
-/** Marks the jobs that the status calls stale. The graph is newer, so activity in it wins. */
+/** Gives each job the state that the command line shows for it. */
 export function withStaleness(nodes: readonly GraphNode[], stale: readonly StaleJob[]): Job[] {
-  const ids = new Set(stale.filter(({ state }) => state === "stale").map(({ id }) => id));
-  const active = ["queued", "running", "recovering"];
-  return nodes.map((node) =>
-    ids.has(node.id) && !active.includes(node.state) ? { ...node, state: "stale" } : node,
-  );
+  const reasons = new Map(stale.map((job) => [job.id, job.reasons]));
+  return nodes.map((node) => ({
+    ...node,
+    state: jobStateOf(node.state, reasons.get(node.id) ?? []),
+  }));
 }
 
 /** Omits jobs that have never run, because their state says so already. */

@@ -5,6 +5,7 @@
 import pMap from "p-map";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
+import type { JobStatus } from "../../../rpc/protocol/lineage/status.ts";
 import type { JobCode } from "../../../rpc/protocol/lineage/job-code.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { Lineages } from "../lineages.ts";
@@ -12,7 +13,7 @@ import type { Watch } from "../logs/watch.ts";
 import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
 import { type JobDefinition, type StaleReason, warningsOf } from "./definition.ts";
-import { type JobState, jobStateOf } from "./job-state.ts";
+import { jobStateOf } from "./job-state.ts";
 import { plainPath } from "./producers.ts";
 import { survey, type SurveyContext, type SurveyedJob, type SurveyOptions } from "./survey.ts";
 import { type Submitted, Versions } from "./versions.ts";
@@ -30,7 +31,7 @@ export interface JobSummary {
 
 export interface JobFreshness extends JobSummary {
   readonly stale: boolean;
-  readonly state: JobState;
+  readonly state: JobStatus["condition"] | "stale";
   /** False for another user's job, which only admins see. */
   readonly own: boolean;
   readonly parents: readonly LineageId[];

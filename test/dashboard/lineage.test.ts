@@ -121,7 +121,7 @@ describe("The dashboard's lineage screen [needs: browser]", function () {
     assert.deepEqual(await inspect(ui.page, "lineage-stale"), []);
     await ui.page.locator(".inspector").getByRole("button", { name: "Reproduce" }).click();
     await ui.see(".inspector", /\/parts\/?2 files/);
-    await ui.page.getByLabel("Stale jobs").waitFor({ state: "detached" });
+    await ui.page.getByRole("table", { name: "Stale jobs" }).waitFor({ state: "detached" });
   });
 
   it("accepts the result of a rerun that differed", async () => {

@@ -164,6 +164,7 @@ describe("The dashboard's uploads [needs: browser]", function () {
     await page.locator(".uploads [role=alert]", { hasText: "may not" }).waitFor();
     await page.getByRole("button", { name: "Sign out" }).click();
     await page.goto(`${ui.gateway.url}/#token=${ui.gateway.adminToken}`);
+    await page.getByRole("heading", { name: "Overview" }).waitFor();
     await visit("/files?path=/closed");
     await page.getByText("This directory is empty").waitFor();
     assert.equal(await page.locator(".uploads").count(), 0);

@@ -12,7 +12,7 @@ import { Table } from "../../components/table.tsx";
 import { api } from "../../lib/api.ts";
 import { plural } from "../../lib/format.ts";
 import { printable } from "../../lib/names.ts";
-import { type Resource, usePoll } from "../../lib/poll.ts";
+import { refreshes, type Resource, usePoll } from "../../lib/poll.ts";
 import { useUser } from "../../lib/session.ts";
 import { type LinkTo, usePages } from "./lists.tsx";
 import type { Job } from "./states.tsx";
@@ -20,7 +20,7 @@ import type { Job } from "./states.tsx";
 export type StaleJob = LineageStatus["jobs"][number];
 
 /**
- * Asks which jobs are stale when a job has changed, and otherwise at an interval that grows with
+ * Asks which jobs are stale after an action or a change of a job, and otherwise at an interval that grows with
  * the cost of the answer, for which the leader has to examine every input.
  */
 export function useStatus(nodes: readonly GraphNode[]): Resource<LineageStatus> {
@@ -28,7 +28,7 @@ export function useStatus(nodes: readonly GraphNode[]): Resource<LineageStatus> 
   seen.nodes = nodes;
   return usePoll<LineageStatus>("status", async (signal, last) => {
     const startMs = performance.now();
-    const jobs = JSON.stringify(seen.nodes, ["id", "state"]);
+    const jobs = JSON.stringify([refreshes.value, seen.nodes], ["id", "state"]);
     const pauseMs = jobs === seen.asked ? Math.max(5000, 50 * seen.costMs) : 0;
     if (last && startMs < seen.atMs + Math.min(pauseMs, 60_000)) return last;
     const status = await api<LineageStatus>("/lineage/status", { signal });

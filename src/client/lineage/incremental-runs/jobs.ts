@@ -18,6 +18,8 @@ import { plainPath } from "./producers.ts";
 import { survey, type SurveyContext, type SurveyedJob, type SurveyOptions } from "./survey.ts";
 import { type Submitted, Versions } from "./versions.ts";
 
+export type JobState = JobStatus["condition"] | "stale";
+
 export interface JobSummary {
   /** The id of the job's newest version, or undefined if the job has not been recorded. */
   readonly id: LineageId | undefined;
@@ -31,7 +33,7 @@ export interface JobSummary {
 
 export interface JobFreshness extends JobSummary {
   readonly stale: boolean;
-  readonly state: JobStatus["condition"] | "stale";
+  readonly state: JobState;
   /** False for another user's job, which only admins see. */
   readonly own: boolean;
   readonly parents: readonly LineageId[];

@@ -67,7 +67,7 @@ export function History({ job, name }: { job: number; name: string }) {
 
   return (
     <Card
-      flush
+      flush={history.data !== undefined}
       title={
         <>
           History of <Name text={name} />

@@ -45,8 +45,10 @@ export function layOut(jobs: readonly Dependencies[]): Layout {
     (sum, each) => sum + (each.width + gap.x) * (each.height + gap.pipeline),
     0,
   );
+  // A few pipelines go below each other, where the details panel does not push them out of view.
+  const onPage = Math.min(page.width, Math.max(3 * cell.width, (2 * area) / page.height));
   const rowWidth = Math.max(
-    isSmall ? page.width : Math.sqrt(area * aspect),
+    isSmall ? onPage : Math.sqrt(area * aspect),
     ...parts.map((each) => each.width),
   );
   const centres = new Map<number, Point>();

@@ -1,7 +1,6 @@
 /** Schemas for recorded jobs, their graph and the recovery of lost files. */
 import * as z from "zod";
-import { maxJobTimeoutMs } from "../../rpc/protocol/lineage/job-validation.ts";
-import { maxWatchLength } from "../../rpc/protocol/lineage/job-logs.ts";
+import { maxJobTimeoutMs, maxWatchLength } from "../../lib/job-limits.ts";
 import { queryFlag, apiPath } from "./common.ts";
 import { count, epochMs, nextCursor, pageLimit, shownPath, textMap, totalBytes } from "./fields.ts";
 

@@ -2,7 +2,7 @@
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { atMountPoint, type LineageDefinition } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import { maxJobTimeoutMs } from "../../../rpc/protocol/lineage/job-validation.ts";
+import { maxJobTimeoutMs } from "../../../lib/job-limits.ts";
 import type { Job } from "../../../rpc/protocol/namespace.ts";
 import { type CliContext, type CommonOptions, configOf } from "../../context.ts";
 import { parsePath } from "../../paths.ts";

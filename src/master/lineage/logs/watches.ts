@@ -7,7 +7,8 @@
 import { lru } from "../../../lib/collections/lru.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
-import { maxWatchLength, type WatchPosition } from "../../../rpc/protocol/lineage/job-logs.ts";
+import { maxWatchLength } from "../../../lib/job-limits.ts";
+import type { WatchPosition } from "../../../rpc/protocol/lineage/job-logs.ts";
 import type { LineageAttempt } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Lineage } from "../../state/core/model.ts";

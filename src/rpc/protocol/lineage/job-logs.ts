@@ -44,8 +44,6 @@ const watchPosition = struct({
 });
 export type WatchPosition = Infer<typeof watchPosition>;
 
-export const maxWatchLength = 64;
-
 export const jobLogMethods = {
   /** Returns the chunks of an attempt's log from `offset` on, about 128 KiB of them at most. */
   jobLog: method(

@@ -9,9 +9,6 @@ export const defaultJobPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin
 /** Linux's PATH_MAX. A job could not open a longer path. */
 export const maxJobPathBytes = 4096;
 
-/** The longest time limit that a job may set: three weeks, which one timer can still measure. */
-export const maxJobTimeoutMs = 21 * 86_400_000;
-
 const maxLabels = 64;
 const maxAttempts = 100;
 /**

@@ -21,6 +21,9 @@ export function jobOf(lineage: LineageInfo): LineageJob {
   return {
     ...pick(lineage, "id", "name", "state", "failures", "replaces", "replacedBy"),
     ...pick(job, "timeoutMs", "captureStdout", "directory", "cpuMillis", "memoryBytes"),
+    ...pick(job, "params", "keepRuns", "keepMs"),
+    metrics: job.metrics && toApiPath(job.metrics),
+    restoredFrom: lineage.history?.source,
     shell: job.shell ?? false,
     deterministic: job.deterministic ?? true,
     labels: job.labels ?? {},

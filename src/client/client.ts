@@ -43,6 +43,7 @@ import {
 import type { Published } from "./metadata/inode-commands.ts";
 import type { InodeUpdate } from "./metadata/inode-updates.ts";
 import type { InodeClient } from "./inode-client.ts";
+import { Runs } from "./lineage/history/runs.ts";
 import { Lineages } from "./lineage/lineages.ts";
 import { JobLogs } from "./lineage/logs/job-logs.ts";
 import { Jobs } from "./lineage/incremental-runs/jobs.ts";
@@ -93,6 +94,7 @@ export class WeirClient {
   readonly lineages: Lineages;
   readonly jobs: Jobs;
   readonly jobLogs: JobLogs;
+  readonly runs: Runs;
   readonly users: Users;
   readonly multipart: MultipartUploads;
   readonly removals: KeyRemovals;
@@ -113,6 +115,7 @@ export class WeirClient {
     this.treeOps = new TreeOps(paths);
     this.dataPolicies = new DataPolicies(paths, this.treeOps);
     this.lineages = new Lineages(paths, this);
+    this.runs = new Runs(paths, this.lineages);
     this.jobs = new Jobs(paths, this.lineages);
     this.jobLogs = new JobLogs(paths);
     this.removals = new KeyRemovals(paths);

@@ -31,7 +31,7 @@ import { type Watch, withWatch } from "./lineage/logs/watch.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
 import type { MountChanges, MountOptions, UnionOptions } from "./admin/mount-options.ts";
 import { withCurrentCode, withLocalCode } from "./lineage/code-snapshots/snapshot.ts";
-import type { JobDefinition } from "./lineage/incremental-runs/definition.ts";
+import { type JobDefinition, withMetrics } from "./lineage/incremental-runs/definition.ts";
 import type { JobFreshness, ReproStep } from "./lineage/incremental-runs/jobs.ts";
 import type { SurveyOptions } from "./lineage/incremental-runs/survey.ts";
 import { fromText, toText } from "./path-names.ts";
@@ -55,6 +55,8 @@ export type {
   MountOptions,
   UnionOptions,
 } from "./admin/mount-options.ts";
+import { metricsOf, type RunDifferences } from "./lineage/history/diff.ts";
+import type { Metrics, RunInfo } from "../rpc/protocol/lineage/history.ts";
 export type { JobFreshness, LogEntry, Problem, ReadLogOptions, RecoveryWait, ReproStep };
 
 export interface ConnectOptions {
@@ -123,6 +125,14 @@ export interface JobOptions {
   readonly cpuMillis?: number | undefined;
   /** Memory limit for all of the job's processes, in bytes. Default: no limit of its own. */
   readonly memoryBytes?: number | undefined;
+  /** A JSON or YAML output whose values are stored with each run. It is added to the outputs. */
+  readonly metrics?: string | undefined;
+  /** Values that describe the definition in the job's history. */
+  readonly params?: Readonly<Record<string, string>> | undefined;
+  /** Replaced runs that keep their outputs, 0 to 99. Default: `master.historyRuns`. */
+  readonly keepRuns?: number | undefined;
+  /** How long a replaced run keeps its outputs. Default: `master.historyAgeMs`. */
+  readonly keepMs?: number | undefined;
 }
 
 export interface LineageOptions {
@@ -143,6 +153,15 @@ export interface LineageOptions {
    * so that files which the job did not produce are adopted if identical, and otherwise kept.
    */
   readonly force?: boolean | undefined;
+}
+
+/** A version of a job that succeeded. `source` is the run whose outputs it copied, if any. */
+export interface Run extends Omit<RunInfo, "run"> {
+  /** Milliseconds since 1970. */
+  readonly finishedAtMs: number;
+  readonly durationMs: number;
+  readonly tags: readonly string[];
+  readonly metrics: Metrics;
 }
 
 /** Selects jobs together with their upstream jobs. Default: all jobs. */
@@ -573,6 +592,46 @@ export class Weir {
     }
   }
 
+  /**
+   * Returns the runs of a job, newest first, given its id, its name or the path of an output.
+   * @throws WeirError `NotFound`
+   */
+  async lineageRuns(job: number | string): Promise<Run[]> {
+    const { runs, jobs } = this.#client;
+    const isPath = typeof job === "string" && job.startsWith("/");
+    const found = isPath ? runs.ofPath(fromText(job)) : runs.of(await jobs.resolve(job));
+    return (await found).map(decodeRun);
+  }
+
+  /**
+   * Compares two runs, given by id or tag. Without `to`, compares an earlier run with its job's
+   * latest, and the latest with the one before it.
+   * @throws WeirError `NotFound`
+   */
+  async diffRuns(from: number | string, to?: number | string): Promise<RunDifferences> {
+    const found = await this.#client.runs.diff(from, to);
+    return { ...found, inputs: decodePaths(found.inputs), outputs: decodePaths(found.outputs) };
+  }
+
+  /**
+   * Puts the outputs of a run, given by id or tag, back at their paths. Returns the job's latest run.
+   * @throws WeirError `NotFound` if they are no longer kept; `AlreadyExists` if that would replace
+   *   other content, unless `force` is set
+   */
+  checkoutRun(run: number | string, options: { readonly force?: boolean } = {}): Promise<Run> {
+    return this.#client.runs.checkout(run, options).then(decodeRun);
+  }
+
+  /** Keeps a run and its outputs until `untagRun`. @throws WeirError `NotFound`, `AlreadyExists` */
+  tagRun(run: number | string, tag: string): Promise<Run> {
+    return this.#client.runs.tag(run, tag).then(decodeRun);
+  }
+
+  /** @throws WeirError `NotFound` */
+  untagRun(tag: string): Promise<Run> {
+    return this.#client.runs.untag(tag).then(decodeRun);
+  }
+
   /** Returns the jobs upstream and downstream of a file, in dependency order. */
   lineageGraph(path: string): Promise<readonly LineageNode[]> {
     return this.#client.lineages.graph(fromText(path)).then(decodePaths);
@@ -646,12 +705,20 @@ async function definitionOf({
   force,
 }: LineageOptions): Promise<JobDefinition> {
   const { environment = {}, timeoutMs, captureStdout = false, mountPoint, ...rest } = options;
-  const job = { ...rest, ...atMountPoint(mountPoint), environment, timeoutMs, captureStdout };
+  const metrics = rest.metrics && fromText(rest.metrics);
+  const job = {
+    ...rest,
+    metrics,
+    ...atMountPoint(mountPoint),
+    environment,
+    timeoutMs,
+    captureStdout,
+  };
   return {
     name,
     force,
     inputs: inputs.map(fromText),
-    outputs: outputs.map(fromText),
+    outputs: withMetrics(outputs.map(fromText), metrics),
     job:
       code === undefined
         ? job
@@ -662,6 +729,11 @@ async function definitionOf({
 /** Converts the paths in a response from latin1 strings of bytes to text. */
 function decodePaths<T extends { readonly path: string }>(items: readonly T[]): T[] {
   return items.map((item) => ({ ...item, path: toText(item.path) }));
+}
+
+function decodeRun({ run, ...info }: RunInfo): Run {
+  const { finishedAtMs, durationMs, tags } = run;
+  return { ...info, finishedAtMs, durationMs, tags, metrics: metricsOf(run) };
 }
 
 function decodeLineage(lineage: LineageInfo): LineageInfo {

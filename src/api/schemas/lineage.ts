@@ -65,6 +65,12 @@ const settings = {
     .enum(["eager", "lazy"])
     .default("eager")
     .describe("`eager` eventually persists every output"),
+  metrics: apiPath
+    .optional()
+    .describe("A JSON or YAML output whose values are stored with each run"),
+  params: textMap.optional().describe("Values that describe the definition in the job's history"),
+  keepRuns: z.int().min(0).max(99).optional().describe("Replaced runs that keep their outputs"),
+  keepMs: count.optional().describe("How long a replaced run keeps its outputs"),
   maxAttempts: z
     .int()
     .min(1)
@@ -109,6 +115,7 @@ export const lineageJob = z.object({
   name: z.string().optional(),
   replaces: count.optional().describe("The previous version"),
   replacedBy: count.optional().describe("The next version, which may not have run yet"),
+  restoredFrom: count.optional().describe("The run whose outputs it copied instead of running"),
   superseded: z.boolean().describe("A later version has taken over"),
   diverged: z.boolean().describe("A rerun gave a different result, which can be accepted"),
   inputs: z.array(

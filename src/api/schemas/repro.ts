@@ -70,8 +70,10 @@ export const reproResult = z.object({
     z.object({
       ...summary,
       result: z
-        .enum(["ran", "unchanged", "skipped"])
-        .describe("`skipped`: the job is stale, but belongs to another user"),
+        .enum(["ran", "reused", "unchanged", "skipped"])
+        .describe(
+          "`reused`: an earlier run's outputs were copied. `skipped`: the job is stale, but belongs to another user",
+        ),
     }),
   ),
 });

@@ -91,6 +91,25 @@ export class Template {
     });
   }
 
+  /**
+   * Returns the parameters to which a job's definition refers, if any. Leaves out `env`, whose
+   * values may be secrets, and `foreach`, which concerns the other jobs of the loop too.
+   */
+  paramsOf(definition: unknown): Record<string, string> | undefined {
+    const text = JSON.stringify({ ...(definition as Scope), env: undefined, foreach: undefined });
+    const used = [...text.matchAll(reference)].flatMap(([found, path = ""]) => {
+      if (!path.startsWith("params.")) return [];
+      const value = this.#fillText(found, [], {});
+      return [
+        [
+          path.slice("params.".length),
+          typeof value === "string" ? value : JSON.stringify(value),
+        ] as const,
+      ];
+    });
+    return used.length === 0 ? undefined : Object.fromEntries(used);
+  }
+
   #fillText(text: string, place: Place, loop: Scope): unknown {
     const scope = { params: this.#params, ...loop };
     let whole: unknown;

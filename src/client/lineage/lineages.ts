@@ -23,6 +23,7 @@ import { placeOutput } from "./outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { type JobDefinition, recipeOf } from "./incremental-runs/definition.ts";
 
 /** The longest deadline of one call. A wait for jobs, which may run longer, repeats the call. */
 export const jobsTimeoutMs = 24 * 3_600_000;
@@ -30,25 +31,17 @@ const pageLimit = 100;
 const concurrency = 32;
 const ifMissing = undefinedOn("NotFound", "NotDirectory");
 
-export interface LineageDefinition {
-  /** Files, directories and globs. */
-  readonly inputs: readonly string[];
-  /** A path that ends in "/" is a directory, whose files the job chooses. */
-  readonly outputs: readonly string[];
+export interface LineageDefinition extends JobDefinition {
   /** Paths at which to create the outputs, if different from the paths that the job sees. */
   readonly madeAt?: readonly string[];
-  readonly job: Job;
-  /** Unique among the caller's jobs. Default: the name of the replaced version, if any. */
-  readonly name?: string | undefined;
   /** The version to update. Its outputs stay in place until the new version has run. */
   readonly replaces?: LineageId | undefined;
-  /**
-   * Replace the files that are at the output paths now, once the job has succeeded. By default,
-   * files that the job did not produce are replaced only by identical ones.
-   */
-  readonly force?: boolean | undefined;
   /** The result of `existingOutputs`, if the caller already has it. */
   readonly existing?: readonly (ExistingOutput | undefined)[] | undefined;
+  /** Copy the kept outputs of an earlier run instead of running, if its inputs were the same. */
+  readonly reuses?: boolean | undefined;
+  /** Copy the outputs of this run of the job, whatever its inputs were. */
+  readonly checkout?: LineageId | undefined;
 }
 
 export class Lineages {
@@ -78,7 +71,8 @@ export class Lineages {
    * unless other jobs produce them.
    */
   async record(lineage: LineageDefinition): Promise<LineageId> {
-    const { job, name, replaces } = lineage;
+    const { job, name, replaces, reuses, checkout } = lineage;
+    const history = { recipe: recipeOf(lineage), reuses, checkout };
     const inputs = await Promise.all(lineage.inputs.map((path) => declareInput(this.#paths, path)));
     const existing =
       lineage.existing ?? (lineage.madeAt ? [] : await this.existingOutputs(lineage));
@@ -92,7 +86,16 @@ export class Lineages {
     );
     const operation = "Cannot record the lineage";
     const recorded = await this.#paths.execute(
-      { kind: "recordLineage", inputs, outputs, job, name, replaces, ...this.#paths.owner },
+      {
+        kind: "recordLineage",
+        inputs,
+        outputs,
+        job,
+        name,
+        replaces,
+        ...history,
+        ...this.#paths.owner,
+      },
       operation,
     );
     return recorded.lineage;
@@ -354,11 +357,13 @@ export class Lineages {
   }
 
   async #needNewVersions(records: readonly LineageInfo[]): Promise<boolean> {
-    for (const { id, inputs, outputs, isSuperseded } of records) {
+    for (const { id, inputs, outputs, isSuperseded, history } of records) {
       if (isSuperseded === true) {
         const reason = "a newer version has replaced it";
         throw new WeirError("NotFound", `Cannot invalidate lineage ${id}: ${reason}`);
       }
+      // Invalidating in place discards the outputs.
+      if ((history?.run?.tags.length ?? 0) > 0) return true;
       if ([...inputs, ...outputs].some(({ kind }) => kind !== undefined)) return true;
       for (const { path } of inputs) {
         if (((await this.#paths.stat(path).catch(ifMissing))?.lineageId ?? 0) > id) return true;

@@ -19,6 +19,7 @@ import { mountRoutes } from "./routes/mounts.ts";
 import { policyRoutes } from "./routes/policies.ts";
 import { dataJobRoutes } from "./routes/data-jobs.ts";
 import { writebackRoutes } from "./routes/writeback.ts";
+import { historyRoutes } from "./routes/history.ts";
 import { lineageRoutes } from "./routes/lineage.ts";
 import { recoveryRoutes } from "./routes/recovery.ts";
 import { jobLogRoutes } from "./routes/job-logs.ts";
@@ -42,6 +43,7 @@ const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   dataJobRoutes,
   writebackRoutes,
   lineageRoutes,
+  historyRoutes,
   recoveryRoutes,
   jobLogRoutes,
   reproRoutes,

@@ -42,7 +42,7 @@ const fileFields = ["path", "inode", "parent", "directory", "sourceParent", "out
 const plainFields = [
   ...["inode", "name", "fileKind", "mode", "uid", "gid", "size", "change", "policy", "keys"],
   ...["mount", "readOnly", "shared", "unset", "worker", "end", "op", "ids", "treeOp", "lineage"],
-  ...["user", "ttlMs", "host", "to", "process", "level", "immutable"],
+  ...["user", "ttlMs", "host", "to", "process", "level", "immutable", "tag", "checkout"],
 ];
 
 export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome): void {

@@ -103,6 +103,7 @@ const keyPrefixes = [
   "reserved/",
   "result/",
   "retained/",
+  "runTag/",
   "session/",
   "sessions/",
   "short/",

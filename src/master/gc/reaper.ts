@@ -18,7 +18,7 @@ import { inodeOf } from "../state/core/queries.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import type { Leadership } from "../runtime/leadership.ts";
 import { garbageBefore, type NameBelow, namesBelow } from "../reads/listings.ts";
-import { OutputCleanup } from "./job-outputs.ts";
+import { type HistoryPolicy, OutputCleanup } from "./job-outputs.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 
 /** Polling interval while idle. */
@@ -38,6 +38,7 @@ const sleepFactors = { busy: 3, idle: 1 } as const;
 
 export interface ReaperOptions extends LeaderContext {
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
+  readonly history: HistoryPolicy;
   /** Returns the current grace period for garbage. */
   readonly graceMs: () => number;
   /** Whether a deleted file's content is still needed. If so, it gets another grace period. */
@@ -73,7 +74,7 @@ export class Reaper {
 
   constructor(options: ReaperOptions) {
     this.#options = options;
-    this.#outputs = new OutputCleanup(options.reader);
+    this.#outputs = new OutputCleanup(options.reader, options.history);
     void repeatWhileLeading(options, {
       operation: "Cannot reclaim deleted files",
       pauseMs: intervalMs,
@@ -89,7 +90,7 @@ export class Reaper {
       const isGarbageLeft = await this.#reapGarbage();
       const isTreeLeft = await this.#reapRemoved();
       isLeft = isGarbageLeft || isTreeLeft;
-      for (const step of await this.#outputs.next()) {
+      for (const step of await this.#outputs.next(this.#options.leadership.clusterTimeMs())) {
         isLeft = (await this.#propose([step])) || isLeft;
       }
     }

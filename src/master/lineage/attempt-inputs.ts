@@ -9,7 +9,7 @@ import type { PointReader } from "../metastore/types.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { inodeOf, isAsRecorded, lineageOf } from "../state/core/queries.ts";
 import { contentHashOf } from "../state/lineage/input-hashes.ts";
-import { inputFilesOf } from "../state/lineage/inputs.ts";
+import { boundInputsOf, inputFilesOf } from "../state/lineage/inputs.ts";
 import { shownOutputs, shownPath } from "./attempt-verdict.ts";
 import type { JobAssignment } from "./job-attempts.ts";
 import { extentsPerInput, type RecoverySurvey } from "./recovery/survey.ts";
@@ -61,7 +61,7 @@ export class AttemptInputs {
   async declared(record: Lineage): Promise<JobAssignment["inputs"] | undefined> {
     const max = extentsPerInput(record);
     const inputs = await Promise.all(
-      record.inputs.map(async ({ kind, ...file }, input) => ({
+      boundInputsOf(record).map(async ({ kind, ...file }, input) => ({
         path: file.path,
         kind,
         layout: kind ? undefined : await this.layoutOf(record, { ...file, input }, max),

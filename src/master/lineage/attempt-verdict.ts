@@ -58,6 +58,7 @@ export interface AttemptOutput {
   readonly outputs: JobOutputs;
   readonly unrecordedCode?: readonly string[] | undefined;
   readonly durationMs: number;
+  readonly metrics: string | undefined;
 }
 
 /** Checks that the job exited with 0 and that all outputs exist. */
@@ -69,6 +70,11 @@ export function evaluateAttempt(
     const { code, message } = result;
     // The error is replicated, so it must not contain the job's output.
     const error = beforeJobOutput(message);
+    const { copies, source } = record.history ?? {};
+    // If an earlier result could not be reused, the next attempt runs the job.
+    if (!record.committed && copies === "matching" && source !== undefined) {
+      return { ok: false, fault: { code: "Unavailable", error, blameless: true } };
+    }
     const blameless = unsuitableWorkerCodes.has(code) ? record.committed : !jobFaultCodes.has(code);
     return { ok: false, fault: { code: knownCode(code), error, blameless } };
   }
@@ -95,7 +101,8 @@ export function evaluateAttempt(
       );
     }
   }
-  return { ok: true, outputs: outputs ?? [], unrecordedCode: result.unrecordedCode, durationMs };
+  const { unrecordedCode, metrics } = result;
+  return { ok: true, outputs: outputs ?? [], unrecordedCode, metrics, durationMs };
 }
 
 /** Decodes a byte-string path as UTF-8 and quotes it for display. */

@@ -32,6 +32,7 @@ import {
   type AttemptOutput,
   refusalOf,
 } from "./attempt-verdict.ts";
+import type { AttemptPlan } from "./reuse.ts";
 
 /** A request for a worker to run one attempt. */
 export interface JobAssignment {
@@ -45,7 +46,9 @@ export interface JobAssignment {
   /** True if a previous leader started the attempt. `inputs` is then empty. */
   readonly resume: boolean;
   /** Absent with `resume`. */
-  readonly logPath?: string;
+  readonly logPath?: string | undefined;
+  /** The hashes of the earlier outputs that the worker copies instead of running the job. */
+  readonly copies?: readonly string[] | undefined;
 }
 
 export interface JobAttemptsOptions extends Pick<PublishingOptions, "loadAttributes"> {
@@ -63,6 +66,8 @@ export interface JobAttemptsOptions extends Pick<PublishingOptions, "loadAttribu
   readonly mayResume: (worker: WorkerId) => Promise<boolean>;
   /** Returns how many replicas to keep of a job's unpersisted outputs, given its run time. */
   readonly writeReplicasFor: (lineage: LineageId, durationMs: number) => number;
+  /** Returns whether to keep the outputs that this version of a job replaces. */
+  readonly keepsPrevious: (lineage: LineageId) => Promise<boolean>;
   /** Sleeps. Rejects with `NotLeader` if the leader term ends. */
   readonly pause: (delayMs: number) => Promise<void>;
   /** Called when an attempt has started or ended. Must not throw. */
@@ -119,11 +124,14 @@ export class JobAttempts {
   async run(
     id: LineageId,
     record: Lineage,
-    { worker, inputs }: Pick<JobAssignment, "worker" | "inputs">,
+    { worker, inputs, ...plan }: Pick<JobAssignment, "worker" | "inputs"> & AttemptPlan,
   ): Promise<AttemptEnd> {
-    const { logger, propose, reader } = this.#options;
-    const logPath = logPathOf(id, randomUUID(), ufsOwnerOf(reader));
-    const started = await propose({ kind: "startAttempt", lineage: id, worker, logPath });
+    const { logger, reader, propose } = this.#options;
+    const source = plan.source && lineageOf(reader, plan.source);
+    const copies = source?.outputs.map(({ hash = "" }) => hash);
+    // A copy runs no program, so it has no log.
+    const logPath = copies ? undefined : logPathOf(id, randomUUID(), ufsOwnerOf(reader));
+    const started = await propose({ kind: "startAttempt", lineage: id, worker, logPath, ...plan });
     if (!started.ok) {
       logger.warn({ lineage: id, ...started }, "an attempt was not started");
       return new WeirError("Unavailable", started.detail);
@@ -134,7 +142,7 @@ export class JobAttempts {
     this.#options.onEvent?.("START", attempt);
     return this.#ended(
       attempt,
-      await this.#runToCompletion(attempt, { inputs, resume: false, logPath }),
+      await this.#runToCompletion(attempt, { inputs, resume: false, logPath, copies }),
     );
   }
 
@@ -165,7 +173,7 @@ export class JobAttempts {
 
   async #runToCompletion(
     started: Started,
-    details: Pick<JobAssignment, "inputs" | "resume" | "logPath">,
+    details: Pick<JobAssignment, "inputs" | "resume" | "logPath" | "copies">,
   ): Promise<AttemptEnd> {
     const { clock, reader, runJob } = this.#options;
     const { id: lineage, record, epoch, worker } = started;
@@ -206,12 +214,13 @@ export class JobAttempts {
   /** Publishes the job's outputs. */
   async #commit(
     { id: lineage, record, epoch, worker }: Started,
-    { outputs, durationMs, unrecordedCode }: AttemptOutput,
+    { outputs, durationMs, metrics, unrecordedCode }: AttemptOutput,
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, reader, writeReplicasFor, pause } = this.#options;
     const writeReplicas = writeReplicasFor(lineage, durationMs);
     const wanted = writeReplicas > 1 ? { wanted: writeReplicas } : {};
-    const attempt = { lineage, epoch, worker, outputs, durationMs, ...wanted };
+    const keeps = await this.#options.keepsPrevious(lineage);
+    const attempt = { lineage, epoch, worker, outputs, durationMs, metrics, keeps, ...wanted };
     for (let retries = 0; ; retries++) {
       const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
       const committed = await this.publish({ kind: "commitAttempt", ...attempt, unrecordedCode });
@@ -226,7 +235,7 @@ export class JobAttempts {
       const mayWait = code === "Busy" || code === "LeaseConflict";
       // Do not retry after `AlreadyExists`: another file is in the way of the output, and every
       // attempt would fail until the user moves that file.
-      const isFinal = code === "AlreadyExists";
+      const isFinal = code === "AlreadyExists" || code === "NotEmpty";
       if (!mayWait) return { code, error, exitCode: 0, blameless: false, isFinal, durationMs };
       await pause(pauseMs);
       if (workerOf(reader, worker)?.state !== "live") {

@@ -300,6 +300,7 @@ export class LeaderServices {
       formerLayoutOf: (inode, input, max) => layouts.formerLayoutOf(inode, input, max),
       isMissing: (inode, first) => layouts.isMissing(inode, first),
       jobAttempts: config.master.jobAttempts,
+      history: config.master,
     });
     void this.recovery.takeOver();
     this.#writebackDelay = new WritebackDelay({
@@ -444,6 +445,7 @@ export class LeaderServices {
     );
     new Reaper({
       ...shared,
+      history: config.master,
       graceMs: () =>
         graceMs(config.master, {
           isCrowded: isCrowded(),

@@ -29,6 +29,7 @@ import {
   maxLineageFiles,
   recordLineage,
 } from "./lineage/commands.ts";
+import { archiveRun, expireRun, tagRun } from "./lineage/history-commands.ts";
 import { inheritOutputRights } from "./lineage/output-rights.ts";
 import { stepOutputs } from "./lineage/output-work.ts";
 import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
@@ -251,6 +252,7 @@ const clientTable: Table<ClientCommand["kind"]> = {
     revalidates: (check, command) => outputsOf(command).forEach((each) => check.name(each)),
   }),
   configureLineage: describe(configureLineage, users, "noInodes", "noQuota", "noScan"),
+  tagRun: describe(tagRun, users, "noInodes", "noQuota", "noScan"),
   deleteLineage: describe(deleteLineage, users, "noInodes", "noQuota", "noScan"),
   invalidateLineage: describe(invalidateLineage, users, "selfChecked", "noQuota", scan.invalidate),
 
@@ -335,6 +337,8 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
     scan.commitAttempt,
   ),
   failAttempt: describe(attempts.failAttempt, "leader", "noInodes", "noQuota", "noScan"),
+  expireRun: describe(expireRun, "leader", "noInodes", "noQuota", "noScan"),
+  archiveRun: describe(archiveRun, "leader", "noInodes", "noQuota", "noScan"),
   resetLineage: describe(attempts.resetLineage, "leader", "noInodes", "noQuota", "noScan"),
 
   // Background

@@ -510,6 +510,12 @@ export const clientCommands = {
     name: appended(text),
     /** The version to update. Its outputs stay in place until the new version first commits. */
     replaces: appended(lineageId),
+    /** See `versionHistory`. */
+    recipe: appended(text),
+    /** Copy the kept outputs of a run with the same recipe and inputs, if there is one. */
+    reuses: appended(boolean),
+    /** Copy the outputs of this run of the job, and take over its inputs. `inputs` is ignored. */
+    checkout: appended(lineageId),
   }),
   /** Replaces the settings of a job that cannot affect its result. The fields are those of `job`. */
   configureLineage: {
@@ -519,7 +525,11 @@ export const clientCommands = {
     timeoutMs: optional(unsigned()),
     attempts: optional(unsigned()),
     checkpoint: word("eager", "lazy"),
+    keepRuns: appended(unsigned()),
+    keepMs: appended(unsigned()),
   },
+  /** Adds or removes a tag of a run. Tags are unique among the runs of an owner. */
+  tagRun: { lineage: lineageId, tag: text, isRemoved: boolean },
   /** Deletes a recorded job. Fails with `NotEmpty` if it is still needed to recompute a file. */
   deleteLineage: { lineage: lineageId },
   /** Marks a job for recomputation from new `inputs`. `outputs` must list all its outputs. */

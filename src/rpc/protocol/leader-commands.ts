@@ -339,6 +339,9 @@ export const leaderCommands = {
     lineage: lineageId,
     worker: workerId,
     logPath: appended(name),
+    /** For a job that has not succeeded yet. See `versionHistory`. */
+    inputDigests: appended(list(text)),
+    source: appended(lineageId),
   }),
   /**
    * Creates hidden inodes for the entries of a declared output, starting at manifest index `from`.
@@ -380,6 +383,10 @@ export const leaderCommands = {
     /** Local modules that the job imported from outside its code snapshot. At most 10. */
     unrecordedCode: appended(list(text)),
     existing: appended(list(checkedEntry)),
+    /** The values in the job's metrics file, as JSON. */
+    metrics: appended(text),
+    /** Keep the replaced outputs even if their run has no tag. */
+    keeps: appended(boolean),
   },
   failAttempt: {
     lineage: lineageId,
@@ -397,6 +404,10 @@ export const leaderCommands = {
   },
   /** Allows a job that has used up its attempts to run again. */
   resetLineage: { lineage: lineageId },
+  /** Deletes the kept outputs of a run. */
+  expireRun: { lineage: lineageId },
+  /** Reduces a replaced run without kept outputs to its description. */
+  archiveRun: { lineage: lineageId },
 
   // Mounts
   /**

@@ -21,6 +21,7 @@ import {
 } from "../../lib/codec/schema.ts";
 import { modeChange } from "../inode-rules/mode-change.ts";
 import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
+import { versionHistory } from "./lineage/history.ts";
 import { jobCode } from "./lineage/job-code.ts";
 import { blockToken } from "../../security/block-tokens.ts";
 
@@ -714,6 +715,14 @@ export const job = struct({
   ),
   /** The working directory and the recorded version of the job's scripts. */
   code: appended(jobCode),
+  /** A JSON or YAML file among the outputs, whose values are stored with each run. */
+  metrics: appended(name),
+  /** The pipeline parameters from which the definition was made. They only describe it. */
+  params: appended(textMap),
+  /** How many replaced runs keep their outputs. Default: `master.historyRuns`. */
+  keepRuns: appended(unsigned()),
+  /** How long a replaced run keeps its outputs. Default: `master.historyAgeMs`. */
+  keepMs: appended(unsigned()),
 });
 export type Job = Infer<typeof job>;
 
@@ -805,7 +814,8 @@ export const lineageVersionFields = {
   replaces: appended(lineageId),
   replacedBy: appended(lineageId),
   /**
-   * Another version of the job is now current. This record remains only while files depend on it.
+   * Another version of the job is now current. This record remains while files depend on it, or
+   * while it is in the job's history.
    */
   isSuperseded: appended(boolean),
   /** The outputs of the last rerun that differed from the recorded ones. */
@@ -851,6 +861,7 @@ export const lineageInfo = struct({
   ...lineageVersionFields,
   /** Local modules that the job imported from outside its code snapshot. At most 10. */
   unrecordedCode: appended(list(text)),
+  history: appended(versionHistory),
 });
 export type LineageInfo = Infer<typeof lineageInfo>;
 

@@ -306,6 +306,8 @@ export const task = union({
     resume: appended(boolean),
     /** Where to store the attempt's log in the root mount's UFS. */
     logPath: appended(name),
+    /** Copy an earlier run's outputs, which have these hashes, instead of running the job. */
+    copies: appended(list(text)),
   },
   /**
    * Reads a page of a job's log from the worker's memory, or else from the root mount's UFS.
@@ -492,6 +494,8 @@ export const taskResult = union({
     outputs: optional(list(attemptOutput)),
     /** Local modules that the job imported from outside its code snapshot. At most 10. */
     unrecordedCode: appended(list(text)),
+    /** The values in the job's metrics file, as JSON. */
+    metrics: appended(text),
   },
   log: { taskId: unsigned(), ...logPageFields },
   staged: { taskId: unsigned(), fingerprint: text },

@@ -19,6 +19,8 @@ import { type JobUsers, userFor } from "./job-user.ts";
 import { baseOf, createJobDirectories } from "./staging-paths.ts";
 import { type JobTreeOptions, runInTree } from "./traced-job.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
+import { copyOutputs, requireSameOutputs } from "./copy-outputs.ts";
+import { readMetrics } from "./metrics-file.ts";
 
 export interface JobOptions extends JobTreeOptions, JobUsers, OutputStorage {
   readonly masters: Pick<MasterConnection, "call">;
@@ -40,6 +42,7 @@ export async function runJob(
   options: JobOptions,
   signal: AbortSignal,
 ): Promise<TaskResult> {
+  if (task.copies !== undefined) return copyRun(task, options, signal);
   const { job, owner } = task;
   const user = userFor(owner, options);
   requireMountPoint(job, options);
@@ -75,7 +78,45 @@ export async function runJob(
     const store = new OutputStore(options, epoch, signal);
     const collection = { ...attempt, store, leader, durationMs };
     const unrecordedCode = await unrecordedImports(root);
-    return { ...answer, unrecordedCode, outputs: await collectOutputs(task.outputs, collection) };
+    const outputs = await collectOutputs(task.outputs, collection);
+    return { ...answer, unrecordedCode, outputs, metrics: await readMetrics(task, attempt) };
+  } finally {
+    await options.sweeper.remove(root, performance.now() - beganMs);
+  }
+}
+
+/** Stores copies of an earlier run's outputs. No program runs, so nothing needs a sandbox. */
+async function copyRun(
+  task: RunJobTask,
+  options: JobOptions,
+  signal: AbortSignal,
+): Promise<TaskResult> {
+  const { taskId, lineage, epoch } = task;
+  const root = join(options.scratchDir, String(epoch));
+  const beganMs = performance.now();
+  try {
+    const job = { ...task.job, mount: undefined };
+    const places = { ...(await createJobDirectories(root, { ...task, job })), user: undefined };
+    const leader = attemptLeader(options.masters, task, signal);
+    await copyOutputs(places.outputs, { ...options, leader, signal });
+    const durationMs = Math.round(performance.now() - beganMs);
+    const store = new OutputStore(options, epoch, signal);
+    const outputs = await collectOutputs(task.outputs, {
+      ...places,
+      signal,
+      store,
+      leader,
+      durationMs,
+    });
+    requireSameOutputs(task, outputs);
+    const result = {
+      exitCode: 0,
+      durationMs,
+      stderrTail: "",
+      outputs,
+      metrics: await readMetrics(task, places),
+    };
+    return { kind: "jobDone", taskId, lineage, epoch, ...result };
   } finally {
     await options.sweeper.remove(root, performance.now() - beganMs);
   }

@@ -1,5 +1,6 @@
 /** Command-line options for a job's inputs, outputs and execution. */
 import { type Command, InvalidArgumentError, Option } from "commander";
+import { withMetrics } from "../../../client/lineage/incremental-runs/definition.ts";
 import { atMountPoint, type LineageDefinition } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { maxJobTimeoutMs } from "../../../lib/job-limits.ts";
@@ -15,6 +16,9 @@ export interface JobOptions extends CommonOptions {
   readonly out?: readonly string[];
   readonly code?: readonly string[];
   readonly name?: string;
+  readonly metrics?: string;
+  readonly keepRuns?: number;
+  readonly keepFor?: number;
   readonly checkpoint?: Job["checkpoint"];
   readonly env?: Record<string, string>;
   readonly timeout?: number;
@@ -50,6 +54,17 @@ export function withJobOptions(command: Command): Command {
       collect,
     )
     .option("--name <name>", "Name by which other commands can refer to the job")
+    .option("--metrics <path>", "JSON or YAML output whose values weir lineage log and diff show")
+    .option(
+      "--keep-runs <count>",
+      "Keep the outputs of this many replaced runs (default: 3)",
+      parseKeepRuns,
+    )
+    .option(
+      "--keep-for <duration>",
+      "Keep the outputs of a replaced run this long (default: 7d)",
+      parseDuration,
+    )
     .option("--env <key=value>", "Environment variable for the job (repeatable)", collectPairs)
     .option("--timeout <duration>", "Maximum run time of the job (default: no limit)", parseTimeout)
     .addOption(forceOption())
@@ -88,7 +103,10 @@ export async function lineageOf(
   options: JobOptions,
   context: CliContext,
 ): Promise<LineageDefinition> {
-  const { in: inputs = [], out: outputs = [] } = options;
+  const { in: inputs = [], out = [] } = options;
+  const metrics = options.metrics && parsePath(options.metrics);
+  const paths = out.map((text) => parsePath(text) + (text.endsWith("/") ? "/" : ""));
+  const outputs = withMetrics(paths, metrics);
   if (outputs.length === 0) {
     throw new WeirError(
       "InvalidArgument",
@@ -97,8 +115,8 @@ export async function lineageOf(
   }
   const declared = {
     inputs: inputs.map(parsePath),
-    outputs: outputs.map((text) => parsePath(text) + (text.endsWith("/") ? "/" : "")),
-    job: jobOf(argv, options),
+    outputs,
+    job: { ...jobOf(argv, options), metrics },
   };
   const job = await localJob(declared, await settingOf(options, context));
   return { ...declared, job, name: options.name, force: options.force };
@@ -125,6 +143,8 @@ export function jobOf(argv: readonly string[], options: JobOptions): Job {
     attempts,
     memoryBytes: memory,
     checkpoint: options.checkpoint,
+    keepRuns: options.keepRuns,
+    keepMs: options.keepFor,
     ...atMountPoint(mountPoint),
     cpuMillis: cpus === undefined ? undefined : Math.round(1000 * cpus),
     deterministic: nondeterministic === true ? false : undefined,
@@ -135,6 +155,11 @@ function parseTimeout(text: string): number {
   const timeoutMs = parseDuration(text);
   if (timeoutMs >= 1000 && timeoutMs <= maxJobTimeoutMs) return timeoutMs;
   throw new InvalidArgumentError("expected a duration from 1s to 21d");
+}
+
+function parseKeepRuns(text: string): number {
+  if (/^\d{1,2}$/.test(text)) return Number(text);
+  throw new InvalidArgumentError("expected a number from 0 to 99");
 }
 
 function parseCpus(text: string): number {

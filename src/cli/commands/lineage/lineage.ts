@@ -25,6 +25,7 @@ import {
 } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { printPlan, registerLineageGraph } from "./graph.ts";
+import { registerHistory } from "./history.ts";
 import { registerApply } from "./pipeline.ts";
 import { type FilesOptions, listFiles, registerAccept } from "./outputs.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
@@ -89,6 +90,7 @@ export function registerLineage(program: Command, context: CliContext): void {
   registerRecover(command, context);
   registerApply(command, context);
   registerAccept(command, context);
+  registerHistory(command, context);
   registerLineageGraph(command, context);
   command(
     "invalidate <job>",
@@ -108,10 +110,11 @@ export function registerLineage(program: Command, context: CliContext): void {
       });
     }),
   );
-  command("rm <job>", "Remove a recorded job; its outputs remain as ordinary files", [
-    "rm 1",
-    "rm 1 --cascade",
-  ])
+  command(
+    "rm <job>",
+    "Remove a recorded job with its history, or one earlier run; the current outputs remain as ordinary files",
+    ["rm 1", "rm 1 --cascade"],
+  )
     .option(
       "--cascade",
       "Remove the job even if recovery still needs it: persist its outputs, and remove the jobs that read its deleted or unproduced outputs",
@@ -210,11 +213,13 @@ export function lineageSheet(lineage: LineageInfo, state: string = lineage.state
   return plainText(`${head}\n${attempts}`);
 }
 
-function versionRows({ id, name, replaces, replacedBy, diverged }: LineageInfo) {
+function versionRows({ id, name, replaces, replacedBy, diverged, history }: LineageInfo) {
   const rows: (readonly [string, string | number])[] = [];
   if (name !== undefined) rows.push(["name", name]);
   if (replaces !== undefined) rows.push(["replaces", replaces]);
   if (replacedBy !== undefined) rows.push(["next version", replacedBy]);
+  if (history?.source !== undefined) rows.push(["copy of run", history.source]);
+  for (const tag of history?.run?.tags ?? []) rows.push(["tag", tag]);
   if (diverged !== undefined)
     rows.push(["rerun", `gave a different result; keep it with weir lineage accept ${id}`]);
   return rows;

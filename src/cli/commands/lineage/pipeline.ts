@@ -68,10 +68,12 @@ export function registerApply(command: AddCommand, context: CliContext): void {
         // Use the ids of the job versions that actually ran. A job gets a new version, and thus a
         // new id, if its upstream jobs changed its inputs.
         const ran = new Map(
-          steps.flatMap(({ name, id, result }) => (result === "ran" ? [[name, id] as const] : [])),
+          steps
+            .filter(({ result }) => result === "ran" || result === "reused")
+            .map((step) => [step.name, step]),
         );
         const rows = applied.map(({ name, id: submitted, action }) => {
-          const id = ran.get(name) ?? submitted;
+          const id = ran.get(name)?.id ?? submitted;
           return {
             name,
             id,
@@ -84,7 +86,7 @@ export function registerApply(command: AddCommand, context: CliContext): void {
             rows.map(({ name, id, action }) => [
               name,
               id,
-              ran.has(name) ? `${action}, ran` : action,
+              ran.has(name) ? `${action}, ${ran.get(name)!.result}` : action,
             ]),
           ),
         );

@@ -57,7 +57,9 @@ export function registerRepro(program: Command, context: CliContext): void {
           const having = (result: string) => steps.filter((step) => step.result === result);
           const [ran, skipped] = [having("ran"), having("skipped").length];
           const others = skipped === 0 ? "" : `, ${skipped} stale but owned by other users`;
-          return `${reasonTable(ran)}${countOf(ran.length, "job")} ran, ${having("unchanged").length} up to date${others}`;
+          const reused = having("reused");
+          const copied = reused.length === 0 ? "" : `${reused.length} reused an earlier result, `;
+          return `${reasonTable([...ran, ...reused])}${countOf(ran.length, "job")} ran, ${copied}${having("unchanged").length} up to date${others}`;
         });
       }),
     );

@@ -25,7 +25,7 @@ export function registerRun(program: Command, context: CliContext): void {
       new Option(
         "--trace",
         "Detect inputs and outputs by first running the program on this machine's FUSE mount",
-      ).conflicts(["out", "stdout", "nondeterministic", "recordOnly"]),
+      ).conflicts(["out", "metrics", "stdout", "nondeterministic", "recordOnly"]),
     )
     .option("--record-only", "Record or update the job without running it");
   const defining = command.options.map((each) => each.attributeName());

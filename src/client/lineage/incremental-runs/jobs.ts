@@ -42,8 +42,11 @@ export interface JobFreshness extends JobSummary {
 }
 
 export interface ReproStep extends JobSummary {
-  /** `skipped`: the job is stale, but belongs to another user. */
-  readonly result: "ran" | "unchanged" | "skipped";
+  /**
+   * `reused`: the outputs of an earlier run were copied. `skipped`: the job is stale, but belongs to
+   * another user.
+   */
+  readonly result: "ran" | "reused" | "unchanged" | "skipped";
 }
 
 export interface ReproOptions extends SurveyOptions {
@@ -235,7 +238,8 @@ export class Jobs {
     onRun?.();
     const ran = await versions.run(id, wanted, signal, watch);
     const done = await lineages.get(ran).catch(undefinedOn("NotFound"));
-    return { ...step, id: ran, warnings: done ? warningsOf(done) : [], result: "ran" };
+    const result = done?.history?.source === undefined ? "ran" : "reused";
+    return { ...step, id: ran, warnings: done ? warningsOf(done) : [], result };
   }
 }
 

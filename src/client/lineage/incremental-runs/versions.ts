@@ -168,7 +168,7 @@ export class Versions {
       await this.#paths.masters.call(masterApi.syncInputs, request, options);
     try {
       return {
-        id: await this.#lineages.record({ ...wanted, replaces: previous?.id }),
+        id: await this.#lineages.record({ ...wanted, replaces: previous?.id, reuses: true }),
         action,
         isReversible,
       };

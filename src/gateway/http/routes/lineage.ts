@@ -1,4 +1,5 @@
 /** Routes that record, run and inspect jobs. Ordinary users see only their own. */
+import { withMetrics } from "../../../client/lineage/incremental-runs/definition.ts";
 import { atMountPoint } from "../../../client/lineage/lineages.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
@@ -40,12 +41,20 @@ export function lineageRoutes(api: Api): void {
       const { name, inputs, outputs, mountPoint, maxAttempts, timeoutMs, force, ...rest } = body;
       const { code: files, workingDirectory, declaredCode, ...settings } = rest;
       const code = uploadedCode({ code: files, workingDirectory, declaredCode });
+      const metrics = settings.metrics && fromApiPath(settings.metrics);
       const { id, action } = await client.jobs.submit({
         name,
         force,
         inputs: inputs.map(fromApiPath),
-        outputs: outputs.map(fromApiPath),
-        job: { ...settings, ...atMountPoint(mountPoint), attempts: maxAttempts, timeoutMs, code },
+        outputs: withMetrics(outputs.map(fromApiPath), metrics),
+        job: {
+          ...settings,
+          ...atMountPoint(mountPoint),
+          attempts: maxAttempts,
+          timeoutMs,
+          code,
+          metrics,
+        },
       });
       const job = jobOf(await client.lineages.get(id));
       return reply.code(action === "unchanged" ? 200 : 201).send({ ...job, action });

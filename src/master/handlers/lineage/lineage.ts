@@ -22,6 +22,7 @@ import {
 import { lineagesPage } from "../../reads/listings.ts";
 import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "../context.ts";
 import { serveJobLogs } from "./job-logs.ts";
+import { serveHistory } from "./history.ts";
 import { serveJobLookup } from "./job-lookup.ts";
 import { serveLineageOutputs } from "./outputs.ts";
 import {
@@ -39,6 +40,7 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
 
   serveLineageOutputs(server, parts);
   serveJobLogs(server, parts);
+  serveHistory(server, parts);
   const time = new TimeSlice(parts.clock, inspectionSliceMs);
   serveJobLookup(server, parts, time);
 

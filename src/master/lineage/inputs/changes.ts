@@ -6,7 +6,8 @@ import type { Lineage } from "../../state/core/model.ts";
 import { inodeOf, isUncomputed, may } from "../../state/core/queries.ts";
 import { contentHashOf } from "../../state/lineage/input-hashes.ts";
 import { fileInputsOf, inputEntriesOf } from "../../state/lineage/inputs.ts";
-import { listInputs } from "./listing.ts";
+import { inputDigestsOf } from "../reuse.ts";
+import { type InputListing, listInputs } from "./listing.ts";
 import type { NamespaceView } from "./namespace-view.ts";
 
 const maxShownChanges = 20;
@@ -32,6 +33,8 @@ export async function inputChangesOf(
   // Sync the outputs too, so that `outputChanges` notices those that were changed in the UFS.
   for (const { path } of record.committed ? record.outputs : []) await view.resolve(path);
   const { files, producers, unrun } = await listInputs(view, id, record);
+  if (record.history?.copies === "checkout")
+    return checkoutChangesOf(view, record, { files, producers });
   const changes: Change[] = [];
   let count = 0;
   const report = ({ input, path }: Place, change: Change["change"]) => {
@@ -82,6 +85,45 @@ export async function inputChangesOf(
   for (const file of current.values()) report(file, "added");
   const { ufsError } = view;
   return { changes, count, producers: [...producers.keys()].sort((a, b) => a - b), ufsError };
+}
+
+/** Compares the digests of a checked-out run's inputs, because it has no manifest of them. */
+async function checkoutChangesOf(
+  view: NamespaceView,
+  record: Lineage,
+  { files, producers }: Pick<InputListing, "files" | "producers">,
+): Promise<InputChanges> {
+  const { reader, caller } = view;
+  const missing = new Set<number>();
+  for (const [input, { kind, path }] of record.inputs.entries()) {
+    const found = kind === undefined ? await view.resolve(path) : undefined;
+    if (found?.found === false) missing.add(input);
+    if (found?.found !== true) continue;
+    const { id: inode, version, lineageId } = found.inode;
+    files.push({ input, path, inode, version });
+    if (lineageId !== undefined) producers.set(lineageId, { input, path });
+  }
+  await view.loadAttributes(files.map(({ inode }) => inode));
+  const readable: InputFile[] = [];
+  for (const file of files) {
+    await view.rest();
+    // A matching digest would reveal the content of a file that the caller may not read.
+    const node = inodeOf(reader, file.inode);
+    if (node !== undefined && may(reader, caller, node, permission.read)) readable.push(file);
+  }
+  await view.hash(readable.map(({ inode }) => inode));
+  const digests = await inputDigestsOf(view, record, readable);
+  const changes = record.inputs.flatMap(({ path }, input): Change[] =>
+    digests[input] === record.history?.inputDigests?.[input]
+      ? []
+      : [{ input: path, path, change: missing.has(input) ? "removed" : "modified" }],
+  );
+  return {
+    changes: changes.slice(0, maxShownChanges),
+    count: changes.length,
+    producers: [...producers.keys()].sort((a, b) => a - b),
+    ufsError: view.ufsError,
+  };
 }
 
 function keyOf({ input, path }: Place): string {

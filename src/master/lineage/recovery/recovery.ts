@@ -52,10 +52,12 @@ import { RecoveryHistory } from "./history.ts";
 import { RecoverySurvey, type RecoverySurveyOptions } from "./survey.ts";
 import { abortable } from "../../runtime/signals.ts";
 import { maySee, type Viewer, withRedactedError } from "../visibility.ts";
+import { Reuse } from "../reuse.ts";
+import type { HistoryPolicy } from "../../gc/job-outputs.ts";
 
 export interface RecoveryOptions
   extends Omit<RecoverySurveyOptions, "rest">,
-    Omit<JobAttemptsOptions, "propose" | "pause"> {
+    Omit<JobAttemptsOptions, "propose" | "pause" | "keepsPrevious"> {
   /** Resolves with one result per command once applied. Rejects with `NotLeader` or `Busy`. */
   propose(commands: Command[]): Promise<readonly CommandResult[]>;
   /** Returns the workers that currently accept jobs. */
@@ -79,6 +81,7 @@ export interface RecoveryOptions
   quoteLog(record: Lineage): Promise<string>;
   /** Called with the jobs that run because `goal` needs them. */
   onAwaited(goal: LineageId, jobs: readonly LineageId[]): void;
+  readonly history: HistoryPolicy;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
 }
 
@@ -105,6 +108,7 @@ export class RecoveryService {
   readonly #options: RecoveryOptions;
   readonly survey: RecoverySurvey;
   readonly #attemptInputs: AttemptInputs;
+  readonly #reuse: Reuse;
   readonly #attempts: JobAttempts;
   readonly #scheduler: JobScheduler;
   readonly #runs = new Map<LineageId, JobRun>();
@@ -125,11 +129,13 @@ export class RecoveryService {
     const rest = () => time.rest(options.leaderTerm.signal);
     this.survey = new RecoverySurvey({ ...options, rest });
     this.#attemptInputs = new AttemptInputs({ ...options, survey: this.survey });
+    this.#reuse = new Reuse({ reader: options.reader, rest }, this.survey);
     this.#scheduler = new JobScheduler(options);
     this.#attempts = new JobAttempts({
       ...options,
       propose: (command) => this.#propose(command),
       pause: (delayMs) => this.#pause(delayMs),
+      keepsPrevious: (id) => this.#reuse.keepsPrevious(id, options.history),
     });
   }
 
@@ -282,6 +288,13 @@ export class RecoveryService {
   /** Returns the layout of a job's input file, or undefined if its recorded version is gone. */
   inputLayout(record: Lineage, input: InputFile, max: number): Promise<FileLayout | undefined> {
     return this.#attemptInputs.layoutOf(record, input, max);
+  }
+
+  /** Returns the layout of an output of run `source`, or undefined if it was changed or lost. */
+  async sourceLayout(source: LineageId, inode: InodeId, max: number) {
+    const layout = await this.#options.layoutOf(inode, max).catch(undefinedOn("NotFound"));
+    if (layout?.status.lineageId !== source) return undefined;
+    return (await this.survey.isMissing(inode, layout)) ? undefined : layout;
   }
 
   /** Resumes all jobs that previous leaders left running. Resolves once each is tracked again. */
@@ -440,10 +453,15 @@ export class RecoveryService {
   async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
     const parentResult = await this.#awaitParents(id, parents);
     if (parentResult !== "done") return parentResult;
-    const { committed, state, owner } = this.#lineage(id);
+    const { committed, state, owner, history } = this.#lineage(id);
     if (!committed && state === "recorded") {
-      await this.#options.expandInputs(id, this.#upstreamFor(id, owner.isAdmin ? "admin" : owner));
-      await this.#options.untilMayRun(id);
+      const upstream = this.#upstreamFor(id, owner.isAdmin ? "admin" : owner);
+      if (history?.copies === "checkout") {
+        await upstream.restore(await this.#reuse.lostFiles(id, this.#lineage(id)));
+      } else {
+        await this.#options.expandInputs(id, upstream);
+        await this.#options.untilMayRun(id);
+      }
     }
     let blameless = 0;
     let persistentErrors = 0;
@@ -519,9 +537,10 @@ export class RecoveryService {
       return this.#attempts.resume(id, record, record.running);
     }
     // Look up the inputs again, because they may have moved while the job waited for a free worker.
-    const inputs = await this.#attemptInputs.declared(record);
-    if (inputs === undefined) return "inputsGone";
-    return this.#attempts.run(id, record, { worker, inputs });
+    const plan = await this.#reuse.plan(id, record);
+    const inputs = plan?.source === undefined ? await this.#attemptInputs.declared(record) : [];
+    if (plan === undefined || inputs === undefined) return "inputsGone";
+    return this.#attempts.run(id, record, { worker, inputs, ...plan });
   }
 
   /** Waits for the parent jobs. A parent's failure also fails this job. */

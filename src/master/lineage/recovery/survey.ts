@@ -27,7 +27,7 @@ import {
 import { callerOf } from "../../state/lineage/input-commands.ts";
 import { contentHashOf } from "../../state/lineage/input-hashes.ts";
 import { resolvePath } from "../../state/namespace/path-walk.ts";
-import { fileInputsOf, inputFilesOf } from "../../state/lineage/inputs.ts";
+import { boundInputsOf, fileInputsOf, inputFilesOf } from "../../state/lineage/inputs.ts";
 import { TreeWalk } from "../../reads/tree-walk.ts";
 import type { Inode, Lineage } from "../../state/core/model.ts";
 import type { StateReader } from "../../metastore/types.ts";
@@ -278,6 +278,9 @@ export class RecoverySurvey {
       } else if (isInFlight(id)) {
         missing.delete(inode);
         awaited.set(inode, id);
+      } else if (record.committed && record.history?.copies === "checkout") {
+        const hint = `Hint: run weir lineage checkout ${record.history.source!}`;
+        reasons.set(inode, `it is a copy of an earlier run's output. ${hint}`);
       } else if (record.committed && record.job.deterministic === false) {
         reasons.set(
           inode,
@@ -326,7 +329,7 @@ export class RecoverySurvey {
         byJob.set(job, input);
       }
     }
-    for (const input of record.committed ? [] : record.inputs) {
+    for (const input of record.committed ? [] : boundInputsOf(record)) {
       const job = input.kind === undefined ? undefined : this.producerOf(input.inode);
       if (job === undefined || job >= id || pathOf(reader, input.inode) === undefined) continue;
       if (lineageOf(reader, job)?.committed === false) byJob.set(job, input);

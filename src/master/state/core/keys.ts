@@ -544,9 +544,13 @@ export function jobVersionsKey(origin: LineageId): string {
 export function jobNameKey(owner: { uid: number; isAdmin: boolean }, name: string): string {
   return `jobName/${id(owner.isAdmin ? 0 : owner.uid)}/${Buffer.from(name).toString("latin1")}`;
 }
+/** Key that maps a tag to its run. Each owner has separate tags, as with `jobNameKey`. */
+export function runTagKey(owner: { uid: number; isAdmin: boolean }, tag: string): string {
+  return `runTag/${id(owner.isAdmin ? 0 : owner.uid)}/${Buffer.from(tag).toString("latin1")}`;
+}
 /**
- * Marks a job version that a newer one has replaced. Its record is deleted once no file depends on
- * it.
+ * Marks a job version that a newer one has replaced, until the reaper has archived or deleted its
+ * record.
  */
 export function supersededKey(lineage: LineageId): string {
   return `superseded/${id(lineage)}`;

@@ -69,6 +69,7 @@ import { fileLock } from "../../../rpc/inode-rules/locks.ts";
 import { mountTarget } from "../../../rpc/protocol/tasks.ts";
 import { storedToken, user } from "../../../rpc/protocol/users.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
+import { versionHistory } from "../../../rpc/protocol/lineage/history.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const removedInodeId = 2 as InodeId;
@@ -928,6 +929,7 @@ export const lineage = struct({
   staged: appended(stagedResult),
   /** Local modules that the job imported from outside its code snapshot. At most 10. */
   unrecordedCode: appended(list(text)),
+  history: appended(versionHistory),
 });
 export type Lineage = Infer<typeof lineage>;
 

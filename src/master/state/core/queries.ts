@@ -618,8 +618,8 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
           { ...running, durationMs: undefined, exitCode: undefined, error: undefined },
         ];
   const { inputs, outputs, job, owner, state, failures, unrecordedCode } = lineage;
-  const { committed, name, replaces, replacedBy, isSuperseded, diverged } = lineage;
-  const version = { committed, name, replaces, replacedBy, isSuperseded, diverged };
+  const { committed, name, replaces, replacedBy, isSuperseded, diverged, history } = lineage;
+  const version = { committed, name, replaces, replacedBy, isSuperseded, diverged, history };
   return { id, inputs, outputs, job, owner, state, attempts, failures, unrecordedCode, ...version };
 }
 
@@ -644,10 +644,15 @@ export function hasFormer(
   return persistedVersion === input.version || persistedVersion === producedVersion;
 }
 
-/** Returns whether the file is an output of a deterministic job. */
+/** Returns whether running the job again would reproduce its outputs. */
+export function isRepeatable({ job, history }: Lineage): boolean {
+  return job.deterministic !== false && history?.copies !== "checkout";
+}
+
+/** Returns whether the file is an output of a repeatable job. */
 export function canBeRecomputed(reader: PointReader, file: Inode): boolean {
   const record = file.lineageId && lineageOf(reader, file.lineageId);
-  return record !== undefined && record.job.deterministic !== false && isProducedBy(record, file);
+  return record !== undefined && isRepeatable(record) && isProducedBy(record, file);
 }
 
 /**

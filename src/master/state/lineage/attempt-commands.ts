@@ -17,7 +17,7 @@ import { validationErrorOf } from "../content/extents.ts";
 import { requireNoOtherLease } from "../content/leases.ts";
 import { type Context, refuse, requireValid } from "../core/context.ts";
 import type { Lineage } from "../core/model.ts";
-import { inodeOf, isReachable, workerOf } from "../core/queries.ts";
+import { inodeOf, isReachable, isRepeatable, workerOf } from "../core/queries.ts";
 import { persistFile } from "../writeback/queue.ts";
 import { discard, removeHidden } from "./hidden-outputs.ts";
 import { requireExpanded } from "./input-commands.ts";
@@ -34,6 +34,9 @@ import {
 } from "./records.ts";
 import { requireFilled, storeContent } from "./stage-commands.ts";
 import { requireUnchanged, switchOutput } from "./switch.ts";
+import { addRun } from "./history-commands.ts";
+import { inheritRights } from "./output-rights.ts";
+import { noHistory } from "../../../rpc/protocol/lineage/history.ts";
 
 type Commit = CommandOf<"commitAttempt">;
 
@@ -58,8 +61,12 @@ export function startAttempt(
   const { worker, logPath } = command;
   const { sec, nsec } = context.wallTime;
   const startedWallMs = sec * 1000 + Math.floor(nsec / 1e6);
+  const { inputDigests, source } = command;
+  if (source !== undefined) requireLineage(context, source);
+  const history = { ...(lineage.history ?? noHistory), inputDigests, source };
   putLineage(context, command.lineage, {
     ...lineage,
+    ...(!lineage.committed && { history }),
     state: "running",
     attempts: trimAttempts(context, lineage),
     running: { epoch, worker, startedMs: context.clusterTimeMs, logPath, startedWallMs },
@@ -103,6 +110,7 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
   if (versionsOf(context.state, id, lineage)?.pending === id) {
     setVersions(context, id, { current: id, pending: undefined });
   }
+  if (!lineage.committed) addRun(context, command);
   return undefined;
 }
 
@@ -116,18 +124,19 @@ function storeFile(
   const { lineage: id, epoch: writeId, worker } = command;
   const file = inodeOf(context.state, output.inode);
   if (file?.lineageId !== id || (lineage.committed && !needsContent(file, id))) return;
-  // Outputs of a nondeterministic job cannot be recomputed, so they get two replicas.
-  const isNondeterministic = lineage.job.deterministic === false;
-  const wanted = isNondeterministic ? 2 : command.wanted;
+  // Outputs that cannot be recomputed get two replicas.
+  const isUnique = !isRepeatable(lineage);
+  const wanted = isUnique ? 2 : command.wanted;
   const version = lineage.committed ? file.version : file.version + 1;
   storeContent(context, file, output, { writeId, worker, wanted, version });
   if (file.nlink === 0) return;
+  inheritRights(context, file.id, undefined);
   // If the job was invalidated and its previous output was in the UFS or queued for upload, upload
   // the new output too, so that the UFS does not keep the outdated content.
   const isMeantForUfs = file.persistedVersion > 0 || file.persistOp !== undefined;
   const isOutdated = !lineage.committed && isMeantForUfs;
   if (isOutdated) persistFile(context, inodeOf(context.state, file.id)!);
-  if (isNondeterministic) persistFile(context, inodeOf(context.state, file.id)!);
+  if (isUnique) persistFile(context, inodeOf(context.state, file.id)!);
 }
 
 /**

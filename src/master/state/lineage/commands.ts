@@ -11,7 +11,11 @@
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
-import { validateJob, validateJobPaths } from "../../../rpc/protocol/lineage/job-validation.ts";
+import {
+  metricsPlaceOf,
+  validateJob,
+  validateJobPaths,
+} from "../../../rpc/protocol/lineage/job-validation.ts";
 import type { JobOwner } from "../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
 import { retireInode } from "../content/block-files.ts";
@@ -66,6 +70,9 @@ import {
   requireLive,
   setVersions,
 } from "./records.ts";
+import { dropRun, initialHistory, requireNotCopied, requireUntagged } from "./history-commands.ts";
+import { keptOutputsOf, runsOf } from "./runs.ts";
+import { noHistory } from "../../../rpc/protocol/lineage/history.ts";
 
 /** Maximum number of declared inputs, and of declared outputs, per lineage. */
 export const maxLineageFiles = 1000;
@@ -101,7 +108,13 @@ export function recordLineage(
   if (job.argv.length === 0) refuse("InvalidArgument", "the job's command is empty");
   requireValid(validateJob(job));
   requireValid(validateJobPaths([...inputs, ...outputs].map(({ path }) => path)));
-  const bound = bindInputs(context, inputs);
+  if (job.metrics !== undefined && metricsPlaceOf(job.metrics, outputs) === undefined) {
+    refuse(
+      "InvalidArgument",
+      "the metrics file is neither an output file nor in an output directory",
+    );
+  }
+  const bound = command.checkout === undefined ? bindInputs(context, inputs) : [];
   const id = allocateId(context, "Lineage") as LineageId;
   const record: Lineage = {
     inputs: bound,
@@ -117,6 +130,7 @@ export function recordLineage(
     replaces: previous?.current,
     origin: previous?.origin,
     places: outputs.map(({ parent, name }) => ({ parent, name })),
+    ...initialHistory(context, command, previous?.origin),
   };
   putLineage(context, id, { ...record, ...createOutputs(context, id, record, outputs) });
   setVersions(context, id, { current: previous?.current ?? id, pending: previous && id });
@@ -126,10 +140,10 @@ export function recordLineage(
 
 /** Changes a job's name and settings in place, keeping its outputs. */
 export function configureLineage(context: Context, command: CommandOf<"configureLineage">): void {
-  const { lineage: id, name, labels, timeoutMs, attempts, checkpoint } = command;
+  const { lineage: id, name, labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs } = command;
   const record = requireLineage(context, id);
   requireLive(id, record);
-  const job = { ...record.job, labels, timeoutMs, attempts, checkpoint };
+  const job = { ...record.job, labels, timeoutMs, attempts, checkpoint, keepRuns, keepMs };
   requireValid(validateJob(job));
   if (record.name !== undefined) context.state.delete(jobNameKey(record.owner, record.name));
   putLineage(context, id, { ...record, name, job });
@@ -255,6 +269,7 @@ export function invalidateLineage(
 ): void {
   const lineage = requireLineage(context, id);
   requireLive(id, lineage);
+  requireUntagged(context, id);
   if (lineage.outputs.some(({ kind }) => kind === "directory")) {
     refuse("NotSupported", "the job has a directory output; record a new version of it instead");
   }
@@ -281,12 +296,14 @@ export function invalidateLineage(
     setContent(context, file, { extents: [], size: 0, version: file.version + 1 });
     retireInode(context, inode);
   }
+  dropRun(context, id);
   const rest = discard(context, id, lineage, "staged", "diverged");
   const { job } = lineage;
   const mount = job.mount?.trace && { ...job.mount, trace: { ...job.mount.trace, placeholders } };
   putLineage(context, id, {
     ...ended(rest, { error: "its lineage was invalidated" }),
     ...rebound,
+    history: { ...noHistory, recipe: lineage.history?.recipe },
     state: "recorded",
     committed: false,
     failures: 0,
@@ -298,19 +315,32 @@ export function invalidateLineage(
 /**
  * Deletes a lineage. Computed outputs become plain files. Uncomputed outputs are removed, since
  * they would read as empty. Fails with `NotEmpty` if an output is unpersisted, another job depends
- * on recomputing it, or an update of the job is pending.
+ * on recomputing it, an update of the job is pending, or a tagged run would be deleted. Deleting
+ * the current version deletes the job's history. Kept outputs are left to the reaper.
  */
 export function deleteLineage(context: Context, command: CommandOf<"deleteLineage">): void {
   const { lineage: id } = command;
   const lineage = requireLineage(context, id);
+  requireUntagged(context, id);
+  if (lineage.isSuperseded === true) requireNotCopied(context, id, lineage);
+  if (keptOutputsOf(context.state, lineage).length > 0) {
+    dropRun(context, id);
+    return;
+  }
   requireDispensable(context, command.lineage, lineage);
+  dropRun(context, id);
   if (lineage.isSuperseded !== true) {
     const { current, pending = id } = versionsOf(context.state, id, lineage)!;
     if (pending !== id) refuse("NotEmpty", `job ${pending} is a pending update; delete it first`);
+    for (const run of current === id ? runsOf(context.state, id, lineage) : []) {
+      requireUntagged(context, run);
+      dropRun(context, run);
+    }
     setVersions(context, id, current === id ? undefined : { current, pending: undefined });
   }
   withdraw(context, id, lineage);
-  for (const output of lineage.outputs) releaseOutput(context, id, output);
+  if (lineage.history?.isArchived !== true)
+    for (const output of lineage.outputs) releaseOutput(context, id, output);
   releaseInputs(context, lineage);
   releaseCode(context, lineage);
   dropLogs(context, logPathsOf(lineage));

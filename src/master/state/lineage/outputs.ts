@@ -180,6 +180,7 @@ export function reasonToKeep(
   id: LineageId,
   record: Lineage,
 ): string | undefined {
+  if (record.history?.isArchived === true) return undefined;
   for (const { inode, kind, path } of record.outputs) {
     const isRead = `other recorded jobs need "${path}", which only this job can produce`;
     const isUnpersisted = `"${path}" is not persisted, and only this job can recompute it`;

@@ -103,8 +103,9 @@ export function setVersions(context: Context, id: LineageId, now: JobVersions | 
     requireFreeName(context, record, name);
     state.write(storedId, jobNameKey(record.owner, name), origin);
   }
+  const runs = versionsOf(state, id, record)?.runs;
   if (now === undefined) state.delete(jobVersionsKey(origin));
-  else state.write(jobVersions, jobVersionsKey(origin), now);
+  else state.write(jobVersions, jobVersionsKey(origin), { ...now, runs });
 }
 
 function idsOf(versions: JobVersions | undefined): LineageId[] {

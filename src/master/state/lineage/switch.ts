@@ -5,11 +5,12 @@
  * 1. Only unmodified outputs of the same job are replaced, and the entries that the job adopts or
  *    was told to replace (`existing`). Before a directory is replaced, the leader checks that it
  *    contains no other files. The replacement fails if anything has changed since that check.
- * 2. A replaced directory is renamed in the UFS before anything is written at its path. Garbage
+ * 2. A replaced output is kept for the job's history if the retention policy says so. Otherwise a
+ *    directory is renamed in the UFS before anything is written at its path. Garbage
  *    collection then deletes its objects one by one, so objects unknown to Weir are never deleted.
  * 3. The job's owner must still be allowed to make the change.
  */
-import type { LineageId, WritebackOpId } from "../../../lib/ids.ts";
+import type { WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
@@ -18,7 +19,7 @@ import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/p
 import { requireNoOtherLease } from "../content/leases.ts";
 import { type Context, patchInode, refuse } from "../core/context.ts";
 import { type Inode, type Lineage, type Link, removedInodeId } from "../core/model.ts";
-import { inodeOf, nextId } from "../core/queries.ts";
+import { inodeOf, isRepeatable, nextId } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
 import { requireDepthToMove } from "../namespace/heights.ts";
@@ -28,6 +29,7 @@ import { defaultsBelow, ownPolicy } from "../policies/path-policies.ts";
 import { requireWithinQuota } from "../quotas/quotas.ts";
 import { moveToRemoved } from "../tree-ops/removal.ts";
 import { queue, queueAttributes, queueCreate, ufsMayHold } from "../writeback/queue.ts";
+import { keepOutput } from "./history-commands.ts";
 import { callerOf, requireAccess } from "./input-commands.ts";
 import { releaseCharge } from "./output-quotas.ts";
 import { inheritRights } from "./output-rights.ts";
@@ -69,7 +71,12 @@ export function requireUnchanged({ state }: Context, { existing = [] }: Checks):
 /** Publishes `output` in the place of the record's output number `index`. */
 export function switchOutput(
   context: Context,
-  { lineage: id, checked, existing = [] }: { lineage: LineageId } & Checks,
+  {
+    lineage: id,
+    checked,
+    keeps,
+    existing = [],
+  }: Pick<CommandOf<"commitAttempt">, "lineage" | "keeps"> & Checks,
   record: Lineage,
   { index, output }: { readonly index: number; readonly output: LineageOutput },
 ): void {
@@ -105,7 +112,8 @@ export function switchOutput(
       refuse("Busy", `"${path}" changed while it was being replaced`);
     }
     if (old.kind === node.kind) inherit(context, output, old);
-    remove(context, old, to);
+    const isKept = old.lineageId !== id && keepOutput(context, old, to, keeps === true);
+    if (!isKept) remove(context, old, to);
   }
   releaseCharge(context, inode);
   moveLink(context, inodeOf(state, inode)!, { from: node.link, to, isShown: true });
@@ -113,7 +121,7 @@ export function switchOutput(
   const hadData = old?.kind === "file" || old?.childCount !== 0;
   // Upload now if the output cannot be recomputed, or is a directory without files. Lineage
   // checkpoints upload only files, so they would never create such a directory in the UFS.
-  const mustPersist = record.committed || record.job.deterministic === false || output.files === 0;
+  const mustPersist = record.committed || !isRepeatable(record) || output.files === 0;
   if (mustPersist || isExisting || (wasInUfs && hadData)) persistOutput(context, output);
   else if (wasInUfs && node.kind === "directory") queueCreate(context, inodeOf(state, inode)!);
 }

@@ -15,6 +15,7 @@ import {
   unsigned,
 } from "../../../lib/codec/schema.ts";
 import { inodeId as inode, writeId } from "../ids.ts";
+import { runInfo } from "../lineage/history.ts";
 import { inputChanges } from "../lineage/inputs.ts";
 import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "../lineage/status.ts";
 import { method } from "../../tcp/method.ts";
@@ -71,6 +72,34 @@ export const lineageMethods = {
   jobCode: method(
     "jobCode",
     struct({ lineage: unsigned<LineageId>(), epoch: unsigned<WriteId>() }),
+    struct({ files: list(codeFile) }),
+  ),
+  /** Returns a page of the runs of the job of which `lineage` is a version, newest first. */
+  lineageRuns: method(
+    "lineageRuns",
+    struct({
+      lineage: unsigned<LineageId>(),
+      before: optional(unsigned<LineageId>()),
+      caller: optionalCaller,
+    }),
+    struct({
+      runs: list(runInfo),
+      /** `before` for the next page. */
+      next: optional(unsigned<LineageId>()),
+      /** The job's newest version, which may not have run yet. */
+      newest: optional(unsigned<LineageId>()),
+    }),
+  ),
+  /** Finds the caller's run with this tag. */
+  findRunTag: method(
+    "findRunTag",
+    struct({ tag: text, caller: optionalCaller }),
+    struct({ lineage: optional(unsigned<LineageId>()) }),
+  ),
+  /** Returns the code files of a version, with their content. */
+  lineageCode: method(
+    "lineageCode",
+    struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
     struct({ files: list(codeFile) }),
   ),
   lineages: method(

@@ -124,6 +124,7 @@ class Cluster {
       clock: new SteppingClock(),
       logger: silentLogger,
       jobAttempts: 3,
+      history: { historyRuns: 0, historyAgeMs: 0 },
     });
     return this.service;
   }

@@ -529,6 +529,12 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       gid: 1000,
     };
   },
+  tagRun: (present) => ({
+    kind: "tagRun",
+    lineage: present.lineage(({ committed }) => committed).id,
+    tag: present.one(["best", "old"]),
+    isRemoved: present.once(2),
+  }),
   configureLineage: (present) => ({
     kind: "configureLineage",
     lineage: present.lineage().id,

@@ -227,8 +227,18 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     });
     const worker = present.id(present.workers());
     const wanted = present.once(2) ? 2 : undefined;
-    return { kind: "commitAttempt", lineage: id, epoch, worker, outputs, durationMs: 5, wanted };
+    const rest = { durationMs: 5, wanted, keeps: true };
+    return { kind: "commitAttempt", lineage: id, epoch, worker, outputs, ...rest };
   },
+  expireRun: (present) => ({
+    kind: "expireRun",
+    lineage: present.lineage(({ isSuperseded }) => isSuperseded === true).id,
+  }),
+  archiveRun: (present) => ({
+    kind: "archiveRun",
+    lineage: present.lineage(({ isSuperseded, committed }) => isSuperseded === true && committed)
+      .id,
+  }),
   stageOutputs: (present) => {
     const { id, of } = present.lineage(({ running }) => running !== undefined);
     const entries = [{ path: "a", kind: present.once(2) ? "file" : "directory" }] as const;

@@ -104,11 +104,11 @@ export class Jobs {
   }
 
   /** Empties the removed trees and does all background work on outputs. */
-  async cleanUp(): Promise<void> {
-    const cleanup = new OutputCleanup(this.#machine.state);
+  async cleanUp(clusterTimeMs = 0): Promise<void> {
+    const cleanup = new OutputCleanup(this.#machine.state, { historyRuns: 2, historyAgeMs: 1e9 });
     for (;;) {
       this.#reap();
-      const commands = await cleanup.next();
+      const commands = await cleanup.next(clusterTimeMs);
       if (commands.length === 0) return;
       for (const command of commands) this.#machine.done(command);
     }

@@ -3,6 +3,7 @@
  * maps and two reduce stages) while workers are wiped and leaders killed. A read may block, but
  * must return the same bytes as a run on local disk. The split writes a directory, and the reduce
  * stages read globs and a directory. No listing may show half a directory (generations.ts).
+ * The first generation is tagged, and must survive to be checked out at the end.
  */
 import { createHash } from "node:crypto";
 import { constants } from "node:fs";
@@ -16,7 +17,7 @@ import { WeirError } from "../../src/lib/errors.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { run } from "../cluster/command.ts";
 import { type ClientOptions, type MastersWorkload, perform } from "../masters-workload.ts";
-import { observe, publish, whole } from "./generations.ts";
+import { keepFirst, observe, publish, restoreFirst, whole } from "./generations.ts";
 
 /** `wanted` is the expected output: for a read, the hex SHA-256 of the local reference file. */
 export interface Input {
@@ -65,6 +66,7 @@ export const pipeline: MastersWorkload<Input, string> = {
     await withClient(options, async (client) => {
       await runRecorded(new Weir(client), options);
       await publish(client, 0);
+      await keepFirst(client);
     });
   },
   run: (options) =>
@@ -79,6 +81,11 @@ export const pipeline: MastersWorkload<Input, string> = {
       await list(client, options, { readsFiles: true });
       await publish(client, Number.MAX_SAFE_INTEGER);
       await list(client, options, { readsFiles: false });
+      await perform(options, { kind: "list", name: "generation/", wanted: whole }, async () => ({
+        kind: "ok",
+        position: 0,
+        output: await restoreFirst(client),
+      }));
     }),
   remark: async (options) => `${(await stat(tallyOf(options))).size - steps.length} jobs run again`,
   judge: (history) =>
@@ -110,7 +117,8 @@ async function keepReading(options: Options): Promise<void> {
 async function keepPublishing(client: WeirClient, { untilNs }: Options): Promise<void> {
   for (let generation = 1; process.hrtime.bigint() < untilNs; generation++) {
     // An update may fail under faults. The previous generation must then stay complete.
-    await publish(client, generation).catch((error: unknown) => {
+    const update = generation % 4 === 0 ? restoreFirst(client) : publish(client, generation);
+    await update.catch((error: unknown) => {
       if (!(error instanceof WeirError)) throw error;
     });
     await sleep(500);

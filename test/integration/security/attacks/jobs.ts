@@ -12,7 +12,7 @@ import { shellJob } from "../../../support/shell-job.ts";
 import type { Attack, Scene } from "../attack.ts";
 
 /** Acts as the token's user, or else claims to be root. Returns false if Weir refuses. */
-async function attempt({ intruder }: Scene, act: (client: WeirClient) => Promise<boolean>) {
+export async function attempt({ intruder }: Scene, act: (client: WeirClient) => Promise<boolean>) {
   let client: WeirClient | undefined;
   try {
     client = await WeirClient.connect({ config: intruder.config, logger: silentLogger, name: "x" });

@@ -16,6 +16,7 @@ from weir.client import Client
 from weir.errors import WeirError
 from weir.lineage.function_edits import SCRIPT_SUFFIX, edited_functions, remember_functions
 from weir.lineage.graph import Graph, Node
+from weir.lineage.history import Diff, Run, RunReference, diff_of, run_of, run_reference, run_route
 from weir.lineage.options import JobOptions, Paths, job_settings, listed
 from weir.lineage.output import live_output, text_of
 from weir.lineage.results import (
@@ -165,7 +166,8 @@ class Lineage:
         ran: dict[str, Any] = {}
         body = selection | code_edits(jobs) | {"force": force}
         for answer in self._run_jobs("/lineage/repro", body):
-            ran |= {each["path"]: each for each in answer["steps"] if each["result"] == "ran"}
+            done = (each for each in answer["steps"] if each["result"] in {"ran", "reused"})
+            ran |= {each["path"]: each for each in done}
         steps = [ran.get(each["path"], each) for each in answer["steps"]]
         _warn(steps)
         return [Step(*summary_of(each), each["result"]) for each in steps]
@@ -182,6 +184,36 @@ class Lineage:
         """Deletes a job's record and keeps its outputs. `cascade` is as for `weir lineage rm`."""
         self.client.request("DELETE", _route(job), params={"cascade": cascade})
 
+    def log(self, path: StrPath | None = None, *, job: JobReference | None = None) -> list[Run]:
+        """Returns the runs of a job, or of the job that produces a path, newest first."""
+        answer = self.client.request("GET", "/lineage/runs", params=self._selection(path, job))
+        return [run_of(each) for each in answer["runs"]]
+
+    def diff(self, run: RunReference, other: RunReference | None = None) -> Diff:
+        """Compares two runs, given by id or tag. A job's name stands for its latest run.
+
+        Without `other`, compares an earlier run with the latest, and the latest with the previous.
+        """
+        params = {} if other is None else {"to": run_reference(other)}
+        return diff_of(self.client.request("GET", f"{run_route(run)}/diff", params=params))
+
+    def checkout(self, run: RunReference, *, force: bool = False) -> Run:
+        """Puts a run's outputs back at their paths, and returns the job's new latest run.
+
+        Args:
+            force: Replace files that the job did not produce, or that were modified since.
+        """
+        *_, last = self._poll(f"{run_route(run)}/checkout", {"force": force})
+        return run_of(last["run"])
+
+    def tag(self, run: RunReference, name: str) -> Run:
+        """Names a run, and keeps its outputs until `untag`."""
+        return run_of(self.client.request("PUT", f"{run_route(run)}/tags/{quote(name, safe='')}"))
+
+    def untag(self, name: str) -> None:
+        """Removes a tag. The retention policy then applies to its run again."""
+        self.client.request("DELETE", f"{run_route(name)}/tags/{quote(name, safe='')}")
+
     def graph(self, path: StrPath | None = None, *, job: JobReference | None = None) -> Graph:
         """Returns the newest 2,000 jobs, or those upstream and downstream of a path or job."""
         answer = self.client.request("GET", "/lineage/graph", params=self._selection(path, job))
@@ -192,6 +224,8 @@ class Lineage:
         return Graph(nodes, answer["truncated"])
 
     def _submit(self, inputs: Paths, outputs: Paths, **body: object) -> Job:
+        if isinstance(metrics := body.get("metrics"), str):
+            body["metrics"] = namespace_path(metrics, self.client)
         body["inputs"] = [namespace_path(path, self.client) for path in listed(inputs)]
         body["outputs"] = [namespace_path(path, self.client) for path in listed(outputs)]
         return job_of(self.client.request("POST", "/lineage/jobs", json=body, idempotent=True))

@@ -57,7 +57,7 @@ class JobStatus:
 class Step(JobStatus):
     """The result of `repro` for one job. Another user's stale job is "skipped"."""
 
-    result: Literal["ran", "unchanged", "skipped"]
+    result: Literal["ran", "reused", "unchanged", "skipped"]
 
 
 @dataclass(frozen=True)

@@ -37,8 +37,8 @@ def test_pyarrow(weir_fs, weir_path):
     assert table["n"].to_pylist() == list(range(10, 20))
 
 
-def test_pyarrow_with_urls(url):
-    pq.write_table(pa.table(FRAME), f"{url}/a.parquet", filesystem=weir.WeirFileSystem())
+def test_pyarrow_with_urls(url, weir_path):
+    pq.write_table(pa.table(FRAME), f"{weir_path}/a.parquet", filesystem=weir.WeirFileSystem())
     FRAME.to_parquet(f"{url}/parts", partition_cols=["group"])
     for source in ("a.parquet", "parts", "parts/*/*.parquet"):
         table = weir.dataset(f"{url}/{source}").to_table(filter=ds.field("group") == 1)

@@ -72,6 +72,20 @@ export const attacks: Attack[] = [
     },
   },
   {
+    goal: "publish a host file through a link in a job's output directory",
+    async run(scene) {
+      const { admin, name, cluster } = scene;
+      const { secret } = certsLayout(cluster.config.security.certsDir);
+      await admin.mkdir(`/${name}`);
+      await admin.setAttributes(`/${name}`, { mode: 0o777 });
+      return attempt(scene, async ({ jobs }) => {
+        const job = shellJob(`ln -s ${secret} {out}/x`, { captureStdout: false });
+        await jobs.run({ inputs: [], outputs: [`/${name}/o/`], job });
+        return admin.exists(`/${name}/o/x`);
+      });
+    },
+  },
+  {
     goal: "read the record of another user's job",
     async run(scene) {
       const files = { inputs: [], outputs: [`/${scene.name}`] };

@@ -73,6 +73,7 @@ export const attacks: Attack[] = [
   },
   {
     goal: "publish a host file through a link in a job's output directory",
+    isAlwaysRefused: true,
     async run(scene) {
       const { admin, name, cluster } = scene;
       const { secret } = certsLayout(cluster.config.security.certsDir);

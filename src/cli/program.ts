@@ -25,7 +25,7 @@ import { registerStop } from "./commands/cluster/stop.ts";
 import { registerDataJobs } from "./commands/policy/data-jobs.ts";
 import { registerUsers } from "./commands/cluster/users.ts";
 import { registerWorkers } from "./commands/cluster/workers.ts";
-import { type CliContext, fullName } from "./context.ts";
+import { type CliContext, fullName, commandsBelow } from "./context.ts";
 import { groupByTask } from "./help.ts";
 import { showMessage } from "./paths.ts";
 import { registerCompletion } from "./completion/command.ts";
@@ -52,7 +52,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerDataJobs(program, context);
   registerWriteback(program, context);
   registerRun(program, context);
-  registerRepro(program, context);
+  registerRepro(commandsBelow(program), context);
   registerLineage(program, context);
   registerStatus(program, context);
   registerDashboard(program, context);

@@ -8,4 +8,4 @@ Y
 start
 weir lineage apply p.yaml --run >/dev/null || exit 2
 weir lineage repro --file p.yaml --param train.trees=5 >/dev/null
-expect 5 "$(cat mnt/trees)"
+expect 5 "$(weir fs cat /trees)"

@@ -27,6 +27,7 @@ import { parsePath, showPath } from "../../paths.ts";
 import { printPlan, registerLineageGraph } from "./graph.ts";
 import { registerHistory } from "./history.ts";
 import { registerApply } from "./pipeline.ts";
+import { registerRepro } from "./repro.ts";
 import { type FilesOptions, listFiles, registerAccept } from "./outputs.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 import { withProgress } from "../../progress/progress.ts";
@@ -89,6 +90,8 @@ export function registerLineage(program: Command, context: CliContext): void {
   registerJobLogs(command, context);
   registerRecover(command, context);
   registerApply(command, context);
+  // Users who have just typed `weir lineage apply` look for `weir repro` here.
+  registerRepro(commandsBelow(lineage, { hidden: true }), context);
   registerAccept(command, context);
   registerHistory(command, context);
   registerLineageGraph(command, context);

@@ -1,12 +1,11 @@
 /** `weir repro`: runs the jobs that are stale, or only lists them. */
-import type { Command } from "commander";
 import { freshnessOf, reproStepOf } from "../../../api/lineage.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { withCurrentCode } from "../../../client/lineage/code-snapshots/snapshot.ts";
 import type { JobSummary } from "../../../client/lineage/incremental-runs/jobs.ts";
 import type { SurveyOptions } from "../../../client/lineage/incremental-runs/survey.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import { type CliContext, commandsBelow, withClient } from "../../context.ts";
+import { type AddCommand, type CliContext, withClient } from "../../context.ts";
 import { countOf, printResult, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
@@ -22,9 +21,9 @@ interface GoalOptions extends PipelineOptions {
   readonly dryRun?: true;
 }
 
-export function registerRepro(program: Command, context: CliContext): void {
+export function registerRepro(command: AddCommand, context: CliContext): void {
   withParams(
-    commandsBelow(program)(
+    command(
       "repro [path]",
       "Run the stale jobs, or only those needed to produce a path; an unchanged output triggers no downstream jobs",
       ["repro /summary", "repro --dry-run", "repro --file pipeline.yaml --param top=5"],

@@ -97,8 +97,7 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
     const differs = staged !== undefined || known.hash !== hash || known.size !== size;
     if (lineage.committed && differs) differing.push(index);
     else if (known.kind === undefined) storeFile(context, command, lineage, output);
-    const { existing: _, ...result } = staged ?? known;
-    return { ...result, size, hash };
+    return { ...(staged ?? known), size, hash, ...(known.existing && { existing: undefined }) };
   });
   if (differing.length > 0) return keepAside(context, command, lineage, { results, differing });
   requireUnchanged(context, command);

@@ -80,10 +80,8 @@ export async function watchImports({
 export async function unrecordedImports(root: string): Promise<string[] | undefined> {
   const flags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
   const file = await open(join(root, "imports/report"), flags).catch(() => undefined);
-  const read = await file
-    ?.read(Buffer.alloc(maxReportBytes))
-    .catch(() => undefined)
-    .finally(() => file.close());
+  const read = await file?.read(Buffer.alloc(maxReportBytes)).catch(() => undefined);
+  await file?.close();
   const paths = read?.buffer.toString("utf8", 0, read.bytesRead).split("\0").slice(0, -1) ?? [];
   const shown = [...new Set(paths)].map((path) => path.replace(/\p{Cc}/gu, "?"));
   return shown.length === 0 ? undefined : shown.slice(0, maxPaths);

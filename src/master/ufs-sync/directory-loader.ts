@@ -260,7 +260,10 @@ export class DirectoryLoader {
       name === undefined
         ? this.#runSince(directory, since)
         : this.#freshenName(directory, name, since);
-    if (isStrict) return void (await abortable(work, signal, waitingToSync));
+    if (isStrict) {
+      await abortable(work, signal, waitingToSync);
+      return;
+    }
     const { mountId } = inode;
     const settled = work.then(
       () => this.#silentMounts.delete(mountId),

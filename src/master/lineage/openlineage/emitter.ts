@@ -6,7 +6,7 @@
  * 2. The queue is bounded. When it is full, its oldest events are dropped.
  */
 import { backoffMs } from "../../../lib/backoff.ts";
-import { type Clock, sleepOn } from "../../../lib/clock.ts";
+import { type Clock, sleepOn, timeoutSignal } from "../../../lib/clock.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import type { Logger } from "../../../lib/logger.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -109,7 +109,7 @@ export class OpenLineageEmitter {
       body: body.toString(),
       // A redirect would send the events to a host that nobody has configured.
       redirect: "manual",
-      signal: AbortSignal.timeout(requestTimeoutMs),
+      signal: timeoutSignal(requestTimeoutMs),
     });
     await response.body?.cancel();
     return response.status;

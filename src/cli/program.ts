@@ -31,6 +31,7 @@ import { showMessage } from "./paths.ts";
 import { registerCompletion } from "./completion/command.ts";
 import { translateOperands } from "./path-operands.ts";
 import { registerDashboard } from "./commands/cluster/dashboard.ts";
+import { registerTrash } from "./commands/fs/trash.ts";
 
 const usageExitCode = 64;
 
@@ -49,6 +50,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerFs(program, context);
   registerFuse(program, context);
   registerPolicy(program, context);
+  registerTrash(program, context);
   registerDataJobs(program, context);
   registerWriteback(program, context);
   registerRun(program, context);

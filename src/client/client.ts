@@ -59,6 +59,7 @@ import { TreeOps } from "./admin/tree-ops.ts";
 import { TreeSync, type TreeSyncOptions, type TreeSyncProgress } from "./admin/tree-sync.ts";
 import { KeyRemovals } from "./files/key-removals.ts";
 import { directoryPages } from "./metadata/directory-pages.ts";
+import { Trash } from "./trash/trash.ts";
 
 export interface WriteFileOptions {
   /**
@@ -98,6 +99,7 @@ export class WeirClient {
   readonly users: Users;
   readonly multipart: MultipartUploads;
   readonly removals: KeyRemovals;
+  readonly trash: Trash;
   readonly #connection: Connection;
   readonly #paths: Paths;
 
@@ -119,6 +121,7 @@ export class WeirClient {
     this.jobs = new Jobs(paths, this.lineages);
     this.jobLogs = new JobLogs(paths);
     this.removals = new KeyRemovals(paths);
+    this.trash = new Trash(paths);
     this.users = new Users(paths);
     this.multipart = new MultipartUploads(paths);
   }

@@ -298,6 +298,15 @@ export class Weir {
   }
 
   /**
+   * Undoes the last deletion at or below `path`, if a trash policy applied to it. `force` (default
+   * false) moves files that are in the way to the trash. Returns the number of files and directories.
+   * @throws WeirError `NotFound`, `AlreadyExists`, `QuotaExceeded`
+   */
+  async restore(path: string, { force }: { force?: boolean } = {}): Promise<number> {
+    return (await this.#client.trash.restore(fromText(path), { force })).done;
+  }
+
+  /**
    * Renames within one mount, like rename(2). By default an existing target is replaced.
    * @throws WeirError `AlreadyExists` with `noReplace`; `NotEmpty`, `IsDirectory`, `CrossMount`
    */

@@ -29,6 +29,7 @@ import { downloadRoutes } from "./routes/downloads.ts";
 import { fileRoutes } from "./routes/files.ts";
 import { uploadRoutes } from "./routes/uploads.ts";
 import { whoamiRoutes } from "./routes/whoami.ts";
+import { trashRoutes } from "./routes/trash.ts";
 
 const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   // The routes appear in the OpenAPI document in this order.
@@ -40,6 +41,7 @@ const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   processRoutes,
   mountRoutes,
   policyRoutes,
+  trashRoutes,
   dataJobRoutes,
   writebackRoutes,
   lineageRoutes,

@@ -38,7 +38,7 @@ const routine = new Set([
   "auditTail",
 ]);
 /** A request with one of these fields is a file operation. */
-const fileFields = ["path", "inode", "parent", "directory", "sourceParent", "outputs"];
+const fileFields = ["path", "inode", "parent", "directory", "sourceParent", "outputs", "items"];
 const plainFields = [
   ...["inode", "name", "fileKind", "mode", "uid", "gid", "size", "change", "policy", "keys"],
   ...["mount", "readOnly", "shared", "unset", "worker", "end", "op", "ids", "treeOp", "lineage"],
@@ -142,5 +142,6 @@ function targetOf(reader: PointReader, fields: Fields): Fields {
     optionNames: given && Object.keys(given),
     layers: each(layers),
     outputs: each(outputs),
+    items: each(fields["item"] === undefined ? fields["items"] : [fields["item"]]),
   };
 }

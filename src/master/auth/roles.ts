@@ -78,6 +78,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   stageSealed: writers,
 
   problems: viewers,
+  listTrash: viewers,
   cacheStates: viewers,
   cacheUsage: admins,
   underReplicatedPaths: viewers,

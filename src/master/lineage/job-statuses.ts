@@ -6,7 +6,7 @@ import type { StateReader } from "../metastore/types.ts";
 import type { Layouts } from "../reads/layouts.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import type { Lineage } from "../state/core/model.ts";
-import { inodeOf, lineageOf, nextId } from "../state/core/queries.ts";
+import { inodeOf, lineageOf, nextId, isDeleted } from "../state/core/queries.ts";
 import { outputTreeOf } from "../state/lineage/outputs.ts";
 import { sampleOf } from "./checkpoints/unpersisted-jobs.ts";
 import { inDependencyOrder, nodeOf, sourcesOf } from "./graph.ts";
@@ -85,7 +85,7 @@ async function conditionOf(
   for (const { inode } of outputs) {
     await rest();
     const file = inodeOf(reader, inode);
-    if (file?.lineageId !== id || file.nlink === 0) continue;
+    if (file?.lineageId !== id || isDeleted(file)) continue;
     const tree = file.kind === "directory" ? outputTreeOf(reader, inode) : undefined;
     if (tree === undefined ? file.persistence !== "persisted" : tree.unpersistedFiles > 0) {
       for (const each of tree === undefined ? [file] : sampleOf(reader, inode)) {

@@ -66,6 +66,7 @@ import { NameObserver } from "../ufs-sync/name-observer.ts";
 import { isAbsent } from "../workers/process-probe.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
+import { startTrashExpiry } from "../gc/trash-expiry.ts";
 
 /** Polling interval while waiting for a suspect worker to return or be lost. */
 const suspectPollMs = 1000;
@@ -443,6 +444,7 @@ export class LeaderServices {
       shared,
       () => shared.leadership.clusterTimeMs() - config.master.multipartExpiryMs,
     );
+    startTrashExpiry(shared, () => shared.leadership.clusterTimeMs());
     new Reaper({
       ...shared,
       history: config.master,

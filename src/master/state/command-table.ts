@@ -79,6 +79,7 @@ import { accessAclName, defaultAclName } from "../../rpc/inode-rules/acl.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { scan, uploadedBy } from "./ranges.ts";
 import type { Entry, Target } from "./core/targets.ts";
+import { emptyTrash, expireTrash, restoreTrash } from "./trash/commands.ts";
 
 type Kind = Command["kind"];
 type Table<Kinds extends Kind> = { readonly [K in Kinds]: Descriptor<CommandOf<K>, ResultOf<K>> };
@@ -179,6 +180,11 @@ const clientTable: Table<ClientCommand["kind"]> = {
     affectsCreates: movesDirectory,
     updatesLeases: recallMoved,
   }),
+  restoreTrash: describe(restoreTrash, users, entry, "quota", "noScan", {
+    ...createsName,
+    affectsCreates: (_, { status }) => status.kind === "directory",
+  }),
+  emptyTrash: describe(emptyTrash, users, "noInodes", "noQuota", "noScan"),
   lowerHeight: describe(lowerHeight, writers, directory, "noQuota", "noScan"),
   reserveInodes: describe(reserveInodes, writers, "noInodes", "noQuota", "noScan"),
   releaseInodes: describe(releaseInodes, writers, "noInodes", "noQuota", "noScan", cleanup),
@@ -346,6 +352,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   reapRemoved: describe(reapRemoved, "leader", namesIn, "noQuota", "noScan"),
   reapUpload: describe(reapUpload, "leader", "noInodes", "noQuota", "noScan"),
   expire: describe(expire, "leader", namesIn, "noQuota", "noScan"),
+  expireTrash: describe(expireTrash, "leader", "noInodes", "noQuota", "noScan"),
   stepTreeOp: describe(stepTreeOp, "leader", namesIn, "noQuota", "noScan"),
   clearExtents: describe(
     clearExtentsStep,

@@ -43,6 +43,7 @@ import { clientProperties } from "../../lib/object-properties.ts";
 import { observation } from "./conflicts.ts";
 import { rights } from "./acls.ts";
 import { returning } from "./command-result.ts";
+import { trashCommands } from "./trash.ts";
 
 /**
  * The inode and version that a name must still refer to, or the command fails with
@@ -555,6 +556,7 @@ export const clientCommands = {
   revert: returning(["status"], { inode }),
 
   ...multipartCommands,
+  ...trashCommands,
 
   // Users
   addUser: { user },

@@ -23,6 +23,7 @@ import { inputFile } from "./lineage/inputs.ts";
 import { storedToken } from "./users.ts";
 import { leaseMode, leaseRecall } from "./directory-leases.ts";
 import { returning } from "./command-result.ts";
+import { trashItemName } from "./trash.ts";
 
 /** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
@@ -503,6 +504,8 @@ export const leaderCommands = {
    * `count` is the number removed.
    */
   expire: returning(["count"], { directory: inode, names: list(name) }),
+  /** Deletes up to `maxEmptiedItems` items of the trash whose retention time has ended. */
+  expireTrash: { items: list(trashItemName) },
 
   // Users
   /**

@@ -13,6 +13,7 @@ import { clusterMethods } from "./master/cluster.ts";
 import { monitoringMethods } from "./master/monitoring.ts";
 import { workerMethods } from "./master/workers.ts";
 import { feedMethods } from "./master/feed.ts";
+import { trashMethods } from "./trash.ts";
 
 export const masterApi = {
   ...sessionMethods,
@@ -26,6 +27,7 @@ export const masterApi = {
   ...monitoringMethods,
   ...workerMethods,
   ...multipartMethods,
+  ...trashMethods,
   ...processApi,
   ...jobFileMethods,
   ...jobLogMethods,

@@ -184,7 +184,7 @@ function checkNames(state: InspectableState, inodes: readonly model.Inode[]): vo
   }
   let links = 0;
   const hidden = [
-    ...mountsOf(state).map(({ covered }) => covered),
+    ...mountsOf(state).flatMap(({ covered, kept }) => [covered, kept]),
     ...state.entries("lineage/").map(([key, value]) => decode(model.lineage, value, key).hidden),
   ];
   for (const inode of inodes) {

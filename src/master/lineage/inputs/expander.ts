@@ -21,7 +21,7 @@ import type { LeaderTerm } from "../../runtime/leadership.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import { firstIdOf, inputGarbageRange } from "../../state/core/keys.ts";
 import type { Inode, Lineage } from "../../state/core/model.ts";
-import { inodeOf, lineageOf, may, writebackErrorOf } from "../../state/core/queries.ts";
+import { inodeOf, lineageOf, may, writebackErrorOf, isDeleted } from "../../state/core/queries.ts";
 import { callerOf, readerOf } from "../../state/lineage/input-commands.ts";
 import { withLatestHash } from "../../state/lineage/input-hashes.ts";
 import { fileInputsOf, filesAmong, hasTreeInputs } from "../../state/lineage/inputs.ts";
@@ -199,7 +199,7 @@ export class InputExpander {
 
   #unchanged({ inode, version, path }: InputFile): Inode {
     const file = inodeOf(this.#options.reader, inode);
-    if (file?.version === version && file.nlink > 0 && file.draft === undefined) return file;
+    if (file?.version === version && !isDeleted(file) && file.draft === undefined) return file;
     throw inputError("VersionConflict", path, "it is being written; retry when it is complete");
   }
 

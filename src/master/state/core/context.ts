@@ -356,7 +356,7 @@ export function countPolicy(
   const [less, more] = [countsOf(before), countsOf(after)];
   const counts: Partial<Record<keyof PolicyCounts, number>> = {};
   for (const name of Object.keys(more) as (keyof PolicyCounts)[]) {
-    if (more[name] !== less[name]) counts[name] = known[name] + more[name] - less[name];
+    if (more[name] !== less[name]) counts[name] = (known[name] ?? 0) + more[name] - less[name];
   }
   if (Object.keys(counts).length > 0) context.usage.setTree(counts);
 }

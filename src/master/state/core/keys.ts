@@ -706,3 +706,29 @@ export function uploadLeaseKey(file: InodeId, writeId: WriteId): string {
 export function uploadUsageKey(directory: InodeId): string {
   return `uploadUsage/${id(directory)}`;
 }
+
+interface TrashName {
+  readonly path: string;
+  readonly id: number;
+}
+/** Key of an item in the trash. No name begins with NUL, so a directory precedes its entries. */
+export function trashKey(item: TrashName): string {
+  return `trash${item.path}/\0${id(item.id)}`;
+}
+/** Returns the range of the items at an absolute path and, unless `isExact`, below it. */
+export function trashRange(path: string, isExact: boolean): KeyRange {
+  const prefix = path === "/" || !path.startsWith("/") ? "trash/" : `trash${path}/`;
+  return isExact ? { from: prefix, to: `${prefix}\x01` } : prefixRange(prefix);
+}
+const trashExpiryPrefix = "trashExpiry/";
+/** Key in the index of the trash by the cluster time at which each item expires. */
+export function trashExpiryKey(expiresAtMs: number, item: TrashName): string {
+  return `${trashExpiryPrefix}${id(expiresAtMs)}${id(item.id)}${item.path}`;
+}
+export function trashExpiryRange(nowMs: number): KeyRange {
+  return { from: trashExpiryPrefix, to: `${trashExpiryPrefix}${id(nowMs + 1)}` };
+}
+export function itemOfTrashExpiry(key: string): TrashName {
+  const at = trashExpiryPrefix.length + idLength;
+  return { path: key.slice(at + idLength), id: idAt(key, at) };
+}

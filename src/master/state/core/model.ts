@@ -104,6 +104,8 @@ export const tree = struct({
   ttls: unsigned(),
   replications: unsigned(),
   immutables: unsigned(),
+  /** Number of policies that turn the trash on. Absent means 0. */
+  trashes: appended(unsigned()),
 });
 export type Tree = Infer<typeof tree>;
 

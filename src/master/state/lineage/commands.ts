@@ -290,6 +290,11 @@ export function invalidateLineage(
   for (const { inode, path } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
     if (file?.lineageId !== id || isHiddenOutput(file)) continue;
+    // A file in the trash keeps its content, and so stops being the job's output.
+    if (file.retained !== undefined) {
+      releaseOutput(context, id, { inode, path, size: undefined, hash: undefined });
+      continue;
+    }
     requireAccess(context, { inode, path }, 0);
     requireWriteOrOwn(context, file);
     requireMutable(context, file);
@@ -362,7 +367,8 @@ function withdraw(context: Context, id: LineageId, lineage: Lineage): Lineage {
   for (const output of lineage.committed ? [] : lineage.outputs) {
     const node = inodeOf(context.state, output.inode);
     if (isHiddenOutput(node)) removeHidden(context, output);
-    else if (node?.lineageId === id && isDisposable(node)) dropLinks(context, node.id);
+    else if (node?.lineageId === id && node.retained === undefined && isDisposable(node))
+      dropLinks(context, node.id);
   }
   return discard(context, id, lineage, "staged", "diverged");
 }

@@ -20,7 +20,7 @@ import { retireInode } from "../content/block-files.ts";
 import { type Context, patchInternal, refuse, requireInode } from "../core/context.ts";
 import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
 import { count, type Lineage, lineage as lineageSchema } from "../core/model.ts";
-import { inodeOf, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
+import { inodeOf, isDeleted, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
 import { withHash } from "./input-hashes.ts";
 import { fileInputsOf, filesAmong, hasTreeInputs, inputPage } from "./inputs.ts";
 
@@ -223,7 +223,7 @@ function requireTree(context: Context, input: LineageInput, caller: Actor): void
 function requireReproducible(context: Context, input: LineageInput): void {
   const inode = requireInode(context, input.inode);
   if (inode.kind !== "file") refuse("InvalidArgument", `input "${input.path}" is a ${inode.kind}`);
-  if (inode.nlink === 0) refuse("NotFound", `input "${input.path}" was removed`);
+  if (isDeleted(inode)) refuse("NotFound", `input "${input.path}" was removed`);
   if (inode.version !== input.version) {
     refuse(
       "VersionConflict",

@@ -9,7 +9,7 @@
  *    permissions and sticky bit. Other entries stay, along with their ancestors.
  * 2. A step removes nothing from a directory that has been moved out of the tree.
  */
-import type { InodeId } from "../../../lib/ids.ts";
+import type { InodeId, TreeOpId } from "../../../lib/ids.ts";
 import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import type { TreeWork } from "../../../rpc/protocol/namespace.ts";
@@ -23,6 +23,7 @@ import { requireRemovable, requireSearch } from "../access/permissions.ts";
 import { edgeOf, inodeOf, isInSubtree, may, mountOf, mountsOf } from "../core/queries.ts";
 import { beginTreeOp, hasSpaceForTreeOp, TreeProgress } from "./progress.ts";
 import { ufsMayHold } from "../writeback/queue.ts";
+import { hasTrashPolicies, moveToTrash, requireRoomInTrash } from "../trash/deletion.ts";
 
 type Removal = Extract<TreeWork, { kind: "remove" }>;
 
@@ -39,13 +40,13 @@ export function deleteTree(
   const child = inodeOf(context.state, requireEdge(context, parent, command.name).child)!;
   requireRemovable(context, parent, child);
   if (child.kind !== "directory") {
-    dropFileLink(context, child, name);
+    removeAlone(context, child, name);
     return {};
   }
   requireNoMountBelow(context, child);
   const obstacle = obstacleOf(context, child);
   if (obstacle === undefined) {
-    if (child.childCount === 0) dropDirectory(context, child, name);
+    if (child.childCount === 0) removeAlone(context, child, name);
     else moveToRemoved(context, child, name);
     return {};
   }
@@ -53,6 +54,13 @@ export function deleteTree(
   if (!isInSteps || !hasSpaceForTreeOp(context)) refuse("NotEmpty", obstacle);
   const work = { kind: "remove", ...name } as const;
   return { treeOp: beginTreeOp(context, { root: child.id, isTree: true, work }) };
+}
+
+/** Removes a file or an empty directory. */
+function removeAlone(context: Context, child: Inode, link: Link, treeOp?: TreeOpId): void {
+  if (moveToTrash(context, child, link, { treeOp })) return;
+  if (child.kind === "directory") dropDirectory(context, child, link);
+  else dropFileLink(context, child, link);
 }
 
 function requireNoMountBelow({ state, caller }: Context, directory: Inode): void {
@@ -67,6 +75,7 @@ function requireNoMountBelow({ state, caller }: Context, directory: Inode): void
 function obstacleOf(context: Context, directory: Inode): string | undefined {
   if (directory.childCount === 0 && directory.loaded) return undefined;
   if (hasImmutablePaths(context.state)) return "it may contain an immutable path";
+  if (hasTrashPolicies(context)) return "its entries may have to go to the trash";
   if (context.caller !== "superuser" && !mayRemoveAll(context, directory)) {
     return "its entries need individual permission checks";
   }
@@ -120,7 +129,8 @@ export function stepRemoval(
       const child = edgeOf(context.state, directory, name)?.child;
       if (child === undefined || (isRootStep && child !== treeOp.root)) continue;
       const reportsFailure = last && (isRootStep || mayEmpty(asCaller, found));
-      removeEntry(asCaller, { directory: found, name, child, last, reportsFailure }, progress);
+      const entry = { treeOp: id, directory: found, name, child, last, reportsFailure };
+      removeEntry(asCaller, entry, progress);
     }
   }
   const isGone = edgeOf(context.state, work.parent, work.name)?.child !== treeOp.root;
@@ -137,6 +147,7 @@ export function stepRemoval(
 }
 
 interface Entry {
+  readonly treeOp: TreeOpId;
   readonly directory: Inode;
   readonly name: string;
   readonly child: InodeId;
@@ -165,14 +176,14 @@ function removeEntry(context: Context, entry: Entry, progress: TreeProgress): vo
     requireSearch(context, directory);
     requireRemovable(context, directory, child);
     if (mayHaveEntries && child.nlink > 2) requireNoMountBelow(context, child);
+    requireRoomInTrash(context, child, link);
   } catch (thrown) {
     if (!(thrown instanceof Refusal)) throw thrown;
     if (reportsFailure) progress.fail(child.id, thrown.code, thrown.detail);
     return;
   }
   if (mayHaveEntries) moveToRemoved(context, child, link);
-  else if (child.kind === "directory") dropDirectory(context, child, link);
-  else dropFileLink(context, child, link);
+  else removeAlone(context, child, link, entry.treeOp);
   progress.done += 1 + (mayHaveEntries ? child.childCount : 0);
 }
 

@@ -48,6 +48,7 @@ import {
   conditionalWrites,
   conditionalWritesOf,
 } from "./reserved-entries.ts";
+import { trashSecondsOf } from "../trash/deletion.ts";
 
 /** Maximum conditional writes in flight. Every client command searches their list. */
 const maxWrites = 1024;
@@ -121,7 +122,8 @@ export function unlinkConditionally(
   requireRemovable(context, parent, old);
   if (old.draft !== undefined) refuse("Conflict", `"${link.name}" is being written`);
   requireExpected(old, command.expected);
-  if (old.kind !== "file" || !ufsMayHold(old)) {
+  // A file for the trash must not be deleted first. Its rename still spares any other object.
+  if (old.kind !== "file" || !ufsMayHold(old) || trashSecondsOf(context, old, link) > 0) {
     setOutcome(context, file.id, "applied");
     return unlinkAndPrune(context, { kind: "unlink", ...link, held: false, prune: true });
   }

@@ -347,6 +347,10 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const deadBytes = present.once(3) ? (of?.blockFileGc?.deadBytes ?? 1) : 0;
     return { kind: "endBlockFileGc", inode, deadBytes };
   },
+  expireTrash: (present) => {
+    const { path, id } = present.trashItem();
+    return { kind: "expireTrash", items: [{ path, id }] };
+  },
   reapUpload: (present) => {
     const upload = present.upload();
     const idleSinceMs = uploadOf(present.machine.state, upload, "superuser")?.idleSinceMs ?? 0;

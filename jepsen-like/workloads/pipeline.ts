@@ -4,6 +4,7 @@
  * must return the same bytes as a run on local disk. The split writes a directory, and the reduce
  * stages read globs and a directory. No listing may show half a directory (generations.ts).
  * The first generation is tagged, and must survive to be checked out at the end.
+ * A deleted tree must come back whole from the trash (trashed-tree.ts).
  */
 import { createHash } from "node:crypto";
 import { constants } from "node:fs";
@@ -18,6 +19,7 @@ import { silentLogger } from "../../src/lib/logger.ts";
 import { run } from "../cluster/command.ts";
 import { type ClientOptions, type MastersWorkload, perform } from "../masters-workload.ts";
 import { keepFirst, observe, publish, restoreFirst, whole } from "./generations.ts";
+import { keepDeleting, plantTree, restoredTree, wholeTree } from "./trashed-tree.ts";
 
 /** `wanted` is the expected output: for a read, the hex SHA-256 of the local reference file. */
 export interface Input {
@@ -67,17 +69,24 @@ export const pipeline: MastersWorkload<Input, string> = {
       await runRecorded(new Weir(client), options);
       await publish(client, 0);
       await keepFirst(client);
+      await plantTree(client);
     });
   },
   run: (options) =>
     withClient(options, async (client) => {
       const other = options.client === 0 ? keepPublishing : keepListing;
-      await Promise.all([keepReading(options), other(client, options)]);
+      const deleting = options.client === 0 && keepDeleting(client, options.untilNs);
+      await Promise.all([keepReading(options), other(client, options), deleting]);
     }),
   lastLook: (options) =>
     withClient(options, async (client) => {
       for (const name of outputs)
         await read(options, name, () => buffer(client.readFile(`/${name}`)));
+      await perform(options, { kind: "list", name: "the trash", wanted: wholeTree }, async () => ({
+        kind: "ok",
+        position: 0,
+        output: await restoredTree(client),
+      }));
       await list(client, options, { readsFiles: true });
       await publish(client, Number.MAX_SAFE_INTEGER);
       await list(client, options, { readsFiles: false });

@@ -17,6 +17,7 @@ import { leaderMakers } from "./leader-commands.ts";
 import { type Makers, Present } from "./present.ts";
 import { Upload } from "../upload-fixture.ts";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
+import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 
 const makers: Makers<Command["kind"]> = { ...clientMakers, ...leaderMakers };
 export const allKinds = Object.keys(makers) as readonly Command["kind"][];
@@ -76,6 +77,15 @@ export class History {
       upload.startJoin();
       this.#sequences.set(session, this.machine.nextSequence(session));
     }
+    // Likewise for files in the trash.
+    const { inode } = this.machine.mkdir("/bin");
+    const policy = { ...noPolicy, trashSeconds: 60 };
+    this.machine.done({ kind: "setPathPolicy", inode, policy });
+    for (const name of ["a", "b"]) {
+      this.machine.create(`/bin/${name}`);
+      this.machine.done({ kind: "unlink", parent: inode, name, held: false });
+    }
+    this.machine.done({ kind: "clearPathPolicy", inode, keys: [] });
     for (const [i, entry] of this.machine.entries.entries()) {
       applyTo(this.#clean, i + 1, entry);
     }

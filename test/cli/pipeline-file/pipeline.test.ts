@@ -60,6 +60,10 @@ jobs:
       cpuMillis: 1500,
       memoryBytes: 2 ** 31,
       checkpoint: undefined,
+      metrics: undefined,
+      params: undefined,
+      keepRuns: undefined,
+      keepMs: undefined,
       labels: { job: "split", of: "logs" },
     });
     const { argv, shell, timeoutMs, captureStdout } = jobs[1]!.job;
@@ -206,7 +210,8 @@ jobs:
     const read = async (_: unknown, request: { name: string }) => ({
       lineage: [...recorded.values()].find(({ name }) => name === request.name)?.id,
     });
-    const jobs = new Jobs({ read } as unknown as Paths, lineages as unknown as Lineages);
+    const paths = { read, masters: { call: async () => ({}) } };
+    const jobs = new Jobs(paths as unknown as Paths, lineages as unknown as Lineages);
     return { recorded, client: { jobs, lineages } };
   }
 

@@ -13,6 +13,8 @@ import { AdminApi } from "../../gateway/http/routes/admin-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { shellJob } from "../../support/shell-job.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
+import { MasterCluster } from "../support/master-cluster.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 
 const pipeline = `
 params: { n: 1, tally: unset }
@@ -176,6 +178,39 @@ describe("The history of jobs", function () {
     await submit(2);
     await api.client.runs.checkout(id);
     assert.equal(await read("/lazy"), "1\n");
+  });
+
+  it("is restored from a backup, with its tags and kept outputs", async () => {
+    await json("backup", "create", local("history.weirbackup"));
+    const restored = await MasterCluster.prepare(local("restored"), { count: 1 });
+    const target = ["--name", "master-1", "--data-dir", restored.dataDir(0)];
+    await weirJson(
+      restored.configPath,
+      "backup",
+      "restore",
+      local("history.weirbackup"),
+      ...target,
+    );
+    restored.masters[0]!.start();
+    const masters = restored.connect();
+    try {
+      await restored.masters[0]!.ready();
+      const options = { deadlineMs: 30_000, idempotent: true };
+      const caller = "superuser";
+      const { lineage } = await masters.call(
+        masterApi.findRunTag,
+        { tag: "best", caller },
+        options,
+      );
+      const request = { lineage: lineage!, before: undefined, caller } as const;
+      const page = await masters.call(masterApi.lineageRuns, request, options);
+      const { run, outputs } = page.runs.find(({ id }) => id === lineage)!;
+      assert.deepEqual([run.tags, outputs], [["best"], "kept"]);
+      assert.equal(page.runs.length, (await runs("train")).length);
+    } finally {
+      masters.close();
+      await restored.close();
+    }
   });
 
   it("passes fsck, and leaves nothing in the UFS once the jobs are removed", async () => {

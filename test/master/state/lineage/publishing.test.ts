@@ -108,7 +108,7 @@ describe("publishing a job's outputs", () => {
     assert.deepEqual([names(), machine.at("/log").size], [["x"], 20]);
     assert.equal(outputHashOf(machine.state, machine.at("/out/x")), "20");
     await jobs.cleanUp();
-    assert.equal(jobs.get(first), undefined);
+    assert.equal(jobs.get(first).history?.isArchived, true);
     assert.equal(machine.state.entries("outputEntry/").length, 1);
   });
 
@@ -331,7 +331,7 @@ describe("publishing a job's outputs", () => {
     assert.deepEqual([machine.inode(id).extentCount, names()], [1, ["x"]]);
     machine.done({ kind: "deleteLineage", lineage: dependent });
     await jobs.cleanUp();
-    assert.equal(jobs.get(first), undefined);
+    assert.equal(jobs.get(first).history?.isArchived, true);
   });
 
   it("does not let an older version that finishes late take the path back", async () => {

@@ -196,13 +196,8 @@ describe("The history of jobs", function () {
     try {
       await restored.masters[0]!.ready();
       const options = { deadlineMs: 30_000, idempotent: true };
-      const caller = "superuser";
-      const { lineage } = await masters.call(
-        masterApi.findRunTag,
-        { tag: "best", caller },
-        options,
-      );
-      const request = { lineage: lineage!, before: undefined, caller } as const;
+      const { lineage } = await masters.call(masterApi.findRunTag, { tag: "best" }, options);
+      const request = { lineage: lineage!, before: undefined } as const;
       const page = await masters.call(masterApi.lineageRuns, request, options);
       const { run, outputs } = page.runs.find(({ id }) => id === lineage)!;
       assert.deepEqual([run.tags, outputs], [["best"], "kept"]);

@@ -105,11 +105,14 @@ describe("the history of a job", () => {
   });
 
   it("holds a bounded number of records", async () => {
-    for (let i = 0; i <= maxRuns; i++) {
-      await next(false);
-      await jobs.cleanUp();
+    machine.isChecked = false;
+    ids = [];
+    for (let i = 0; i < maxRuns + 2; i++) {
+      ids.push(jobs.record(["one"], { replaces: ids.at(-1) }));
+      assert.equal(await jobs.run(ids.at(-1)!, []), "ok");
     }
+    await jobs.cleanUp();
     assert.deepEqual(runsOf(machine.state, ids.at(-1)!, jobs.get(ids.at(-1)!)), ids.slice(2));
     assert.equal(lineageOf(machine.state, ids[1]!), undefined);
-  }).timeout(120_000);
+  });
 });

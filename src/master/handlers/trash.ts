@@ -28,9 +28,10 @@ export function serveTrash(server: MasterServer, master: MasterParts): void {
       const record = decode(trashRecord, value, key);
       const node = inodeOfItem(metastore, record);
       if (node === undefined || !mayUse(metastore, caller, record, node)) continue;
-      const { origin, expiresAtMs, seconds: _, ...shown } = record;
+      const { origin, expiresAtMs } = record;
       const remainingMs = Math.max(0, expiresAtMs - clockOf(metastore).clusterTimeMs);
-      items.push({ ...shown, parent: origin.parent, remainingMs });
+      // Only the fields of a `TrashItem` are sent.
+      items.push({ ...record, parent: origin.parent, remainingMs });
       pathBytes += record.path.length;
       if (items.length === maxItems || pathBytes > maxPathBytes) return { items, more: true };
     }

@@ -129,10 +129,8 @@ export class JobLogs {
     const positions = [...cursor.open, ...added.map((each) => ({ ...each, offset: 0 }))];
     // One unreadable log must not hide the others. It is tried again unless its job is gone.
     const pageAt = (from: LogPosition) =>
-      this.page(from, { watch, signal }).catch((error: unknown) => {
-        const isFinished = hasCode(error, "NotFound", "Corrupt");
-        return { entries: [] as LogEntry[], next: from, more: false, isFinished };
-      });
+      this.page(from, { watch, signal }).catch((error: unknown) =>
+ emptyPage(from, hasCode(error, "NotFound", "Corrupt")));
     const pages = await pMap(positions, pageAt, { concurrency });
     const open = pages.flatMap(({ next, isFinished }) => (isFinished ? [] : next));
     return {
@@ -147,7 +145,12 @@ export class JobLogs {
     { follow, signal }: ReadLogOptions,
   ): AsyncGenerator<LogEntry> {
     for (let position = from; ; ) {
-      const { entries, next, more, isFinished } = await this.page(position, { signal });
+      const page = await this.page(position, { signal }).catch((error: unknown) => {
+        // A follower outlasts the loss of the job's worker, as the job does.
+        if (follow !== true || !hasCode(error, "Unavailable")) throw error;
+        return emptyPage(position, false);
+      });
+      const { entries, next, more, isFinished } = page;
       yield* entries;
       if (isFinished || (!more && follow !== true)) return;
       if (!more) await sleep(logPollMs, signal);
@@ -158,6 +161,10 @@ export class JobLogs {
   async #info(lineage: LineageId, signal: AbortSignal | undefined): Promise<LineageInfo> {
     return (await this.#paths.read(masterApi.lineageOf, { lineage }, signal)).lineage;
   }
+}
+
+function emptyPage(next: LogPosition, isFinished: boolean) {
+  return { entries: [] as LogEntry[], next, more: false, isFinished };
 }
 
 /** Makes a name or path safe to show at the start of a line. */

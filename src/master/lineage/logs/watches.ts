@@ -36,12 +36,17 @@ interface Watch {
 }
 
 const maxWatches = 1024;
+/** Jobs and attempts in all watches. Beyond that, the least recently read watches are dropped. */
+const maxEntries = 250_000;
 const maxPageLength = 1000;
 
 export class Watches {
   readonly #reader: PointReader;
   readonly #appliedIndex: () => number;
-  readonly #watches = lru<string, Watch>(maxWatches);
+  readonly #watches = lru<string, Watch>(maxWatches, ({ jobs, attempts }) => {
+    this.#entryCount -= jobs.size + attempts.length;
+  });
+  #entryCount = 0;
 
   constructor(options: { reader: PointReader; appliedIndex: () => number }) {
     this.#reader = options.reader;
@@ -60,20 +65,25 @@ export class Watches {
     };
     this.#watches.set(key, watch);
     this.#include(watch, lineage);
+    this.#trim();
   }
 
   /** Adds the jobs that run for `goal` to the watches of `goal`. */
   awaited(goal: LineageId, jobs: readonly LineageId[]): void {
     for (const watch of this.#watches.values()) {
+      if (this.#entryCount > maxEntries + jobs.length) break;
       if (watch.jobs.has(goal)) for (const lineage of jobs) this.#include(watch, lineage);
     }
+    this.#trim();
   }
 
   /** Called when an attempt of a job has started or been resumed. */
   started(lineage: LineageId): void {
+    const record = lineageOf(this.#reader, lineage);
     for (const watch of this.#watches.values()) {
-      if (watch.jobs.has(lineage)) addRunning(watch, lineage, lineageOf(this.#reader, lineage));
+      if (watch.jobs.has(lineage)) this.#addRunning(watch, lineage, record);
     }
+    this.#trim();
   }
 
   /** Finds a watched attempt's log, even if its lineage has been deleted since. */
@@ -101,7 +111,20 @@ export class Watches {
     const record = lineageOf(this.#reader, lineage);
     if (!maySee(watch.viewer, record)) return;
     watch.jobs.add(lineage);
-    addRunning(watch, lineage, record);
+    this.#entryCount++;
+    this.#addRunning(watch, lineage, record);
+  }
+
+  #addRunning({ attempts, sources }: Watch, lineage: LineageId, record: Lineage | undefined): void {
+    const epoch = record?.running?.epoch;
+    if (epoch === undefined || sources.has(epoch)) return;
+    sources.set(epoch, logSourceOf(record!, epoch)!);
+    attempts.push({ lineage, epoch });
+    this.#entryCount++;
+  }
+
+  #trim(): void {
+    while (this.#entryCount > maxEntries && this.#watches.size > 0) this.#watches.pop();
   }
 }
 
@@ -111,13 +134,6 @@ export function logSourceOf(record: Lineage, epoch: WriteId): LogSource | undefi
   return (
     attempt && { worker: attempt.worker, logPath: attempt.logPath, name, path: outputs[0]!.path }
   );
-}
-
-function addRunning({ attempts, sources }: Watch, lineage: LineageId, record: Lineage | undefined) {
-  const epoch = record?.running?.epoch;
-  if (epoch === undefined || sources.has(epoch)) return;
-  sources.set(epoch, logSourceOf(record!, epoch)!);
-  attempts.push({ lineage, epoch });
 }
 
 /** Each user has ids of their own, so that knowing another user's id reveals nothing. */

@@ -166,6 +166,17 @@ describe("The output of jobs", function () {
     await eventually("the log is deleted", () => !existsSync(file));
   });
 
+  it("is removed with an attempt that leaves the history", async () => {
+    const id = await record("again", "echo no; exit 1");
+    const fail = () => assert.rejects(client.lineages.run(id), { code: "JobFailed" });
+    await fail();
+    const first = await fileOf(id);
+    for (let i = 0; i < 7; i++) await fail();
+    assert(existsSync(first));
+    await fail();
+    await eventually("the oldest log is deleted", () => !existsSync(first));
+  });
+
   it("continues at a new leader without gaps or repetitions", async () => {
     await record("early", "echo 0");
     await record("long", `echo 1; ${waitFor("leader")}; echo 2`, {}, ["/early"]);

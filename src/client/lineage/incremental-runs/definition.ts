@@ -95,7 +95,7 @@ function parametersOf({ inputs, outputs, job }: JobDefinition): Record<string, u
   const { argv, shell = false, environment, mount, code, deterministic = true, ...rest } = job;
   const settings = { ...settingsOf({ job }), params: undefined };
   // The Python package passes the positions of functions in their files, only for tracebacks.
-  const { WEIR_SOURCE_LINES: _, ...variables } = environment;
+  const variables = { ...environment, WEIR_SOURCE_LINES: undefined };
   const others = Object.fromEntries(Object.entries(rest).filter(([key]) => !(key in settings)));
   const usesDirectory = mount !== undefined || (code?.files.length ?? 0) > 0;
   return {

@@ -130,7 +130,8 @@ export class JobLogs {
     // One unreadable log must not hide the others. It is tried again unless its job is gone.
     const pageAt = (from: LogPosition) =>
       this.page(from, { watch, signal }).catch((error: unknown) =>
- emptyPage(from, hasCode(error, "NotFound", "Corrupt")));
+        emptyPage(from, hasCode(error, "NotFound", "Corrupt")),
+      );
     const pages = await pMap(positions, pageAt, { concurrency });
     const open = pages.flatMap(({ next, isFinished }) => (isFinished ? [] : next));
     return {
@@ -145,9 +146,10 @@ export class JobLogs {
     { follow, signal }: ReadLogOptions,
   ): AsyncGenerator<LogEntry> {
     for (let position = from; ; ) {
-      const page = await this.page(position, { signal }).catch((error: unknown) => {
-        // A follower outlasts the loss of the job's worker, as the job does.
+      const page = await this.page(position, { signal }).catch(async (error: unknown) => {
+        // A follower outlasts the loss of the job's worker, as the job does, but not the masters'.
         if (follow !== true || !hasCode(error, "Unavailable")) throw error;
+        await this.#info(from.lineage, signal);
         return emptyPage(position, false);
       });
       const { entries, next, more, isFinished } = page;

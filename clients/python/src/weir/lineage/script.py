@@ -162,7 +162,8 @@ class Script:
         if not self._declare(node.name, function):
             return node.name
         self.functions[plain] = source
-        shift = plain.__code__.co_firstlineno - [*node.decorator_list, node][0].lineno
+        first = node.decorator_list[0] if node.decorator_list else node
+        shift = plain.__code__.co_firstlineno - first.lineno
         # Keep only the decorators that wrap this object, which excludes the job's own.
         surplus = len(node.decorator_list) - _wrapper_count(function)
         if surplus < 0:

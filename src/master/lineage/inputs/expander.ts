@@ -129,7 +129,12 @@ export class InputExpander {
 
   async #hashFileInputs(view: NamespaceView, lineage: LineageId, record: Lineage): Promise<void> {
     await view.hash(fileInputsOf(record).map(({ inode }) => inode));
-    if (record.inputs.every((each) => withLatestHash(view.reader, each).hash === each.hash)) return;
+    if (
+      record.inputs.every(
+        (each) => withLatestHash(view.reader, each, record.owner).hash === each.hash,
+      )
+    )
+      return;
     await this.#propose(lineage, [{ kind: "recordHashes", files: [], lineage }]);
   }
 

@@ -9,7 +9,7 @@
  *    job has started. It is absent if no worker could read the file before the first attempt.
  */
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import type { LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { JobOwner, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal } from "../core/context.ts";
 import { lineageKey } from "../core/keys.ts";
@@ -39,8 +39,21 @@ export function withHash<T extends LineageInput>(reader: PointReader, input: T):
   return { ...input, size: hash === undefined ? undefined : file!.size, hash };
 }
 
-/** Like `withHash`, but keeps the recorded hash if the file has changed since it was hashed. */
-export function withLatestHash(reader: PointReader, input: LineageInput): LineageInput {
+/**
+ * Like `withHash`, but keeps the recorded hash if the file has changed since it was hashed. That
+ * includes an output which another user's job has recomputed: `owner` may no longer be allowed to
+ * read it, and a matching hash would let the job do so.
+ */
+export function withLatestHash(
+  reader: PointReader,
+  input: LineageInput,
+  owner: JobOwner,
+): LineageInput {
+  const file = inodeOf(reader, input.inode);
+  const producer = file?.lineageId && lineageOf(reader, file.lineageId)?.owner;
+  const isOwn =
+    producer?.isAdmin === owner.isAdmin && (owner.isAdmin || producer.uid === owner.uid);
+  if (file !== undefined && file.version > input.version + 1 && !isOwn) return input;
   const hashed = withHash(reader, input);
   return hashed.hash === undefined ? input : hashed;
 }
@@ -56,6 +69,6 @@ export function recordHashes(context: Context, command: CommandOf<"recordHashes"
   const id = command.lineage;
   const record = id && lineageOf(state, id);
   if (!record || record.committed || record.running !== undefined) return;
-  const inputs = record.inputs.map((input) => withLatestHash(state, input));
+  const inputs = record.inputs.map((input) => withLatestHash(state, input, record.owner));
   state.write(lineage, lineageKey(id), { ...record, inputs });
 }

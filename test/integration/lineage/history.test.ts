@@ -170,14 +170,17 @@ describe("The history of jobs", function () {
       api.client.jobs.run({
         name: "lazy",
         inputs: [],
-        outputs: ["/lazy"],
-        job: shellJob(`echo ${n}`, { checkpoint: "lazy" }),
+        outputs: ["/lazy/"],
+        job: shellJob(`cd $WEIR_OUT_0; mkdir d e; echo ${n} > d/f; ln -s d/f last`, {
+          checkpoint: "lazy",
+          captureStdout: false,
+        }),
       });
     const { id } = await submit(1);
     await api.cluster.replaceWorkers();
     await submit(2);
     await api.client.runs.checkout(id);
-    assert.equal(await read("/lazy"), "1\n");
+    assert.equal(await read("/lazy/last"), "1\n");
   });
 
   it("is restored from a backup, with its tags and kept outputs", async () => {

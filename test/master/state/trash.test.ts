@@ -163,6 +163,20 @@ describe("The trash", () => {
     remove("/d/b");
   });
 
+  it("cannot be changed through the id of its directory", () => {
+    const { id } = machine.at("/d/a");
+    remove("/d/a");
+    const link = machine.inode(id).link!;
+    machine.refused("NotFound", { kind: "unlink", ...link, held: false });
+    const same = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+    machine.refused("NotFound", {
+      kind: "setAttributes",
+      inode: link.parent,
+      mode: 0o777,
+      ...same,
+    });
+  });
+
   it("is checked by fsck", () => {
     remove("/d/a");
     for (const table of ["trash/", "trashExpiry/", "keptUsage/"])

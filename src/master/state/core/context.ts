@@ -469,6 +469,8 @@ export function requireInTree(context: Context, directory: InodeId): void {
 
 /** Rejects the command if the inode is immutable, or if its mount is read-only or was removed. */
 export function requireWritable(context: Context, inode: Inode): void {
+  // Not even the superuser may open up a `kept` directory, or bypass the trash inside it.
+  if (inode.hiddenPath !== undefined) refuse("NotFound", `directory ${inode.id} was removed`);
   requireWritableMount(context, inode);
   requireMutable(context, inode);
 }

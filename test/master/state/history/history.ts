@@ -66,6 +66,13 @@ export class History {
     this.machine.done(jobs.stage(job, ["a"]));
     const differing = jobs.record(["random"]);
     for (const size of [1, 2]) this.machine.run(jobs.stage(differing, [], size));
+    // Likewise for replaced runs, without and with kept outputs.
+    let replaces = jobs.record(["model"]);
+    this.machine.done(jobs.stage(replaces, []));
+    for (const keeps of [false, true]) {
+      replaces = jobs.record(["model"], { replaces });
+      this.machine.done({ ...jobs.stage(replaces, []), keeps });
+    }
     const two = this.machine.worker("two");
     for (let i = 0; i < 3; i++) {
       // Likewise for a finished unnamed file, which can be published, and for multipart uploads.

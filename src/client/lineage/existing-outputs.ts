@@ -14,10 +14,18 @@ import {
   versionFact,
 } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { ExistingOutput, FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { WeirClient } from "../client.ts";
 import { directoryPages } from "../metadata/directory-pages.ts";
 
-export type FileReader = Pick<WeirClient, "stat" | "listPage" | "readFile" | "sync">;
+/** The methods of `WeirClient` that are needed here. */
+export interface FileReader {
+  stat(path: string): Promise<FileStatus>;
+  listPage(
+    path: string,
+    page: { after: string | undefined; limit: number },
+  ): Promise<{ entries: { name: string; status: FileStatus }[]; more: boolean }>;
+  readFile(path: string): AsyncIterable<Uint8Array>;
+  sync(path: string, options: { recursive: boolean }): Promise<unknown>;
+}
 
 const concurrency = 8;
 

@@ -3,7 +3,8 @@
  *
  * Invariants
  * 1. Only runs of the same job are considered, so results never pass between users.
- * 2. The job's owner may read every file that is copied.
+ * 2. The job's owner may reach and read every file that is copied. For a kept file, its former
+ *    parent directories count.
  */
 import { createHash } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
@@ -12,6 +13,7 @@ import type { InodeId, LineageId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { InputFile } from "../../rpc/protocol/lineage/inputs.ts";
 import type { PointReader } from "../metastore/types.ts";
+import { isVisible } from "../state/access/visibility.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { inodeOf, isAsRecorded, lineageOf, may } from "../state/core/queries.ts";
 import { callerOf } from "../state/lineage/input-commands.ts";
@@ -171,12 +173,14 @@ export class Reuse {
     if (run?.committed !== true || run.history?.isArchived === true) {
       return "its outputs are no longer kept. Hint: to keep those of a run, use weir lineage tag";
     }
+    const caller = callerOf(record);
     const obstacleAt = (inode: InodeId, path: string) => {
       const node = inodeOf(reader, inode);
       if (node?.lineageId !== id || node.nlink === 0)
         return `${shownPath(path)} was removed or modified`;
       const wanted = permission.read | (node.kind === "directory" ? permission.execute : 0);
-      if (may(reader, callerOf(record), node, wanted)) return undefined;
+      if (caller === "superuser") return undefined;
+      if (may(reader, caller, node, wanted) && isVisible(reader, caller, node)) return undefined;
       return `user ${record.owner.uid} may not read ${shownPath(path)}`;
     };
     for (const output of run.outputs) {

@@ -536,6 +536,7 @@ export class RecoveryService {
     if (record.running !== undefined) {
       return this.#attempts.resume(id, record, record.running);
     }
+    if (record.history?.isArchived === true) return "inputsGone";
     // Look up the inputs again, because they may have moved while the job waited for a free worker.
     const plan = await this.#reuse.plan(id, record);
     const inputs = plan?.source === undefined ? await this.#attemptInputs.declared(record) : [];

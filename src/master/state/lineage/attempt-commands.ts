@@ -57,12 +57,13 @@ export function startAttempt(
     refuse("NotFound", `no worker ${command.worker} is registered`);
   }
   requireExpanded(lineage);
+  requireUnarchived(command.lineage, lineage);
   const epoch = context.position as number as WriteId;
   const { worker, logPath } = command;
   const { sec, nsec } = context.wallTime;
   const startedWallMs = sec * 1000 + Math.floor(nsec / 1e6);
   const { inputDigests, source } = command;
-  if (source !== undefined) requireLineage(context, source);
+  if (source !== undefined) requireUnarchived(source, requireLineage(context, source));
   const history = { ...(lineage.history ?? noHistory), inputDigests, source };
   putLineage(context, command.lineage, {
     ...lineage,
@@ -72,6 +73,11 @@ export function startAttempt(
     running: { epoch, worker, startedMs: context.clusterTimeMs, logPath, startedWallMs },
   });
   return { writeId: epoch };
+}
+
+/** A run may be archived while an attempt that would rerun or copy it waits for a worker. */
+function requireUnarchived(id: LineageId, { history }: Lineage): void {
+  if (history?.isArchived === true) refuse("Stale", `the outputs of run ${id} are no longer kept`);
 }
 
 /**

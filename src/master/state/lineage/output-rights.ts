@@ -52,11 +52,23 @@ function originalOf(reader: PointReader, node: Inode, output: number | undefined
   return original?.kind === node.kind ? original : undefined;
 }
 
-/** Returns whether `node` certainly grants nothing that `other` does not. */
+/** Returns whether `node` grants non-owners nothing that `other`, which has no ACL, does not. */
 function isNarrower(node: Inode, other: Inode): boolean {
-  const isComparable =
-    node.uid === other.uid && node.gid === other.gid && (node.acl ?? other.acl) === undefined;
-  return isComparable && (node.mode & ~other.mode) === 0;
+  if (node.uid !== other.uid) return false;
+  if (node.gid === other.gid && node.acl === undefined)
+    return (node.mode & ~other.mode & 0o077) === 0;
+  // The group classes differ, so a user may be in either class of either inode.
+  const [toSome, toAll] = [(node.mode >> 3) | node.mode, (other.mode >> 3) & other.mode];
+  return (toSome & ~toAll & 0o7) === 0;
+}
+
+/** Returns the inode whose rights a copy of `original` gets when it takes the place of `replaced`. */
+function modelOf(original: Inode, replaced: Inode | undefined): Inode {
+  if (replaced === undefined) return original;
+  const isPrivate = replaced.uid === original.uid && (replaced.mode & 0o077) === 0;
+  if (original.acl !== undefined) return isPrivate ? replaced : original;
+  if (isNarrower(replaced, original)) return replaced;
+  return { ...original, mode: original.mode & (replaced.mode | ~0o077) };
 }
 
 /**
@@ -72,7 +84,7 @@ export function inheritRights(
 ): void {
   const heir = inodeOf(context.state, id)!;
   const original = originalOf(context.state, heir, output);
-  const old = original && !(replaced && isNarrower(replaced, original)) ? original : replaced;
+  const old = original ? modelOf(original, replaced) : replaced;
   if (old === undefined || hasRightsOf(context.state, heir, old)) return;
   let node = patchInode(context, id, { mode: inheritedMode(old), uid: old.uid, gid: old.gid });
   for (const name of aclNames) {

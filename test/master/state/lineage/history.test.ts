@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
-import type { LineageId } from "../../../../src/lib/ids.ts";
+import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
+import { RecoverySurvey } from "../../../../src/master/lineage/recovery/survey.ts";
+import { Reuse } from "../../../../src/master/lineage/reuse.ts";
 import { runTagKey } from "../../../../src/master/state/core/keys.ts";
 import { inodeOf, lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { runInfoOf, runsOf } from "../../../../src/master/state/lineage/runs.ts";
@@ -28,6 +30,10 @@ describe("the history of a job", () => {
   const codeOf = (command: Parameters<Machine["run"]>[0]) => {
     const result = machine.run(command);
     return result.ok ? "ok" : result.code;
+  };
+  const chmod = (path: string, mode: number, gid?: number) => {
+    const same = { uid: undefined, atime: undefined, mtime: undefined };
+    machine.done({ kind: "setAttributes", inode: machine.at(path).id, mode, gid, ...same });
   };
   const damage = (without?: string) =>
     checkRows(
@@ -95,6 +101,54 @@ describe("the history of a job", () => {
     await jobs.cleanUp(2e9);
     assert.equal(jobs.get(ids[0]!).history?.isArchived, true);
   });
+
+  it("neither reruns nor copies an archived run", async () => {
+    const current = await next(false);
+    await jobs.cleanUp();
+    const start = { kind: "startAttempt", worker: jobs.worker } as const;
+    machine.refused("Stale", { ...start, lineage: ids[0]! });
+    const lineage = jobs.record(outputs, { replaces: current });
+    machine.refused("Stale", { ...start, lineage, source: ids[0] });
+  });
+
+  it("does not copy a kept output whose former directory the owner may not search", async () => {
+    chmod("/", 0o777);
+    const { inode: parent } = machine.mkdir("/team", { mode: 0o777 });
+    const record = (directory: typeof parent, more = {}) => {
+      const declared = [{ path: "/team/o", parent: directory, name: "o", kind: undefined }];
+      const command = recording([], { outputs: declared, ...more });
+      const result = machine.runAs({ uid: 7, gid: 7, groups: [] }, command);
+      assert.ok(result.ok);
+      return result.lineage!;
+    };
+    const first = record(parent);
+    assert.equal(await jobs.run(first, []), "ok");
+    const second = record(parent, { replaces: first });
+    assert.equal(await jobs.publish({ ...jobs.stage(second, [], 20), keeps: true }), "ok");
+    const checkout = record(rootInodeId, { replaces: second, checkout: first });
+    const scanner = { reader: machine.state, rest: () => Promise.resolve() };
+    const isMissing = () => Promise.resolve(false);
+    const survey = new RecoverySurvey({ ...scanner, isMissing, formerLayoutOf: () => undefined });
+    const plan = () => new Reuse(scanner, survey).plan(checkout, jobs.get(checkout));
+    assert.equal((await plan())?.source, first);
+    chmod("/team", 0o700);
+    assert.equal(await plan(), undefined);
+  });
+
+  for (const [mode, gid, expected] of [
+    [0o640, 50, 0o640],
+    [0o700, 2, 0o700],
+    [0o660, 2, 0o640],
+  ] as const) {
+    it(`does not open a path of mode ${mode.toString(8)} by copying a public run`, async () => {
+      await next();
+      chmod("/log", mode, gid);
+      const checkout = jobs.record(outputs, { replaces: ids[1], checkout: ids[0] });
+      assert.equal(await jobs.run(checkout, ["a", "d/", "d/b"], 10, ids[0]), "ok");
+      const copy = machine.at("/log");
+      assert.deepEqual([copy.mode, copy.gid], [expected, gid]);
+    });
+  }
 
   it("refuses to check out another job's run", async () => {
     const other = jobs.record(["other"]);

@@ -53,9 +53,14 @@ export class Jobs {
   }
 
   /** Runs an attempt up to its commit, which it returns. Every batch is sent twice. */
-  stage(lineage: LineageId, names: readonly string[], size = 10): CommandOf<"commitAttempt"> {
+  stage(
+    lineage: LineageId,
+    names: readonly string[],
+    size = 10,
+    source?: LineageId,
+  ): CommandOf<"commitAttempt"> {
     const [machine, worker] = [this.#machine, this.worker];
-    const epoch = machine.done({ kind: "startAttempt", lineage, worker }).writeId!;
+    const epoch = machine.done({ kind: "startAttempt", lineage, worker, source }).writeId!;
     const content = { size, hash: String(size), extents: extentsOver(epoch, 0, size) };
     const { committed, outputs: declared } = this.get(lineage);
     const outputs = declared.map(({ inode, kind, hash: known }, output) => {
@@ -91,8 +96,13 @@ export class Jobs {
     return result.ok ? "ok" : `${result.code}: ${result.detail}`;
   }
 
-  run(lineage: LineageId, names: readonly string[], size?: number): Promise<string> {
-    return this.publish(this.stage(lineage, names, size));
+  run(
+    lineage: LineageId,
+    names: readonly string[],
+    size?: number,
+    source?: LineageId,
+  ): Promise<string> {
+    return this.publish(this.stage(lineage, names, size, source));
   }
 
   accept(lineage: LineageId): Promise<string> {

@@ -88,11 +88,16 @@ function valueText(value: Value): string {
   return String(Number.isInteger(value) ? value : Number(value.toPrecision(6)));
 }
 
-function logTable(runs: readonly LineageRun[]): string {
+/** An admin may be reading another user's code or metrics, which must not control the terminal. */
+function printable(text: string): string {
+  return text.replace(/[^\P{Cc}\n\t]/gu, "?");
+}
+
+export function logTable(runs: readonly LineageRun[]): string {
   const keysOf = (field: "params" | "metrics") =>
     [...new Set(runs.flatMap((run) => Object.keys(run[field])))].slice(0, maxColumns);
   const [params, metrics] = [keysOf("params"), keysOf("metrics")];
-  return table(
+  const text = table(
     ["RUN", "FINISHED", "DURATION", "OUTPUTS", "TAGS", ...params, ...metrics],
     runs.map((run) => [
       run.id,
@@ -104,9 +109,18 @@ function logTable(runs: readonly LineageRun[]): string {
       ...metrics.map((key) => valueText(run.metrics[key])),
     ]),
   );
+  return printable(text);
 }
 
-function diffText({ from, to, code, parameters, inputs, outputs, metrics }: RunDiff): string {
+export function diffText({
+  from,
+  to,
+  code,
+  parameters,
+  inputs,
+  outputs,
+  metrics,
+}: RunDiff): string {
   const section = (head: readonly string[], rows: readonly (readonly string[])[]) =>
     rows.length === 0 ? [] : [table(head, rows).trimEnd()];
   const runs = [`RUN ${from}`, `RUN ${to}`];
@@ -132,8 +146,7 @@ function diffText({ from, to, code, parameters, inputs, outputs, metrics }: RunD
       ]),
     ),
     ...section(["FILE", "CHANGE", "PATH"], files),
-    // An admin may be reading another user's code, which must not control the terminal.
-    ...code.flatMap(({ patch }) => patch?.replace(/[^\P{Cc}\n\t]/gu, "?").trimEnd() ?? []),
+    ...code.flatMap(({ patch }) => patch?.trimEnd() ?? []),
   ];
-  return sections.join("\n\n") || `Runs ${from} and ${to} do not differ`;
+  return printable(sections.join("\n\n")) || `Runs ${from} and ${to} do not differ`;
 }

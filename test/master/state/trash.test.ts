@@ -163,6 +163,15 @@ describe("The trash", () => {
     remove("/d/b");
   });
 
+  it("refuses a file that the UFS could not move from its disk", () => {
+    const { uri } = mountOf(machine.state, rootMountId)!;
+    const directory = { inode: "2", birthNs: undefined };
+    const disk = { uri, path: "d", type: "xfs", mountPoint: "/d", directory, mounted: directory };
+    machine.done({ kind: "recordDisks", mount: rootMountId, disks: [disk] });
+    machine.refused("NotSupported", removal("/d/a"));
+    assert.deepEqual([queued(), items()], [[], []]);
+  });
+
   it("cannot be changed through the id of its directory", () => {
     const { id } = machine.at("/d/a");
     remove("/d/a");

@@ -143,7 +143,8 @@ export function keepOutput(context: Context, old: Inode, link: Link, keeps: bool
     return true;
   }
   if (tag === undefined) return false;
-  const reason = "kept data fills its quota, or it has several hard links. Hint: delete a tag";
+  const reason =
+    "kept data fills its quota, or it has several hard links or is on another disk. Hint: delete a tag";
   return refuse("NotEmpty", `"${output.path}" is tagged "${tag}" and cannot be kept: ${reason}`);
 }
 

@@ -266,7 +266,9 @@ function requireNoPendingWrites({ state }: Context, { id, pendingOps }: Mount): 
     const file = inodeOf(state, inodeAtEnd(key))!;
     if (file.mountId !== id || file.writeType === "MUST_CACHE") continue;
     if (file.persistedVersion === file.version || ufsPathOf(state, file) === undefined) continue;
-    const path = pathOf(state, file.id)!;
+    const path = pathOf(state, file.id);
+    if (path === undefined)
+      refuse("Busy", "a deleted file that is kept is being written; close it");
     const hint = `close it or persist it first (fs persist ${path})`;
     refuse("Busy", `"${path}" is being written and not in the UFS yet; ${hint}`);
   }

@@ -15,6 +15,7 @@ import { keptPath } from "../../../lib/reserved-names.ts";
 import { type Context, createInode, patchInode, patchMount } from "../core/context.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { inodeOf, isUncomputed, mountOf, ufsOwnerOf } from "../core/queries.ts";
+import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { moveLink } from "../namespace/links.ts";
 import {
   forgetFailed,
@@ -32,7 +33,8 @@ import { originIn } from "./origin.ts";
 /**
  * Moves the inode at `link` out of the namespace, and queues the upload of an unpersisted file. The
  * caller checks permissions, and uploads the files of a directory. Returns false, and changes
- * nothing, for a file with several links, a mount point, a read-only mount or a removed directory.
+ * nothing, for a file with several links, a mount point, a read-only mount, a removed directory or
+ * another disk.
  */
 export function retain(context: Context, { id }: Inode, link: Link, isTrash = false): boolean {
   const { state, position } = context;
@@ -40,7 +42,8 @@ export function retain(context: Context, { id }: Inode, link: Link, isTrash = fa
   if (node.link === undefined || node.mountPoint || !isWritable(context, node.mountId))
     return false;
   if (context.depths.of(link.parent) === undefined) return false;
-  const isEmptyDirectory = node.kind === "directory" && node.childCount === 0 && node.loaded;
+  if (otherDiskOf(context, node, link) !== undefined) return false;
+  const isEmptyDirectory = isKnownEmpty(node);
   const retained = {
     position,
     isTrash,
@@ -58,6 +61,25 @@ export function retain(context: Context, { id }: Inode, link: Link, isTrash = fa
   if (moved.kind === "symlink" && !ufsMayHold(moved)) queueCreate(context, moved);
   else if (!isUncomputed(state, moved)) persistFile(context, moved);
   return true;
+}
+
+function isKnownEmpty({ kind, childCount, loaded }: Inode): boolean {
+  return kind === "directory" && childCount === 0 && loaded;
+}
+
+/**
+ * Returns the UFS path of the file system below a local mount's root that an entry is on, if any. A
+ * rename from there into `kept` would fail for good, and block all later write-back of the name.
+ */
+export function otherDiskOf({ state }: Context, node: Inode, link: Link): string | undefined {
+  const { disks = [], layers } = mountOf(state, node.mountId)!;
+  // A union copies the files of its read-only layers.
+  const nested = disks.filter(
+    ({ uri, path }) => path !== "" && layers?.find((each) => each.uri === uri)?.readOnly !== true,
+  );
+  if (nested.length === 0 || isKnownEmpty(node)) return undefined;
+  const path = ufsPathOfLink(state, link);
+  return nested.find((disk) => path?.startsWith(`${disk.path}/`))?.path;
 }
 
 function removeFromUfs(context: Context, directory: Inode, link: Link): void {

@@ -12,7 +12,7 @@ import { dropFileLink } from "../namespace/links.ts";
 import { nearestValue, ownPolicy } from "../policies/path-policies.ts";
 import { fullQuotaAbove } from "../retention/charges.ts";
 import { originIn } from "../retention/origin.ts";
-import { retain } from "../retention/retain.ts";
+import { otherDiskOf, retain } from "../retention/retain.ts";
 import { isWritable, ufsMayHold } from "../writeback/queue.ts";
 import { putItem } from "./items.ts";
 
@@ -32,12 +32,18 @@ export function trashSecondsOf(context: Context, node: Inode, { parent }: Link):
   return ownPolicy(state, node)?.trashSeconds ?? nearestValue(state, parent, "trashSeconds") ?? 0;
 }
 
-/** Fails with `QuotaExceeded` if the entry belongs in the trash, but the trash is full. */
+/** Fails with `QuotaExceeded` or `NotSupported` if the entry belongs in a trash that cannot take it. */
 export function requireRoomInTrash(context: Context, node: Inode, link: Link): void {
   if (trashSecondsOf(context, node, link) > 0) requireRoom(context, node, link);
 }
 
 function requireRoom(context: Context, node: Inode, link: Link): void {
+  const disk = node.link && otherDiskOf(context, node, link);
+  if (disk !== undefined) {
+    const reason = `"${disk}" is on another disk than its mount's trash`;
+    const hint = "mount it on its own, or turn the trash off there (weir policy set --trash off)";
+    refuse("NotSupported", `${reason}; ${hint}`);
+  }
   const full = node.link && fullQuotaAbove(context, node, link);
   if (full === undefined) return;
   const path = pathOf(context.state, full) ?? "/";

@@ -10,7 +10,6 @@ import {
   contentFact,
   digestOf,
   maxAdoptedEntries,
-  maxOutputFiles,
   versionFact,
 } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { ExistingOutput, FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -46,12 +45,7 @@ export async function describeExisting(
       .stat(path)
       .catch(undefinedOn("NotFound", "NotDirectory", "PermissionDenied"));
     if (root?.kind !== (declared.endsWith("/") ? "directory" : "file")) return undefined;
-    const entries = await foreignEntries(
-      files,
-      path,
-      root,
-      force ? maxOutputFiles : maxAdoptedEntries,
-    );
+    const entries = await foreignEntries(files, path, root);
     if (entries.every(([below, { kind }]) => below === "" && kind === "directory"))
       return undefined;
     return {
@@ -78,7 +72,7 @@ export async function describeExisting(
 }
 
 /** Lists the entries that belong to no job, by their path below the output. */
-async function foreignEntries(files: FileReader, path: string, root: FileStatus, max: number) {
+async function foreignEntries(files: FileReader, path: string, root: FileStatus) {
   const foreign: [below: string, FileStatus][] = root.lineageId === undefined ? [["", root]] : [];
   const directories = root.kind === "directory" ? [""] : [];
   for (const directory of directories) {
@@ -91,9 +85,8 @@ async function foreignEntries(files: FileReader, path: string, root: FileStatus,
         if (status.kind === "directory") directories.push(below);
         if (status.lineageId === undefined) foreign.push([below, status]);
       }
-      if (foreign.length <= max) continue;
-      const hint = max === maxAdoptedEntries ? ", or replace them with --force" : "";
-      const reason = `it has more than ${max} entries that the job did not produce; move or remove them first${hint}`;
+      if (foreign.length <= maxAdoptedEntries) continue;
+      const reason = `it has more than ${maxAdoptedEntries} entries that the job did not produce; move or remove them first`;
       throw new WeirError("AlreadyExists", `Cannot use the output "${path}": ${reason}`);
     }
   }

@@ -1,8 +1,9 @@
 /**
  * Checks that publishing a job's outputs removes only files that the job produced or may replace
- * (existing-outputs.ts). An output directory can be too large for the state machine to scan in one command. The leader therefore
- * scans it first, and the command only verifies that the directory has not changed since. The scan
- * also finds entries whose permissions changed after the new outputs were prepared.
+ * (existing-outputs.ts). An output directory can be too large for the state machine to scan in one
+ * command. The leader therefore scans it first, and the command only verifies that the directory has
+ * not changed since. The scan also finds entries whose permissions changed after the new outputs
+ * were prepared.
  */
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
@@ -34,7 +35,7 @@ import { isMarkedImmutable } from "../state/policies/immutable.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { ufsMayHold } from "../state/writeback/queue.ts";
 import { shownPath } from "./attempt-verdict.ts";
-import { type ForeignEntry, reasonToSpare } from "./existing-outputs.ts";
+import { type ForeignEntry, mayBeAdopted, reasonToSpare } from "./existing-outputs.ts";
 
 type Publication = CommandOf<"commitAttempt" | "acceptOutputs">;
 type Inheritance = CommandOf<"inheritOutputRights">;
@@ -64,8 +65,7 @@ export async function proposePublishing(
   const outputs =
     command.kind === "acceptOutputs" ? record.diverged?.outputs : outputsToPublish(reader, record);
   const checked: { root: InodeId; index: number }[] = [];
-  const adopted: Inode[] = [];
-  const forced: Inode[] = [];
+  const replaced: NonNullable<CommandOf<"commitAttempt">["existing"]>[number][] = [];
   const refusal = (detail: string) => ({ ok: false, code: "AlreadyExists", detail }) as const;
   const hashOf = (file: Inode) =>
     outputHashOf(reader, file) ??
@@ -93,8 +93,11 @@ export async function proposePublishing(
     if (existing !== undefined && hasContent) {
       const reason = reasonToSpare(reader, found.foreign, { record, path, existing, hashOf });
       if (reason !== undefined) return refusal(reason);
-      for (const { below, node } of found.foreign) {
-        (existing.content === undefined && below !== "" ? forced : adopted).push(node);
+      for (const entry of found.foreign) {
+        const { id: inode, version, ctime, childCount } = entry.node;
+        const isAdopted = mayBeAdopted(entry, { isForced: existing.content === undefined });
+        const heir = isAdopted ? { inode: entry.next!.id, output: index } : undefined;
+        replaced.push({ inode, version, ctime, childCount, heir });
       }
     }
     for (const entries of batchesOf(found.outdated, maxOutputBatch)) {
@@ -102,17 +105,13 @@ export async function proposePublishing(
       if (!result.ok) return result;
     }
   }
-  if (adopted.length > maxAdoptedEntries) {
-    return refusal(`more than ${maxAdoptedEntries} files exist already; replace them with --force`);
+  if (replaced.length > maxAdoptedEntries) {
+    return refusal(`more than ${maxAdoptedEntries} files exist already; move or remove them first`);
   }
-  // The user has given up the content of forced directories, so a large one is checked only in part.
-  const existing = [...adopted, ...forced]
-    .slice(0, maxAdoptedEntries)
-    .map(({ id: inode, version, ctime, childCount }) => ({ inode, version, ctime, childCount }));
   return propose({
     ...command,
     ...(checked.length > 0 && { checked }),
-    ...(existing.length > 0 && { existing }),
+    ...(replaced.length > 0 && { existing: replaced }),
   });
 }
 

@@ -94,6 +94,8 @@ const checkedEntry = struct({
   version: unsigned(),
   ctime: timestamp,
   childCount: unsigned(),
+  /** The new file that takes over its UFS object, and the index of that file's output. */
+  heir: optional(struct({ inode, output: unsigned() })),
 });
 
 /** Maximum number of failures that one step reports individually. */

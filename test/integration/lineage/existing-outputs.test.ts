@@ -70,7 +70,10 @@ describe("the output paths of a job [needs: root]", function () {
     const { lineageId, mode } = await admin.stat("/same");
     assert.deepEqual([lineageId, mode & 0o777], [id, 0o600]);
     assert.equal((await admin.jobs.run(job("/same", "echo 1"))).action, "unchanged");
-    await untilStored("/same", "1\n");
+    await eventually("the adopted file to be overwritten", async () => {
+      return (await admin.stat("/same")).persistence === "persisted";
+    });
+    assert.deepEqual([await read("/same"), await readFile(ufs("/same"), "utf8")], ["1\n", "1\n"]);
   });
 
   it("keep a file that differs, or whose job fails, and replace it with force", async () => {
@@ -114,6 +117,10 @@ describe("the output paths of a job [needs: root]", function () {
     await run("echo 1 > sub/b; echo 1 > c");
     assert.equal((await admin.stat("/by-hand/out/sub/b")).mode & 0o777, 0o600);
     await untilStored("/by-hand/out/c", "1\n");
+    await eventually("the adopted file to be overwritten", async () => {
+      return (await admin.stat("/by-hand/out/sub/b")).persistence === "persisted";
+    });
+    assert.deepEqual(await readdir(ufs("/by-hand/out/sub")), ["b"]);
     await write("/by-hand/out/notes", "mine");
     await assert.rejects(run("echo 2 > d"), /"\/by-hand\/out\/notes" was not produced/);
     await run("echo 2 > d", true);

@@ -8,8 +8,8 @@ export const maxOutputFiles = 100_000;
 export const maxOutputBatch = 256;
 
 /**
- * Maximum number of existing files and directories that a job adopts. The command that publishes
- * its outputs checks each of them.
+ * Maximum number of existing files and directories that a job adopts or replaces. The command that
+ * publishes its outputs checks each of them.
  */
 export const maxAdoptedEntries = 10_000;
 

@@ -44,6 +44,11 @@ export function isKeptPath(path: string): boolean {
   return path.startsWith(keptPrefix);
 }
 
+/** Returns whether a mount-relative UFS path is a directory that only the workers may enter. */
+export function isPrivateDirectory(path: string): boolean {
+  return privateDirectories.includes(path) || (isKeptPath(path) && !path.includes("/"));
+}
+
 const exchangePrefix = `${temporaryPrefix}exchange-`;
 
 /** Returns the temporary path, next to `path`, that operation `op` uses to swap two objects. */

@@ -14,7 +14,7 @@ import type { LocalChanges } from "./removal.ts";
 import { OwnedDirectories } from "./owned-directories.ts";
 import { internalComponentsOf, splitPath } from "../paths.ts";
 import type { OperationControl } from "../types.ts";
-import { isKeptPath, privateDirectories } from "../../lib/reserved-names.ts";
+import { isKeptPath, isPrivateDirectory } from "../../lib/reserved-names.ts";
 import { isWithin } from "./boundary.ts";
 
 export class LocalDirectories {
@@ -165,10 +165,6 @@ export class LocalDirectories {
 
 function isKeptDirectory(path: string): boolean {
   return isKeptPath(path) && !path.includes("/");
-}
-
-function isPrivateDirectory(path: string): boolean {
-  return privateDirectories.includes(path) || isKeptDirectory(path);
 }
 
 /** Undoes a recursive chmod of the UFS, which must not reveal what is deleted afterwards. */

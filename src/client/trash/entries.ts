@@ -3,6 +3,7 @@
  * `aws s3 rm --recursive` delete one name at a time, so only timing shows what belongs together.
  * Pure.
  */
+import { WeirError } from "../../lib/errors.ts";
 import type { TrashItem } from "../../rpc/protocol/trash.ts";
 
 /** One user's deletions form a series while they follow each other within this time. */
@@ -66,4 +67,18 @@ export function lastDeletionOf(
     for (const item of items) taken.add(item.path);
     return true;
   });
+}
+
+/**
+ * Returns the entry at or below `path` that has the `id`. One command can delete several names,
+ * which then share their id.
+ * @throws WeirError `InvalidArgument` if there are several, and none is at `path`
+ */
+export function entryWithId(entries: readonly TrashEntry[], path: string, id: number) {
+  const found = entries.filter(({ top }) => top.id === id);
+  const exact = found.filter(({ top }) => top.path === path);
+  if (exact.length > 0) return exact;
+  if (found.length <= 1) return found;
+  const reason = `${found.length} entries below "${path}" have it; give the path of one`;
+  throw new WeirError("InvalidArgument", `Cannot use the id ${id}: ${reason}`);
 }

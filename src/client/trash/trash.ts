@@ -8,7 +8,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxEmptiedItems, type TrashItem, type TrashItemName } from "../../rpc/protocol/trash.ts";
 import { splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
-import { entriesOf, lastDeletionOf, type TrashEntry } from "./entries.ts";
+import { entriesOf, entryWithId, lastDeletionOf, type TrashEntry } from "./entries.ts";
 
 /** Number of concurrent requests. */
 const concurrency = 32;
@@ -57,7 +57,7 @@ export class Trash {
     const all = await this.#items(path);
     const entries = entriesOf(all);
     const isDirectory = (await this.#status(path))?.kind === "directory";
-    const chosen = lastDeletionOf(withId(entries, id), path, isDirectory);
+    const chosen = lastDeletionOf(withId(entries, path, id), path, isDirectory);
     const items = chosen.flatMap((entry) => entry.items);
     if (items.length === 0) throw notInTrash("restore", path);
     const target = to === undefined ? path : await this.#canonical(to);
@@ -87,11 +87,13 @@ export class Trash {
   /**
    * Deletes for good what is in the trash at and below `path`, or only the entry `id`. Leaves the
    * files that the caller neither deleted nor owns.
-   * @throws WeirError `NotFound` for an unknown `id`; `ReadOnly`
+   * @throws WeirError `NotFound` for an unknown `id`; `InvalidArgument` for an ambiguous one;
+   *   `ReadOnly`
    */
   async empty(path: string, { id }: Pick<RestoreOptions, "id"> = {}): Promise<TrashOutcome> {
-    const all = await this.#items(await this.#canonical(path));
-    const chosen = withId(entriesOf(all), id).flatMap((entry) => entry.items);
+    const canonical = await this.#canonical(path);
+    const all = await this.#items(canonical);
+    const chosen = withId(entriesOf(all), canonical, id).flatMap((entry) => entry.items);
     if (id !== undefined && chosen.length === 0) throw notInTrash("delete", path);
     let done = 0;
     for (const batch of batchesOf(chosen, maxEmptiedItems)) {
@@ -180,8 +182,8 @@ function itemName({ path, id }: TrashItemName): TrashItemName {
   return { path, id };
 }
 
-function withId(entries: readonly TrashEntry[], id: number | undefined): readonly TrashEntry[] {
-  return id === undefined ? entries : entries.filter(({ top }) => top.id === id);
+function withId(entries: readonly TrashEntry[], path: string, id: number | undefined) {
+  return id === undefined ? entries : entryWithId(entries, path, id);
 }
 
 function notInTrash(verb: string, path: string): WeirError {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { entriesOf, lastDeletionOf } from "../../../src/client/trash/entries.ts";
+import { entriesOf, entryWithId, lastDeletionOf } from "../../../src/client/trash/entries.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { TrashItem } from "../../../src/rpc/protocol/trash.ts";
 
@@ -41,6 +41,15 @@ describe("The entries of the trash", () => {
   it("keep the last of two deletions of a name, and omit those of other users", () => {
     const items = deleted(["/d/a", 0], ["/d/b", 1, { uid: 8 }], ["/d/a", 2], ["/d/", 3]);
     assert.deepEqual(restored(items), [3, 4]);
+  });
+
+  it("are chosen one at a time, even if they share an id", () => {
+    const entries = entriesOf(deleted(["/d/a", 0, { id: 5 }], ["/d/b", 0, { id: 5 }]));
+    assert.throws(() => entryWithId(entries, "/d", 5), { code: "InvalidArgument" });
+    assert.deepEqual(
+      entryWithId(entries, "/d/b", 5).map(({ top }) => top.path),
+      ["/d/b"],
+    );
   });
 
   it("follow a recursive removal exactly, however slow it was", () => {

@@ -9,6 +9,7 @@
  *
  * In a shell command, each path is one word whatever its characters, and `${in}` is left alone.
  */
+import { basename } from "node:path";
 import { WeirError } from "../lib/errors.ts";
 import type { Job } from "../rpc/protocol/namespace.ts";
 import { quoted } from "./sandbox/confinement.ts";
@@ -41,14 +42,20 @@ export function commandOf(
 /**
  * Replaces the placeholders in a shell command. A path with special characters is passed in a
  * variable, which the shell never parses as code. Misjudging the quotes around a placeholder can
- * therefore split such a path, but cannot run a command that is hidden in a file name.
+ * therefore split such a path, but cannot run a command that is hidden in a file name. Quoted text
+ * may be a script for another shell, so it takes no such path that somebody else may have chosen.
  */
 function expandScript(script: string, files: JobPaths): string {
   const assignments: string[] = [];
   /** The open quotes and parentheses, innermost last. */
   const open: string[] = [];
+  const matches = new Set(files.matches?.flat());
   const wordOf = (path: string) => {
     if (/^[\w/.+@:,=-]+$/.test(path)) return path;
+    if (matches.has(path) && open.some((each) => each === '"' || each === "'")) {
+      const reason = `the glob matches ${JSON.stringify(basename(path))}, which is not safe inside quotes; use the placeholder without quotes`;
+      throw new WeirError("InvalidArgument", `Cannot run the job: ${reason}`);
+    }
     const name = `weir_path_${assignments.length}`;
     assignments.push(`${name}=${quoted(path)}; `);
     if (open.at(-1) === '"') return `\${${name}}`;

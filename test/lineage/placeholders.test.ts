@@ -26,6 +26,12 @@ describe("placeholders in a shell command", () => {
     assert.match(output("# it's\ncat <<END\n{in}\nEND", files), /\$\(echo injected\)/);
   });
 
+  it("never hand a command in a glob's match to a nested shell", () => {
+    const files = { in: ["/d/*"], matches: [["/d/$(echo injected)"]], out: [] };
+    for (const script of ["sh -c 'echo {in}'", 'sh -c "echo $(echo {in})"'])
+      assert.throws(() => output(script, files), /not safe inside quotes/);
+  });
+
   it("expand globs and lists, and leave shell variables alone", () => {
     const files = { in: ["/d/*", "/e"], matches: [["/d/a b", "/d/c"]], out: [] };
     assert.equal(output("in=x; printf '<%s>' {in} ${in}", files), "</d/a b></d/c></e><x>");

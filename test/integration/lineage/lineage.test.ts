@@ -381,7 +381,7 @@ describe("Recorded jobs", function () {
       ],
       [
         "ignores a missing file",
-        "xargs -I% cat d/%.old < n | sort > o",
+        "xargs -I% cat d/%.old < n 2>/dev/null | sort > o",
         { n: "3\n" },
         /looked for ".*3.old"/,
       ],

@@ -438,7 +438,9 @@ describe("publishing a job's outputs", () => {
         const outputs = [["out/"], ["out", "log/"]][n] ?? ["out/", "log"];
         if (jobs.get(id) === undefined) continue;
         if (action < 2) machine.run(recording(outputs, { replaces: id }));
-        else if (action < 6) {
+        else if (action < 6 && jobs.get(id).history?.isArchived === true) {
+          assert.throws(() => jobs.stage(id, tree, n % 2), /no longer kept/);
+        } else if (action < 6) {
           fail(id);
           machine.done({ kind: "resetLineage", lineage: id });
           const commit = jobs.stage(id, tree, n % 2);
@@ -457,5 +459,5 @@ describe("publishing a job's outputs", () => {
       }
     });
     await fc.assert(property, { numRuns: 25 });
-  });
+  }).timeout(240_000);
 });

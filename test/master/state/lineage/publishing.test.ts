@@ -438,13 +438,13 @@ describe("publishing a job's outputs", () => {
         const outputs = [["out/"], ["out", "log/"]][n] ?? ["out/", "log"];
         if (jobs.get(id) === undefined) continue;
         if (action < 2) machine.run(recording(outputs, { replaces: id }));
-        else if (action < 6 && jobs.get(id).history?.isArchived === true) {
-          assert.throws(() => jobs.stage(id, tree, n % 2), /no longer kept/);
-        } else if (action < 6) {
+        else if (action < 6) {
           fail(id);
           machine.done({ kind: "resetLineage", lineage: id });
-          const commit = jobs.stage(id, tree, n % 2);
-          if (action > 2) await jobs.publish(commit);
+          const stage = () => jobs.stage(id, tree, n % 2);
+          if (jobs.get(id).history?.isArchived === true) assert.throws(stage, /no longer kept/);
+          else if (action > 2) await jobs.publish(stage());
+          else stage();
         } else if (action === 6 && jobs.get(id).diverged) await jobs.accept(id);
         else if (action === 7) await persist(id);
         else if (action === 8) machine.run({ kind: "deleteLineage", lineage: id });

@@ -10,8 +10,7 @@ export interface Resource<T> {
   readonly error?: ApiError | undefined;
 }
 
-/** Counts the calls of `refreshAll`. */
-export const refreshes = new Store(0);
+const refreshes = new Store(0);
 
 /** Reloads every resource on the screen now. */
 export function refreshAll(): void {

@@ -9,14 +9,13 @@ import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
 import {
   isExchangePath,
-  isLogPath,
   isStagingPath,
   isUnlinkedPath,
   notesDirectory,
-  privateDirectories,
   renamesDirectory,
+  stagingDirectory,
   temporaryPrefix,
-  isKeptPath,
+  unlinkedDirectory,
 } from "../lib/reserved-names.ts";
 import { isUtf8 } from "node:buffer";
 
@@ -36,16 +35,15 @@ export function replacedName(name: string): string {
 export function componentsOf(path: string, operation: string): readonly string[] {
   if (path === "") return [];
   const names = path.split("/");
-  if (isStagingPath(path) || isLogPath(path)) return names;
-  for (const [level, name] of names.entries()) {
+  if (isStagingPath(path)) return names;
+  for (const name of names) {
     if (name === "" || name === "." || name === ".." || name.includes("\0")) {
       throw new WeirError(
         "InvalidArgument",
         `${operation}: a component is ${JSON.stringify(name)}, expected a normalized path relative to the mount's root`,
       );
     }
-    const isAllowed = isExchangePath(name) || (level === 0 && isKeptPath(name));
-    if (name.startsWith(temporaryPrefix) && !isAllowed) {
+    if (name.startsWith(temporaryPrefix) && !isExchangePath(name)) {
       throw new WeirError(
         "InvalidArgument",
         `${operation}: names that begin with "${temporaryPrefix}" are reserved for writes in progress`,
@@ -60,8 +58,8 @@ export function componentsOf(path: string, operation: string): readonly string[]
  * while open.
  */
 export function internalComponentsOf(path: string, operation: string): readonly string[] {
-  if ([...privateDirectories, notesDirectory, renamesDirectory].includes(path)) return [path];
-  if (isUnlinkedPath(path)) return path.split("/");
+  if ([stagingDirectory, notesDirectory, renamesDirectory].includes(path)) return [path];
+  if (path === unlinkedDirectory || isUnlinkedPath(path)) return path.split("/");
   return componentsOf(path, operation);
 }
 

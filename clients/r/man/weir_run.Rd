@@ -12,8 +12,7 @@ weir_run(
   code = character(),
   env = character(),
   deterministic = TRUE,
-  timeout_seconds = NULL,
-  force = FALSE,
+  timeout_seconds = 600,
   client = weir_connect()
 )
 }
@@ -35,9 +34,7 @@ prefers this session's R installation, if the worker has it.}
 
 \item{deterministic}{Whether each run writes the same bytes. If not, outputs are never recomputed.}
 
-\item{timeout_seconds}{The time limit of one run. By default there is none.}
-
-\item{force}{Whether to replace existing files at the output paths that differ from the result.}
+\item{timeout_seconds}{The time limit of one run.}
 
 \item{client}{The result of \code{\link[=weir_connect]{weir_connect()}}.}
 }

@@ -6,6 +6,7 @@ import "./lineage.css";
 import { Workflow } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
 import type { GraphNode, LineageGraph, WorkerImpact } from "../../../src/api/schemas/lineage.ts";
+import type { LineageStatus } from "../../../src/api/schemas/repro.ts";
 import { matches, Search } from "../../components/inputs.tsx";
 import { Card, Page } from "../../components/layout.tsx";
 import { Empty, Loaded, Notice } from "../../components/status.tsx";
@@ -14,12 +15,11 @@ import { useApi } from "../../lib/poll.ts";
 import { href, type Query, useRoute } from "../../lib/router.ts";
 import { useUser } from "../../lib/session.ts";
 import { Graph } from "./graph.tsx";
-import { History } from "./history.tsx";
 import { Impact, WorkerChoice } from "./impact.tsx";
 import { JobDetails } from "./job-details.tsx";
 import { JobList, Recoveries } from "./lists.tsx";
-import { StaleJobs, staleJobsOf, useStatus, withStaleness } from "./stale.tsx";
-import { type JobState, Legend, nameOf } from "./states.tsx";
+import { StaleJobs, staleJobsOf } from "./stale.tsx";
+import { type JobState, Legend } from "./states.tsx";
 
 export function Lineage() {
   const around = useRoute().query.get("around") ?? undefined;
@@ -45,7 +45,7 @@ export function Lineage() {
               </Notice>
             )}
             {nodes.length > 0 ? (
-              <Explorer graph={nodes} />
+              <Explorer nodes={nodes} />
             ) : (
               <Card>
                 <Empty icon={Workflow} title="No jobs are recorded">
@@ -61,7 +61,7 @@ export function Lineage() {
   );
 }
 
-function Explorer({ graph }: { graph: readonly GraphNode[] }) {
+function Explorer({ nodes }: { nodes: readonly GraphNode[] }) {
   const { query } = useRoute();
   const isAdmin = useUser().role === "admin";
   const [job, worker] = ["job", "worker"].map((name) => Number(query.get(name)) || undefined);
@@ -75,10 +75,9 @@ function Explorer({ graph }: { graph: readonly GraphNode[] }) {
   const impact = useApi<WorkerImpact>(worker ? `/workers/${worker}/impact` : undefined, {
     intervalMs: 5000,
   });
-  const status = useStatus(graph);
-  const stale = useMemo(() => staleJobsOf(status.data), [status.data]);
-  const nodes = useMemo(() => withStaleness(graph, stale), [graph, stale]);
-  const current = nodes.find(({ id }) => id === job);
+  // Polled rarely, because the leader has to list every input directory.
+  const status = useApi<LineageStatus>("/lineage/status", { intervalMs: 30_000 });
+  const stale = staleJobsOf(status.data);
   const found = useMemo(() => {
     const affected = impact.data && new Set(impact.data.jobs.map(({ id }) => id));
     return nodes
@@ -108,11 +107,16 @@ function Explorer({ graph }: { graph: readonly GraphNode[] }) {
               />
             )}
           </div>
-          <Graph nodes={nodes} highlighted={highlighted} selected={job} onSelect={select} />
+          <Graph
+            nodes={nodes}
+            highlighted={highlighted}
+            stale={new Set(stale.map(({ id }) => id))}
+            selected={job}
+            onSelect={select}
+          />
           <Legend nodes={nodes} chosen={state} onChange={setState} />
         </Card>
-        {current && <History key={current.id} job={current.id} name={nameOf(current)} />}
-        <Recoveries nodes={nodes} linkTo={linkTo} />
+        <Recoveries linkTo={linkTo} />
         <StaleJobs status={status} linkTo={linkTo} />
         <JobList
           key={`${search} ${state} ${worker}`}
@@ -126,7 +130,7 @@ function Explorer({ graph }: { graph: readonly GraphNode[] }) {
         <JobDetails
           key={job}
           id={job}
-          state={current?.state}
+          state={nodes.find(({ id }) => id === job)?.state}
           stale={stale.find(({ id }) => id === job)}
           onSelect={select}
           onClose={() => select(undefined)}

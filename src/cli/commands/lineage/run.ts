@@ -9,10 +9,8 @@ import { printLineage } from "./lineage.ts";
 import { jobToTrace, runTraced, tracedBefore } from "./trace.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
 import { jobsTask } from "./job-progress.ts";
-import { printWarnings } from "./warnings.ts";
-import { type LiveOptions, withLiveOutput, withQuiet } from "./logs.ts";
 
-interface RunOptions extends JobOptions, LiveOptions {
+interface RunOptions extends JobOptions {
   readonly trace?: true;
   readonly recordOnly?: true;
   readonly job?: string;
@@ -25,11 +23,11 @@ export function registerRun(program: Command, context: CliContext): void {
       new Option(
         "--trace",
         "Detect inputs and outputs by first running the program on this machine's FUSE mount",
-      ).conflicts(["out", "metrics", "stdout", "nondeterministic", "recordOnly"]),
+      ).conflicts(["out", "stdout", "nondeterministic", "recordOnly"]),
     )
     .option("--record-only", "Record or update the job without running it");
   const defining = command.options.map((each) => each.attributeName());
-  withCommonOptions(withQuiet(command))
+  withCommonOptions(command)
     .addOption(
       new Option(
         "--job <job>",
@@ -58,12 +56,10 @@ Examples:
         return withClient(context, options, async (client, output) => {
           const id = await client.jobs.resolve(recorded);
           const task = jobsTask("Running", client, id);
-          const ran = await withProgress(context, options, task, () =>
-            withLiveOutput({ context, client }, options, (watch) =>
-              client.lineages.run(id, undefined, watch),
-            ),
+          printLineage(
+            output,
+            await withProgress(context, options, task, () => client.lineages.run(id)),
           );
-          printLineage(output, ran);
         });
       }
       if (options.trace !== true) {
@@ -96,7 +92,7 @@ async function record(
 
 async function run(
   definition: LineageDefinition,
-  options: RunOptions,
+  options: JobOptions,
   { client, context, output }: Connected,
 ): Promise<void> {
   let running: Task | undefined;
@@ -106,15 +102,10 @@ async function run(
     poll: async (progress) => running?.poll?.(progress),
   };
   const { id, action } = await withProgress(context, options, task, () =>
-    withLiveOutput({ context, client }, options, (watch) =>
-      client.jobs.run(definition, {
-        watch,
-        onSubmit: (job) => (running = jobsTask(task.label, client, job.id)),
-      }),
-    ),
+    client.jobs.run(definition, {
+      onSubmit: (job) => (running = jobsTask(task.label, client, job.id)),
+    }),
   );
   const text = action === "unchanged" ? `Lineage ${id} is up to date` : undefined;
-  const lineage = await client.lineages.get(id);
-  printWarnings(context, [jobOf(lineage)]);
-  printLineage(output, lineage, text);
+  printLineage(output, await client.lineages.get(id), text);
 }

@@ -1,2 +1,0 @@
-def standardize(table):
-    return (table - table.mean()) / table.std()

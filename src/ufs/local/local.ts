@@ -31,7 +31,7 @@ import { LocalDirectories } from "./directories.ts";
 import { absentDisk, LocalDisks } from "./disks.ts";
 import { createFiles } from "./batch-create.ts";
 import { removeFiles } from "./batch-delete.ts";
-import { readIntendedOwner, readProperties } from "./xattrs.ts";
+import { readIntendedOwner, exportProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
 import { sweepDirectory } from "./sweep.ts";
 import { entryOf, fingerprintOf } from "./stat.ts";
@@ -206,7 +206,7 @@ export class LocalFileSystem implements UnderFileSystem {
 
   propertiesOf(path: string): Promise<PortableProperties | undefined> {
     return this.#directories.at(path, cannot(this, "stat", path), (host) =>
-      readProperties(host, this.#hiddenKey),
+      exportProperties(host, this.#hiddenKey),
     );
   }
 

@@ -45,6 +45,26 @@ export async function readProperties(
 }
 
 /**
+ * Like `readProperties`, for a copy in another UFS. Without an ACL, the copy gets its bucket's
+ * default, which may be public. Any writer can delete the ACL, which gains nothing for one who can
+ * read the file. If there may be another kind of writer, the copy is private instead.
+ */
+export async function exportProperties(
+  host: Buffer,
+  key: HiddenKey | undefined,
+): Promise<PortableProperties | undefined> {
+  const properties = await readProperties(host, key);
+  if (properties === undefined || properties.nativeAcl !== undefined) return properties;
+  const mayHaveBlindWriter = await withEntry(host, async ({ path, stat }) => {
+    const mode = Number((await stat()).mode);
+    // With an ACL, the group's bits are only an upper limit for the named users and groups.
+    const hasAcl = (await listXattrs(path)).some((name) => name.startsWith("system."));
+    return (mode & 0o022 & ~(hasAcl ? 0 : mode >> 1)) !== 0;
+  });
+  return mayHaveBlindWriter ? { ...properties, nativeAcl: "" } : properties;
+}
+
+/**
  * Stores the properties as extended attributes of a new file. Skips those that the process or
  * the file system does not allow.
  */

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
+import { chmodSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Readable } from "node:stream";
@@ -58,6 +58,16 @@ describe("An object's ACL on a local file", () => {
       await plant("f", record.replace(part, "eve"));
       assert.deepEqual(await aclOf("f"), none);
     }
+  });
+
+  it("cannot be exchanged for the bucket's default by a user who may only write", async () => {
+    await plant("f", "{}");
+    for (const mode of [0o620, 0o642]) {
+      chmodSync(host("f"), mode);
+      assert.deepEqual(await aclOf("f"), none);
+    }
+    chmodSync(host("other"), 0o660);
+    assert.equal((await aclOf("other")).nativeAcl, undefined);
   });
 
   it("cannot be copied from another file or cluster", async () => {

@@ -76,6 +76,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const operation = `Cannot register worker "${request.uuid}"`;
     const register = { kind: "registerWorker", ...command } as const;
     const { worker } = await execute(proposer, register, operation, signal);
+    // The ids are reserved only from here on, and a user may have been added since the first check.
+    await requireOwnAccount(metastore, command);
     // Return the Raft term, so that the worker can ignore deposed leaders. They may not know which
     // of its replicas hold unpersisted data.
     const term = leadership.leaderTerm?.term;

@@ -32,11 +32,14 @@ export function registerWorker(
   context: Context,
   command: CommandOf<"registerWorker">,
 ): ResultOf<"registerWorker"> {
-  const { uuid, host, address, tiers } = command;
+  const { uuid, host, address, tiers, runsAs } = command;
   if (uuid === "") refuse("InvalidArgument", "the worker's uuid is empty");
   requireAtMost(uuid.length, maxUuidLength, "UUID characters");
   const known = workerByUuid(context.state, uuid);
   const id = known?.id ?? (allocateId(context, "Worker") as WorkerId);
+  const otherIds = known?.hasRunAs?.filter(
+    ({ uid, gid }) => uid !== runsAs?.uid || gid !== runsAs.gid,
+  );
   context.state.write(storedId, workerUuidKey(uuid), id);
   context.state.write(worker, workerKey(id), {
     id,
@@ -50,7 +53,7 @@ export function registerWorker(
     draining: known?.draining,
     drainBytesPerSecond: known?.drainBytesPerSecond,
     nats: command.nats,
-    runsAs: command.runsAs,
+    hasRunAs: runsAs ? [...(otherIds ?? []), runsAs] : otherIds,
   });
   context.notes.events.push({ kind: "workerRegistered", worker: id });
   return { worker: id };

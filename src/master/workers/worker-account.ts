@@ -6,7 +6,6 @@ import type { StateReader } from "../metastore/types.ts";
 import { sharedIdOf } from "../state/access/users.ts";
 import { userRange } from "../state/core/keys.ts";
 import { account } from "../state/core/model.ts";
-import { workerByUuid } from "../state/core/queries.ts";
 
 const pageSize = 500;
 
@@ -15,9 +14,7 @@ export async function requireOwnAccount(
   reader: StateReader,
   { uuid, runsAs }: Pick<CommandOf<"registerWorker">, "uuid" | "runsAs">,
 ): Promise<void> {
-  const known = workerByUuid(reader, uuid)?.runsAs;
-  // A returning worker may hold the only copy of some data, and its ids were checked before.
-  if (runsAs === undefined || (known?.uid === runsAs.uid && known.gid === runsAs.gid)) return;
+  if (runsAs === undefined) return;
   for (let after: string | undefined; ; ) {
     const rows = await reader.iterate(userRange(after), pageSize);
     for (const [key, value] of rows) {

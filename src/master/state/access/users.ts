@@ -5,7 +5,7 @@ import { isAccessKeyId, userNameOf } from "../../../security/principal.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { derivedIdKey, userKey } from "../core/keys.ts";
-import { type Account, account, derivedId, type Worker } from "../core/model.ts";
+import { type Account, account, derivedId } from "../core/model.ts";
 import { workersOf } from "../core/queries.ts";
 
 const validName = /^\w[\w.-]{0,63}$/;
@@ -32,8 +32,8 @@ export function addUser(context: Context, { user }: CommandOf<"addUser">): void 
  * Returns the id, such as "uid 998", that would give the user access to all files that a worker has
  * stored in a local UFS. A worker that is root gives each file its real owner.
  */
-export function sharedIdOf(user: User, worker: Worker["runsAs"]): string | undefined {
-  if (user.role === "admin" || worker === undefined || worker.uid === 0) return undefined;
+export function sharedIdOf(user: User, worker: Pick<User, "uid" | "gid">): string | undefined {
+  if (user.role === "admin" || worker.uid === 0) return undefined;
   if (user.uid === worker.uid) return `uid ${worker.uid}`;
   return [user.gid, ...user.groups].includes(worker.gid) ? `gid ${worker.gid}` : undefined;
 }
@@ -49,7 +49,7 @@ function checkUser(context: Context, user: User): void {
   if (uid === 0 && role !== "admin") refuse("InvalidArgument", "only an admin may have uid 0");
   // This includes removed workers, whose files stay in the UFS.
   for (const worker of workersOf(context.state)) {
-    const id = sharedIdOf(user, worker.runsAs);
+    const id = worker.hasRunAs?.map((ids) => sharedIdOf(user, ids)).find(Boolean);
     if (id === undefined) continue;
     refuse(
       "InvalidArgument",

@@ -757,8 +757,8 @@ export const worker = struct({
   /** The worker is lost, but for less than `master.workerTimeoutMs`. It still owns its stripes. */
   mayReturn: appended(boolean),
   nats: appended(natsServer),
-  /** The effective ids of the worker's process. */
-  runsAs: appended(struct({ uid: unsigned(), gid: unsigned() })),
+  /** All effective ids that the worker's process has had. Its files in the UFS keep them. */
+  hasRunAs: appended(list(struct({ uid: unsigned(), gid: unsigned() }))),
 });
 export type Worker = Infer<typeof worker>;
 

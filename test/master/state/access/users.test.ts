@@ -41,6 +41,26 @@ describe("users", () => {
     assert.equal(add({ uid: 998, role: "admin" }), "ok");
   });
 
+  it("cannot get the ids that a worker had earlier", () => {
+    const worker = {
+      kind: "registerWorker",
+      uuid: "w",
+      host: "h",
+      address: "h:1",
+      tiers: [],
+    } as const;
+    for (const uid of [998, 0]) machine.done({ ...worker, runsAs: { uid, gid: uid } });
+    machine.done(worker);
+    const bob = { ...user, name: "bob", uid: 998 };
+    assert.equal(outcomeOf({ kind: "addUser", user: bob }), "InvalidArgument");
+  });
+
+  it("keep out a worker whose registration raced with theirs", async () => {
+    const worker = { uuid: "w", host: "h", address: "h:1", tiers: [], runsAs: { uid: 1, gid: 2 } };
+    machine.done({ kind: "registerWorker", ...worker });
+    await assert.rejects(requireOwnAccount(machine.state, worker), { code: "ConfigInvalid" });
+  });
+
   it("keep a worker with their ids from joining, unless it is root", async () => {
     const join = (uid: number, gid: number) =>
       requireOwnAccount(machine.state, { uuid: "w", runsAs: { uid, gid } });

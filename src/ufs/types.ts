@@ -58,6 +58,8 @@ export interface UfsStat {
   readonly isCopiedTime?: true | undefined;
   /** The UFS refused to show the object's metadata, so its kind, rights and mtime are guesses. */
   readonly lacksMetadata?: true;
+  /** Like `lacksMetadata`, if the mount takes rights from the metadata. */
+  readonly hasGuessedRights?: boolean | undefined;
   /** Listings show the object under another name. Only queued changes may still use this one. */
   readonly isUnlisted?: true;
 }

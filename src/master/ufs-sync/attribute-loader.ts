@@ -189,6 +189,7 @@ export class AttributeLoader {
           mtime,
           acls: entry?.acls,
           hasMarker: entry?.hasMarker,
+          hasGuessedRights: entry?.hasGuessedRights,
         };
       });
     await propose(

@@ -37,7 +37,7 @@ import { namesBelow } from "../reads/listings.ts";
 import type { Freshness } from "./freshness.ts";
 import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
-import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
+import { baseRightsOf, showsOtherRights } from "../state/mounts/ufs-rights.ts";
 
 /** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
@@ -212,8 +212,10 @@ export class DirectorySync {
     if (entry?.kind !== "directory" || entry.attributesPending === true) return;
     if (edge?.kind !== "directory" || !hasPendingAttributes(reader, edge.child)) return;
     if (hasPendingAttributes(reader, directory)) return;
-    const { mode, uid, gid, mtime, acls, hasMarker } = entry;
-    const inodes = [{ inode: edge.child, mode, uid, gid, mtime, acls, hasMarker }];
+    const { mode, uid, gid, mtime, acls, hasMarker, hasGuessedRights } = entry;
+    const inodes = [
+      { inode: edge.child, mode, uid, gid, mtime, acls, hasMarker, hasGuessedRights },
+    ];
     await propose([{ kind: "loadAttributes", inodes }], signal);
   }
 
@@ -291,6 +293,8 @@ export class DirectorySync {
     const difference: Difference = { entries: [], missing: [] };
     // Changed entries whose mtime or rights are needed, which a bucket listing does not include.
     const inexact: string[] = [];
+    // Unchanged entries whose rights the UFS refused to show earlier.
+    const guessed: string[] = [];
     await reader.readAhead(
       known.flatMap(({ name, child }) => [inodeKey(child), baseKey(run.directory, name)]),
     );
@@ -323,6 +327,8 @@ export class DirectorySync {
           else difference.entries.push(entry);
         } else if (!inode.mountPoint && showsOtherRights(reader, inode, link, entry)) {
           difference.entries.push(entry);
+        } else if (entry.attributesPending && baseRightsOf(reader, inode, link)?.hasGuessedRights) {
+          guessed.push(name);
         }
         continue;
       }
@@ -339,8 +345,10 @@ export class DirectorySync {
       if (entry !== undefined) difference.entries.push(entry);
       else difference.missing.push({ name, inode: child });
     }
-    const exact = await pMap(inexact, (name) => this.#lookUp(run.directory, name, signal), lookups);
-    difference.entries.push(...exact.filter((entry) => entry !== undefined));
+    const lookUp = (name: string) => this.#lookUp(run.directory, name, signal);
+    const exact = await pMap(inexact, lookUp, lookups);
+    const shown = (await pMap(guessed, lookUp, lookups)).filter((each) => !each?.hasGuessedRights);
+    difference.entries.push(...[...exact, ...shown].filter((entry) => entry !== undefined));
     return difference;
   }
 

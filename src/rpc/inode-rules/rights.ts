@@ -17,17 +17,21 @@ export interface Rights {
   readonly acls?: EncodedAcls | undefined;
   /** The UFS directory on which the rights were seen (see `UfsStat`). Comparisons ignore it. */
   readonly directoryId?: string | undefined;
+  /** The UFS refused to show the real rights. Comparisons ignore it. */
+  readonly hasGuessedRights?: boolean | undefined;
 }
 
 const sticky = 0o1000;
 
 /** Returns only the rights of a status or listing entry. The result shares no memory with it. */
-export function pickRights({ mode, uid, gid, acls = {}, directoryId }: Rights): Rights {
+export function pickRights(entry: Rights): Rights {
+  const { mode, uid, gid, acls = {}, directoryId, hasGuessedRights } = entry;
   const rights = {
     mode: mode & 0o7777,
     uid,
     gid,
     ...(directoryId !== undefined && { directoryId }),
+    ...(hasGuessedRights === true && { hasGuessedRights }),
   };
   if ((acls.access ?? acls.defaults) === undefined) return rights;
   const [access, defaults] = [acls.access, acls.defaults].map((acl) => acl && Uint8Array.from(acl));

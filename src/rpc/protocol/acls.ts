@@ -1,5 +1,5 @@
 /** Rights and POSIX ACLs as they travel between the masters and a UFS. */
-import { appended, bytes, struct, text, unsigned } from "../../lib/codec/schema.ts";
+import { appended, boolean, bytes, struct, text, unsigned } from "../../lib/codec/schema.ts";
 
 /** The schema of `EncodedAcls` (rpc/inode-rules/acl.ts). */
 export const encodedAcls = struct({ access: appended(bytes), defaults: appended(bytes) });
@@ -11,4 +11,5 @@ export const rights = struct({
   gid: unsigned(),
   acls: appended(encodedAcls),
   directoryId: appended(text),
+  hasGuessedRights: appended(boolean),
 });

@@ -49,6 +49,8 @@ export const ufsEntry = struct({
   hasDefaultRights: appended(boolean),
   /** Tells a directory from an earlier one at its path. Absent if the UFS cannot. */
   directoryId: appended(text),
+  /** The UFS refused to show the mode and owner, so they admit only the superuser. */
+  hasGuessedRights: appended(boolean),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 
@@ -261,6 +263,7 @@ export const leaderCommands = {
         acls: appended(encodedAcls),
         /** The file's version that the attributes belong to. Any other version ignores them. */
         version: appended(unsigned()),
+        hasGuessedRights: appended(boolean),
       }),
     ),
   },

@@ -169,7 +169,7 @@ export function statOf(head: Head, { attributes, owner }: AttributeOptions): Ufs
     hasDefaultRights: (mode ?? uid ?? gid) === undefined,
     ...(mtime === undefined ? { isWriteTime: true } : postdating(mtime, head.LastModified)),
     ...(isCopiedTime && { isCopiedTime }),
-    ...(head.lacksMetadata && { lacksMetadata: true }),
+    ...(head.lacksMetadata && { lacksMetadata: true, hasGuessedRights: attributes }),
   };
 }
 

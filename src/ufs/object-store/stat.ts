@@ -112,7 +112,7 @@ async function statDirectory(
     hasDefaultRights: (attributes.mode ?? attributes.uid ?? attributes.gid) === undefined,
     mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
     hasMarker: marker !== undefined && !marker.ContentLength,
-    ...(marker?.lacksMetadata && { lacksMetadata: true }),
+    ...(marker?.lacksMetadata && { lacksMetadata: true, hasGuessedRights: true }),
   };
 }
 

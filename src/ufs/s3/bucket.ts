@@ -120,7 +120,7 @@ export class Bucket extends ObjectStore {
 
   /**
    * Fetches an object's metadata with HEAD. If that is refused (403, or 400 for SSE-C encryption),
-   * falls back to a listing. A listing has no mode, so the file or directory is shown as private.
+   * falls back to a listing. A listing has no owner or mode, so only the superuser gets access.
    */
   override async describe(key: string, operation: string): Promise<Head | undefined> {
     try {
@@ -130,7 +130,7 @@ export class Bucket extends ObjectStore {
       const [listed] = (await this.list({ prefix: key, limit: 1 }, operation)).keys;
       if (listed?.key !== key) throw thrown;
       const { etag: ETag, size: ContentLength, modified: LastModified } = listed;
-      const Metadata = toMetadata({ mode: key.endsWith("/") ? 0o700 : 0o600 });
+      const Metadata = toMetadata({ mode: key.endsWith("/") ? 0o700 : 0o600, uid: 0, gid: 0 });
       return { ETag, ContentLength, LastModified, Metadata, lacksMetadata: true };
     }
   }

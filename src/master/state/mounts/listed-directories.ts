@@ -28,7 +28,7 @@ export function admitDirectory(
   entry: UfsEntry | undefined,
   index: number,
 ): boolean {
-  const rights = storedRightsOf(entry);
+  const rights = storedRightsOf(entry, directory.baseRights?.rights);
   if (rights === undefined) return entry === undefined || admitPrefix(context, directory, entry);
   const seen = { link: directory.link, rights, index };
   if (directory.mountPoint || directory.persistence === "persisted") {

@@ -273,8 +273,8 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   const isChanging = inode.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
   const link = primaryLinkOf(context.state, inode.id)!;
-  const stored = storedRightsOf(entry);
   const base = baseOf(context.state, link).rights;
+  const stored = storedRightsOf(entry, base);
   // After an edit in place, the inode keeps the rights that the UFS could not store.
   const keepsRights =
     stored === undefined ||

@@ -12,6 +12,7 @@
  *    base rights. Changes queued before an adoption never reach it.
  * 3. Unpersisted bytes never get another owner or set-id bits from the UFS. Their upload conflicts.
  * 4. If both sides changed the permissions, the order is unknown, so only what both grant remains.
+ * 5. Guessed rights never replace known ones of the same entry, and end when the UFS shows its own.
  */
 import type { InodeId, WritebackOpId } from "../../../lib/ids.ts";
 import { accessAclName, defaultAclName } from "../../../rpc/inode-rules/acl.ts";
@@ -51,9 +52,14 @@ export function rightsOf(reader: PointReader, inode: Inode): Rights {
   return { mode: inode.mode, uid: inode.uid, gid: inode.gid, ...aclsFieldOf(reader, inode) };
 }
 
-/** Returns the rights that the UFS stores for an entry, or undefined if it shows placeholders. */
-export function storedRightsOf(entry: UfsEntry | undefined): Rights | undefined {
-  const isStored = entry?.attributesPending !== true && entry?.hasDefaultRights !== true;
+/**
+ * Returns the rights that the UFS stores for an entry, or undefined if it shows placeholders. The
+ * mount's defaults count only in place of `base` rights that were guessed.
+ */
+export function storedRightsOf(entry: UfsEntry | undefined, base?: Rights): Rights | undefined {
+  const isStored =
+    entry?.attributesPending !== true &&
+    (entry?.hasDefaultRights !== true || base?.hasGuessedRights === true);
   return entry !== undefined && isStored ? pickRights(entry) : undefined;
 }
 
@@ -167,7 +173,8 @@ export function showsOtherRights(
   link: Link | undefined,
   entry: UfsEntry,
 ): boolean {
-  const rights = storedRightsOf(entry);
+  const base = baseRightsOf(reader, inode, link);
+  const rights = storedRightsOf(entry, base);
   if (rights === undefined || inode.attributesPending === true) return false;
   if (inode.attributesOp !== undefined) return false;
   if (inode.kind === "file") {
@@ -178,8 +185,10 @@ export function showsOtherRights(
   } else if (!inode.mountPoint && inode.persistence !== "persisted") return false;
   // The root mount's base rights are only assumed until they are first seen.
   if (inode.mountPoint && inode.baseRights?.index === 0) return true;
+  if (rights.hasGuessedRights === true) return inode.hasMarker === false;
+  if (base?.hasGuessedRights === true) return true;
   if (rights.directoryId !== inode.baseRights?.rights.directoryId) return true;
-  return !areSameRights(baseRightsOf(reader, inode, link) ?? rightsOf(reader, inode), rights);
+  return !areSameRights(base ?? rightsOf(reader, inode), rights);
 }
 
 /**

@@ -8,7 +8,8 @@
  * 2. Ids issued by the old cluster after the backup are never reused. They are log positions, and
  *    the new log starts `restoredGap` entries later. Blocks left on workers from that period
  *    therefore cannot be mistaken for new blocks.
- * 3. All old sessions and leases end, because their changes after the backup are lost.
+ * 3. All old sessions and leases end, because their changes after the backup are lost. By default so
+ *    do all tokens, because the backup lacks later revocations.
  * 4. A master never starts on a partial restore. The data directory may be a mount point and cannot
  *    be replaced by a rename, so the restore works in the subdirectory `restoring`. It moves the
  *    parts out, the journal last, and then removes the subdirectory. While `restoring` exists, no
@@ -30,6 +31,7 @@ import { encodeConfiguration } from "../../raft/membership/configuration-codec.t
 import type { Entry, Index, Member, Term } from "../../raft/types.ts";
 import { type Command, entryPayload, ownRequest } from "../../rpc/protocol/commands.ts";
 import { MachineHost } from "../runtime/machine-host.ts";
+import { allAccounts } from "../reads/accounts.ts";
 import { sessionsPage } from "../reads/listings.ts";
 import { clockOf, mountsOf } from "../state/core/queries.ts";
 import { openMetastore } from "../metastore/level-store.ts";
@@ -62,6 +64,8 @@ export interface RestoreOptions {
   readonly logger: Logger;
   /** Restores even if the cluster secret cannot decrypt the UFS credentials. */
   readonly newSecret?: boolean | undefined;
+  /** Keeps the backup's tokens and S3 keys, including any that were revoked after it was taken. */
+  readonly keepTokens?: boolean | undefined;
   /**
    * Progress callback. It counts each byte twice, as the backup is first verified, then installed.
    */
@@ -77,6 +81,8 @@ export interface Restored {
   readonly index: number;
   /** Number of old sessions that were closed. */
   readonly sessions: number;
+  /** Number of tokens and S3 keys that were revoked. */
+  readonly revokedTokens: number;
 }
 
 /**
@@ -118,8 +124,8 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
     }
     await rm(partial, { recursive: true });
     await syncPath(dataDir);
-    const { index, sessions } = seeded;
-    return { backup, clusterId, nodeId: member.nodeId, index, sessions };
+    const { index, sessions, revokedTokens } = seeded;
+    return { backup, clusterId, nodeId: member.nodeId, index, sessions, revokedTokens };
   } catch (thrown) {
     await removeRestored(dataDir).catch(() => undefined);
     if (firstCreated !== undefined) await rmdir(dataDir).catch(() => undefined);
@@ -163,18 +169,19 @@ async function requireEmpty(dataDir: string): Promise<void> {
   );
 }
 
-/** The log position after the restore's own entries, and the number of closed sessions. */
+/** The log position after the restore's own entries, and the numbers of ended sessions and tokens. */
 interface Seeded {
   readonly index: number;
   readonly term: number;
   readonly sessions: number;
+  readonly revokedTokens: number;
 }
 
 async function seedState(
   directory: string,
   backup: VerifiedBackup,
   { member, restoredId }: { readonly member: Member; readonly restoredId: string },
-  { logger, config, newSecret, onRead }: RestoreOptions,
+  { logger, config, newSecret, keepTokens, onRead }: RestoreOptions,
 ): Promise<Seeded> {
   const metastore = await openMetastore({
     directory: join(directory, "state"),
@@ -191,6 +198,7 @@ async function seedState(
       onInstalled: () => undefined,
     });
     const sessions = await endSessions(metastore, machine, term);
+    const revokedTokens = keepTokens === true ? 0 : await revokeTokens(metastore, machine, term);
     await machine.apply([commandEntry(metastore, term, [{ kind: "markRestored", restoredId }])]);
     // The backup may be older than a rotation of the secret.
     const { retired } = secretPaths(config.security);
@@ -208,7 +216,7 @@ async function seedState(
     const payload = encodeConfiguration(configuration);
     await machine.apply([nextEntry(metastore, term, "configuration", payload)]);
     const flushed = await metastore.flush();
-    return { ...flushed, sessions };
+    return { ...flushed, sessions, revokedTokens };
   } finally {
     await metastore.close();
   }
@@ -229,6 +237,22 @@ function requireSecret(metastore: Metastore, config: Config): void {
       );
     }
   }
+}
+
+/** Revokes all tokens and S3 keys, and returns their number. */
+async function revokeTokens(
+  metastore: Metastore,
+  machine: MachineHost,
+  term: number,
+): Promise<number> {
+  let count = 0;
+  for await (const { tokens } of allAccounts(metastore)) {
+    if (tokens[0] === undefined) continue;
+    const command = { kind: "revokeAllTokens", id: tokens[0].id } as const;
+    await machine.apply([commandEntry(metastore, term, [command])]);
+    count += tokens.length;
+  }
+  return count;
 }
 
 /** Closes all sessions with ordinary `closeSession` commands and returns their number. */

@@ -20,6 +20,9 @@ import type { ClusterSecret } from "../../../src/lib/config/cluster-secret.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { replaceFile } from "../../../src/lib/os/private-files.ts";
 import { TokenKeys } from "../../../src/master/auth/token-keys.ts";
+import { systemClock as clock } from "../../../src/lib/clock.ts";
+import { openMetastore } from "../../../src/master/metastore/level-store.ts";
+import { allAccounts } from "../../../src/master/reads/accounts.ts";
 import { restoreBackup } from "../../../src/master/backup/restore.ts";
 import { BlockTokens } from "../../../src/security/block-tokens.ts";
 import { Keyring } from "../../../src/security/keyring.ts";
@@ -252,6 +255,7 @@ describe("A rotation of the cluster secret", function () {
       const config = { ...cluster.config, security: { ...cluster.config.security, secretFile } };
       return restoreBackup({
         backup,
+        keepTokens: true,
         config,
         logger,
         name: "master-1",
@@ -264,6 +268,19 @@ describe("A rotation of the cluster secret", function () {
     await assert.rejects(restore(newBackup, `${ownFile()}.retired`), /Cannot decrypt/);
     await assert.rejects(restore(oldBackup, at("new.secret")), /secret\.retired/);
     await restore(oldBackup, ownFile());
+  });
+
+  it("leaves a backup whose tokens return only on request", async () => {
+    const restore = { backup: await backUp("tokens"), config: cluster.config, name: "master-1" };
+    for (const keepTokens of [undefined, true]) {
+      const dataDir = mkdtempSync(at("restored-"));
+      await restoreBackup({ ...restore, logger, dataDir, keepTokens });
+      const metastore = await openMetastore({ directory: `${dataDir}/state`, clock, logger });
+      let count = 0;
+      for await (const { tokens } of allAccounts(metastore)) count += tokens.length;
+      await metastore.close();
+      assert.equal(count > 0, keepTokens === true);
+    }
   });
 
   it("waits for a master that is down, which stops itself if it was skipped", async () => {

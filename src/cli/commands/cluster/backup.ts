@@ -37,6 +37,7 @@ interface CreateOptions extends CommonOptions {
 interface RestoreFlags extends CommonOptions {
   readonly dataDir?: string;
   readonly newSecret?: true;
+  readonly keepTokens?: true;
   readonly name: string;
 }
 
@@ -145,6 +146,7 @@ export function registerBackup(program: Command, context: CliContext): void {
       "--new-secret",
       "Restore without the old cluster secret; UFS credentials must be set again",
     )
+    .option("--keep-tokens", "Keep tokens and S3 keys valid, even those revoked since the backup")
     .action(async (file: string, options: RestoreFlags) => {
       const configPath = findConfig(context, options.config);
       const config = readConfig(context, configPath);
@@ -167,6 +169,7 @@ export function registerBackup(program: Command, context: CliContext): void {
             config,
             logger: silentLogger,
             newSecret: options.newSecret,
+            keepTokens: options.keepTokens,
             onRead: (count) => progress.add(count),
           }),
       );
@@ -182,6 +185,7 @@ export function registerBackup(program: Command, context: CliContext): void {
           ["inodes", countText(source.end.inodes)],
           ["new cluster", restored.clusterId],
           ["sessions ended", restored.sessions],
+          ["tokens revoked", restored.revokedTokens],
         ]).concat(next),
       );
     });

@@ -11,7 +11,6 @@
  */
 import { hkdfSync } from "node:crypto";
 import { timeoutSignal, waitAtMost } from "../../../lib/clock.ts";
-import { decode } from "../../../lib/codec/schema.ts";
 import { hasCode, undefinedOn } from "../../../lib/errors.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
@@ -20,8 +19,8 @@ import { type MasterParts, readBarrier } from "../../handlers/context.ts";
 import type { LeaderLink } from "../../runtime/leader-link.ts";
 import { execute } from "../../runtime/leader-loop.ts";
 import { accountOf } from "../../state/access/users.ts";
-import { userRange } from "../../state/core/keys.ts";
-import { type Account, account } from "../../state/core/model.ts";
+import { allAccounts } from "../../reads/accounts.ts";
+import type { Account } from "../../state/core/model.ts";
 import { isDue, recordOfToken, requireTokenKeys } from "../tokens.ts";
 import { type Claims, denial, userOfClaims } from "./mapping.ts";
 import { type Grant, Provider } from "./provider.ts";
@@ -30,7 +29,6 @@ const timeoutMs = 60_000;
 /** How long a slow provider may delay the use of a token. It is below a worker's timeout. */
 const renewalWaitMs = 4000;
 const longestRetryPauseMs = 10_000;
-const usersPerPage = 32;
 
 export class Logins {
   readonly provider: Provider;
@@ -135,7 +133,9 @@ export class Logins {
     const named = accountOf(this.#parts.metastore, user.name);
     let isUidTaken = false;
     // There is no index by subject or uid, because only new and renamed users need a scan.
-    for await (const each of named?.subject === subject ? [named] : this.#accounts()) {
+    for await (const each of named?.subject === subject
+      ? [named]
+      : allAccounts(this.#parts.metastore)) {
       const { name, uid } = each.user;
       isUidTaken ||= uid === user.uid;
       if (each.subject !== subject) continue;
@@ -147,16 +147,6 @@ export class Logins {
       throw denial(claims, `uid ${user.uid} belongs to another user. ${hint}`);
     }
     return named === undefined ? user : { ...user, name: `${user.name}-${user.uid}` };
-  }
-
-  async *#accounts(): AsyncGenerator<Account> {
-    for (let after: string | undefined; ; ) {
-      const rows = await this.#parts.metastore.iterate(userRange(after), usersPerPage);
-      const accounts = rows.map(([key, value]) => decode(account, value, key));
-      yield* accounts;
-      if (rows.length < usersPerPage) return;
-      after = accounts.at(-1)!.user.name;
-    }
   }
 
   async #renewAtLeader(token: string): Promise<void> {

@@ -5,7 +5,7 @@ ARG BASE=node:26-bookworm-slim
 
 FROM ${BASE} AS system
 RUN apt-get update -qq \
-  && packages="ca-certificates curl fuse3 nats-server strace tini" \
+  && packages="ca-certificates curl fuse3 keyutils nats-server strace tini" \
   && (apt-get install -y -qq --no-install-recommends $packages libfuse2 \
     || apt-get install -y -qq --no-install-recommends $packages libfuse2t64) \
   && rm -rf /var/lib/apt/lists/*

@@ -91,6 +91,8 @@ has_library() {
 }
 missing_packages() {
   command -v nats-server >/dev/null 2>&1 || echo nats-server
+  # Only root can start the sandbox.
+  [ "$(id -u)" -ne 0 ] || command -v keyctl >/dev/null 2>&1 || echo keyutils
   if [ "$want_fuse" = yes ]; then
     { command -v fusermount3 && command -v fusermount; } >/dev/null 2>&1 || echo fuse3
     has_library libfuse.so.2 || echo libfuse2
@@ -157,6 +159,7 @@ missing_packages() {
 purpose_of() {
   case $1 in
     nats-server) echo "carries block bytes between workers and clients" ;;
+    keyutils) echo "keeps sandboxed jobs from the worker's kernel keys" ;;
     python3-venv) echo "installs the Python packages that tests use" ;;
     default-jdk-headless | maven) echo "builds and runs the Java programs that tests use" ;;
     fuse3) echo "mounts file systems (fusermount)" ;;

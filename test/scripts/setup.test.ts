@@ -37,7 +37,7 @@ function runSetup(directory: string, machine: Machine) {
   }
   const tools = ["sh", "cmp", "cp", "rm", "mktemp", "tail", "dirname", "stat", "env", "id", "cat"];
   const real = Object.fromEntries(tools.map((name) => [name, `exec /usr/bin/${name} "$@"`]));
-  for (const [name, script] of Object.entries({ ...real, ...machine.programs })) {
+  for (const [name, script] of Object.entries({ ...real, keyctl: "exit 0", ...machine.programs })) {
     const path = join(bin, name);
     if (existsSync(path)) continue;
     writeFileSync(path, `#!/bin/sh\n${script}\n`);

@@ -214,11 +214,16 @@ const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
  *
  * An environment is checked and mounted as ".", because its owner could replace its path with a
  * link at any moment. It is mounted last, so that root never follows a link inside it.
+ *
+ * A job could use all keys in an inherited session keyring, whatever its uid, so it gets a new one.
+ * That may fail only where keyrings are unavailable.
  */
 const narrowView = `
 set -e
 umask 022
 trap 'echo "weir: cannot set up the sandbox of the job" >&2' EXIT
+keyctl --version >/dev/null
+keyctl new_session >/dev/null 2>&1 || ! keyctl rdescribe @s >/dev/null 2>&1 || exit 1
 new="$0/view" tree=$1 point=$2
 shift 2
 mkdir -p "$new"

@@ -51,7 +51,7 @@ export async function openRunner(
   const isRoot = process.getuid?.() === 0;
   const jobUser = settings.jobUser === undefined ? undefined : await userOf(settings.jobUser);
   if (engine !== undefined) {
-    if (jobUser !== undefined) await makeScratch(scratchDir);
+    if (jobUser !== undefined) await makeScratch(scratchDir, 0o711);
     const opened = await openEngine(engine, { scratchDir, user: jobUser, programs, logger });
     // Only Kubernetes isolates jobs. Under Slurm and Dask, a job can access the node's files and
     // network, including the scheduler.
@@ -72,11 +72,11 @@ export async function openRunner(
 }
 
 /**
- * Creates the scratch directory with mode 0711, so that jobs can enter it but not list it.
+ * Creates the scratch directory with the mode `ownMode`.
  * @throws WeirError `ConfigInvalid` if a non-root user can write to its parent, and so could
  *   redirect the worker's chown and delete calls with a symbolic link
  */
-async function makeScratch(scratchDir: string): Promise<void> {
+async function makeScratch(scratchDir: string, ownMode: number): Promise<void> {
   const above = dirname(scratchDir);
   await mkdir(above, { recursive: true, mode: 0o711 });
   const { uid, mode } = await lstat(above);
@@ -89,7 +89,7 @@ async function makeScratch(scratchDir: string): Promise<void> {
   }
   await chmod(above, mode | 0o111);
   await mkdir(scratchDir, { recursive: true });
-  await chmod(scratchDir, 0o711);
+  await chmod(scratchDir, ownMode);
 }
 
 async function userOf(jobUser: string | number): Promise<JobUser> {
@@ -115,14 +115,17 @@ async function testSandbox(
   confinement: Confinement,
   scratchDir: string,
 ): Promise<string | undefined> {
-  const failure = "a test job failed in the sandbox, which needs namespaces and worker.jobPaths";
+  const failure =
+    "a test job failed in the sandbox, which needs namespaces, keyutils and worker.jobPaths";
   const root = join(scratchDir, "trial");
   const directory = join(root, "work");
   const argv = ["/bin/sh", "-c", "true"];
   const job = { argv, environment: {}, timeoutMs: testJobMs, captureStdout: false };
   const { signal } = new AbortController();
   try {
-    await makeScratch(scratchDir);
+    // A sandbox has its own path to its files. Local accounts must not reach them, because a job
+    // could offer them a setuid program.
+    await makeScratch(scratchDir, 0o700);
     await mkdir(directory, { recursive: true });
     await chmod(root, 0o711);
     const { exitCode, stderrTail } = await new LocalRunner({ confinement })

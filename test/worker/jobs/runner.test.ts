@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { chmod, mkdir, stat, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { loadConfig } from "../../../src/lib/config/config.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { confined } from "../../../src/lineage/sandbox/confinement.ts";
 import { openRunner, type OwnRunner } from "../../../src/worker/jobs/runner.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 
@@ -27,6 +29,21 @@ describe("a worker that runs jobs as a separate user [needs: root]", () => {
       assert.match(isolationProblem!, /worker\.jobPaths/);
     }));
 
+  it("does not lend a job the keys in its session keyring", () =>
+    withTempDir(async (root) => {
+      const { command, environment } = confined(
+        { command: ["keyctl", "list", "@s"], directory: "/", environment: {}, variables: {} },
+        root,
+        {
+          user: { uid: 15_001, gid: 15_001 },
+          view: { paths: loadConfig({}).worker.jobPaths, network: false },
+        },
+      );
+      const withKey = ["sh", "-c", 'keyctl add user canary x @s >&2 && exec "$@"', "-", ...command];
+      const ended = spawnSync("keyctl", ["session", "-", ...withKey], { env: environment });
+      assert.equal(String(ended.stdout), "keyring is empty\n", String(ended.stderr));
+    }));
+
   it("rejects a scratch directory that another user could control", () =>
     withTempDir(async (directory) => {
       const [shared, link] = [join(directory, "shared"), join(directory, "link")];
@@ -37,7 +54,7 @@ describe("a worker that runs jobs as a separate user [needs: root]", () => {
       await refuses(open(shared), "worker.scratchDir");
     }));
 
-  it("creates directories that jobs can traverse under any umask", () =>
+  it("runs jobs under any umask, in a directory that local accounts cannot enter", () =>
     withTempDir(async (directory) => {
       const scratchDir = join(directory, "scratch");
       const umask = process.umask(0o077);
@@ -49,6 +66,6 @@ describe("a worker that runs jobs as a separate user [needs: root]", () => {
       const modes = [scratchDir, join(scratchDir, "worker-1")].map(async (each) => {
         return (await stat(each)).mode & 0o777;
       });
-      assert.deepEqual(await Promise.all(modes), [0o711, 0o711]);
+      assert.deepEqual(await Promise.all(modes), [0o711, 0o700]);
     }));
 });

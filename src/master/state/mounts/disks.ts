@@ -11,9 +11,6 @@ import type { Link, Mount } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "./ufs-paths.ts";
 
-/** Maximum number of disks per mount, apart from those of roots. Every task carries the list. */
-const maxDisks = 128;
-
 /** Returns a mount's disks with those in `found` added, and those of removed layers dropped. */
 export function disksWith(
   { uri, layers, disks = [] }: Pick<Mount, "uri" | "layers" | "disks">,
@@ -23,8 +20,7 @@ export function disksWith(
   const all = new Map<string, LocalDisks[number]>();
   for (const disk of [...disks, ...found]) {
     const key = `${disk.uri}\0${disk.path}`;
-    const fits = disk.path === "" || all.size < maxDisks;
-    if (fits && uris.includes(disk.uri) && !all.has(key)) all.set(key, disk);
+    if (uris.includes(disk.uri) && !all.has(key)) all.set(key, disk);
   }
   return all.size === 0 ? undefined : [...all.values()];
 }

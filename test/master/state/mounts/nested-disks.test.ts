@@ -39,6 +39,13 @@ describe("a disk below the root of a local mount", () => {
     machine.done({ kind: "recordDisks", mount: rootMountId, disks: [disk] });
   });
 
+  it("is recorded however many others there are", () => {
+    const recorded = () => mountOf(machine.state, rootMountId)!.disks!;
+    const disks = Array.from({ length: 500 }, (_, i) => ({ ...recorded()[0]!, path: `home/${i}` }));
+    machine.done({ kind: "recordDisks", mount: rootMountId, disks });
+    assert.equal(recorded().length, 501);
+  });
+
   for (const keeps of [true, false]) {
     it(`stops the replacement of the output around it, ${keeps ? "with" : "without"} history`, async () => {
       const { id } = machine.at("/out");

@@ -345,10 +345,17 @@ export class DirectorySync {
       if (entry !== undefined) difference.entries.push(entry);
       else difference.missing.push({ name, inode: child });
     }
-    const lookUp = (name: string) => this.#lookUp(run.directory, name, signal);
-    const exact = await pMap(inexact, lookUp, lookups);
-    const shown = (await pMap(guessed, lookUp, lookups)).filter((each) => !each?.hasGuessedRights);
-    difference.entries.push(...[...exact, ...shown].filter((entry) => entry !== undefined));
+    const exact = await pMap(inexact, (name) => this.#lookUp(run.directory, name, signal), lookups);
+    difference.entries.push(...exact.filter((entry) => entry !== undefined));
+    // A refusal can be permanent, so stop at the first batch in which none has ended.
+    while (guessed.length > 0) {
+      const found = await pMap(guessed.splice(0, lookups.concurrency), (name) =>
+        this.#lookUp(run.directory, name, signal).catch(() => undefined),
+      );
+      const shown = found.flatMap((entry) => (entry && !entry.hasGuessedRights ? [entry] : []));
+      if (shown.length === 0) break;
+      difference.entries.push(...shown);
+    }
     return difference;
   }
 

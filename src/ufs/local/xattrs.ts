@@ -28,17 +28,26 @@ export async function readProperties(
   host: Buffer,
   key: HiddenKey | undefined,
 ): Promise<PortableProperties | undefined> {
-  const found = await withEntry(host, async ({ path, stat }) => {
+  const reading = withEntry(host, async ({ path, stat }) => {
     const xattrs = new Map<string, Buffer>();
     for (const name of await listXattrs(path)) {
       if (!copied.test(name) || name === intendedOwnerName) continue;
-      const value = await getXattr(path, name).catch(() => undefined);
+      const value = await ignoring(getXattr(path, name), "EACCES", "EPERM", "ENOTSUP");
       if (value !== undefined) xattrs.set(name, value);
     }
     const value = xattrs.get(objectName);
     xattrs.delete(objectName);
     return { xattrs, record: value && { value, file: await stat() } };
-  }).catch(() => undefined);
+  });
+  const found = await ignoring(
+    reading,
+    "ENOENT",
+    "ENOTDIR",
+    "EACCES",
+    "E2BIG",
+    "ENOTSUP",
+    "ENOSYS",
+  );
   if (found === undefined) return undefined;
   const { xattrs, record } = found;
   return { ...(record && (await decodeObjectRecord(record.value, record.file, key))), xattrs };
@@ -46,8 +55,8 @@ export async function readProperties(
 
 /**
  * Like `readProperties`, for a copy in another UFS. Without an ACL, the copy gets its bucket's
- * default, which may be public. Any writer can delete the ACL, which gains nothing for one who can
- * read the file. If there may be another kind of writer, the copy is private instead.
+ * default, which may be public. Any writer of the file can delete its ACL, so the copy is private
+ * instead unless everyone may read the file.
  */
 export async function exportProperties(
   host: Buffer,
@@ -55,13 +64,11 @@ export async function exportProperties(
 ): Promise<PortableProperties | undefined> {
   const properties = await readProperties(host, key);
   if (properties === undefined || properties.nativeAcl !== undefined) return properties;
-  const mayHaveBlindWriter = await withEntry(host, async ({ path, stat }) => {
-    const mode = Number((await stat()).mode);
-    // With an ACL, the group's bits are only an upper limit for the named users and groups.
+  const isPublic = await withEntry(host, async ({ path, stat }) => {
     const hasAcl = (await listXattrs(path)).some((name) => name.startsWith("system."));
-    return (mode & 0o022 & ~(hasAcl ? 0 : mode >> 1)) !== 0;
+    return !hasAcl && ((await stat()).mode & 0o044n) === 0o044n;
   });
-  return mayHaveBlindWriter ? { ...properties, nativeAcl: "" } : properties;
+  return isPublic ? properties : { ...properties, nativeAcl: "" };
 }
 
 /**

@@ -8,9 +8,9 @@ import type { UfsStat } from "../types.ts";
  */
 export function guardingLower<S extends UfsStat>(upper: S, lower: UfsStat): S {
   if (isPublic(lower)) return upper;
-  const { mode, uid, gid, acls } = lower;
+  const { mode, uid, gid, acls, hasGuessedRights } = lower;
   if (upper.hasDefaultRights === true)
-    return { ...upper, mode, uid, gid, acls, hasDefaultRights: undefined };
+    return { ...upper, mode, uid, gid, acls, hasGuessedRights, hasDefaultRights: undefined };
   const limit = withMode(lower, mode | ((mode & 0o111) << 1));
   // An owner can undo any restriction, so a directory with two owners goes to the superuser.
   return { ...upper, ...limitedTo(upper, limit), uid: upper.uid === uid ? uid : 0 };

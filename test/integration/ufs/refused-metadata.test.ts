@@ -63,6 +63,13 @@ describe("objects whose metadata S3 refuses to show [needs: s3]", function () {
     });
   }
 
+  it("stay private if they replace a private file", async () => {
+    assert.deepEqual(await rights(), real);
+    await direct.putObject({ Bucket: root.slice(1), Key: "file", Body: Buffer.from("new") });
+    for (isRefused of [true, false]) await parts.admin.sync(root);
+    assert.equal((await rights())[0], "0 600");
+  });
+
   it("keep the rights that Weir already knows", async () => {
     assert.deepEqual(await rights(), real);
     isRefused = true;

@@ -60,13 +60,13 @@ describe("An object's ACL on a local file", () => {
     }
   });
 
-  it("cannot be exchanged for the bucket's default by a user who may only write", async () => {
+  it("cannot be exchanged for the bucket's default unless the file is public", async () => {
     await plant("f", "{}");
-    for (const mode of [0o620, 0o642]) {
+    for (const mode of [0o620, 0o642, 0o600]) {
       chmodSync(host("f"), mode);
       assert.deepEqual(await aclOf("f"), none);
     }
-    chmodSync(host("other"), 0o660);
+    chmodSync(host("other"), 0o664);
     assert.equal((await aclOf("other")).nativeAcl, undefined);
   });
 

@@ -179,7 +179,8 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
     immutable,
   });
   if (command.rootRights !== undefined) {
-    const rights = pickRights(command.rootRights);
+    // The mount's defaults must not replace a guess later, because they may be wider than `above`.
+    const rights = pickRights({ ...command.rootRights, hasGuessedRights: undefined });
     adoptRights(context, root.id, rights);
     setBaseRights(context, root, { link: name, rights, index: context.index });
   }

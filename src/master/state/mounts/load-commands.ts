@@ -50,6 +50,7 @@ import { isObjectStore } from "./object-stores.ts";
 import { hasReservedEntries, isReserved } from "../writeback/reserved-entries.ts";
 import {
   adoptRights,
+  asSuccessorOf,
   mergeOutsideRights,
   rightsOf,
   setBaseRights,
@@ -142,13 +143,14 @@ function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): voi
   if (inode.mountPoint) return;
   const { state } = context;
   const link: Link = { parent: directory.id, name: entry.name };
+  const successor = asSuccessorOf(state, inode, link, entry);
   if (
     !isSameKind(inode, entry) ||
     hasDiverged(state, inode, directory.id, entry) ||
     isOthersFile(state, inode, entry)
   ) {
     if (removeIfClean(context, at, entry.name, { inode: inode.id, isReplaced: true }))
-      addEntry(context, at, entry);
+      addEntry(context, at, successor);
   } else if (inode.kind === "directory") {
     if (admitDirectory(context, inode, entry, at.listedAtIndex)) markInUfs(context, inode);
     else if (edgeOf(state, directory.id, entry.name) === undefined) addEntry(context, at, entry);
@@ -160,7 +162,7 @@ function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): voi
         index: at.listedAtIndex,
       });
     }
-    if (isPrimaryLink(state, inode, link)) refresh(context, inodeOf(state, inode.id)!, entry);
+    if (isPrimaryLink(state, inode, link)) refresh(context, inodeOf(state, inode.id)!, successor);
   }
 }
 

@@ -64,6 +64,23 @@ export function storedRightsOf(entry: UfsEntry | undefined, base?: Rights): Righ
 }
 
 /**
+ * Returns the entry to load in place of a file's object. An object without stored rights keeps a
+ * private file private, so a guess for it must not give way to the mount's defaults later.
+ */
+export function asSuccessorOf(
+  reader: PointReader,
+  file: Inode,
+  link: Link,
+  entry: UfsEntry,
+): UfsEntry {
+  if (entry.hasGuessedRights !== true || file.attributesPending === true) return entry;
+  const isPublic = file.acl === undefined && (file.mode & 0o044) === 0o044;
+  return isPublic || baseRightsOf(reader, file, link)?.hasGuessedRights
+    ? entry
+    : { ...entry, hasGuessedRights: undefined };
+}
+
+/**
  * Gives an inode the rights of the UFS entry that it exposes, and cancels its queued changes of
  * rights. Until a private mount is shared, its root gets only the part that concerns its owner.
  */
@@ -185,7 +202,7 @@ export function showsOtherRights(
   } else if (!inode.mountPoint && inode.persistence !== "persisted") return false;
   // The root mount's base rights are only assumed until they are first seen.
   if (inode.mountPoint && inode.baseRights?.index === 0) return true;
-  if (rights.hasGuessedRights === true) return inode.hasMarker === false;
+  if (rights.hasGuessedRights === true) return inode.hasMarker === false && !base?.hasGuessedRights;
   if (base?.hasGuessedRights === true) return true;
   if (rights.directoryId !== inode.baseRights?.rights.directoryId) return true;
   return !areSameRights(base ?? rightsOf(reader, inode), rights);

@@ -146,6 +146,14 @@ const smokeFiles = [
   "test/integration/ufs/writeback-timing.test.ts",
 ];
 
+/** These use a mount to test something else, and would take .ci/run past its hour in `mount`. */
+const longClusterFiles = [
+  "test/integration/cluster/doctor.test.ts",
+  "test/integration/reads/local-counts.test.ts",
+  "test/integration/reads/remote-counts.test.ts",
+  "test/integration/security/token-lapse.test.ts",
+];
+
 const testFiles = readdirSync("test", { recursive: true, encoding: "utf8" })
   .filter((file) => file.endsWith(".test.ts"))
   .map((file) => join("test", file))
@@ -169,8 +177,7 @@ function suiteOf(file: string): string {
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
   if (file === "test/integration/reads/large-data-set.test.ts") return "large-data-set";
-  // Too long for a required suite. `mount` runs the same cases with short-circuit I/O.
-  if (file === "test/integration/reads/remote-counts.test.ts") return "cluster";
+  if (longClusterFiles.includes(file)) return "cluster";
   if (file.startsWith("test/integration/gateway/")) return "api";
   if (file.startsWith("test/integration/security/permissions/")) return "mount";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";

@@ -20,7 +20,6 @@ import type { ClusterSecret } from "../../../src/lib/config/cluster-secret.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { replaceFile } from "../../../src/lib/os/private-files.ts";
 import { TokenKeys } from "../../../src/master/auth/token-keys.ts";
-import { systemClock as clock } from "../../../src/lib/clock.ts";
 import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import { allAccounts } from "../../../src/master/reads/accounts.ts";
 import { restoreBackup } from "../../../src/master/backup/restore.ts";
@@ -275,7 +274,11 @@ describe("A rotation of the cluster secret", function () {
     for (const keepTokens of [undefined, true]) {
       const dataDir = mkdtempSync(at("restored-"));
       await restoreBackup({ ...restore, logger, dataDir, keepTokens });
-      const metastore = await openMetastore({ directory: `${dataDir}/state`, clock, logger });
+      const metastore = await openMetastore({
+        directory: `${dataDir}/state`,
+        clock: systemClock,
+        logger,
+      });
       let count = 0;
       for await (const { tokens } of allAccounts(metastore)) count += tokens.length;
       await metastore.close();

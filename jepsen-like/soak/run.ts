@@ -13,7 +13,14 @@ import { addUser, connectTo, renewCertificates, type User } from "./credentials.
 import type { Activity } from "./events.ts";
 import { keepStriking, soakFaults } from "./faults.ts";
 import { type Recorder, unlessStuck } from "./recorder.ts";
-import { evictionsOf, hiddenKeys, mebibyte, probeHeaps, takeSamples } from "./samples.ts";
+import {
+  evictionsOf,
+  hiddenKeys,
+  mebibyte,
+  probeHeaps,
+  sampleRows,
+  takeSamples,
+} from "./samples.ts";
 import { retentionMs, Work } from "./work.ts";
 
 /** How long an idle cluster has to finish write-back, and then to delete its hidden objects. */
@@ -126,6 +133,7 @@ async function workAs(user: User, world: World, recorder: Recorder): Promise<voi
       recorder.repeat("cold read", 500, () => work.coldRead()),
       recorder.repeat("eviction", recorder.durationMs / 12, hasEvicted),
       recorder.repeat("expiry", 1000, () => user.checkExpiry(recorder.working)),
+      keepSamplingRows(world, recorder),
       keepStriking(world, recorder).catch((error: unknown) => recorder.fail("faults", error)),
       keepSampling(world, [supervisor, tokenMount], recorder).catch((error: unknown) =>
         recorder.fail("sampling", error),
@@ -151,6 +159,12 @@ async function keepSampling(
     // The tap would otherwise remember every request of the run.
     world.bucket!.tap.takeChanges();
   } while (await recorder.pause(Math.max(4000, recorder.durationMs / 720)));
+}
+
+/** Takes about five samples per window of the verdict. More would starve the work. */
+async function keepSamplingRows(world: World, recorder: Recorder): Promise<void> {
+  do recorder.addSamples(await sampleRows(world, recorder.nowMs()));
+  while (await recorder.pause(recorder.durationMs / 54));
 }
 
 /** Checks the data and the masters. Then finds leaks of hidden objects too rare to form a trend. */

@@ -40,9 +40,8 @@ export async function takeSamples(
     add("Resident memory (MiB)", subject, resident, pid);
     add("Open descriptors", subject, descriptors, pid);
   };
-  for (const [i, { name, pid }] of masters.entries()) {
+  for (const { name, pid } of masters) {
     addProcess(name, pid);
-    add("Metastore rows (KiB)", name, backupKibibytes(world.masters.each[i]!));
     add("Metastore and journal on disk (MiB)", name, diskMebibytes(join(directory, name)));
   }
   for (const { name, pid, natsServer } of workers) {
@@ -58,6 +57,16 @@ export async function takeSamples(
   const hidden = hiddenKeys(world).then(({ length }) => length);
   add("Hidden UFS objects", "bucket", hidden);
   return (await Promise.all(pending)).flat();
+}
+
+/** Measures the replicated state on the first master that responds. It takes seconds of CPU time. */
+export async function sampleRows(world: World, atMs: number): Promise<Sample[]> {
+  for (const master of world.masters.each) {
+    const value = await backupKibibytes(master).catch(() => undefined);
+    if (value !== undefined)
+      return [{ atMs, measure: "Metastore rows (KiB)", subject: "masters", value }];
+  }
+  return [];
 }
 
 /** Lists Weir's own objects anywhere in the bucket. */
@@ -87,7 +96,7 @@ async function backupKibibytes(master: RpcClient): Promise<number> {
   for await (const item of master.stream(
     masterApi.backup,
     {},
-    { signal: AbortSignal.timeout(10_000) },
+    { signal: AbortSignal.timeout(30_000) },
   ))
     if (item.kind === "rows") size += item.chunk.length;
   return size / 1024;

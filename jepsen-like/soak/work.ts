@@ -9,6 +9,7 @@ import { text } from "node:stream/consumers";
 import { PutObjectCommand, type S3 } from "@aws-sdk/client-s3";
 import type { WeirClient } from "../../src/client/client.ts";
 import { Weir } from "../../src/client/sdk.ts";
+import { maxRuns } from "../../src/rpc/protocol/lineage/history.ts";
 import { eventually } from "../../test/support/eventually.ts";
 import { run } from "../cluster/command.ts";
 import { one } from "../faults/victims.ts";
@@ -54,6 +55,8 @@ export class Work {
     for (const path of directories) await this.#weir.mkdir(path);
     await eventually("the new objects to appear", () => this.#weir.exists("/cold"), 120_000);
     await this.#client.policies.set("/trash", { trashSeconds: retentionMs / 1000 });
+    // A job keeps the records and logs of this many runs, which a short warm-up would not reach.
+    for (let i = 0; i < maxRuns; i++) await this.#runJob("lasting");
   }
 
   /**

@@ -2,6 +2,7 @@
  * Authorization of block reads. A block token lists grants, each of which allows access to one
  * block file. This module builds the grant that a read needs, and checks a read against a token.
  */
+import { bisect } from "../lib/collections/sorted-ids.ts";
 import { type BlockToken, type Grant, grantFor, locationDigest } from "../security/block-tokens.ts";
 import type { BlockRead } from "./types.ts";
 
@@ -15,11 +16,23 @@ export function readGrant(
   return { inode, writeId, size, ufs: ufs && locationDigest(ufs) };
 }
 
+/** Returns whether a read grant includes all of the bytes [from, to) of its block file. */
+export function coversBytes(
+  { size, ranges }: Grant,
+  { from, to }: { readonly from: number; readonly to: number },
+): boolean {
+  if (to > size) return false;
+  if (ranges === undefined) return true;
+  const range = ranges[bisect(ranges.length, (i) => ranges[i]![1] < to)];
+  return range !== undefined && range[0] <= from;
+}
+
 /** Returns whether the token's claims allow the read. Does not verify the token. */
 export function allowsRead(token: BlockToken, read: BlockRead, blockSizeBytes: number): boolean {
   const grant = token.mode === "read" ? grantFor(token, read.blockFile) : undefined;
   const blockOffset = read.blockIndex * blockSizeBytes;
-  if (grant === undefined || blockOffset + read.offset + read.length > grant.size) return false;
+  const from = blockOffset + read.offset;
+  if (grant === undefined || !coversBytes(grant, { from, to: from + read.length })) return false;
   // The worker caches a block that it loads from the UFS and serves it to other readers. The
   // request must therefore give the block's true offset and length, or it could poison the cache.
   return (

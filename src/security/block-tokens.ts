@@ -5,10 +5,12 @@
 import { createHmac, createSecretKey, hash, hkdfSync, timingSafeEqual } from "node:crypto";
 import type { Clock } from "../lib/clock.ts";
 import {
+  appended,
   encode,
   type Infer,
   list,
   optional,
+  pair,
   struct,
   text,
   unsigned,
@@ -32,6 +34,11 @@ const grant = struct({
   size: unsigned(),
   /** The `locationDigest` of the UFS object from which the block file may be loaded. */
   ufs: optional(text),
+  /**
+   * If set, a read must lie within one of these byte ranges [from, to) of the block file. They are
+   * sorted and do not touch.
+   */
+  ranges: appended(list(pair(unsigned(), unsigned()))),
 });
 export type Grant = Infer<typeof grant>;
 

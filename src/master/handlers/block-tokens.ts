@@ -4,7 +4,6 @@
  * request gets a new one.
  */
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
-import type { WriteId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
@@ -16,7 +15,7 @@ import {
   layoutWindowBytes,
 } from "../../rpc/protocol/namespace.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
-import { type BlockToken, type Grant, locationDigest } from "../../security/block-tokens.ts";
+import type { BlockToken, Grant } from "../../security/block-tokens.ts";
 import type { Principal } from "../../security/principal.ts";
 import {
   blockFileOf,
@@ -35,18 +34,14 @@ import {
   type MasterServer,
   readBarrier,
 } from "./context.ts";
+import { grantsByToken, grantsOf } from "./read-grants.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import { ownsSession, isKnownOwner } from "../auth/session-owners.ts";
 import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
 
 /**
- * Maximum number of block files that one token covers. Clients send a token with every read, so a
- * fragmented file gets several small tokens instead of one large one.
- */
-const grantsPerToken = 32;
-/**
  * A directory listing comes with one read token for its files. It covers at most this many block
- * files, so that it fits in the 64 KiB header of a block message.
+ * files and byte ranges, so that it fits in the 64 KiB header of a block message.
  */
 const grantsPerListing = 768;
 const extentsPerListedFile = 16;
@@ -132,15 +127,13 @@ export function withReadTokens(
   principal: Principal,
   caller: Actor,
 ): FileLayout {
+  const { blockTokens } = parts;
   // A worker needs no tokens in the layout, because it can sign its own.
-  if (parts.blockTokens === undefined || principal.role === "worker") return layout;
+  if (blockTokens === undefined || principal.role === "worker") return layout;
   const owner = ownerOf(parts, principal, caller);
-  const tokens: BlockToken[] = [];
-  for (const left = grantsOf(layout); left.length > 0; ) {
-    tokens.push(
-      parts.blockTokens.issue({ mode: "read", owner, grants: left.splice(0, grantsPerToken) }),
-    );
-  }
+  const tokens = grantsByToken(grantsOf(layout, principal)).map((grants) =>
+    blockTokens.issue({ mode: "read", owner, grants }),
+  );
   return { ...layout, tokens };
 }
 
@@ -182,8 +175,9 @@ export async function listedLayouts(
   const source = await layoutsOf(parts, consistency, signal);
   const layouts: FileLayout[] = [];
   const grants: Grant[] = [];
+  let rangeCount = 0;
   for (const { status } of entries) {
-    if (grants.length + extentsPerListedFile > grantsPerListing) break;
+    if (grants.length + rangeCount + extentsPerListedFile > grantsPerListing) break;
     if (status.kind !== "file") continue;
     const layout = await source
       .layoutOf(status.inode, 0, undefined, extentsPerListedFile)
@@ -192,7 +186,10 @@ export async function listedLayouts(
     if (layout === undefined || file === undefined || file.attributesPending === true) continue;
     if (!may(metastore, caller, file, permission.read) || source.isLost(layout)) continue;
     layouts.push(layout);
-    grants.push(...grantsOf(layout));
+    for (const grant of grantsOf(layout, principal)) {
+      grants.push(grant);
+      rangeCount += grant.ranges?.length ?? 0;
+    }
   }
   return {
     layouts,
@@ -238,29 +235,6 @@ function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileN
     isLeased: writerLeaseOf(metastore, { inode, writeId }) !== undefined,
     committedBytes: blockFileOf(metastore, inode, writeId)?.size ?? 0,
   };
-}
-
-/**
- * Returns the read permissions to put in a token: one per block file, from its start to the end of
- * the last block that the layout uses or implies.
- */
-function grantsOf(layout: FileLayout): Grant[] {
-  const { status, segments, ufs, blockSizeBytes, objectHolders } = layout;
-  const grants = new Map<WriteId, Grant>();
-  for (const { block } of segments) {
-    if (block === undefined) continue;
-    const { writeId } = block;
-    const size = objectHolders ? status.size : block.blockIndex * blockSizeBytes + block.length;
-    if (size <= (grants.get(writeId)?.size ?? 0)) continue;
-    const object = ufs?.writeId === writeId ? ufs : block.staged;
-    grants.set(writeId, {
-      inode: status.inode,
-      writeId,
-      size,
-      ufs: object && locationDigest(object),
-    });
-  }
-  return [...grants.values()];
 }
 
 /**

@@ -8,7 +8,7 @@
  * has expired. Likewise, a `create` token proves only that a new file's inode id was reserved at
  * the time.
  */
-import { allowsRead, readGrant } from "../../blocks/access.ts";
+import { allowsRead, coversBytes, readGrant } from "../../blocks/access.ts";
 import {
   type BatchContents,
   type BatchRead,
@@ -91,7 +91,7 @@ export class BlockGuard implements BlockService {
       const token = tokens.verify(request.token);
       for (current of request.files) {
         const grant = token.mode === "read" ? grantFor(token, current) : undefined;
-        if (grant === undefined || current.length > grant.size) throw notCovered();
+        if (!grant || !coversBytes(grant, { from: 0, to: current.length })) throw notCovered();
       }
     } catch (error) {
       if (current !== undefined) this.#audit("readBlock", current, request.token, error);

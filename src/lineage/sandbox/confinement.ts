@@ -215,15 +215,14 @@ const joinGroup = 'echo 0 > "$0/cgroup.procs" && exec "$@"';
  * An environment is checked and mounted as ".", because its owner could replace its path with a
  * link at any moment. It is mounted last, so that root never follows a link inside it.
  *
- * A job could use all keys in an inherited session keyring, whatever its uid, so it gets a new one.
- * That may fail only where keyrings are unavailable.
+ * A job could use all keys in an inherited session keyring, whatever its uid, so it gets a new one
+ * wherever keyrings work. Descriptor 9 keeps keyctl's notice out of the job's standard error.
  */
 const narrowView = `
 set -e
 umask 022
 trap 'echo "weir: cannot set up the sandbox of the job" >&2' EXIT
 keyctl --version >/dev/null
-keyctl new_session >/dev/null 2>&1 || ! keyctl rdescribe @s >/dev/null 2>&1 || exit 1
 new="$0/view" tree=$1 point=$2
 shift 2
 mkdir -p "$new"
@@ -274,7 +273,12 @@ shift
 ln -s "$0/work" "$new${sandboxTmp}"
 [ -e "$new/tmp" ] || ln -s "$0/work" "$new/tmp"
 trap - EXIT
-chroot "$new" "$@" || exit $?
+set -- chroot "$new" "$@"
+if keyctl session - true >/dev/null 2>&1 || keyctl rdescribe @s >/dev/null 2>&1; then
+  keyctl session - /bin/sh -c 'exec "$@" 2>&9 9>&-' - "$@" 9>&2 2>/dev/null || exit $?
+else
+  "$@" || exit $?
+fi
 `;
 
 /** Quotes a string as one literal shell word. */

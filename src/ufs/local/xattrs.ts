@@ -56,19 +56,21 @@ export async function readProperties(
 /**
  * Like `readProperties`, for a copy in another UFS. Without an ACL, the copy gets its bucket's
  * default, which may be public. Any writer of the file can delete its ACL, so the copy is private
- * instead unless everyone may read the file.
+ * instead unless the file is known to be readable by everyone.
  */
 export async function exportProperties(
   host: Buffer,
   key: HiddenKey | undefined,
 ): Promise<PortableProperties | undefined> {
   const properties = await readProperties(host, key);
-  if (properties === undefined || properties.nativeAcl !== undefined) return properties;
-  const isPublic = await withEntry(host, async ({ path, stat }) => {
+  if (properties?.nativeAcl !== undefined) return properties;
+  const checking = withEntry(host, async ({ path, stat }) => {
+    if (properties === undefined) return false;
     const hasAcl = (await listXattrs(path)).some((name) => name.startsWith("system."));
     return !hasAcl && ((await stat()).mode & 0o044n) === 0o044n;
   });
-  return isPublic ? properties : { ...properties, nativeAcl: "" };
+  const isPublic = await ignoring(checking, "ENOENT", "ENOTDIR");
+  return isPublic === false ? { ...properties, nativeAcl: "" } : properties;
 }
 
 /**

@@ -39,7 +39,9 @@ describe("a worker that runs jobs as a separate user [needs: root]", () => {
           view: { paths: loadConfig({}).worker.jobPaths, network: false },
         },
       );
-      const withKey = ["sh", "-c", 'keyctl add user canary x @s >&2 && exec "$@"', "-", ...command];
+      // Under sudo, the keyring belongs to the user who logged in.
+      const script = 'keyctl add user canary x @s >&2 && keyctl chown @s 15002 && exec "$@"';
+      const withKey = ["sh", "-c", script, "-", ...command];
       const ended = spawnSync("keyctl", ["session", "-", ...withKey], { env: environment });
       assert.equal(String(ended.stdout), "keyring is empty\n", String(ended.stderr));
     }));

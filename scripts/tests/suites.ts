@@ -149,8 +149,9 @@ const smokeFiles = [
 /** These use a mount to test something else, and would take .ci/run past its hour in `mount`. */
 const longClusterFiles = [
   "test/integration/cluster/doctor.test.ts",
-  "test/integration/reads/local-counts.test.ts",
-  "test/integration/reads/remote-counts.test.ts",
+  "test/integration/reads/counts/local-epochs.test.ts",
+  "test/integration/reads/counts/local-small-files.test.ts",
+  "test/integration/reads/counts/remote-",
   "test/integration/security/token-lapse.test.ts",
 ];
 
@@ -177,7 +178,7 @@ function suiteOf(file: string): string {
   if (file.startsWith("test/scripts/")) return "tooling";
   if (file.startsWith("test/scenarios/")) return "scenarios";
   if (file === "test/integration/reads/large-data-set.test.ts") return "large-data-set";
-  if (longClusterFiles.includes(file)) return "cluster";
+  if (longClusterFiles.some((prefix) => file.startsWith(prefix))) return "cluster";
   if (file.startsWith("test/integration/gateway/")) return "api";
   if (file.startsWith("test/integration/security/permissions/")) return "mount";
   if (text.includes("[needs: ") && file.includes("/engine")) return "engines";

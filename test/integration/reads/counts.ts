@@ -1,4 +1,4 @@
-/** Limits the requests and bytes that typical reads cost a bucket. */
+/** Limits the requests and bytes that typical reads cost a bucket. The tests need FUSE and root. */
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { GetObjectCommand, type S3Client } from "@aws-sdk/client-s3";
@@ -36,10 +36,18 @@ function assertCached(counts: BucketCounts): void {
   assert.equal(counts.get, 0, `fetched again: ${JSON.stringify(counts)}`);
 }
 
-/** Declares the tests for a mount with or without short-circuit I/O. They need FUSE and root. */
-export function describeCosts({ shortCircuit }: { readonly shortCircuit: boolean }): void {
+interface Mount {
+  readonly shortCircuit: boolean;
+}
+
+function overridesOf({ shortCircuit }: Mount) {
   // On a slow machine, the default interval would end during a pass and change the counts.
-  const overrides = { client: { shortCircuit }, master: { syncIntervalMs: 3_600_000 } };
+  return { client: { shortCircuit }, master: { syncIntervalMs: 3_600_000 } };
+}
+
+/** Declares the tests of the bytes that are fetched for large files. */
+export function describeLargeFiles(mount: Mount): void {
+  const overrides = overridesOf(mount);
 
   describe("of a bucket", function () {
     this.timeout(600_000);
@@ -70,29 +78,6 @@ export function describeCosts({ shortCircuit }: { readonly shortCircuit: boolean
       assertBytes(counts, scan, 1.05);
       assert.ok(counts.maxInFlight >= 8, JSON.stringify(counts));
       assertCached(await world.read(name, scan));
-    });
-
-    for (const [title, each, limit] of [
-      ["sample", sample, 3.2],
-      ["flat", flat, 2.1],
-      ["epoch as root", epoch, 1.1],
-    ] as const) {
-      it(`${title}: makes at most ${limit} requests per file, and fetches nothing again`, async () => {
-        const name = await world.attach(each.set);
-        assertRequests(await world.read(name, each), each, limit);
-        assertCached(await world.read(name, each));
-      });
-    }
-
-    it("epoch as another user: makes at most 1.1 requests per file", async () => {
-      const name = await world.attach(epoch.set);
-      assertRequests(await world.read(name, epoch, { uid: 4321 }), epoch, 1.1);
-    });
-
-    it("epoch with a user's token: makes at most 1.1 requests per file", async () => {
-      await world.mountWithToken("user-mnt", 4321);
-      const name = await world.attach(epoch.set);
-      assertRequests(await world.read(name, epoch, { at: "user-mnt" }), epoch, 1.1);
     });
 
     describe("through the S3 API", () => {
@@ -134,6 +119,28 @@ export function describeCosts({ shortCircuit }: { readonly shortCircuit: boolean
       }
     });
   });
+}
+
+/** Declares the tests of the requests that small files cost. */
+export function describeSmallFiles(mount: Mount): void {
+  const overrides = overridesOf(mount);
+
+  describe("of a bucket", function () {
+    this.timeout(600_000);
+    const world = new CountedCluster({ latencyMs, overrides });
+
+    for (const [title, each, limit] of [
+      ["sample", sample, 3.2],
+      ["flat", flat, 2.1],
+      ["epoch as root", epoch, 1.1],
+    ] as const) {
+      it(`${title}: makes at most ${limit} requests per file, and fetches nothing again`, async () => {
+        const name = await world.attach(each.set);
+        assertRequests(await world.read(name, each), each, limit);
+        assertCached(await world.read(name, each));
+      });
+    }
+  });
 
   // This needs its own cluster, because reading the master's metrics checks every other bucket.
   describe("of a data set", function () {
@@ -142,6 +149,27 @@ export function describeCosts({ shortCircuit }: { readonly shortCircuit: boolean
 
     it("immutable: a cached epoch costs no UFS request and no log entry", () =>
       world.assertFreeEpoch(1000));
+  });
+}
+
+/** Declares the tests of epochs as other users, and with a small cache. */
+export function describeEpochs(mount: Mount): void {
+  const overrides = overridesOf(mount);
+
+  describe("of a bucket", function () {
+    this.timeout(600_000);
+    const world = new CountedCluster({ latencyMs, overrides });
+
+    it("epoch as another user: makes at most 1.1 requests per file", async () => {
+      const name = await world.attach(epoch.set);
+      assertRequests(await world.read(name, epoch, { uid: 4321 }), epoch, 1.1);
+    });
+
+    it("epoch with a user's token: makes at most 1.1 requests per file", async () => {
+      await world.mountWithToken("user-mnt", 4321);
+      const name = await world.attach(epoch.set);
+      assertRequests(await world.read(name, epoch, { at: "user-mnt" }), epoch, 1.1);
+    });
   });
 
   describe("with a small cache", function () {

@@ -180,8 +180,9 @@ describe("file locks", () => {
     const locked = two.lock(file, exclusive, { waits: true, signal: interrupt.signal });
     await waiting();
     master.onApplied = () => undefined;
-    await one.unlock(file, range);
+    // The waiter's first query may still be on its way, and must not confirm the grant either.
     master.refuses = "testLock";
+    await one.unlock(file, range);
     interrupt.abort();
     await refused("Unavailable", locked);
     master.refuses = undefined;

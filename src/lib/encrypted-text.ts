@@ -4,7 +4,7 @@
  *
  * Format: `weir-sealed:1:`, then base64 of the nonce (12 bytes), tag (16) and ciphertext.
  */
-import { createCipheriv, createDecipheriv, hkdfSync, randomBytes } from "node:crypto";
+import { createCipheriv, createDecipheriv, createHmac, hkdfSync, randomBytes } from "node:crypto";
 import type { ClusterSecret } from "./config/cluster-secret.ts";
 
 const prefix = "weir-sealed:1:";
@@ -12,13 +12,27 @@ const cipher = "aes-256-gcm";
 const nonceBytes = 12;
 const tagBytes = 16;
 
-function keyOf(secret: ClusterSecret): Uint8Array {
-  return new Uint8Array(hkdfSync("sha256", secret, "", "weir sealed text 1", 32));
+function keyOf(secret: ClusterSecret, use = "weir sealed text 1"): Uint8Array {
+  return new Uint8Array(hkdfSync("sha256", secret, "", use, 32));
 }
 
-/** Encrypts `text` with a random nonce. */
-export function sealText(secret: ClusterSecret, text: string, purpose: string): string {
-  const nonce = randomBytes(nonceBytes);
+/**
+ * Encrypts `text` with a random nonce. With `scope`, the nonce is a keyed hash of all arguments
+ * instead, so that equal calls give equal results.
+ */
+export function sealText(
+  secret: ClusterSecret,
+  text: string,
+  purpose: string,
+  scope?: string,
+): string {
+  const nonce =
+    scope === undefined
+      ? randomBytes(nonceBytes)
+      : createHmac("sha256", keyOf(secret, "weir sealed text nonce"))
+          .update(JSON.stringify([text, purpose, scope]))
+          .digest()
+          .subarray(0, nonceBytes);
   const sealing = createCipheriv(cipher, keyOf(secret), nonce, { authTagLength: tagBytes });
   sealing.setAAD(Buffer.from(purpose));
   const sealed = Buffer.concat([sealing.update(text, "utf8"), sealing.final()]);

@@ -226,6 +226,7 @@ export async function startWorker(
     mounts,
     logger,
     clusterId: ufsOwner,
+    keyring,
     peers: new Peers({
       list: workerList,
       worker: () => id,

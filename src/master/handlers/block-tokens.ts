@@ -4,6 +4,7 @@
  * request gets a new one.
  */
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
+import type { WriteId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
@@ -13,10 +14,12 @@ import {
   type FileLayout,
   type FileStatus,
   layoutWindowBytes,
+  type StagedObject,
 } from "../../rpc/protocol/namespace.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import type { BlockToken, Grant } from "../../security/block-tokens.ts";
-import type { Principal } from "../../security/principal.ts";
+import { ordinaryUserOf, type Principal } from "../../security/principal.ts";
+import { sealFingerprint } from "../../security/sealed-fingerprints.ts";
 import {
   blockFileOf,
   clusterOf,
@@ -120,14 +123,44 @@ function unusedRanges(
   return grants;
 }
 
+/**
+ * Returns a layout as `principal` may see it. Until a change is written back, UFS objects still
+ * have the bytes that it removed, so an ordinary user gets their fingerprints encrypted.
+ */
+export function visibleLayout(
+  { metastore, keyring }: MasterParts,
+  layout: FileLayout,
+  principal: Principal,
+): FileLayout {
+  if (keyring === undefined || ordinaryUserOf(principal) === undefined) return layout;
+  const { ufs, status } = layout;
+  const sealed = <T extends StagedObject>(object: T, writeId: WriteId): T => ({
+    ...object,
+    fingerprint: sealFingerprint(keyring, status.inode, { ...object, writeId }),
+  });
+  const staged = new Map<WriteId, StagedObject>();
+  const segments = layout.segments.map((segment) => {
+    const { block } = segment;
+    if (block?.staged === undefined) return segment;
+    if (!staged.has(block.writeId)) staged.set(block.writeId, sealed(block.staged, block.writeId));
+    return { ...segment, block: { ...block, staged: staged.get(block.writeId) } };
+  });
+  if (ufs === undefined) return { ...layout, segments };
+  const file = inodeOf(metastore, status.inode);
+  const isCurrent =
+    file?.source?.fingerprint === ufs.fingerprint && file.persistedVersion === file.version;
+  return { ...layout, segments, ufs: isCurrent ? ufs : sealed(ufs, ufs.writeId) };
+}
+
 /** Adds read tokens to a layout. The caller must have checked read permission. */
 export function withReadTokens(
   parts: MasterParts,
-  layout: FileLayout,
+  found: FileLayout,
   principal: Principal,
   caller: Actor,
 ): FileLayout {
   const { blockTokens } = parts;
+  const layout = visibleLayout(parts, found, principal);
   // A worker needs no tokens in the layout, because it can sign its own.
   if (blockTokens === undefined || principal.role === "worker") return layout;
   const owner = ownerOf(parts, principal, caller);
@@ -185,8 +218,9 @@ export async function listedLayouts(
     const file = inodeOf(metastore, status.inode);
     if (layout === undefined || file === undefined || file.attributesPending === true) continue;
     if (!may(metastore, caller, file, permission.read) || source.isLost(layout)) continue;
-    layouts.push(layout);
-    for (const grant of grantsOf(layout, principal)) {
+    const visible = visibleLayout(parts, layout, principal);
+    layouts.push(visible);
+    for (const grant of grantsOf(visible, principal)) {
       grants.push(grant);
       rangeCount += grant.ranges?.length ?? 0;
     }

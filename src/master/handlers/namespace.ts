@@ -57,7 +57,7 @@ import {
   yieldBeforeListing,
   xattrNames,
 } from "../reads/listings.ts";
-import { readableXattrs, withUfsEtag, withXattr } from "../reads/xattrs.ts";
+import { isOutdatedDigest, readableXattrs, withUfsEtag, withXattr } from "../reads/xattrs.ts";
 import {
   existingInode,
   freshen,
@@ -83,7 +83,7 @@ import {
 import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
-import { listedLayouts, withLayout, withReadTokens } from "./block-tokens.ts";
+import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./block-tokens.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { acquireForListing, listedLease } from "./directory-leases.ts";
@@ -201,7 +201,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       if (refusal !== undefined)
         throw new WeirError(refusal.code, `${operation}: ${refusal.detail}`);
       const value = xattrOf(metastore, inode, name);
-      if (value === undefined)
+      if (value === undefined || isOutdatedDigest(metastore, node, name))
         throw new WeirError("NoData", `${operation}: it has no such attribute`);
       return { appliedIndex: appliedIndex(), value };
     });
@@ -240,7 +240,9 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const node = existingInode(metastore, inode);
     const readAtIndex = appliedIndex();
     const names = node.xattrCount === undefined ? [] : await xattrNames(metastore, inode);
-    return { appliedIndex: readAtIndex, names: names.filter((name) => isListed(caller, name)) };
+    const isShown = (name: string) =>
+      isListed(caller, name) && !isOutdatedDigest(metastore, node, name);
+    return { appliedIndex: readAtIndex, names: names.filter(isShown) };
   });
 
   server.handle(masterApi.list, async (request, { signal, principal }) => {
@@ -343,7 +345,12 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     // The permission checks above are skipped for a missing inode. Fail now, or an inode created
     // while this call waits would be returned unchecked.
     if (caller !== "superuser") existingInode(metastore, inode);
-    if (changed !== undefined) await syncChangedFile(parts, inode, changed, signal);
+    if (changed !== undefined && length > 0) {
+      // Compare with what this caller is shown, or the sync would confirm a guessed fingerprint.
+      const known = await (await layoutsOf(parts, consistency, signal)).layoutOf(inode, 0, 0);
+      const isCurrent = visibleLayout(parts, known, principal).ufs?.fingerprint === changed;
+      if (isCurrent) await syncChangedFile(parts, inode, signal);
+    }
     const longestMs = config.master.recoveryWaitMs;
     const untilMs = clock.monotonicMs() + Math.min(attemptTimeoutMs ?? longestMs, longestMs);
     for (let isRetry = false; ; isRetry = true) {
@@ -365,7 +372,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       // content.
       if (length === 0) {
         const mayRead = may(metastore, caller, existingInode(metastore, inode), permission.read);
-        const ufs = mayRead ? layout.ufs : undefined;
+        const ufs = mayRead ? visibleLayout(parts, layout, principal).ufs : undefined;
         return { appliedIndex: readAtIndex, layout: { ...layout, ufs } };
       }
       // A sync may have brought other rights along with new content.
@@ -519,12 +526,11 @@ const noQuotas: ReturnType<typeof tightestQuotas> = { bytes: undefined, inodes: 
 async function syncChangedFile(
   parts: MasterParts,
   inode: InodeId,
-  fingerprint: string,
   signal: AbortSignal,
 ): Promise<void> {
   const { metastore, logger } = parts;
   const link = primaryLinkOf(metastore, inode);
-  if (link === undefined || inodeOf(metastore, inode)?.source?.fingerprint !== fingerprint) return;
+  if (link === undefined) return;
   if (isInDataSet(metastore, inode)) throw changedInDataSet(metastore, inode);
   const { loader } = await parts.leader(signal);
   try {

@@ -1,6 +1,13 @@
 /** Reads the extended attributes that lookups and listings return together with a status. */
+import { decode, struct, unsigned } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
-import { maxXattrNameBytes, maxXattrs, type Xattr } from "../../rpc/inode-rules/xattr.ts";
+import {
+  digestXattr,
+  maxXattrNameBytes,
+  maxXattrs,
+  partsXattr,
+  type Xattr,
+} from "../../rpc/inode-rules/xattr.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
 import { xattrRefusal } from "../state/access/xattr-permissions.ts";
@@ -43,7 +50,8 @@ export async function withXattr(
   await reader.readAhead(candidates.map(({ status }) => xattrKey(status.inode, xattrName)));
   return entries.map(({ name, status }) => {
     const inode = status.hasXattrs === true ? inodeOf(reader, status.inode) : undefined;
-    const value = inode && readable(reader, caller, inode, xattrName);
+    const listed = inode && (inode.version === status.version ? inode : beforeOverwrite(inode));
+    const value = listed && readable(reader, caller, listed, xattrName);
     return {
       name,
       status: withUfsEtag(reader, caller, status),
@@ -62,8 +70,27 @@ export function withUfsEtag(reader: PointReader, caller: Actor, status: FileStat
   return isShown ? { ...status, ufsEtag } : status;
 }
 
+const digestSubject = struct({ inode: unsigned(), version: unsigned() });
+
+/**
+ * Returns whether an attribute holds the S3 API's hashes of content that the file no longer has.
+ * It then counts as absent, because it would confirm a guess of the removed bytes.
+ */
+export function isOutdatedDigest(reader: PointReader, file: Inode, name: string): boolean {
+  if (name !== digestXattr && name !== partsXattr) return false;
+  const value = xattrOf(reader, file.id, digestXattr);
+  try {
+    const subject = value && decode(digestSubject, value, "an S3 digest");
+    return subject?.inode !== file.id || subject.version !== file.version;
+  } catch {
+    // Any writer can set the attribute.
+    return true;
+  }
+}
+
 function readable(reader: PointReader, caller: Actor, inode: Inode, name: string) {
   if (name.startsWith("user.s3.") && hidesPrevious(inode, caller)) return undefined;
+  if (isOutdatedDigest(reader, inode, name)) return undefined;
   const refusal = xattrRefusal(reader, caller, inode, { name, isWrite: false });
   return refusal === undefined ? xattrOf(reader, inode.id, name) : undefined;
 }

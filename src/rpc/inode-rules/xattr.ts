@@ -9,6 +9,10 @@ export interface Xattr {
   readonly value: Uint8Array;
 }
 
+/** Where the S3 API keeps an object's ETag and checksum, and those of its parts. */
+export const digestXattr = "user.s3.digest";
+export const partsXattr = "user.s3.parts";
+
 /** The Linux limits for one name, including its namespace, and one value. */
 export const maxXattrNameBytes = 255;
 export const maxXattrValueBytes = 65_536;

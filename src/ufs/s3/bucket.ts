@@ -167,10 +167,7 @@ export class Bucket extends ObjectStore {
       const print = objectFingerprint({ ...response, ContentLength: all });
       if (!isQuick && !objectMatchesFingerprint(print, fingerprint)) {
         body.destroy();
-        throw new WeirError(
-          "Stale",
-          `Cannot read "${key}": it has fingerprint ${print}, expected ${fingerprint}`,
-        );
+        throw new WeirError("Stale", `Cannot read "${key}": it has changed`);
       }
       onAttributes?.(statOf(response, this.options));
       return { chunks: body, length: response.ContentLength ?? 0, fingerprint: print };

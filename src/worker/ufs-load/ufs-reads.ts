@@ -5,11 +5,14 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { MountCounters } from "../../rpc/mount-counters.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
+import type { Keyring } from "../../security/keyring.ts";
+import { openFingerprint } from "../../security/sealed-fingerprints.ts";
 import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
 
 export interface UfsReadsOptions {
   readonly mounts: { get(id: MountId): Promise<UnderFileSystem> };
   readonly clusterId: () => string;
+  readonly keyring?: Keyring | undefined;
 }
 
 /** `isPreload` is set if no client is reading, so that the fetch does not count as a cache miss. */
@@ -40,7 +43,8 @@ export class UfsReads {
   ): AsyncIterable<Uint8Array> {
     if (range.length === 0) return;
     const ufs = await this.#options.mounts.get(source.mountId);
-    const { fingerprint, onAttributes } = source;
+    const { onAttributes } = source;
+    const fingerprint = openFingerprint(this.#options.keyring, source);
     const buffered = range.length <= pageBytes;
     const options = { fingerprint, signal, buffered, onAttributes, ...range };
     const counters = () => this.byMount.of(source.mountId);

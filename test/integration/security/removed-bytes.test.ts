@@ -8,6 +8,7 @@ import { buffer } from "node:stream/consumers";
 import type { BlockClient } from "../../../src/blocks/types.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { FileHandle } from "../../../src/client/file-system.ts";
+import { encodeRecord } from "../../../src/gateway/s3/objects/record.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
@@ -118,6 +119,44 @@ describe("Bytes that were removed from a file", () => {
       });
     }
   }
+
+  it("cannot be guessed from the fingerprint of the UFS object", async () => {
+    const inode = await redactAndShare("/guessed", (file) => file.truncate(4), { inUfs: true });
+    const { fingerprint } = (await admin.inodes.layouts.fetch(inode, 0)).ufs!;
+    const consistency = "linearizable";
+    const page = { directory: (await bob.stat("/")).inode, after: undefined, limit: 100 };
+    const replies = [
+      await bob.inodes.layouts.fetch(inode, 0),
+      await bob.masters.call(
+        masterApi.layout,
+        { inode, offset: 0, length: 0, consistency },
+        limits,
+      ),
+      await bob.masters.call(masterApi.list, { ...page, consistency, withLayouts: true }, limits),
+    ];
+    for (const reply of replies) assert.ok(!JSON.stringify(reply).includes(fingerprint));
+    const read = await firstReadOf(bob, "/guessed");
+    const guess = { ...read, length: 4, ufs: { ...read.ufs!, fingerprint } };
+    await assert.rejects(readText(raw, worker, guess), denied);
+  });
+
+  it("cannot be guessed from the digest of an S3 upload", async () => {
+    const file = await ann.writeFile("/uploaded", original);
+    const record = encodeRecord(file, { etag: "0".repeat(32), parts: [{ size: file.size }] });
+    for (const each of record)
+      await ann.update("/uploaded", { kind: "setXattr", ...each, how: "set" });
+    const request = { inode: file.inode, consistency: "linearizable" } as const;
+    const names = async () => (await bob.masters.call(masterApi.listXattrs, request, limits)).names;
+    assert.equal((await names()).length, 2);
+    const handle = await ann.open("/uploaded", "r+");
+    await handle.truncate(4);
+    await handle.close();
+    assert.deepEqual(await names(), []);
+    for (const { name } of record) {
+      const reading = bob.masters.call(masterApi.getXattr, { ...request, name }, limits);
+      await assert.rejects(reading, { code: "NoData" });
+    }
+  });
 
   it("cannot be committed again by a user who may write the file", async () => {
     const inode = await redactAndShare("/committed", (file) => file.truncate(4));

@@ -1,7 +1,7 @@
 /** Reads the directories of a bucket from the masters. No cache is used, so results are current. */
 import { undefinedOn } from "../../../lib/errors.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { digestXattr } from "../objects/record.ts";
+import { digestXattr } from "../../../rpc/inode-rules/xattr.ts";
 import { bucketPath, isKeyComponent } from "../paths.ts";
 import type { S3Request } from "../request.ts";
 import type { Directories } from "./directory-cursor.ts";

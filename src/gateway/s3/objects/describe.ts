@@ -9,7 +9,8 @@ import { S3Error } from "../errors.ts";
 import { findsMarker } from "../markers.ts";
 import { objectPath, requireBucket } from "../paths.ts";
 import type { S3Request } from "../request.ts";
-import { decodeRecord, digestXattr, type ObjectDigest, partsXattr } from "./record.ts";
+import { digestXattr, partsXattr } from "../../../rpc/inode-rules/xattr.ts";
+import { decodeRecord, type ObjectDigest } from "./record.ts";
 import { isStoredHeader } from "../../../lib/object-properties.ts";
 import type { ObjectMetadata } from "./metadata.ts";
 

@@ -17,12 +17,15 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import { maxXattrValueBytes, type Xattr } from "../../../rpc/inode-rules/xattr.ts";
+import {
+  digestXattr,
+  maxXattrValueBytes,
+  partsXattr,
+  type Xattr,
+} from "../../../rpc/inode-rules/xattr.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { type Checksum, checksumAlgorithms } from "../checksums.ts";
 
-export const digestXattr = "user.s3.digest";
-export const partsXattr = "user.s3.parts";
 /** The MD5 of no bytes, which is the ETag of a directory marker. */
 export const emptyEtag = "d41d8cd98f00b204e9800998ecf8427e";
 
@@ -41,6 +44,7 @@ export interface ObjectDigest {
   readonly parts?: readonly ObjectPart[] | undefined;
 }
 
+/** The masters read the first two fields, to hide an outdated digest. */
 export const digestSchema = struct({
   inode: unsigned(),
   version: unsigned(),

@@ -10,7 +10,8 @@ import type { S3Request } from "../request.ts";
 import { checkWrite, isConditionalWrite } from "./conditions.ts";
 import { findObject } from "./describe.ts";
 import { type ObjectMetadata, requireStorable } from "./metadata.ts";
-import { digestXattr, encodeRecord, etagOf, type ObjectDigest } from "./record.ts";
+import { digestXattr } from "../../../rpc/inode-rules/xattr.ts";
+import { encodeRecord, etagOf, type ObjectDigest } from "./record.ts";
 
 export interface StoreOptions extends Omit<ReplaceOptions, "xattrs"> {
   readonly metadata: ObjectMetadata;

@@ -20,7 +20,7 @@ import {
   PutObjectTaggingCommand,
   UploadPartCommand,
 } from "@aws-sdk/client-s3";
-import { digestXattr } from "../../../../src/gateway/s3/objects/record.ts";
+import { digestXattr } from "../../../../src/rpc/inode-rules/xattr.ts";
 import { controlNames } from "../../../support/control-names.ts";
 import { assertS3Error, s3ClientOf, s3KeyOf } from "../../../support/s3-api.ts";
 import { useS3Cluster } from "./s3-cluster.ts";

@@ -32,7 +32,13 @@ export async function measureWrites(client: WeirClient, cluster: LocalCluster): 
     client.writeFile(path, bytes, { writeType: "MUST_CACHE" }),
   );
   const byJob = await rateOf("job", async (path) => {
-    const job = { argv: ["cat", source], environment: {}, timeoutMs: 60_000, captureStdout: true };
+    const job = {
+      argv: ["cat", source],
+      environment: {},
+      timeoutMs: 60_000,
+      captureStdout: true,
+      checkpoint: "lazy" as const,
+    };
     await client.lineages.run(await client.lineages.record({ inputs: [], outputs: [path], job }));
   });
   const through = await rateOf("through", (path) =>

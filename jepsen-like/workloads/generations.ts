@@ -29,7 +29,16 @@ export function describeListing(names: readonly string[]): string {
 export async function publish(client: WeirClient, generation: number): Promise<void> {
   const script = 'cd "$WEIR_OUT_0"; for name; do printf %s "$name" > "$name"; done';
   const argv = [script, ...namesOf(String(generation))];
-  const job = { argv, shell: true, environment: {}, timeoutMs: 60_000, captureStdout: false };
+  // Only the outputs of lazy jobs are lost with one worker.
+  const checkpoint: "eager" | "lazy" = generation % 3 === 1 ? "eager" : "lazy";
+  const job = {
+    argv,
+    checkpoint,
+    shell: true,
+    environment: {},
+    timeoutMs: 60_000,
+    captureStdout: false,
+  };
   const version = generation === 0 ? {} : { replaces: (await client.stat(path)).lineageId! };
   const id = await client.lineages.record({ inputs: [], outputs: [`${path}/`], job, ...version });
   await client.lineages.run(id);

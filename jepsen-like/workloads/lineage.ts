@@ -1,6 +1,6 @@
 /**
- * The "lineage" workload: clients record jobs and read their outputs. Each output has one replica,
- * so a brief worker outage loses it, and readers wait for recomputation. checkers/rebuilt.ts
+ * The "lineage" workload: clients record jobs and read their outputs. Most outputs have one replica,
+ * so a brief worker outage loses them, and readers wait for recomputation. checkers/rebuilt.ts
  * verifies the content.
  */
 import { WeirClient } from "../../src/client/client.ts";
@@ -101,7 +101,11 @@ function record(
     await weir.recordLineage({
       inputs: [of.path],
       outputs: [next.path],
-      job: { argv: ["sh", "-c", script, "sh", "{in}", "{out}", line] },
+      job: {
+        argv: ["sh", "-c", script, "sh", "{in}", "{out}", line],
+        // Only the outputs of lazy jobs are lost with one worker.
+        checkpoint: next.lines.length % 3 === 0 ? "eager" : "lazy",
+      },
     });
     return { kind: "ok", position: 0, output: { kind: "done" } };
   });

@@ -64,7 +64,7 @@ const settings = {
   checkpoint: z
     .enum(["eager", "lazy"])
     .default("eager")
-    .describe("`eager` eventually persists every output"),
+    .describe("`eager` replicates and eventually persists every output"),
   metrics: apiPath
     .optional()
     .describe("A JSON or YAML output whose values are stored with each run"),

@@ -134,6 +134,21 @@ export class BlockFileCopier {
     return this.#inFlight.get(nameOf(inode, writeId))?.has(worker) === true;
   }
 
+  /** Returns whether the block file is being copied to any worker. */
+  isCopying(inode: InodeId, writeId: WriteId): boolean {
+    return this.#inFlight.has(nameOf(inode, writeId));
+  }
+
+  /** Returns whether another worker is eligible for a replica of `part` and has room for it. */
+  hasTargetFor({ holders, leaving, size }: Part): boolean {
+    const taken = [...holders, ...leaving];
+    return this.#options
+      .targets()
+      .some(
+        ({ id, freeBytes }) => freeBytes >= size && !taken.includes(id) && !this.#isExcluded(id),
+      );
+  }
+
   /** Returns the background copies that have failed and are still being retried. */
   failing(): Repetition[] {
     const nowMs = this.#options.clock.monotonicMs();
@@ -166,7 +181,8 @@ export class BlockFileCopier {
     for (const target of targets) {
       while (this.#count >= maxConcurrent) await Promise.race(this.#all());
       if (leaderTerm.signal.aborted) return undefined;
-      if (!this.#isExcluded(target)) this.#startDirty(inode, part, { target, medium });
+      if (this.#isExcluded(target) || this.isBeingCopied(target, inode, part.writeId)) continue;
+      this.#startDirty(inode, part, { target, medium });
     }
     return targets.length < missing ? "no other worker is reachable" : failure?.reason;
   }
@@ -499,6 +515,8 @@ export class BlockFileCopier {
     const { writeId, size } = part;
     // Include partial replicas as sources: one may have the blocks that another has lost.
     const from = this.#holdersOf({ inode, writeId, size }).filter((each) => each !== worker);
+    // A new block file is in the journal before it is in a block report.
+    if (from.length === 0) from.push(...part.holders);
     // If the target is already recorded as storing this block file, the copy only fills in its
     // missing blocks. In that case, do not ask it to move the replica to a disk tier.
     const isRepair = blockFileOf(reader, inode, writeId)?.holders.includes(worker) === true;

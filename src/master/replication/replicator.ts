@@ -10,9 +10,10 @@
  *    only to files whose metadata is already loaded.
  * 3. The scans for dirty data make no `CacheLookup`.
  */
+import pMap from "p-map";
 import { linkAbort, withTimeout } from "../../lib/abort.ts";
 import { sleepOn } from "../../lib/clock.ts";
-import { toWeirError } from "../../lib/errors.ts";
+import { toWeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../rpc/protocol/path-policy.ts";
@@ -33,6 +34,7 @@ import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
 import { allOf, type CachedReplica, type StoredObject, storedObjectOf } from "./cache-plan.ts";
 import { BlockFileCopier, type CopierOptions } from "./block-file-copier.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
+import { abortError } from "../runtime/signals.ts";
 import { filesHeldBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
 import { runRateLimitedDrains } from "./rate-limited-drains.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
@@ -62,6 +64,7 @@ const strayRanks = 2;
 const loadTimeoutMs = 60_000;
 /** Maximum number of under-replicated files remembered for reporting. */
 const maxShort = 10_000;
+const awaitedConcurrency = 8;
 
 export interface ReplicatorOptions extends CopierOptions {
   readonly lookup: Pick<CacheLookup, "find">;
@@ -145,6 +148,42 @@ export class Replicator {
       } else if (event.kind === "holderGone") this.#holdersAtMs = 0;
       else if (event.kind !== "workerRegistered") continue;
       this.#resting.abort();
+    }
+  }
+
+  /**
+   * Gives the files' dirty data its minimum number of replicas, as far as workers have room for them.
+   * Returns false at the first copy that fails for another reason. `signal` only ends the wait.
+   */
+  async replicateNow(inodes: Iterable<InodeId>, signal: AbortSignal): Promise<boolean> {
+    const { reader, locations, wallTime, leaderTerm, logger } = this.#options;
+    const limits = { bytesPerSecond: undefined, signal: leaderTerm.signal };
+    const replicate = async ({ node, policies }: ScannedFile) => {
+      const target = targetReplicas(policies, node, wallTime());
+      const isShort = (part: Part) =>
+        part.holders.length < minOf(part, target) && this.copier.hasTargetFor(part);
+      for (;;) {
+        const part = (await partsOf(reader, locations, node.id)).find(isShort);
+        if (part === undefined || signal.aborted) return;
+        if (this.copier.isCopying(node.id, part.writeId))
+          await this.copier.settled(node.id, part.writeId);
+        else if (
+          !(await this.copier.addHolder(node.id, part, limits).catch(undefinedOn("NoSpace")))
+        )
+          return;
+      }
+    };
+    try {
+      await pMap(this.#throttled(inodes), replicate, { concurrency: awaitedConcurrency, signal });
+      return true;
+    } catch (thrown) {
+      leaderTerm.signal.throwIfAborted();
+      if (signal.aborted) throw abortError(signal, "Cannot replicate");
+      logger.info(
+        { error: toWeirError(thrown, "Cannot replicate").message },
+        "replication postponed",
+      );
+      return false;
     }
   }
 

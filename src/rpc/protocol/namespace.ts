@@ -673,8 +673,8 @@ export const job = struct({
   /** If false, the outputs are persisted immediately and are never replaced by a rerun. */
   deterministic: appended(boolean),
   /**
-   * `eager` (the default) eventually persists every output. `lazy` persists only the outputs that
-   * bound the recovery time, that no job reads, or that many jobs read.
+   * `eager` (the default) replicates and eventually persists every output. `lazy` relies on reruns,
+   * and persists only the outputs that bound the recovery time, that no job reads, or that many read.
    */
   checkpoint: appended(word("eager", "lazy")),
   /**

@@ -462,7 +462,7 @@ function makeAgainWhatWasLost(home: string): void {
   writeFileSync(join(home, "text"), "b\na\n");
   assert.equal(weir(home, "fs", "put", "text", "/in").status, 0);
   assert.equal(weir(home, "fs", "persist", "--wait", "/in").status, 0);
-  const job = ["--", "sort", "-o", "{out}", "{in}"];
+  const job = ["--checkpoint", "lazy", "--", "sort", "-o", "{out}", "{in}"];
   const recorded = weir(home, "run", "--record-only", "--in", "/in", "--out", "/out", ...job);
   assert.equal(recorded.status, 0, recorded.output);
   assert.equal(weir(home, "run", "--job", "1").status, 0);

@@ -83,7 +83,13 @@ describe("corruption on a worker's disk", function () {
 
   it("triggers recomputation if there is no other replica", async () => {
     const argv = ["sh", "-c", 'seq 1 300000 > "$WEIR_OUT_0"'];
-    const job = { argv, environment: {}, timeoutMs: 30_000, captureStdout: false };
+    const job = {
+      argv,
+      environment: {},
+      timeoutMs: 30_000,
+      captureStdout: false,
+      checkpoint: "lazy" as const,
+    };
     const lineage = await client.lineages.record({ inputs: [], outputs: ["/made"], job });
     await client.lineages.run(lineage);
     const made = await read("/made");

@@ -73,6 +73,32 @@ describe("Recorded jobs", function () {
     });
   });
 
+  it("keep outputs that cannot be reproduced when their worker dies right after the run", () =>
+    withCluster({ directory: join(directory, "random"), masters: 1, workers: 2 }, async (two) => {
+      const own = await WeirClient.connect({ config: two.config, logger: silentLogger, name: "t" });
+      try {
+        const script = 'head -c 99999 /dev/urandom | tee "$WEIR_OUT_0" > "$WEIR_OUT_1/part"';
+        const job = {
+          argv: ["sh", "-c", script],
+          environment: {},
+          timeoutMs: 60_000,
+          captureStdout: false,
+        };
+        await own.lineages.run(
+          await own.lineages.record({ inputs: [], outputs: ["/file", "/tree/"], job }),
+        );
+        for (const path of ["/file", "/tree/part"]) {
+          assert.equal((await own.replicas.locations(path)).segments[0]!.locations.length, 2, path);
+        }
+        await two.workers[0]!.kill();
+        const content = await buffer(own.readFile("/file"));
+        assert.equal(content.length, 99_999);
+        assert.ok(content.equals(await buffer(own.readFile("/tree/part"))));
+      } finally {
+        await own.close();
+      }
+    }));
+
   it("are recorded and run together from a file, each once", async () => {
     const file = join(directory, "pipeline.yaml");
     await writeFile(

@@ -86,7 +86,7 @@ export function withJobOptions(command: Command): Command {
     .addOption(
       new Option(
         "--checkpoint <policy>",
-        "Persist all outputs eventually (eager, the default), or only as recovery requires (lazy)",
+        "Replicate and persist all outputs (eager, the default), or rely on recomputing them (lazy)",
       ).choices(["eager", "lazy"]),
     )
     .option("--attempts <count>", "Attempts of a program that fails (default: 1)", integerUpTo(100))

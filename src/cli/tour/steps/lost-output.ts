@@ -27,6 +27,8 @@ const job = {
   environment: { LC_ALL: "C" },
   timeoutMs: 60_000,
   captureStdout: false,
+  // Without this, the output would have a second replica.
+  checkpoint: "lazy" as const,
 };
 
 export const lostOutput: Step = {

@@ -24,7 +24,7 @@ import type { RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import type { StateEvent } from "../../state/core/context.ts";
 import { lineageOfKey, lineageRange } from "../../state/core/keys.ts";
 import type { WritebackOp } from "../../state/core/model.ts";
-import { canBeRecomputed, hasFormer, inodeOf } from "../../state/core/queries.ts";
+import { canBeRecomputed, hasFormer, inodeOf, lineageOf } from "../../state/core/queries.ts";
 import { KnownJobs } from "../known-jobs.ts";
 import { repeatWhileLeading, type LeaderContext } from "../../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../../runtime/leadership.ts";
@@ -209,10 +209,11 @@ export class Checkpoints {
   }
 
   /**
-   * Returns how many replicas to write of a job's outputs: 2 if recomputing them might take longer
-   * than `recoveryTimeMaxMs`, otherwise 1.
+   * Returns how many replicas to write of a job's outputs. A rerun may differ or fail, so only a
+   * lazy job gets a single one, and only if recomputing takes at most `recoveryTimeMaxMs`.
    */
   writeReplicasFor(id: LineageId, durationMs: number): number {
+    if (lineageOf(this.#options.reader, id)?.job.checkpoint !== "lazy") return 2;
     this.#known.catchUp();
     // This event loop iteration's time budget is spent, so skip the estimate and choose the safer
     // replica count.

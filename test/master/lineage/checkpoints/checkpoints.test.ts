@@ -288,8 +288,10 @@ describe("checkpoints", () => {
     assert.deepEqual(persistence("/a64", "/a65"), ["pending", "none"]);
   });
 
-  it("keep two replicas of expensive outputs until persisted", () => {
+  it("keep two replicas of all but the cheap outputs of lazy jobs", () => {
     const checkpoints = lead();
+    assert.equal(checkpoints.writeReplicasFor(record("/eager"), 3000), 2);
+    checkpoint = "lazy";
     const first = make("/a");
     assert.equal(checkpoints.writeReplicasFor(first, 3000), 1);
     const second = record("/b", "/a");

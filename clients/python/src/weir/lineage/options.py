@@ -20,7 +20,7 @@ class JobOptions(TypedDict, total=False):
         labels: For `weir lineage ls --label`.
         stdout: Write standard output to the first output.
         deterministic: If false, outputs are persisted immediately and never recomputed.
-        checkpoint: "eager" (default) eventually persists all outputs; "lazy" skips intermediates.
+        checkpoint: "eager" (default) replicates and persists outputs; "lazy" relies on reruns.
         timeout: Seconds after which an attempt fails. Default: no limit.
         attempts: How often to try a program that fails. Default: 1. A lost worker does not count.
         force: Replace existing files at the output paths, even if they differ from the result.

@@ -7,6 +7,7 @@ import { createOutputHash } from "../../src/lib/codec/output-hash.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import * as reservedNames from "../../src/lib/reserved-names.ts";
 import * as keys from "../../src/master/state/core/keys.ts";
+import * as xattrs from "../../src/rpc/inode-rules/xattr.ts";
 import { BlockTokens, locationDigest } from "../../src/security/block-tokens.ts";
 import { certificateId } from "../../src/security/tls/certificates.ts";
 import { secretFingerprint } from "../../src/security/tls/credentials.ts";
@@ -53,7 +54,7 @@ export async function derivedValues(): Promise<Record<string, string>> {
   return {
     ...Object.fromEntries([
       ...metastoreKeys(),
-      ...[reservedNames, objectRecord].flatMap(stringsOf),
+      ...[reservedNames, objectRecord, xattrs].flatMap(stringsOf),
     ]),
     frameHeader: frameHeader(Buffer.from("payload")).toString("hex"),
     workerSubject: workerSubject("weir", 1 as WorkerId),

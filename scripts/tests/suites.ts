@@ -149,9 +149,8 @@ const smokeFiles = [
 /** These use a mount to test something else, and would take .ci/run past its hour in `mount`. */
 const longClusterFiles = [
   "test/integration/cluster/doctor.test.ts",
-  "test/integration/reads/counts/local-epochs.test.ts",
-  "test/integration/reads/counts/local-small-files.test.ts",
-  "test/integration/reads/counts/remote-",
+  "test/integration/namespace/users.test.ts",
+  "test/integration/reads/counts/",
   "test/integration/security/token-lapse.test.ts",
 ];
 

@@ -1,12 +1,13 @@
 /**
- * The peer of the metadata bench: three etcd members on this machine (Debian's etcd-server),
- * measured by etcd's own load generator (`etcdctl check perf`).
+ * The peer of `metadata` and `failover`: three etcd members on this machine (Debian's etcd-server).
+ * Throughput is measured by etcd's own load generator (`etcdctl check perf`).
  */
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { freePorts } from "../test/support/free-ports.ts";
 
@@ -20,7 +21,69 @@ export interface EtcdFigures {
 const capPerSecond = 15_000;
 
 /** @throws Error when etcd is missing, fails, or ran into its load generator's cap */
-export async function measureEtcd(): Promise<EtcdFigures> {
+export function measureEtcd(): Promise<EtcdFigures> {
+  return withEtcd([], async (members) => {
+    const endpoints = `--endpoints=${members.map(({ url }) => url).join(",")}`;
+    const report = await etcdctl([endpoints, "check", "perf", "--load=xl"], 120_000);
+    const writesPerSecond = Number(/hroughput (?:is|too low:) (\d+)/.exec(report)?.[1]);
+    const slowest = Number(/lowest request took (?:too long: )?([\d.]+)/.exec(report)?.[1]);
+    if (!Number.isFinite(writesPerSecond)) {
+      throw new Error(`Cannot read the report of "etcdctl check perf": ${report}`);
+    }
+    if (writesPerSecond > 0.99 * capPerSecond) {
+      throw new Error(
+        `Cannot compare with etcd: its load generator stopped at its cap (${writesPerSecond}/s)`,
+      );
+    }
+    return { writesPerSecond, slowestMs: slowest * 1000 };
+  });
+}
+
+/**
+ * Sends a signal to the leader of a new, idle cluster. Returns the time in ms until a follower
+ * acknowledges a write. A write starts every 10 ms, so that no client timeout adds to the result.
+ */
+export function etcdFailoverMs(
+  signal: "SIGKILL" | "SIGSTOP",
+  timers: { readonly heartbeatMs: number; readonly electionMs: number },
+): Promise<number> {
+  const flags = [
+    `--heartbeat-interval=${timers.heartbeatMs}`,
+    `--election-timeout=${timers.electionMs}`,
+  ];
+  return withEtcd(flags, async (members) => {
+    const timeout = AbortSignal.timeout(30_000);
+    const post = (url: string, body: object) =>
+      fetch(url, { method: "POST", body: JSON.stringify(body), signal: timeout });
+    const leads = await Promise.all(
+      members.map(async ({ url }) => {
+        const response = await post(`${url}/v3/maintenance/status`, {});
+        const { leader, header } = (await response.json()) as {
+          leader: string;
+          header: { member_id: string };
+        };
+        return leader === header.member_id;
+      }),
+    );
+    const { url } = members[leads.indexOf(false)]!;
+    const startMs = performance.now();
+    members[leads.indexOf(true)]!.process.kill(signal);
+    const endsMs: number[] = [];
+    while (endsMs.length === 0) {
+      await sleep(10, undefined, { signal: timeout });
+      post(`${url}/v3/kv/put`, { key: btoa("key") }).then(
+        ({ ok }) => ok && endsMs.push(performance.now()),
+        () => undefined,
+      );
+    }
+    return endsMs[0]! - startMs;
+  });
+}
+
+async function withEtcd<T>(
+  flags: readonly string[],
+  use: (members: readonly { process: ChildProcess; url: string }[]) => Promise<T>,
+): Promise<T> {
   const directory = await mkdtemp(join(tmpdir(), "weir-bench-etcd-"));
   const members: ChildProcess[] = [];
   try {
@@ -36,6 +99,7 @@ export async function measureEtcd(): Promise<EtcdFigures> {
           ...["--listen-peer-urls", peers[i]!, "--initial-advertise-peer-urls", peers[i]!],
           ...["--listen-client-urls", clients[i]!, "--advertise-client-urls", clients[i]!],
           ...["--initial-cluster", cluster, "--initial-cluster-state", "new"],
+          ...flags,
         ],
         { stdio: "ignore" },
       );
@@ -44,21 +108,10 @@ export async function measureEtcd(): Promise<EtcdFigures> {
     }
     const endpoints = `--endpoints=${clients.join(",")}`;
     await etcdctl([endpoints, "--command-timeout=30s", "--dial-timeout=30s", "put", "ready", "1"]);
-    const report = await etcdctl([endpoints, "check", "perf", "--load=xl"], 120_000);
-    const writesPerSecond = Number(/hroughput (?:is|too low:) (\d+)/.exec(report)?.[1]);
-    const slowest = Number(/lowest request took (?:too long: )?([\d.]+)/.exec(report)?.[1]);
-    if (!Number.isFinite(writesPerSecond)) {
-      throw new Error(`Cannot read the report of "etcdctl check perf": ${report}`);
-    }
-    if (writesPerSecond > 0.99 * capPerSecond) {
-      throw new Error(
-        `Cannot compare with etcd: its load generator stopped at its cap (${writesPerSecond}/s)`,
-      );
-    }
-    return { writesPerSecond, slowestMs: slowest * 1000 };
+    return await use(members.map((process, i) => ({ process, url: clients[i]! })));
   } finally {
     for (const member of members) {
-      if (member.exitCode === null && member.pid !== undefined) {
+      if ((member.exitCode ?? member.signalCode) === null && member.pid !== undefined) {
         member.kill("SIGKILL");
         await once(member, "exit");
       }

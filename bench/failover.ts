@@ -12,6 +12,7 @@ import { mkdtemp } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { loadConfig } from "../src/lib/config/config.ts";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
@@ -22,8 +23,9 @@ import {
   TestSession,
 } from "../test/integration/support/master-cluster.ts";
 import { eventually } from "../test/support/eventually.ts";
+import { etcdFailoverMs } from "./etcd.ts";
 import { failoverPhases } from "./failover-phases.ts";
-import { type Figure, figure, percentile } from "./figure.ts";
+import { compare, type Figure, figure, percentile } from "./figure.ts";
 import type { BenchOptions } from "./options.ts";
 
 const clients = 4;
@@ -32,6 +34,7 @@ const lanes = 4;
 /** Writes between two failovers, to show that the cluster has fully recovered. */
 const settledWrites = 200;
 const catchUpMs = 60_000;
+const etcdFailovers = 9;
 
 /** Minimum time for which a leader is paused. */
 const silenceMs = 3000;
@@ -47,14 +50,31 @@ export async function run({ kills }: BenchOptions): Promise<Figure[]> {
   const cluster = await MasterCluster.start(directory);
   const observer = cluster.connect();
   let worker: ListingWorker | undefined;
+  let figures: Figure[];
   try {
     worker = await ListingWorker.start(cluster);
-    return await measure(cluster, observer, kills);
+    figures = await measure(cluster, observer, kills);
   } finally {
     await worker?.stop();
     observer.close();
     await cluster.close();
   }
+  const { tickMs, heartbeatTicks, electionTicks } = loadConfig({ flags: {} }).master;
+  const timers = { heartbeatMs: heartbeatTicks * tickMs, electionMs: electionTicks * tickMs };
+  for (const [name, signal] of [
+    ["kill-p50", "SIGKILL"],
+    ["silent-p50", "SIGSTOP"],
+  ] as const) {
+    const timesMs: number[] = [];
+    for (let i = 0; i < etcdFailovers; i++) timesMs.push(await etcdFailoverMs(signal, timers));
+    const peer = {
+      name: "idle etcd with the same timeouts",
+      value: percentile(timesMs, 0.5),
+      lowerIsBetter: true,
+    };
+    figures = figures.map((each) => (each.figure === name ? compare(each, peer) : each));
+  }
+  return figures;
 }
 
 async function measure(

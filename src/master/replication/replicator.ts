@@ -34,7 +34,6 @@ import type { CachedObject, CacheLookup } from "./cache-lookup.ts";
 import { allOf, type CachedReplica, type StoredObject, storedObjectOf } from "./cache-plan.ts";
 import { BlockFileCopier, type CopierOptions } from "./block-file-copier.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { abortError } from "../runtime/signals.ts";
 import { filesHeldBy, underReplicatedFiles, policiesPage } from "../reads/listings.ts";
 import { runRateLimitedDrains } from "./rate-limited-drains.ts";
 import { TreeWalk } from "../reads/tree-walk.ts";
@@ -153,11 +152,13 @@ export class Replicator {
 
   /**
    * Gives the files' dirty data its minimum number of replicas, as far as workers have room for them.
-   * Returns false at the first copy that fails for another reason. `signal` only ends the wait.
+   * Returns false at the first copy that fails for another reason.
+   * @throws WeirError `NotLeader`
    */
-  async replicateNow(inodes: Iterable<InodeId>, signal: AbortSignal): Promise<boolean> {
+  async replicateNow(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Promise<boolean> {
     const { reader, locations, wallTime, leaderTerm, logger } = this.#options;
-    const limits = { bytesPerSecond: undefined, signal: leaderTerm.signal };
+    const { signal } = leaderTerm;
+    const limits = { bytesPerSecond: undefined, signal };
     const replicate = async ({ node, policies }: ScannedFile) => {
       const target = targetReplicas(policies, node, wallTime());
       const isShort = (part: Part) =>
@@ -177,8 +178,7 @@ export class Replicator {
       await pMap(this.#throttled(inodes), replicate, { concurrency: awaitedConcurrency, signal });
       return true;
     } catch (thrown) {
-      leaderTerm.signal.throwIfAborted();
-      if (signal.aborted) throw abortError(signal, "Cannot replicate");
+      signal.throwIfAborted();
       logger.info(
         { error: toWeirError(thrown, "Cannot replicate").message },
         "replication postponed",

@@ -265,6 +265,7 @@ export class LeaderServices {
         return result;
       },
       quoteLog: (record) => this.jobLogs.quote(record),
+      replicate: (inodes) => this.replicas.replicateNow(inodes),
       onAwaited: (goal, jobs) => this.watches.awaited(goal, jobs),
       mayResume: async (worker) => {
         // After a master restart, wait until the worker sends a heartbeat or is declared lost.

@@ -84,10 +84,12 @@ describe("Recorded jobs", function () {
           timeoutMs: 60_000,
           captureStdout: false,
         };
+        await own.lineages.record({ inputs: [], outputs: ["/file", "/tree/"], job });
+        // The first job runs only because this one needs it.
         await own.lineages.run(
-          await own.lineages.record({ inputs: [], outputs: ["/file", "/tree/"], job }),
+          await own.lineages.record({ inputs: ["/tree/"], outputs: ["/last", "/leaf/"], job }),
         );
-        for (const path of ["/file", "/tree/part"]) {
+        for (const path of ["/file", "/tree/part", "/last", "/leaf/part"]) {
           assert.equal((await own.replicas.locations(path)).segments[0]!.locations.length, 2, path);
         }
         await two.workers[0]!.kill();

@@ -1,6 +1,4 @@
 /** RPC handlers for inspecting and running recorded jobs, and for recovering lost files. */
-import { backoffMs } from "../../../lib/backoff.ts";
-import { sleepOn } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
@@ -8,7 +6,6 @@ import { validateJobPaths } from "../../../rpc/protocol/lineage/job-validation.t
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { Actor, LineageInfo } from "../../../rpc/protocol/namespace.ts";
 import { inodeOf, lineageInfoOf, lineageOf, may } from "../../state/core/queries.ts";
-import { outputFilesOf } from "../../state/lineage/outputs.ts";
 import { graphOf, maxNodes, nodeOf } from "../../lineage/graph.ts";
 import { type Inspection, jobStatuses, newestJobs } from "../../lineage/job-statuses.ts";
 import { lossImpactOf } from "../../lineage/recovery/loss-impact.ts";
@@ -36,11 +33,9 @@ import {
 const maxPageSize = 1000;
 /** Total time that long job queries may use per event loop iteration before they yield. */
 const inspectionSliceMs = 4;
-const firstRetryMs = 100;
-const longestRetryMs = 5000;
 
 export function serveLineage(server: MasterServer, parts: MasterParts): void {
-  const { metastore, clock } = parts;
+  const { metastore } = parts;
 
   serveLineageOutputs(server, parts);
   serveJobLogs(server, parts);
@@ -163,30 +158,17 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     return { appliedIndex: metastore.appliedIndex, bound: leader.checkpoints.bound };
   });
 
-  function* outputInodesOf(id: LineageId) {
-    const { outputs = [] } = lineageOf(metastore, id) ?? {};
-    for (const { inode } of outputFilesOf(metastore, outputs)) yield inode;
-  }
-
   server.handle(masterApi.runLineage, async (request, { signal, principal }) => {
     const { lineage, caller, watch } = request;
     const viewer = viewerOf(principal, caller);
-    const { recovery, replicas, watches } = await confirmedLeader(parts, signal);
+    const { recovery, watches } = await confirmedLeader(parts, signal);
     const { outputs } = infoOf(lineage, viewer);
     if (watch !== undefined) watches.add(viewer, watch, lineage);
     // `withRedactedError` needs an output inode to find the job and decide which error details the
     // user may see. Prefer one that has not been overwritten, since it still refers to the job.
     const { inode } =
       outputs.find((each) => inodeOf(metastore, each.inode)?.lineageId === lineage) ?? outputs[0]!;
-    // Success promises what `close` does. A copy also fails if the only replica was just lost, in
-    // which case the job has to run again.
-    for (let retries = 0; ; retries++) {
-      await withRedactedError(metastore, viewer, inode, () =>
-        recovery.run(lineage, signal, viewer),
-      );
-      if (await replicas.replicateNow(outputInodesOf(lineage), signal)) break;
-      await sleepOn(clock, backoffMs(retries, firstRetryMs, longestRetryMs), signal);
-    }
+    await withRedactedError(metastore, viewer, inode, () => recovery.run(lineage, signal, viewer));
     return { lineage: infoOf(lineage, viewer) };
   });
 

@@ -50,6 +50,7 @@ import { repeatWhileLeading } from "../../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../../runtime/leadership.ts";
 import { lineagesPage } from "../../reads/listings.ts";
 import { RecoveryHistory } from "./history.ts";
+import { OutputReplication, type OutputReplicationOptions } from "./output-replication.ts";
 import { RecoverySurvey, type RecoverySurveyOptions } from "./survey.ts";
 import { abortable } from "../../runtime/signals.ts";
 import { maySee, type Viewer, withRedactedError } from "../visibility.ts";
@@ -58,6 +59,7 @@ import type { HistoryPolicy } from "../../gc/job-outputs.ts";
 
 export interface RecoveryOptions
   extends Omit<RecoverySurveyOptions, "rest">,
+    Pick<OutputReplicationOptions, "replicate">,
     Omit<JobAttemptsOptions, "propose" | "pause" | "keepsPrevious"> {
   /** Resolves with one result per command once applied. Rejects with `NotLeader` or `Busy`. */
   propose(commands: Command[]): Promise<readonly CommandResult[]>;
@@ -112,6 +114,7 @@ export class RecoveryService {
   readonly #reuse: Reuse;
   readonly #attempts: JobAttempts;
   readonly #scheduler: JobScheduler;
+  readonly #replication: OutputReplication;
   readonly #runs = new Map<LineageId, JobRun>();
   /** For each file, the number of running or queued jobs that have it as an input. */
   readonly #inputs = new Map<InodeId, number>();
@@ -132,10 +135,12 @@ export class RecoveryService {
     this.#attemptInputs = new AttemptInputs({ ...options, survey: this.survey });
     this.#reuse = new Reuse({ reader: options.reader, rest }, this.survey);
     this.#scheduler = new JobScheduler(options);
+    const pause = (delayMs: number) => this.#pause(delayMs);
+    this.#replication = new OutputReplication({ ...options, survey: this.survey, pause });
     this.#attempts = new JobAttempts({
       ...options,
       propose: (command) => this.#propose(command),
-      pause: (delayMs) => this.#pause(delayMs),
+      pause,
       keepsPrevious: (id) => this.#reuse.keepsPrevious(id, options.history),
     });
   }
@@ -231,6 +236,7 @@ export class RecoveryService {
 
   /**
    * Computes a recorded job's missing outputs, after any missing inputs. Retries a job that failed.
+   * Like `close`, it then waits until the new data is replicated.
    * @throws WeirError as `recover`; `NotFound` if the job or all of its outputs were deleted
    */
   async run(
@@ -238,6 +244,14 @@ export class RecoveryService {
     signal: AbortSignal,
     viewer: Viewer = "admin",
   ): Promise<{ jobs: number }> {
+    const operation = `Stopped waiting for the replication of lineage ${id}`;
+    for (let jobs = 0; ; ) {
+      jobs += (await this.#compute(id, signal, viewer)).jobs;
+      if (await abortable(this.#replication.replicate(id), signal, operation)) return { jobs };
+    }
+  }
+
+  async #compute(id: LineageId, signal: AbortSignal, viewer: Viewer): Promise<{ jobs: number }> {
     const { reader } = this.#options;
     const record = this.#lineage(id);
     if (record.isSuperseded === true) {
@@ -483,7 +497,11 @@ export class RecoveryService {
       if (typeof slot === "string") return slot;
       const end = await this.#attempt(id, slot.worker).finally(() => slot.free());
       if (end === "inputsGone") return end;
-      if (end === "committed") return "done";
+      if (end === "committed") {
+        // A rerun has just shown that the job can reproduce its outputs, so their copies can wait.
+        if (!committed) this.#replication.start(id);
+        return "done";
+      }
       if (end !== "failed") {
         own().interruption = end;
         // The worker may have found an input changed in the UFS before the masters did.

@@ -77,6 +77,8 @@ class Cluster {
   givesFormer = true;
   behaviour: Behaviour = (assignment) => Promise.resolve(done(assignment));
   proposing: (commands: readonly Command[]) => void = () => undefined;
+  /** Replicates a file, and returns whether that succeeded. */
+  copy: (inode: InodeId) => Promise<boolean> = () => Promise.resolve(true);
   #leaderTerm = new AbortController();
   service = this.lead();
 
@@ -103,6 +105,10 @@ class Cluster {
       },
       quoteLog: async ({ attempts }) =>
         quoteJobOutput("error", printed.get(attempts.at(-1)!.epoch) ?? ""),
+      replicate: async (inodes) => {
+        for await (const inode of inodes) if (!(await this.copy(inode))) return false;
+        return true;
+      },
       onAwaited: () => undefined,
       expectsWorkerFor: () => false,
       expandInputs: async () => undefined,
@@ -312,6 +318,33 @@ describe("the recovery of lost files", () => {
     assert.equal(cluster.machine.at("/c").size, 10);
     assert.equal(await cluster.isMissing(cluster.machine.at("/c").id), false);
     assert.deepEqual(await cluster.service.run(ids[2]!, never), { jobs: 0 });
+  });
+
+  it("waits for the copies of upstream jobs, without delaying the jobs that follow", async () => {
+    let failures = 0;
+    cluster.copy = async (inode) =>
+      inode !== cluster.machine.at("/a").id || (cluster.ran.length === 3 && ++failures === 20);
+    await chain();
+    assert.equal(failures, 20);
+  });
+
+  it("runs a job again if its output is lost before the copy", async () => {
+    const id = cluster.record([], ["/a"]);
+    cluster.copy = async () => {
+      if (cluster.ran.length > 1) return true;
+      await cluster.loseHolders("/a");
+      return false;
+    };
+    assert.deepEqual(await cluster.service.run(id, never), { jobs: 2 });
+  });
+
+  it("redirects a caller that waits for a copy to the next leader", async () => {
+    cluster.copy = async () => {
+      cluster.depose();
+      return false;
+    };
+    const run = cluster.service.run(cluster.record([], ["/a"]), never);
+    await assert.rejects(run, rejected("NotLeader", /another leads/));
   });
 
   it("does nothing for an intact file", async () => {

@@ -11,7 +11,7 @@
 import { linkAbort } from "../../lib/abort.ts";
 import { backoffMs } from "../../lib/backoff.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { spread } from "../../rpc/failure-domains.ts";
 import { maxJoinedBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
@@ -132,21 +132,6 @@ export class BlockFileCopier {
   /** Returns whether the block file is being copied to the worker, which must then not evict it. */
   isBeingCopied(worker: WorkerId, inode: InodeId, writeId: WriteId): boolean {
     return this.#inFlight.get(nameOf(inode, writeId))?.has(worker) === true;
-  }
-
-  /** Returns whether the block file is being copied to any worker. */
-  isCopying(inode: InodeId, writeId: WriteId): boolean {
-    return this.#inFlight.has(nameOf(inode, writeId));
-  }
-
-  /** Returns whether another worker is eligible for a replica of `part` and has room for it. */
-  hasTargetFor({ holders, leaving, size }: Part): boolean {
-    const taken = [...holders, ...leaving];
-    return this.#options
-      .targets()
-      .some(
-        ({ id, freeBytes }) => freeBytes >= size && !taken.includes(id) && !this.#isExcluded(id),
-      );
   }
 
   /** Returns the background copies that have failed and are still being retried. */
@@ -319,6 +304,35 @@ export class BlockFileCopier {
     const to = { target, medium: undefined, signal };
     await this.#begin({ inode, ...part }, target, () => this.#copy(inode, part, to));
     return target;
+  }
+
+  /**
+   * Like `addHolder`, but waits for a running copy instead if there is one. Returns false if no
+   * other worker has room for the block file.
+   */
+  async addHolderIfRoom(inode: InodeId, part: Part): Promise<boolean> {
+    const { reader, targets } = this.#options;
+    const full = targets().flatMap(({ id, freeBytes }) => (freeBytes < part.size ? id : []));
+    while (!this.#inFlight.has(nameOf(inode, part.writeId))) {
+      const avoiding = { ...part, leaving: [...part.leaving, ...full] };
+      const [target] = this.#targetsFor(inode, avoiding, { count: 1, medium: undefined });
+      if (target === undefined) {
+        // A worker that has not been heard from will soon either respond or become suspect.
+        const known = new Set([...part.holders, ...targets().map(({ id }) => id)]);
+        if (workersOf(reader).some(({ id }) => !known.has(id) && acceptsNewReplicas(reader, id)))
+          throw noTargetError({ inode, ...part });
+        return false;
+      }
+      try {
+        await this.addHolderAt(target, inode, part, part.holders);
+        return true;
+      } catch (thrown) {
+        if (!hasCode(thrown, "NoSpace")) throw thrown;
+        full.push(target);
+      }
+    }
+    await this.settled(inode, part.writeId);
+    return true;
   }
 
   /**

@@ -13,7 +13,7 @@
 import pMap from "p-map";
 import { linkAbort, withTimeout } from "../../lib/abort.ts";
 import { sleepOn } from "../../lib/clock.ts";
-import { toWeirError, undefinedOn } from "../../lib/errors.ts";
+import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../rpc/protocol/path-policy.ts";
@@ -105,6 +105,8 @@ export class Replicator {
   #short = new Map<InodeId, string>();
   #nextShort = new Map<InodeId, string>();
   #resting = new AbortController();
+  /** The most recently queued copies of `replicateNow`, by source. */
+  readonly #awaited = new Map<WorkerId | undefined, Promise<void>[]>();
 
   constructor(options: ReplicatorOptions) {
     this.#options = options;
@@ -158,21 +160,18 @@ export class Replicator {
   async replicateNow(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Promise<boolean> {
     const { reader, locations, wallTime, leaderTerm, logger } = this.#options;
     const { signal } = leaderTerm;
-    const limits = { bytesPerSecond: undefined, signal };
     const replicate = async ({ node, policies }: ScannedFile) => {
       const target = targetReplicas(policies, node, wallTime());
-      const isShort = (part: Part) =>
-        part.holders.length < minOf(part, target) && this.copier.hasTargetFor(part);
-      for (;;) {
-        const part = (await partsOf(reader, locations, node.id)).find(isShort);
-        if (part === undefined || signal.aborted) return;
-        if (this.copier.isCopying(node.id, part.writeId))
-          await this.copier.settled(node.id, part.writeId);
-        else if (
-          !(await this.copier.addHolder(node.id, part, limits).catch(undefinedOn("NoSpace")))
-        )
-          return;
-      }
+      const isShort = (part: Part) => part.holders.length < minOf(part, target);
+      const shortPart = async () => (await partsOf(reader, locations, node.id)).find(isShort);
+      const first = await shortPart();
+      if (first === undefined) return;
+      await this.#queueCopy(first.holders[0], async () => {
+        for (let part = await shortPart(); part !== undefined; part = await shortPart()) {
+          signal.throwIfAborted();
+          if (!(await this.copier.addHolderIfRoom(node.id, part))) return;
+        }
+      });
     };
     try {
       await pMap(this.#throttled(inodes), replicate, { concurrency: awaitedConcurrency, signal });
@@ -185,6 +184,15 @@ export class Replicator {
       );
       return false;
     }
+  }
+
+  /** Limits the awaited copies from a worker, because a copy's timeout also runs while it is queued. */
+  #queueCopy(source: WorkerId | undefined, copy: () => Promise<void>): Promise<void> {
+    const latest = this.#awaited.get(source) ?? [];
+    const earlier = latest.length < awaitedConcurrency ? undefined : latest.shift();
+    const copied = earlier?.then(copy, copy) ?? copy();
+    this.#awaited.set(source, [...latest, copied]);
+    return copied;
   }
 
   /** Sleeps between rounds, waking early if an event requires a scan. */

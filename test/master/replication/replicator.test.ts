@@ -136,6 +136,43 @@ describe("replication policies", () => {
     return file;
   }
 
+  describe("for a waiting caller", () => {
+    // This keeps the background scan from copying.
+    beforeEach(() => (isInformed = false));
+    afterEach(() => (isInformed = true));
+
+    async function replicateNow(replicas: Replicator, inode: InodeId): Promise<boolean> {
+      const [isDone] = await Promise.all([replicas.replicateNow([inode]), pass(1)]);
+      return isDone;
+    }
+
+    for (const [full, holders] of [
+      [1, 2],
+      [2, 1],
+    ] as const) {
+      it(`try every other worker (${full} of 2 full)`, async () => {
+        const all = workers("u", "v", "w");
+        const { inode, writeId } = unstored("/a/x", [all[0]!], 2);
+        answer = ({ taskId }) =>
+          tasks.length > full
+            ? { kind: "copied", taskId }
+            : { kind: "failed", taskId, code: "NoSpace", message: "full" };
+        assert.equal(await replicateNow(start(all), inode), true);
+        assert.equal(tasks.length, 2);
+        assert.equal(blockFileOf(fixture.machine.state, inode, writeId)!.holders.length, holders);
+      });
+    }
+
+    it("do not settle for one replica before a live worker has been heard from", async () => {
+      const [holder, silent] = workers("u", "v");
+      const { inode } = unstored("/a/x", [holder!], 2);
+      const replicas = start([holder!]);
+      assert.equal(await replicateNow(replicas, inode), false);
+      fixture.machine.done({ kind: "workerLost", worker: silent! });
+      assert.equal(await replicateNow(replicas, inode), true);
+    });
+  });
+
   it("drop excess cached replicas but never dirty ones", async () => {
     const all = workers("u", "v", "w");
     const cached = stored("/a/stored", all);

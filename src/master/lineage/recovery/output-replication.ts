@@ -15,6 +15,8 @@ export interface OutputReplicationOptions {
   readonly survey: RecoverySurvey;
   /** Gives the files their minimum number of replicas. Returns false if a copy failed. */
   replicate(inodes: Iterable<InodeId> | AsyncIterable<InodeId>): Promise<boolean>;
+  /** Recomputes lost files. */
+  restore(inodes: readonly InodeId[]): Promise<unknown>;
   /** Sleeps. Rejects with `NotLeader` when the leader term ends. */
   pause(delayMs: number): Promise<void>;
 }
@@ -24,45 +26,43 @@ const longestRetryMs = 5000;
 
 export class OutputReplication {
   readonly #options: OutputReplicationOptions;
-  readonly #pending = new Map<LineageId, Promise<boolean>>();
+  readonly #pending = new Map<LineageId, Promise<unknown>>();
 
   constructor(options: OutputReplicationOptions) {
     this.#options = options;
   }
 
-  /** Starts to replicate a job's outputs in the background. */
+  /** Starts to replicate the outputs of a job's first run. */
   start(id: LineageId): void {
-    // Waiters get the error from `replicate`. Without one, the background scan takes over.
-    this.replicate(id).catch(() => undefined);
-  }
-
-  /**
-   * Replicates a job's outputs, and waits for the copies that were started for its upstream jobs.
-   * Returns false if one of its own outputs was lost first.
-   * @throws WeirError `NotLeader`
-   */
-  replicate(id: LineageId): Promise<boolean> {
-    const present = this.#pending.get(id);
-    if (present !== undefined) return present;
     const { reader } = this.#options;
     const record = lineageOf(reader, id);
     const producers = record === undefined ? [] : producersOf(reader, record);
     const upstream = producers.flatMap((each) => this.#pending.get(each) ?? []);
-    const pending = Promise.all([this.#copy(id), ...upstream])
-      .then(([isReplicated]) => isReplicated)
-      .finally(() => this.#pending.delete(id));
+    const pending = Promise.all([this.#copy(id), ...upstream]);
     this.#pending.set(id, pending);
-    return pending;
+    // Waiters get any error from `finish`. Without one, the background scan takes over.
+    const forget = () => this.#pending.delete(id);
+    pending.then(forget, forget);
   }
 
-  async #copy(id: LineageId): Promise<boolean> {
+  /**
+   * Waits until a job's outputs are replicated, and for the copies that were started for its upstream
+   * jobs. Outputs that are lost before their copy are recomputed.
+   * @throws WeirError as `RecoveryService.recover`
+   */
+  async finish(id: LineageId): Promise<void> {
+    await this.#pending.get(id);
+    // Another leader may have run the job, or a replica may have been lost during the wait.
+    await this.#copy(id);
+  }
+
+  async #copy(id: LineageId): Promise<void> {
     const { reader, survey } = this.#options;
     const files = () =>
       survey.remainingOutputs(id, outputFilesOf(reader, lineageOf(reader, id)?.outputs ?? []));
     for (let retries = 0; !(await this.#options.replicate(files())); retries++) {
       await this.#options.pause(backoffMs(retries, firstRetryMs, longestRetryMs));
-      if ((await survey.missingAmong(files())).length > 0) return false;
+      await this.#options.restore(await survey.missingAmong(files()));
     }
-    return true;
   }
 }

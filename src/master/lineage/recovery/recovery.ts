@@ -136,7 +136,12 @@ export class RecoveryService {
     this.#reuse = new Reuse({ reader: options.reader, rest }, this.survey);
     this.#scheduler = new JobScheduler(options);
     const pause = (delayMs: number) => this.#pause(delayMs);
-    this.#replication = new OutputReplication({ ...options, survey: this.survey, pause });
+    this.#replication = new OutputReplication({
+      ...options,
+      survey: this.survey,
+      pause,
+      restore: (inodes) => this.#restore(inodes, options.leaderTerm.signal, { isRead: false }),
+    });
     this.#attempts = new JobAttempts({
       ...options,
       propose: (command) => this.#propose(command),
@@ -244,14 +249,6 @@ export class RecoveryService {
     signal: AbortSignal,
     viewer: Viewer = "admin",
   ): Promise<{ jobs: number }> {
-    const operation = `Stopped waiting for the replication of lineage ${id}`;
-    for (let jobs = 0; ; ) {
-      jobs += (await this.#compute(id, signal, viewer)).jobs;
-      if (await abortable(this.#replication.replicate(id), signal, operation)) return { jobs };
-    }
-  }
-
-  async #compute(id: LineageId, signal: AbortSignal, viewer: Viewer): Promise<{ jobs: number }> {
     const { reader } = this.#options;
     const record = this.#lineage(id);
     if (record.isSuperseded === true) {
@@ -276,7 +273,10 @@ export class RecoveryService {
       );
     }
     const targets = committed ? await this.#missingOutputs(id, outputs) : remaining;
-    return this.#restore(targets, signal, { isRead: false, viewer, goal: id });
+    const result = await this.#restore(targets, signal, { isRead: false, viewer, goal: id });
+    const operation = `Stopped waiting for the replication of lineage ${id}`;
+    await abortable(this.#replication.finish(id), signal, operation);
+    return result;
   }
 
   /**

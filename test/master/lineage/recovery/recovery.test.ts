@@ -335,7 +335,20 @@ describe("the recovery of lost files", () => {
       await cluster.loseHolders("/a");
       return false;
     };
-    assert.deepEqual(await cluster.service.run(id, never), { jobs: 2 });
+    await cluster.service.run(id, never);
+    assert.deepEqual(cluster.order(), [id, id]);
+  });
+
+  it("runs an upstream job again if its output is lost after it was read", async () => {
+    const first = cluster.record([], ["/a"]);
+    const second = cluster.record(["/a"], ["/b"]);
+    cluster.copy = async (inode) => {
+      if (inode !== cluster.machine.at("/a").id || cluster.ran.length > 2) return true;
+      if (cluster.lineage(second).committed) await cluster.loseHolders("/a");
+      return false;
+    };
+    await cluster.service.run(second, never);
+    assert.deepEqual(cluster.order().slice(0, 3), [first, second, first]);
   });
 
   it("redirects a caller that waits for a copy to the next leader", async () => {

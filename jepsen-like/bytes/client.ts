@@ -36,7 +36,8 @@ process.exit(0);
 async function runLane(lane: number): Promise<void> {
   const files = weir ?? mountedFiles(mountPoint!, (path) => isOwnedBy(path, client));
   const generator = new BytesGenerator({ random, client, clients, mounts, callBytes, lane });
-  const performer = new Performer({ files, client, own, stuckMs });
+  const isDisturbed = () => start.operations > 0 && isRunning();
+  const performer = new Performer({ files, client, own, stuckMs, isDisturbed });
   const act = async (input: BytesInput) => {
     await rateLimit();
     const operation = await performer.perform(input);

@@ -38,6 +38,11 @@ export interface PerformerOptions {
   readonly own: string;
   /** A call that takes longer than this counts as stuck. */
   readonly stuckMs: number;
+  /**
+   * Returns whether faults may go on. The limit of a call that can wait for write-back then starts
+   * again, because such a wait has no timeout while write-back makes progress.
+   */
+  readonly isDisturbed?: () => boolean;
 }
 
 const chunkBytes = 2 ** 20;
@@ -55,8 +60,8 @@ export class Performer {
   }
 
   async perform(input: BytesInput): Promise<BytesOperation> {
-    const { client, stuckMs } = this.#options;
-    const call = new Call(stuckMs);
+    const { client, stuckMs, isDisturbed } = this.#options;
+    const call = new Call(stuckMs, isDisturbed);
     const calledNs = process.hrtime.bigint();
     const result = await Promise.race([this.#answer(input, call), call.stuck]);
     call.end();
@@ -86,7 +91,7 @@ export class Performer {
         return this.#read({ ...input, isOwn: isOwnedBy(path, client) }, call);
       case "write": {
         const { content, writeType } = input;
-        await call.to("writing", () => files.writeFile(path, inPieces(content), { writeType }));
+        await call.flush("writing", () => files.writeFile(path, inPieces(content), { writeType }));
         break;
       }
       case "append":
@@ -120,10 +125,10 @@ export class Performer {
     try {
       await call.to("changing", () => use(handle));
     } catch (error) {
-      await call.to("closing after a failure", () => handle.close()).catch(() => undefined);
+      await call.flush("closing after a failure", () => handle.close()).catch(() => undefined);
       throw error;
     }
-    await call.to("closing", () => handle.close());
+    await call.flush("closing", () => handle.close());
   }
 
   /** Reads another client's file in a single call, because several could see different versions. */
@@ -159,21 +164,33 @@ export class Performer {
 class Call {
   readonly stuck: Promise<BytesResult>;
   readonly #stuckMs: number;
+  readonly #isDisturbed: () => boolean;
   #give: (result: BytesResult) => void = () => undefined;
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(stuckMs: number) {
+  constructor(stuckMs: number, isDisturbed = () => false) {
+    this.#isDisturbed = isDisturbed;
     this.#stuckMs = stuckMs;
     this.stuck = new Promise((resolve) => (this.#give = resolve));
   }
 
   async to<T>(operation: string, call: () => Promise<T>): Promise<T> {
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(
-      () => this.#give({ kind: "stuck", waitedFor: operation }),
-      this.#stuckMs,
-    );
+    this.#limit(operation, () => false);
     return call();
+  }
+
+  /** Like `to`, for a call that may wait for write-back. */
+  async flush<T>(operation: string, call: () => Promise<T>): Promise<T> {
+    this.#limit(operation, this.#isDisturbed);
+    return call();
+  }
+
+  #limit(operation: string, isExcused: () => boolean): void {
+    clearTimeout(this.#timer);
+    const expire = isExcused()
+      ? () => this.#limit(operation, isExcused)
+      : () => this.#give({ kind: "stuck", waitedFor: operation });
+    this.#timer = setTimeout(expire, this.#stuckMs);
   }
 
   end(): void {

@@ -17,7 +17,8 @@ import { checkBytes } from "./checker.ts";
 import { directoryOf } from "./generator.ts";
 import { lookAtAll, type Store } from "./last-look.ts";
 import { type BytesOperation, lastReader, storeReader } from "./operations.ts";
-import { bucketMount, localMount, setupFor } from "./setup.ts";
+import { bucketMount, localMount, setupFor, stuckMs } from "./setup.ts";
+import { checkStalls } from "./stalls.ts";
 
 export const bytes: Workload = {
   faults: survivable,
@@ -84,7 +85,7 @@ function judge(
   history: readonly BytesOperation[],
   faults: readonly InflictedFault[],
 ): Pick<Judged, "shown" | "details"> {
-  const violations = checkBytes(history);
+  const violations = [...checkBytes(history), ...checkStalls(history, faults, stuckMs)];
   return {
     details: violations.slice(0, 10).flatMap(({ explanation, operation }) => {
       const { client, input, calledNs, returnedNs } = operation;

@@ -70,6 +70,8 @@ export interface SharedParts {
   readonly background: Set<Promise<void>>;
   /** Write ids of failed writers. They must not be reused, even if we still hold their leases. */
   readonly spent: Set<WriteId>;
+  /** The number of running rollbacks of failed overwrites, by file. */
+  readonly reverting: Map<InodeId, number>;
   readonly budget: ReadBudget;
   readonly writeBudget: WriteBudget;
   /** The last fully synced version of recent files, used to skip repeated fsyncs. */
@@ -159,6 +161,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     files,
     background: new Set(),
     spent: new Set(),
+    reverting: new Map(),
     ownVersions: new OwnVersions(),
     budget: options.buffers?.reads ?? new ReadBudget(config.client.readAheadBytes),
     writeBudget: new WriteBudget(workers, options.buffers?.writes),

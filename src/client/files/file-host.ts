@@ -111,6 +111,7 @@ function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets 
     operationTimeoutMs,
     outages,
     spent,
+    reverting: shared.reverting,
     blockFiles: new BlockFileOpener({ blocks, sharing, clock, logger }),
     budget: shared.writeBudget,
     synced: shared.synced,

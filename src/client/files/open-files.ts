@@ -10,7 +10,8 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import { needsEmptying } from "../write/draft.ts";
+import { finishCreate, needsEmptying } from "../write/draft.ts";
+import { requireReverted } from "../write/lease.ts";
 import { makeFileHost } from "./file-host.ts";
 import type { CreateOptions, FileHandle, OpenOptions } from "../file-system.ts";
 import { HeldVersions } from "../read/held-versions.ts";
@@ -54,13 +55,29 @@ export class OpenFiles {
   }
 
   async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
-    const created = await retryWhileBusy(this.#host.writes, () =>
-      this.#inodes.createInode(parent, name, { ...options, kind: "file", lease: true }),
-    );
+    const created = await retryWhileBusy(this.#host.writes, async () => {
+      const leasing = { ...options, kind: "file", lease: true } as const;
+      const leased = await this.#inodes.createInode(parent, name, leasing);
+      requireReverted(leased.status.inode, this.#host.writes);
+      return leased;
+    }).catch((error: unknown) => {
+      if (error instanceof WeirError && error.outcome === "unknown" && options.unnamed !== true)
+        void finishCreate(() => this.#unclaimed(parent, name), this.#host.writes);
+      throw error;
+    });
     const handle = this.openCreated(created, options);
     const isJobOutput = created.status.lineageId !== undefined;
     if (options.append === true && isJobOutput) await this.#releaseLeaseForJob(handle);
     return handle;
+  }
+
+  /** Looks up a file, unless one of this client's handles will end its draft. */
+  async #unclaimed(parent: InodeId, name: string): Promise<FileStatus | undefined> {
+    this.#cache.forgetName(parent, name);
+    const found = await this.#inodes.lookup(parent, name);
+    return found && this.#files.get(found.inode)?.writer?.draft.kind === undefined
+      ? found
+      : undefined;
   }
 
   /** Returns a handle for a file whose create command also acquired the write lease. */
@@ -131,7 +148,17 @@ export class OpenFiles {
         try {
           await writer.truncate(0, { lease: isDraft, holder: isDraft ? options : undefined });
         } catch (error) {
-          writer.draft.holders.delete(options);
+          // Another handle's close may have left it to this one to complete the draft.
+          const { draft } = writer;
+          if (
+            draft.holders.delete(options) &&
+            draft.holders.size === 0 &&
+            draft.kind !== undefined
+          ) {
+            await writer
+              .flush({ release: true, sync: false, endDraft: "complete" })
+              .catch(() => undefined);
+          }
           throw error;
         }
         return new OpenFile(this.#host, file, writer.pendingStatus(), options);

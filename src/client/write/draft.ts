@@ -7,6 +7,7 @@
  * write-back after logrotate truncates the log.
  */
 import { sleep } from "../../lib/clock.ts";
+import { addCount } from "../../lib/collections/counts.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
@@ -24,9 +25,11 @@ export class Draft {
   readonly holders = new Set<object>();
   readonly #inode: InodeId;
   readonly #session: WriteTargets["session"];
+  readonly #reverting: WriteTargets["reverting"];
   #open: { readonly session: SessionId; readonly kind: DraftKind } | undefined;
 
-  constructor(inode: InodeId, session: WriteTargets["session"]) {
+  constructor(inode: InodeId, { session, reverting }: WriteTargets) {
+    this.#reverting = reverting;
     this.#inode = inode;
     this.#session = session;
   }
@@ -87,19 +90,72 @@ export class Draft {
     const command = { kind: "endDraft", inode: this.#inode, outcome, version } as const;
     const operation = `Cannot finish writing inode ${this.#inode}`;
     const send = () => this.#session.execute(command, operation, { session });
+    // A rollback would take later writes of this session with it.
+    const rollbacks = kind === "overwrite" && outcome !== "complete" ? 1 : 0;
+    addCount(this.#reverting, this.#inode, rollbacks);
+    let retried = Promise.resolve();
     try {
       return await send();
     } catch (error) {
       if (kind === "new" && hasCode(error, "SessionExpired")) return undefined;
-      if (isTransient(error)) void this.#retry(session, send);
+      if (isTransient(error)) retried = retry(this.#session, session, send);
       throw error;
+    } finally {
+      void retried.then(() => addCount(this.#reverting, this.#inode, -rollbacks));
     }
   }
+}
 
-  async #retry(session: SessionId, send: () => Promise<unknown>): Promise<void> {
-    do await sleep(retryMs);
-    while (this.#session.current === session && (await send().then(() => false, isTransient)));
-  }
+/**
+ * Ends the draft that a truncation with an unknown outcome may have begun. No handle would end it, so
+ * the file would stay empty, and later writes unpersisted, for as long as the session lives. Never
+ * rejects.
+ */
+export async function revertTruncation(inode: InodeId, targets: WriteTargets): Promise<void> {
+  const session = targets.session.current;
+  if (session === undefined) return;
+  // The draft's version is unknown, so a new draft of this session would be mistaken for it.
+  addCount(targets.reverting, inode, 1);
+  const end = (version: number) => {
+    const command = { kind: "endDraft", inode, outcome: "interrupted", version } as const;
+    return targets.session.execute(command, `Cannot restore inode ${inode}`, { session });
+  };
+  await retry(targets.session, session, async () => {
+    // The first command ends nothing. Unlike a read, it follows a truncation that is still queued.
+    const { status, ...at } = await end((await end(0)).status.version);
+    targets.onCommitted(status, at, status.version);
+  });
+  addCount(targets.reverting, inode, -1);
+}
+
+/**
+ * Ends the draft that a create with an unknown outcome may have begun. A rename could otherwise
+ * turn it into an overwrite that never ends. `find` returns the file, unless a handle is writing it.
+ * Never rejects.
+ */
+export async function finishCreate(
+  find: () => Promise<FileStatus | undefined>,
+  targets: WriteTargets,
+): Promise<void> {
+  const session = targets.session.current;
+  if (session === undefined) return;
+  await retry(targets.session, session, async () => {
+    const found = await find();
+    if (found?.draft !== "new") return;
+    const { inode, version } = found;
+    const command = { kind: "endDraft", inode, outcome: "complete", version } as const;
+    await targets.session.execute(command, `Cannot finish creating inode ${inode}`, { session });
+  });
+}
+
+/** Calls `send` after a pause, and again after each temporary error, while session `id` lives. */
+async function retry(
+  session: WriteTargets["session"],
+  id: SessionId,
+  send: () => Promise<unknown>,
+): Promise<void> {
+  do await sleep(retryMs);
+  while (session.current === id && (await send().then(() => false, isTransient)));
 }
 
 function isTransient(error: unknown): boolean {

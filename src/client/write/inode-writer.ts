@@ -19,11 +19,11 @@ import type { FileStatus, Timestamp } from "../../rpc/protocol/namespace.ts";
 import { timeOfChange } from "../../rpc/inode-rules/change-times.ts";
 import { laterOf, timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import { BlockFileUpload } from "./block-file-upload.ts";
-import { Draft, type DraftOutcome } from "./draft.ts";
+import { Draft, type DraftOutcome, revertTruncation } from "./draft.ts";
 import type { Loan } from "../file-system.ts";
 import { overlaid, PendingExtents } from "./pending-extents.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
-import { type Changed, type Lease, WriteLease } from "./lease.ts";
+import { type Changed, type Lease, requireReverted, WriteLease } from "./lease.ts";
 import { WriteLog } from "./log.ts";
 import type { WriteTargets } from "./targets.ts";
 
@@ -126,7 +126,7 @@ export class InodeWriter {
     this.#isBaseUnsynced = this.#mayBeUnsynced(status);
     this.#requestedReplicas = options.writeReplicas;
     this.#isPart = options.blockFileInode !== undefined;
-    this.draft = new Draft(inode, targets.session);
+    this.draft = new Draft(inode, targets);
     const lease = new WriteLease(inode, targets, {
       requiredSession: () => this.draft.requiredSession,
       held: options.lease,
@@ -266,7 +266,7 @@ export class InodeWriter {
       this.#leasingBytes += data.length;
       try {
         await this.#enqueue(async () => {
-          if (this.#lease.held !== undefined) return;
+          if (this.#lease.held !== undefined || this.#failure !== undefined) return;
           await this.#recoverIfDerived();
           await this.#lease.take({ append: offset === undefined });
         });
@@ -361,9 +361,15 @@ export class InodeWriter {
     const send = async () => {
       const leasing = options.lease === true && this.#lease.held === undefined;
       const draft = holder === undefined ? undefined : true;
-      const changed = leasing
-        ? await this.#leaseAndTruncate(size, draft)
-        : await this.#sendTruncate(size, draft);
+      const sent = leasing ? this.#leaseAndTruncate(size, draft) : this.#sendTruncate(size, draft);
+      const changed = await sent.catch((thrown: unknown) => {
+        const error = toWeirError(thrown, this.#truncating(size));
+        if (draft && error.outcome === "unknown") {
+          this.lose(error);
+          void revertTruncation(this.#inode, this.#targets);
+        }
+        throw thrown;
+      });
       const kind = changed.status?.draft;
       const session = this.#targets.session.current;
       if (holder && kind && session) this.draft.begin(session, kind, holder);
@@ -409,8 +415,12 @@ export class InodeWriter {
     if (this.dirty) await this.flush({ release: false, sync: false });
     if (this.#lease.held === undefined && !replacesAll) await this.#recoverIfDerived();
     await this.#enqueue(async () => {
+      this.#throwFailure();
       const wasHeld = this.#lease.held !== undefined;
-      const changed = await retryWhileBusy(this.#targets, send);
+      const changed = await retryWhileBusy(this.#targets, () => {
+        requireReverted(this.#inode, this.#targets);
+        return send();
+      });
       if (changed === undefined) return;
       if (!this.dirty) this.#mtime = undefined;
       const { status, ...at } = changed;

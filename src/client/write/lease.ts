@@ -56,6 +56,13 @@ interface LeaseOptions {
   readonly onPause: () => void;
 }
 
+/** @throws WeirError `Busy` during the rollback of a failed overwrite, which ends the lease */
+export function requireReverted(inode: InodeId, { reverting }: WriteTargets): void {
+  if (!reverting.has(inode)) return;
+  const reason = "a failed overwrite is still being rolled back; try again";
+  throw new WeirError("Busy", `Cannot write inode ${inode}: ${reason}`);
+}
+
 export class WriteLease {
   readonly #options: LeaseOptions;
   readonly #inode: InodeId;
@@ -96,6 +103,7 @@ export class WriteLease {
   async take({ append = false } = {}): Promise<void> {
     const { session, spent } = this.#targets;
     await retryWhileBusy(this.#targets, async () => {
+      requireReverted(this.#inode, this.#targets);
       const id = this.#options.requiredSession() ?? (await session.ensure());
       const operation = `Cannot write inode ${this.#inode}`;
       const options = { session: id };

@@ -61,6 +61,8 @@ export interface WriteTargets {
   recoverIfLost(inode: InodeId): Promise<void>;
   /** Write ids of failed writers whose lease may still be held. They must not be reused. */
   readonly spent: Set<WriteId>;
+  /** The number of running rollbacks of failed overwrites, by file. Writers wait for them. */
+  readonly reverting: Map<InodeId, number>;
   /**
    * Called after this client commits to or truncates a file. `from` is the last file version that
    * the client knew before the change.

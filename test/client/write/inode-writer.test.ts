@@ -129,6 +129,7 @@ class FakeFile {
       onCommitted: ({ version }, _, from) => this.made.push([from, version]),
       onLeased: () => undefined,
       spent: this.spent,
+      reverting: new Map(),
       receivesRecalls: () => this.receivesRecalls,
       isStarved: () => false,
       inBackground: () => undefined,

@@ -11,6 +11,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import type { SessionTicket } from "../../../src/client/session/session.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
@@ -280,6 +281,65 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     await fs.mkdir(inUfs("own/unseen"));
     await client.mkdir(inWeir("own/unseen"));
   });
+
+  /** Makes the client's next command of this kind time out. */
+  function failNext(kind: string, { isApplied }: { readonly isApplied: boolean }): void {
+    const { masters } = client;
+    const call = masters.call.bind(masters);
+    masters.call = async (method, request, options) => {
+      if (method.name !== "mutate" || !JSON.stringify(request).includes(`"kind":"${kind}"`))
+        return call(method, request, options);
+      Reflect.deleteProperty(masters, "call");
+      if (isApplied) await call(method, request, options);
+      throw new WeirError("DeadlineExceeded", "No response", { outcome: "unknown" });
+    };
+  }
+
+  it("finishes a file whose create timed out, so that it can replace another", async () => {
+    failNext("create", { isApplied: true });
+    await assert.rejects(client.writeFile(inWeir("g"), []), { code: "DeadlineExceeded" });
+    const isFinished = async () =>
+      (await client.stat(inWeir("g"))).draft === undefined || undefined;
+    await eventually("the draft to end", isFinished);
+    await client.rename(inWeir("g"), inWeir("f"));
+    assert.deepEqual(await stored(), { f: "" });
+  });
+
+  it("keeps an append that follows a failed overwrite whose rollback timed out", async () => {
+    function* failing() {
+      yield Buffer.from("half");
+      throw new Error("The source failed");
+    }
+    failNext("endDraft", { isApplied: false });
+    await assert.rejects(client.writeFile(inWeir("f"), failing()), /The source failed/);
+    await client.writeFile(inWeir("f"), Buffer.from("er"), { append: true });
+    assert.deepEqual(await stored(), { f: "older" });
+  });
+
+  for (const isApplied of [true, false]) {
+    describe(`after an overwrite's truncation times out (applied: ${isApplied})`, () => {
+      beforeEach(async () => {
+        failNext("truncate", { isApplied });
+        const writing = client.writeFile(inWeir("f"), Buffer.from("failed"));
+        await assert.rejects(writing, { code: "DeadlineExceeded" });
+      });
+
+      it("restores the previous content while the client stays connected", async () => {
+        await eventually("the old content", async () => (await read("f")) === "old" || undefined);
+        assert.deepEqual(await stored(), { f: "old" });
+      });
+
+      it("appends to the previous content", async () => {
+        await client.writeFile(inWeir("f"), Buffer.from("er"), { append: true });
+        assert.deepEqual(await stored(), { f: "older" });
+      });
+
+      it("lets the next overwrite succeed", async () => {
+        await client.writeFile(inWeir("f"), Buffer.from("new"));
+        assert.deepEqual(await stored(), { f: "new" });
+      });
+    });
+  }
 
   it("reverts a lost overwrite to the version in the UFS", async () => {
     await client.writeFile(inWeir("f"), Buffer.from("stored"));

@@ -13,6 +13,7 @@
 import { joinSignals } from "../../../lib/abort.ts";
 import { backoffMs } from "../../../lib/backoff.ts";
 import { sleepOn } from "../../../lib/clock.ts";
+import { addCount } from "../../../lib/collections/counts.ts";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
 import type { PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
@@ -612,10 +613,4 @@ export class RecoveryService {
     await sleepOn(this.#options.clock, delayMs, signal);
     signal.throwIfAborted();
   }
-}
-
-function addCount<Key>(counts: Map<Key, number>, key: Key, delta: number): void {
-  const count = (counts.get(key) ?? 0) + delta;
-  if (count === 0) counts.delete(key);
-  else counts.set(key, count);
 }

@@ -105,8 +105,11 @@ function change(nameAt: (path: string) => Name, operation: BytesOperation, input
     target.files.add([file], when);
     name.files.add([undefined], when);
   } else if (input.kind === "remove") name.files.add([undefined], when);
-  else if (file !== undefined) file.add(contentsAfter(file.last, input), when);
-  else {
+  else if (file !== undefined) {
+    // Readers may see parts of a failed overwrite before it is rolled back.
+    const restored = input.kind === "write" && result.kind !== "ok" ? [file.last] : [];
+    file.add([...contentsAfter(file.last, input), ...restored], when);
+  } else {
     const [first, ...others] = contentsAfter([], input);
     const made: File = new Line(first!);
     made.add(others, when);

@@ -4,6 +4,7 @@
  */
 import { connect } from "../../src/client/sdk.ts";
 import { sleep } from "../../src/lib/clock.ts";
+import { undefinedOn } from "../../src/lib/errors.ts";
 import { clientStart } from "../client-start.ts";
 import { BytesGenerator, directoryOf, isOwnedBy, maxLanes } from "./generator.ts";
 import { mountedFiles, requestBytes } from "./mounted-files.ts";
@@ -17,10 +18,7 @@ const healingMs = 60_000;
 const start = clientStart();
 const { client, clients, configPath, mountPoint, random, isRunning, rateLimit, record } = start;
 const settings = client === 0 ? {} : { "client.shortCircuit": false };
-const weir =
-  mountPoint === undefined
-    ? await connect({ configFile: configPath, settings, name: `bytes-${client}` })
-    : undefined;
+const weir = await connect({ configFile: configPath, settings, name: `bytes-${client}` });
 const callBytes = mountPoint === undefined ? Infinity : requestBytes;
 const own = directoryOf(localMount, client);
 const last: BytesInput = { kind: "settle", path: `${own}/f0` };
@@ -28,16 +26,17 @@ const last: BytesInput = { kind: "settle", path: `${own}/f0` };
 const lanes = start.operations > 0 ? maxLanes : 1;
 
 await Promise.all(Array.from({ length: lanes }, (_, lane) => runLane(lane)));
-const ended = Promise.resolve(weir?.close()).then(() => true);
+const ended = weir.close().then(() => true);
 if (!(await Promise.race([ended, sleep(healingMs)]))) tellStuck("closing the client");
 // Stuck calls would keep the process alive.
 process.exit(0);
 
 async function runLane(lane: number): Promise<void> {
-  const files = weir ?? mountedFiles(mountPoint!, (path) => isOwnedBy(path, client));
+  const files =
+    mountPoint === undefined ? weir : mountedFiles(mountPoint, (path) => isOwnedBy(path, client));
   const generator = new BytesGenerator({ random, client, clients, mounts, callBytes, lane });
   const isDisturbed = () => start.operations > 0 && isRunning();
-  const performer = new Performer({ files, client, own, stuckMs, isDisturbed });
+  const performer = new Performer({ files, client, own, stuckMs, isDisturbed, isUnfinished });
   const act = async (input: BytesInput) => {
     await rateLimit();
     const operation = await performer.perform(input);
@@ -56,6 +55,10 @@ async function runLane(lane: number): Promise<void> {
     if ((await act(settling ?? last)) && settling === undefined) return;
   }
   tellStuck("in a call, long after all faults were healed");
+}
+
+async function isUnfinished(path: string): Promise<boolean> {
+  return (await weir.stat(path).catch(undefinedOn("NotFound")))?.draft === "overwrite";
 }
 
 function tellStuck(waitedFor: string): void {

@@ -1,5 +1,6 @@
 /** Executes "bytes" operations through the public API and returns their results. */
 import { WeirError } from "../../src/client/sdk.ts";
+import { sleep } from "../../src/lib/clock.ts";
 import { bytesOf, type Content, checksumsOf } from "./content.ts";
 import { isOwnedBy } from "./generator.ts";
 import {
@@ -43,6 +44,8 @@ export interface PerformerOptions {
    * again, because such a wait has no timeout while write-back makes progress.
    */
   readonly isDisturbed?: () => boolean;
+  /** Returns whether an overwrite of the file has been neither finished nor rolled back. */
+  readonly isUnfinished?: (path: string) => Promise<boolean>;
 }
 
 const chunkBytes = 2 ** 20;
@@ -81,10 +84,13 @@ export class Performer {
   }
 
   async #outputOf(input: BytesInput, call: Call): Promise<BytesOutput> {
-    const { files, client, own } = this.#options;
+    const { files, client, own, isUnfinished } = this.#options;
     const { path } = input;
     switch (input.kind) {
       case "settle":
+        await call.flush("waiting for a rollback", async () => {
+          while (await isUnfinished?.(path)) await sleep(200);
+        });
         await call.to("touching a directory", () => files.touch(own));
         return this.#read({ path, from: 0, length: wholeFile, isOwn: true }, call);
       case "read":

@@ -128,6 +128,10 @@ export class Commits {
     const command = { ...this.#createFile(file, undefined), staysOpen: true };
     const { status, writeId, token, ...at } = await this.#options.session
       .execute(command, describe(file), { session: reserved.session })
+      .catch((error: unknown) => {
+        files.createFailed(file.parent, file.name, error);
+        throw error;
+      })
       .finally(() => this.discard(reserved));
     inodes.cacheResult(command, status, at);
     const handle = files.openCreated({ status, writeId, token }, options);

@@ -30,6 +30,8 @@ export class OpenFiles {
   readonly #spent: ReadonlySet<WriteId>;
   readonly #held: HeldVersions;
   readonly #host: FileHost;
+  /** Number of failed creates that may have left a draft. */
+  #uncertainCreates = 0;
 
   constructor(options: InodeClientOptions, shared: SharedParts, inodes: InodeCommands) {
     const { session, clock, logger } = options;
@@ -61,14 +63,21 @@ export class OpenFiles {
       requireReverted(leased.status.inode, this.#host.writes);
       return leased;
     }).catch((error: unknown) => {
-      if (error instanceof WeirError && error.outcome === "unknown" && options.unnamed !== true)
-        void finishCreate(() => this.#unclaimed(parent, name), this.#host.writes);
+      if (options.unnamed !== true) this.createFailed(parent, name, error);
       throw error;
     });
     const handle = this.openCreated(created, options);
     const isJobOutput = created.status.lineageId !== undefined;
     if (options.append === true && isJobOutput) await this.#releaseLeaseForJob(handle);
     return handle;
+  }
+
+  /** Ends, in the background, the draft that a failed create may have begun. */
+  createFailed(parent: InodeId, name: string, error: unknown): void {
+    if (!(error instanceof WeirError && error.outcome === "unknown")) return;
+    this.#uncertainCreates++;
+    const find = () => this.#unclaimed(parent, name);
+    void finishCreate(parent, find, this.#host.writes).then(() => this.#uncertainCreates--);
   }
 
   /** Looks up a file, unless one of this client's handles will end its draft. */
@@ -135,6 +144,9 @@ export class OpenFiles {
       );
     }
     this.#cache.watchOpened(status, index);
+    // Take over the draft of a failed create, which `createFailed` would not find after a rename.
+    if (this.#uncertainCreates > 0 && options.write && status.draft === "new")
+      options.draft ??= "new";
     if (options.truncate === true) {
       return this.#pinned(inode, async (file) => {
         const { writeReplicas } = options;

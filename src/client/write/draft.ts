@@ -134,17 +134,21 @@ export async function revertTruncation(inode: InodeId, targets: WriteTargets): P
  * Never rejects.
  */
 export async function finishCreate(
+  parent: InodeId,
   find: () => Promise<FileStatus | undefined>,
   targets: WriteTargets,
 ): Promise<void> {
   const session = targets.session.current;
   if (session === undefined) return;
-  await retry(targets.session, session, async () => {
-    const found = await find();
-    if (found?.draft !== "new") return;
-    const { inode, version } = found;
+  const end = (inode: InodeId, version: number) => {
     const command = { kind: "endDraft", inode, outcome: "complete", version } as const;
-    await targets.session.execute(command, `Cannot finish creating inode ${inode}`, { session });
+    return targets.session.execute(command, `Cannot finish creating inode ${inode}`, { session });
+  };
+  await retry(targets.session, session, async () => {
+    // This command ends nothing. Unlike a read, it follows a create that is still queued.
+    await end(parent, 0);
+    const found = await find();
+    if (found?.draft === "new") await end(found.inode, found.version);
   });
 }
 

@@ -15,6 +15,7 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { newFile } from "../../support/new-files.ts";
 import { weir } from "../support/weir-command.ts";
 
 const transports = ["kernel", "native"] as const;
@@ -295,14 +296,32 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     };
   }
 
-  it("finishes a file whose create timed out, so that it can replace another", async () => {
+  for (const kind of ["create", "createFile"]) {
+    it(`finishes a file whose ${kind} timed out, so that it can replace another`, async () => {
+      const file = await newFile(client, (await client.stat(inWeir())).inode, "g");
+      failNext(kind, { isApplied: true });
+      await assert.rejects(
+        kind === "create"
+          ? client.writeFile(inWeir("g"), [])
+          : client.inodes.commits.commitOpen(file),
+        { code: "DeadlineExceeded" },
+      );
+      const isFinished = async () =>
+        (await client.stat(inWeir("g"))).draft === undefined || undefined;
+      await eventually("the draft to end", isFinished);
+      await client.rename(inWeir("g"), inWeir("f"));
+      assert.deepEqual(await stored(), { f: "" });
+    });
+  }
+
+  it("stores a file that is reopened and renamed right after its create timed out", async () => {
     failNext("create", { isApplied: true });
     await assert.rejects(client.writeFile(inWeir("g"), []), { code: "DeadlineExceeded" });
-    const isFinished = async () =>
-      (await client.stat(inWeir("g"))).draft === undefined || undefined;
-    await eventually("the draft to end", isFinished);
+    const handle = await client.open(inWeir("g"), "r+");
     await client.rename(inWeir("g"), inWeir("f"));
-    assert.deepEqual(await stored(), { f: "" });
+    await handle.write(0, Buffer.from("new"));
+    await handle.close();
+    assert.deepEqual(await stored(), { f: "new" });
   });
 
   it("keeps an append that follows a failed overwrite whose rollback timed out", async () => {

@@ -20,6 +20,32 @@ export async function leaderOf(masters: MasterConnection): Promise<string | unde
 }
 
 /**
+ * Waits until every master has written a new entry to its metastore, or `hasExited` returns true.
+ * @throws Error on timeout
+ */
+export async function untilFlushed(
+  masters: MasterConnection,
+  hasExited: () => boolean,
+): Promise<void> {
+  const limits = { deadlineMs: 2000, idempotent: true };
+  let earlier: number | undefined;
+  await eventually(
+    "all masters to write their state",
+    async () => {
+      if (hasExited()) return true;
+      const all = await Promise.all(
+        masters.each.map((master) => master.call(masterApi.status, { exact: true }, limits)),
+      );
+      if (earlier !== undefined) return all.every(({ flushedIndex }) => flushedIndex > earlier!);
+      await masters.call(masterApi.openSession, { clientName: "jepsen-flush" }, limits);
+      earlier = Math.max(...all.map(({ flushedIndex }) => flushedIndex));
+      return false;
+    },
+    attemptTimeoutMs,
+  );
+}
+
+/**
  * Waits for the masters to catch up and returns any inconsistencies in their state. Orphaned
  * replicas are ignored, since they await garbage collection.
  * @throws Error if the masters accept no write or do not catch up

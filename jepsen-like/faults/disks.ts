@@ -1,6 +1,7 @@
 /** Disks that are full, fail, or lose their power. */
 import { join } from "node:path";
 import type { ControlledProcess } from "../../test/support/local-cluster.ts";
+import { untilFlushed } from "../masters.ts";
 import type { Strikes, Struck } from "../nemesis.ts";
 import { wipe } from "./files.ts";
 import { needRunning, startAgain } from "./processes.ts";
@@ -12,7 +13,7 @@ import { one, some, together, type Victims } from "./victims.ts";
  */
 export const copyFaults = ["fail-worker-disk", "cut-worker-power", "damage-blocks"] as const;
 
-export function diskStrikes({ cluster, gateways, disks }: Victims) {
+export function diskStrikes({ cluster, gateways, disks, masters: connection }: Victims) {
   const { masters, workers } = cluster;
   /** Fails all I/O on the process's disk until the simulated reboot. */
   const fail = async (owner: ControlledProcess): Promise<Struck> => {
@@ -60,7 +61,9 @@ export function diskStrikes({ cluster, gateways, disks }: Victims) {
       const free = await disks.get(master.name)!.fill();
       const heal = async () => {
         await free();
-        // A master exits when its metastore runs out of space.
+        // A master exits when its metastore runs out of space. LevelDB reports a failed compaction
+        // only at the next write.
+        await untilFlushed(connection, () => !master.running);
         if (!master.running) await startAgain(master);
       };
       return { victim: master.name, heal };

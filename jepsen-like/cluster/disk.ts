@@ -65,6 +65,10 @@ export class Disk {
   /** Remounts the disk as after a reboot. All processes that used it must have exited. */
   async restorePower(): Promise<void> {
     await this.close();
+    // A job sandbox briefly has a copy of every mount. Until that is gone, the kernel would mount
+    // the failed file system again instead of reading the image.
+    const isDetached = async () => (await run(["losetup", "--associated", this.#image])) === "";
+    await eventually("a loop device to be detached", isDetached);
     await this.#mount();
   }
 

@@ -38,7 +38,10 @@ export function checkOutside(history: readonly OutsideOperation[], files: Files)
     });
   }
   for (const path of [...files.keys()].filter(isConflictCopy)) {
-    const operations = byName.get(originOf(path)) ?? [];
+    const origin = originOf(path);
+    const operations = isConflictCopy(posix.basename(path))
+      ? (byName.get(origin) ?? [])
+      : history.filter(({ input }) => input.directory === posix.dirname(origin));
     if (operations.some(({ client }) => client === outsider)) continue;
 
     violations.push({ explanation: `${path}: a conflict without an outside write`, operations });
@@ -74,7 +77,7 @@ function pathOf({ input }: OutsideOperation): string {
   return `${input.directory}/${input.name}`;
 }
 
-/** Moved files and conflict copies are named after the original, with a suffix. */
+/** Moved files and conflict copies, also of directories, have the original name and a suffix. */
 function originOf(path: string): string {
-  return `${posix.dirname(path)}/${posix.basename(path).split(".")[0]!}`;
+  return path.replaceAll(/\.[^/]*/g, "");
 }

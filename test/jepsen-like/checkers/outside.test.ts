@@ -49,6 +49,12 @@ describe("the checker of outside writes", () => {
     assert.equal(judge([ours, [outsider, "append", "inWindow"]], { "/d/shared": "0\n" }), "");
   });
 
+  it("accepts a conflict copy of a directory only if both sides wrote in it", () => {
+    const copy = { "/d.conflict-3/shared": "0\n" };
+    assert.equal(judge([ours, theirs], { ...copy, "/d/shared": "1\n" }), "");
+    assert.match(judge([ours], copy), /without an outside write/);
+  });
+
   it("finds a conflict on a name that only Weir wrote", () => {
     assert.match(judge([ours], { "/d/shared.conflict-3": "0\n" }), /without an outside write/);
   });

@@ -89,6 +89,13 @@ const cutOverTail: Step[] = [
   { kind: "truncateTwice", sizes: [2, 1] },
 ];
 
+/** A truncation to the same size writes back only the mtime. */
+const touchedOnly: Step[] = [
+  { kind: "truncate", size: 5 },
+  { kind: "start" },
+  { kind: "finish", fails: false },
+];
+
 /** Overwrites, truncates and persists extents between their copy and their relocation. */
 const evacuatedBesideWrite: Step[] = [
   { kind: "write", ranges: [{ at: 20, length: 60 }], release: true, cutTo: undefined },
@@ -495,6 +502,10 @@ class World {
       this.machine.ufsDone(op, { error: "the store is full" });
       return;
     }
+    if (queued.kind === "setAttributes") {
+      this.machine.ufsDone(op, { fingerprint: [...this.objects.keys()][0]! });
+      return;
+    }
     const fingerprint = `of ${String(op)}`;
     // The new UFS object replaces the previous one.
     this.objects.clear();
@@ -562,6 +573,7 @@ describe("content", () => {
           [250, compactedBesideWrite],
           [250, evacuatedBesideWrite],
           [0, cutOverTail],
+          [5, touchedOnly],
         ],
       },
     );

@@ -26,7 +26,12 @@ export interface BytesViolation {
   readonly operation: BytesOperation;
 }
 
-type File = Line<Content>;
+class File extends Line<Content> {
+  /** Whether write-back may be off. A failed overwrite is then not rolled back. */
+  mayBeCacheOnly = false;
+  /** Parts of failed overwrites, which are visible only until the rollback. */
+  readonly transient = new Set<Content>();
+}
 
 interface Name {
   /** Undefined: there is no such file. */
@@ -106,15 +111,25 @@ function change(nameAt: (path: string) => Name, operation: BytesOperation, input
     name.files.add([undefined], when);
   } else if (input.kind === "remove") name.files.add([undefined], when);
   else if (file !== undefined) {
-    // Readers may see parts of a failed overwrite before it is rolled back.
-    const restored = input.kind === "write" && result.kind !== "ok" ? [file.last] : [];
-    file.add([...contentsAfter(file.last, input), ...restored], when);
+    const contents = contentsAfter(file.last, input);
+    file.mayBeCacheOnly ||= isCacheOnly(input);
+    if (input.kind === "write" && result.kind !== "ok") {
+      const isRolledBack = !file.mayBeCacheOnly && sizeOf(file.last) > 0;
+      if (isRolledBack) for (const part of contents.slice(0, -1)) file.transient.add(part);
+      contents.push(file.last);
+    }
+    file.add(contents, when);
   } else {
     const [first, ...others] = contentsAfter([], input);
-    const made: File = new Line(first!);
+    const made = new File(first!);
+    made.mayBeCacheOnly = isCacheOnly(input);
     made.add(others, when);
     name.files.add([made], when);
   }
+}
+
+function isCacheOnly(input: Change): boolean {
+  return input.kind === "write" && input.writeType === "MUST_CACHE";
 }
 
 /** Whether a read found `NAME.partial-N` with the first pieces of a failed overwrite of `NAME`. */
@@ -167,7 +182,10 @@ function settle({ files, renamed }: Name, reading: BytesReading): string | undef
     if (files.isInDoubt && renamed?.isDone !== undefined && renamed.isDone !== i > base)
       return false;
     if (file === undefined) return difference(undefined, reading) === undefined;
-    const version = file.findLast(file.certain, (each) => difference(each, reading) === undefined);
+    const version = file.findLast(
+      file.certain,
+      (each) => !file.transient.has(each) && difference(each, reading) === undefined,
+    );
     if (version >= 0) file.settle(version, reading.returnedNs);
     return version >= 0;
   });

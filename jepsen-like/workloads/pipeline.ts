@@ -88,8 +88,10 @@ export const pipeline: MastersWorkload<Input, string> = {
         output: await restoredTree(client),
       }));
       await list(client, options, { readsFiles: true });
-      await publish(client, Number.MAX_SAFE_INTEGER);
-      await list(client, options, { readsFiles: false });
+      await perform(options, { kind: "list", name: "generation/", wanted: whole }, async () => {
+        await publish(client, Number.MAX_SAFE_INTEGER);
+        return { kind: "ok", position: 0, output: await observe(client, false) };
+      });
       await perform(options, { kind: "list", name: "generation/", wanted: whole }, async () => ({
         kind: "ok",
         position: 0,

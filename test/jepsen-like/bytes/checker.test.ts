@@ -280,3 +280,17 @@ describe("a partial file", () => {
     assert.equal(violations(done, [one]), 1);
   });
 });
+
+describe("a failed overwrite of a file that is written back", () => {
+  it("must leave the old content or all of the new", () => {
+    const stored = { kind: "write", path, writeType: "ASYNC_THROUGH" } as const;
+    const violations = (content: Content) =>
+      checkBytes([
+        operation({ ...stored, content: [two] }, done, [0, 1]),
+        operation({ ...stored, content: [one, two] }, unknown, [2, 5]),
+        operation(whole, bytes([]), [3, 4], 1),
+        operation(settle, bytes(content), [6, 7]),
+      ]).length;
+    assert.deepEqual([[two], [one, two], [one], []].map(violations), [0, 0, 1, 1]);
+  });
+});

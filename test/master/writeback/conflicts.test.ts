@@ -225,6 +225,18 @@ for (const [title, open] of Object.entries(stores)) {
       });
     }
 
+    it("keeps an append that awaits a rollback from the next overwrite", async () => {
+      const f = write("f");
+      const id = inode("f");
+      overwrite("f")("discarded");
+      world.writeEnd(id, { from: 9, to: 15, release: true });
+      const appended = world.contentOf(id);
+      const truncate = { kind: "truncate", inode: id, size: 0, draft: true } as const;
+      world.machine.refused("Stale", truncate, world.session);
+      await expect({ f, "f~": appended }, ["interrupted"]);
+      await expect({ f: overwrite("f")("complete"), "f~": appended }, ["interrupted"]);
+    });
+
     it("returns all hard links to content whose upload had to be retried", async () => {
       await stored("f");
       world.machine.done({ kind: "link", inode: inode("f"), ...link("g") });

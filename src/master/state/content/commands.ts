@@ -214,6 +214,11 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
   const isReplaced =
     restarts && (isUncomputed(context.state, inode) || inode.pendingRestore !== undefined);
   const isDraft = command.draft === true && restarts;
+  // If this overwrite failed too, its rollback could not bring the later writes back. Clients retry
+  // `Busy` on the same inode, which by then is `NAME.partial-N`.
+  if (isDraft && inode.size > 0 && inode.pendingRestore?.hasLaterWrites === true) {
+    refuse("Stale", "a failed overwrite awaits its rollback; open the file again after write-back");
+  }
   if (size === inode.size && !isReplaced && !isDraft) {
     const mtime = context.wallTime;
     const touched = patchInode(context, inode.id, { mtime, ctime: mtime });

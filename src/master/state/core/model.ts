@@ -455,6 +455,8 @@ export const inode = struct({
       previous: appended(previousContent),
       /** Stands in for `previous.xattrNames` if no overwrite was in progress. */
       xattrNames: appended(list(name)),
+      /** Writes were acknowledged during the wait. */
+      hasLaterWrites: appended(boolean),
     }),
   ),
   /**

@@ -77,8 +77,11 @@ export function beginDraft(context: Context, id: InodeId, replaced?: PreviousCon
  */
 export function noteCommit(context: Context, id: InodeId, release: boolean): void {
   const { draft, size, pendingRestore } = inodeOf(context.state, id)!;
-  if (pendingRestore)
-    patchInode(context, id, { pendingRestore: { ...pendingRestore, keepsBytes: true } });
+  if (pendingRestore) {
+    patchInode(context, id, {
+      pendingRestore: { ...pendingRestore, keepsBytes: true, hasLaterWrites: true },
+    });
+  }
   if (draft === undefined) return;
   if (draft.kind === "new" && release && size > 0) removeDraft(context, id);
   else if (draft.session !== context.session && !draft.isShared) {

@@ -89,6 +89,16 @@ const cutOverTail: Step[] = [
   { kind: "truncateTwice", sizes: [2, 1] },
 ];
 
+/** Leaves extents that refer to the UFS object by its former write id. */
+const punchedDuringUpload: Step[] = [
+  { kind: "truncate", size: 4 },
+  { kind: "start" },
+  { kind: "punch", from: 2, bytes: 1 },
+  { kind: "finish", fails: false },
+  { kind: "retain" },
+  { kind: "cover", over: 2 },
+];
+
 /** A truncation to the same size writes back only the mtime. */
 const touchedOnly: Step[] = [
   { kind: "truncate", size: 5 },
@@ -191,7 +201,7 @@ class World {
     if (this.held !== undefined) return;
     machine.done({ kind: "retain", inode, version }, this.reader);
     // Skip persisted extents, which are read from the UFS.
-    const extents = this.#stored().filter(({ writeId }) => writeId !== source?.writeId);
+    const extents = this.#resolved().filter(({ writeId }) => writeId !== source?.writeId);
     this.held = { version, extents };
   }
 
@@ -226,6 +236,14 @@ class World {
       .entries(prefix)
       .map(decodeExtent)
       .filter(({ fileOffset }) => fileOffset < end);
+  }
+
+  /** Like `#stored`, but names the UFS object by its current write id, as readers see it. */
+  #resolved(): Extent[] {
+    const { source } = this.machine.inode(this.inode);
+    return this.#stored().map((extent) =>
+      extent.writeId === source?.named ? { ...extent, writeId: source.writeId } : extent,
+    );
   }
 
   /** Runs one clearing step and returns whether more remain. */
@@ -324,7 +342,7 @@ class World {
       assert.equal(result.code, "Busy");
       assert.ok(parts < 10, "it does not come to an end");
       assert.equal(machine.inode(inode).version, version + parts);
-      const found = this.#readBy(this.#stored());
+      const found = this.#readBy(this.#resolved());
       const end = found.findIndex((byte, i) => byte !== this.bytes[i]);
       assert.deepEqual(found.slice(end), before.slice(end), "it is done from the start on");
     }
@@ -574,6 +592,7 @@ describe("content", () => {
           [250, evacuatedBesideWrite],
           [0, cutOverTail],
           [5, touchedOnly],
+          [3, punchedDuringUpload],
         ],
       },
     );

@@ -58,6 +58,8 @@ async function runLane(lane: number): Promise<void> {
 }
 
 async function isUnfinished(path: string): Promise<boolean> {
+  // The mount has another session, whose changes this client's cache may not show yet.
+  if (mountPoint !== undefined) await weir.touch(own);
   return (await weir.stat(path).catch(undefinedOn("NotFound")))?.draft === "overwrite";
 }
 

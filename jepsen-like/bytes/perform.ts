@@ -88,6 +88,8 @@ export class Performer {
     const { path } = input;
     switch (input.kind) {
       case "settle":
+        // A truncation that timed out may still be queued, and the touch follows it.
+        await call.to("touching a directory", () => files.touch(own));
         await call.flush("waiting for a rollback", async () => {
           while (await isUnfinished?.(path)) await sleep(200);
         });

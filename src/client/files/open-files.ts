@@ -158,8 +158,10 @@ export class OpenFiles {
           writeReplicas,
         }));
         try {
-          await writer.truncate(0, { lease: isDraft, holder: isDraft ? options : undefined });
+          const holder = isDraft ? options : undefined;
+          await writer.truncate(0, { lease: isDraft, holder, opened: status });
         } catch (error) {
+          if (hasCode(error, "Stale")) this.#inodes.forget(inode);
           // Another handle's close may have left it to this one to complete the draft.
           const { draft } = writer;
           if (

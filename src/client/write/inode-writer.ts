@@ -53,7 +53,11 @@ export interface TruncateOptions {
    * finished writing the new content.
    */
   readonly holder?: object | undefined;
+  /** The status that the open found, if the truncation is part of one. */
+  readonly opened?: FileStatus;
 }
+
+type TruncateFlags = Pick<Extract<ClientCommand, { kind: "truncate" }>, "draft" | "sawOverwrite">;
 
 interface WriterOptions {
   readonly writeReplicas?: number | undefined;
@@ -358,10 +362,12 @@ export class InodeWriter {
     // Register this handle as overwriting the file before any await. Otherwise closing another
     // handle could mark the overwrite as finished, and the empty file would be written back.
     if (holder !== undefined) this.draft.holders.add(holder);
+    const sawOverwrite = (options.opened ?? this.#status).draft === "overwrite" || undefined;
     const send = async () => {
       const leasing = options.lease === true && this.#lease.held === undefined;
       const draft = holder === undefined ? undefined : true;
-      const sent = leasing ? this.#leaseAndTruncate(size, draft) : this.#sendTruncate(size, draft);
+      const flags = { draft, sawOverwrite };
+      const sent = leasing ? this.#leaseAndTruncate(size, flags) : this.#sendTruncate(size, flags);
       const changed = await sent.catch((thrown: unknown) => {
         const error = toWeirError(thrown, this.#truncating(size));
         if (draft && error.outcome === "unknown") {
@@ -375,7 +381,10 @@ export class InodeWriter {
       if (holder && kind && session) this.draft.begin(session, kind, holder);
       return changed;
     };
-    await this.#change(send, { replacesAll: size === 0 });
+    await this.#change(send, { replacesAll: size === 0 }).catch((error: unknown) => {
+      if (holder !== undefined && this.draft.kind === undefined) this.draft.holders.delete(holder);
+      throw error;
+    });
     if (size === 0) this.#isEmptied = true;
   }
 
@@ -569,14 +578,14 @@ export class InodeWriter {
     if (isDerived && !this.#isEmptied) await this.#targets.recoverIfLost(this.#inode);
   }
 
-  #sendTruncate(size: number, draft?: true): Promise<Changed> {
-    const command = { kind: "truncate", inode: this.#inode, size, draft } as const;
+  #sendTruncate(size: number, flags?: TruncateFlags): Promise<Changed> {
+    const command = { kind: "truncate", inode: this.#inode, size, ...flags } as const;
     const session = this.draft.requiredSession;
     return this.#targets.session.execute(command, this.#truncating(size), { session });
   }
 
-  async #leaseAndTruncate(size: number, draft?: true): Promise<Changed> {
-    const command = { kind: "truncate", inode: this.#inode, size, draft } as const;
+  async #leaseAndTruncate(size: number, flags: TruncateFlags): Promise<Changed> {
+    const command = { kind: "truncate", inode: this.#inode, size, ...flags } as const;
     const { leased, changed } = await this.#lease.takeWith(command, this.#truncating(size));
     this.#policy = leased.status ?? {};
     return changed;

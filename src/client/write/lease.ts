@@ -135,6 +135,8 @@ export class WriteLease {
       [{ kind: "lease", inode: this.#inode }, command],
       { atomic: true, session: id },
     );
+    // A refused command cancels the other one, whose result does not say why.
+    for (const each of results) if (!each.ok && each.code !== "Cancelled") unwrap(each, operation);
     const leased = unwrap(results[0]!, operation);
     const { status } = unwrap(results[1]!, operation);
     const { writeId, token } = leased;

@@ -293,6 +293,11 @@ export const clientCommands = {
     size: unsigned(),
     /** With size 0, marks the file as being rewritten, which delays write-back (see `endDraft`). */
     draft: appended(boolean),
+    /**
+     * The caller found the file in the middle of another overwrite. Fails with `Stale` if a rollback
+     * has since made the inode `NAME.partial-N`.
+     */
+    sawOverwrite: appended(boolean),
   }),
   /**
    * Punches a hole at [from, to), keeping the size. `Busy` means partly done: resend to continue.

@@ -28,8 +28,8 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
   let client: WeirClient;
   let testCount = 0;
 
-  const connect = () =>
-    WeirClient.connect({ config: cluster.config, logger: silentLogger, name: "test" });
+  const connect = (onSession: (ticket: SessionTicket) => unknown = () => undefined) =>
+    WeirClient.connect({ config: cluster.config, logger: silentLogger, name: "test", onSession });
   /** Each test has a directory that was created in the UFS, with the file `f` in it. */
   const inWeir = (name = "") => join(`/${testCount}`, name);
   const inUfs = (name = "") => join(directory, "root", inWeir(name));
@@ -200,6 +200,26 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         await run("mkdir -p outside");
       });
 
+      it("overwrites the name, not the partial file, after waiting for a writer that dies", async () => {
+        const tickets: SessionTicket[] = [];
+        const writer = await connect((ticket) => tickets.push(ticket));
+        const file = await writer.open(inWeir("f"), "r+");
+        await file.truncate(0);
+        await file.write(0, Buffer.from("part"));
+        await file.flush();
+        await file.write(4, Buffer.from("lost"));
+        // The session ends when the writer is about to answer the recall of its lease.
+        const call = writer.masters.call.bind(writer.masters);
+        writer.masters.call = async (method, request, options) => {
+          if (JSON.stringify(request).includes('"kind":"commit"'))
+            await client.endSession({ session: tickets[0]!.session, clientName: "test" });
+          return call(method, request, options);
+        };
+        await run("printf new >f").finally(() => writer.close());
+        await untilStored("f", "new");
+        assert.deepEqual(await stored(), { f: "new", "f.partial": "part" });
+      });
+
       it("keeps both versions when the mount stops during an overwrite", async () => {
         await pausing("exec 3>f; printf part >&3; pause", async () => {
           await mounts[place]!.stop();
@@ -239,12 +259,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
 
   it("fails the writes of an overwrite whose session has expired", async () => {
     const tickets: SessionTicket[] = [];
-    const writer = await WeirClient.connect({
-      config: cluster.config,
-      logger: silentLogger,
-      name: "test",
-      onSession: (ticket) => tickets.push(ticket),
-    });
+    const writer = await connect((ticket) => tickets.push(ticket));
     const file = await writer.open(inWeir("f"), "r+");
     await file.truncate(0);
     await file.flush();

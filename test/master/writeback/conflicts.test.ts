@@ -237,6 +237,14 @@ for (const [title, open] of Object.entries(stores)) {
       await expect({ f: overwrite("f")("complete"), "f~": appended }, ["interrupted"]);
     });
 
+    it("does not truncate a partial file in place of the name that it had", async () => {
+      const f = await stored("f");
+      const truncate = { kind: "truncate", inode: inode("f"), size: 0, draft: true } as const;
+      const partial = overwrite("f")("interrupted");
+      world.machine.refused("Stale", { ...truncate, sawOverwrite: true }, world.session);
+      await expect({ f, "f~": partial }, ["interrupted"]);
+    });
+
     it("returns all hard links to content whose upload had to be retried", async () => {
       await stored("f");
       world.machine.done({ kind: "link", inode: inode("f"), ...link("g") });

@@ -25,7 +25,7 @@ import {
   requireWritable,
   requireWritableMount,
 } from "../core/context.ts";
-import { beginDraft, contentToKeep, noteCommit } from "../writeback/drafts.ts";
+import { beginDraft, contentToKeep, noteCommit, requireOverwritable } from "../writeback/drafts.ts";
 import { replaceLimit } from "./extent-rows.ts";
 import { bytesOf, validationErrorOf, reachOf } from "./extents.ts";
 import { holeIn, punchRange, requirePunchable } from "./holes.ts";
@@ -133,7 +133,7 @@ export function commit(context: Context, command: CommandOf<"commit">): StatusRe
     if (!isWhole) return recordPartialCommit(context, inode.id, command.baseVersion);
   }
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
-  if (inode.draft ?? inode.pendingRestore) noteCommit(context, inode.id, command.release);
+  if (inode.draft ?? inode.pendingRestore) noteCommit(context, inode, command.release);
   if (command.release) endLease(context, inode.id);
   return statusResult(context, inode.id);
 }
@@ -214,11 +214,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
   const isReplaced =
     restarts && (isUncomputed(context.state, inode) || inode.pendingRestore !== undefined);
   const isDraft = command.draft === true && restarts;
-  // If this overwrite failed too, its rollback could not bring the later writes back. Clients retry
-  // `Busy` on the same inode, which by then is `NAME.partial-N`.
-  if (isDraft && inode.size > 0 && inode.pendingRestore?.hasLaterWrites === true) {
-    refuse("Stale", "a failed overwrite awaits its rollback; open the file again after write-back");
-  }
+  if (isDraft) requireOverwritable(context, inode, command);
   if (size === inode.size && !isReplaced && !isDraft) {
     const mtime = context.wallTime;
     const touched = patchInode(context, inode.id, { mtime, ctime: mtime });
@@ -383,6 +379,7 @@ export function revert(context: Context, command: CommandOf<"revert">): StatusRe
   changeContent(context, inode, { added: [], size: inode.size });
   restoreFromUfs(context, inode.id, {
     keepsBytes: true,
+    hasLaterWrites: inode.pendingRestore?.hasLaterWrites,
     xattrNames: plainXattrNames(context, inode),
   });
   persistByWriteType(context, inode.id);

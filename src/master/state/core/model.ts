@@ -455,7 +455,7 @@ export const inode = struct({
       previous: appended(previousContent),
       /** Stands in for `previous.xattrNames` if no overwrite was in progress. */
       xattrNames: appended(list(name)),
-      /** Writes were acknowledged during the wait. */
+      /** The content may include acknowledged writes that are not part of the failed overwrite. */
       hasLaterWrites: appended(boolean),
     }),
   ),

@@ -14,12 +14,13 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { retireInode } from "../content/block-files.ts";
-import { type Context, requireInode, patchInode } from "../core/context.ts";
+import { type Context, refuse, requireInode, patchInode } from "../core/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
 import { endLease } from "../content/leases.ts";
 import { type Inode, presence, writebackOp } from "../core/model.ts";
+import { conflictOf } from "./conflicts.ts";
 import { objectToRestore, oldObjectOf, restoreFromUfs } from "./old-objects.ts";
-import { inodeOf, persistOpOf, statusOf } from "../core/queries.ts";
+import { inodeOf, persistOpOf, primaryLinkOf, statusOf } from "../core/queries.ts";
 import { persistByWriteType, ufsMayHold } from "./queue.ts";
 import { type PreviousContent, removeDraft } from "../content/previous-content.ts";
 import { plainXattrNames } from "../access/xattrs.ts";
@@ -52,6 +53,24 @@ export function contentToKeep(context: Context, file: Inode): PreviousContent | 
   };
 }
 
+/** Refuses, with `Stale`, an overwrite that would collide with the rollback of an earlier one. */
+export function requireOverwritable(
+  { state }: Context,
+  file: Inode,
+  { sawOverwrite }: CommandOf<"truncate">,
+): void {
+  // If this overwrite failed too, its rollback could not bring the later writes back.
+  if (file.size > 0 && file.pendingRestore?.hasLaterWrites === true) {
+    const hint = "wait for its write-back (`weir writeback ls`), or remove the file";
+    refuse("Stale", `a failed overwrite awaits its rollback; ${hint}`);
+  }
+  if (sawOverwrite !== true || (file.draft ?? file.pendingRestore) !== undefined) return;
+  const link = primaryLinkOf(state, file.id);
+  if (link !== undefined && conflictOf(state, link)?.kind === "interrupted") {
+    refuse("Stale", "a failed overwrite was rolled back meanwhile; open the file again");
+  }
+}
+
 /**
  * Marks a file that was just created or emptied as a draft (still being written) of this session,
  * replacing any other session's mark.
@@ -72,12 +91,12 @@ export function beginDraft(context: Context, id: InodeId, replaced?: PreviousCon
 }
 
 /**
- * Updates a file's draft (unfinished write) after a commit. `release` means that the commit also
- * ends the write lease.
+ * Updates a file's draft (unfinished write) after a commit, given the file from before it.
+ * `release` means that the commit also ends the write lease.
  */
-export function noteCommit(context: Context, id: InodeId, release: boolean): void {
-  const { draft, size, pendingRestore } = inodeOf(context.state, id)!;
-  if (pendingRestore) {
+export function noteCommit(context: Context, before: Inode, release: boolean): void {
+  const { id, draft, size, version, pendingRestore } = inodeOf(context.state, before.id)!;
+  if (pendingRestore && version !== before.version) {
     patchInode(context, id, {
       pendingRestore: { ...pendingRestore, keepsBytes: true, hasLaterWrites: true },
     });
@@ -114,7 +133,11 @@ function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]
     if (file.lease?.session === session) endLease(context, id);
     // Revert to the content in the UFS. Save the partial data under another name, unless the writer
     // itself reported the failure and no other session wrote to the file.
-    restoreFromUfs(context, id, { keepsBytes: outcome === "interrupted" || isShared, previous });
+    restoreFromUfs(context, id, {
+      keepsBytes: outcome === "interrupted" || isShared,
+      hasLaterWrites: isShared,
+      previous,
+    });
   }
   const { lease } = removeDraft(context, id);
   // Queue the write-back now, except for a new file that still has a write lease. Such a file is

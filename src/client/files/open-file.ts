@@ -42,7 +42,7 @@ export interface FileHost {
    * is unchanged. Its `persistence` field may then be outdated.
    */
   currentStatus(inode: InodeId): Promise<FileStatus>;
-  truncate(inode: InodeId, size: number, holder: object): Promise<FileStatus>;
+  truncate(inode: InodeId, size: number, holder: object, opened: FileStatus): Promise<FileStatus>;
   /** Waits until the UFS has this version or a later one. See `untilPersisted`. */
   waitPersisted(inode: InodeId, version: number, conflictIndex?: number): Promise<void>;
   /** Syncs the file's committed dirty data to disk and returns the synced version. */
@@ -320,7 +320,7 @@ export class OpenFile implements FileHandle {
 
   async truncate(size: number): Promise<void> {
     this.#check(this.#options.write, "truncated");
-    await this.#host.truncate(this.#file.inode, size, this.#options);
+    await this.#host.truncate(this.#file.inode, size, this.#options, this.#reader.status);
   }
 
   async extend(size: number): Promise<void> {

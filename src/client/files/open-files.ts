@@ -49,8 +49,8 @@ export class OpenFiles {
         // ftruncate(2) must work on a file opened for writing, even if a chmod has since made it
         // read-only. The masters skip the permission check for the holder of the write lease, so
         // take that lease unless the caller is root.
-        truncate: (inode, size, holder) =>
-          this.#truncate(inode, size, { lease: inodes.identity !== "superuser", holder }),
+        truncate: (inode, size, holder, opened) =>
+          this.#truncate(inode, size, { lease: inodes.identity !== "superuser", holder, opened }),
         onClosed: (file) => this.#onClosed(file),
       },
     );

@@ -53,7 +53,7 @@ export interface TruncateOptions {
    * finished writing the new content.
    */
   readonly holder?: object | undefined;
-  /** The status that the open found, if the truncation is part of one. */
+  /** The file as that handle has seen it. */
   readonly opened?: FileStatus;
 }
 
@@ -362,7 +362,7 @@ export class InodeWriter {
     // Register this handle as overwriting the file before any await. Otherwise closing another
     // handle could mark the overwrite as finished, and the empty file would be written back.
     if (holder !== undefined) this.draft.holders.add(holder);
-    const sawOverwrite = (options.opened ?? this.#status).draft === "overwrite" || undefined;
+    const sawOverwrite = options.opened?.draft === "overwrite" || undefined;
     const send = async () => {
       const leasing = options.lease === true && this.#lease.held === undefined;
       const draft = holder === undefined ? undefined : true;

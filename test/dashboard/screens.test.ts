@@ -132,7 +132,7 @@ describe("The dashboard [needs: browser]", function () {
     // A busy master asks for a second replica, which would make the recovery unnecessary.
     const { output, id } = await eventually("an output with a single replica", async () => {
       const output = `/reports/top-${++attempts}.csv`;
-      await runJob(gateway, ["/reports/summary.csv"], output, "head");
+      await runJob(gateway, ["/reports/summary.csv"], output, "head", "lazy");
       const { workers } = await get<FileLocations>(`/files/locations?path=${output}`);
       return workers.length === 1 && { output, id: workers[0]!.id };
     });

@@ -35,8 +35,15 @@ export async function runJob(
   inputs: string[],
   output: string,
   program: "head" | "sort",
+  checkpoint?: "lazy",
 ): Promise<string> {
-  const json = { inputs, outputs: [output], argv: [program, "{in}"], captureStdout: true };
+  const json = {
+    inputs,
+    outputs: [output],
+    argv: [program, "{in}"],
+    captureStdout: true,
+    checkpoint,
+  };
   const job = await call(gateway, "/lineage/jobs", { method: "POST", json });
   const { id } = JSON.parse(job) as LineageJob;
   await call(gateway, `/lineage/jobs/${id}/run`, { method: "POST" });

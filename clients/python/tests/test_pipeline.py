@@ -112,5 +112,6 @@ def test_matches_a_local_disk_through_wipes_edits_and_new_inputs(pipeline, volat
     # The new versions are recoverable too.
     with pipeline.runs_exactly(*JOBS):
         volatile_cluster.wipe_workers()
+        assert "cached" not in {node.state for node in pipeline.lineage.graph(job="summary").nodes}
         assert pipeline.outputs() == extended
     assert pipeline.stale() == {}

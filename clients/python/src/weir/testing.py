@@ -103,6 +103,8 @@ class EphemeralCluster:
         starts = {name: len(self._reported_ids(name)) for name in chosen}
         tiers = yaml.safe_load(self.config.read_text())["worker"]["tiers"]
         doomed = self._sole_replicas(ids or names)
+        # Outputs have two replicas by default, so the loss of one worker would not affect them.
+        jobs = self._cached_jobs() if len(set(chosen)) == len(names) else set()
         # The supervisor must not restart a worker before its data is gone.
         self._signal("supervisor", signal.SIGSTOP)
         try:
@@ -120,9 +122,10 @@ class EphemeralCluster:
             time.sleep(0.05)
         # This wait may expire: a file that is recomputed at once looks as if it was never lost.
         deadline = time.monotonic() + _DETECTION_TIMEOUT_S
-        while doomed and time.monotonic() < deadline:
+        while (doomed or jobs) and time.monotonic() < deadline:
             time.sleep(0.05)
             doomed &= self._sole_replicas(ids or names)
+            jobs &= self._cached_jobs()
 
     def stop(self) -> None:
         """Stops the cluster and deletes its state."""
@@ -147,6 +150,11 @@ class EphemeralCluster:
             for id, impact in impacts.items()
             for file in impact["recomputed"]["examples"] + impact["lost"]["examples"]
         }
+
+    def _cached_jobs(self) -> set[int]:
+        """Returns the jobs whose outputs the masters believe to be on workers only."""
+        nodes = self.client.request("GET", "/lineage/graph")["nodes"]
+        return {node["id"] for node in nodes if node["state"] == "cached"}
 
     def _reported_ids(self, name: str) -> list[int]:
         """Returns the id that a worker reported each time it became ready."""

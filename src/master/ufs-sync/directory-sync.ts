@@ -27,6 +27,7 @@ import {
   survivesUfsRemoval,
 } from "../state/mounts/load-commands.ts";
 import type { Link } from "../state/core/model.ts";
+import { bucketObjectOf } from "../state/mounts/object-stores.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { edgeOf, inodeOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
 import { isValidName } from "../state/namespace/links.ts";
@@ -183,7 +184,7 @@ export class DirectorySync {
       if (listing === undefined) return "unsure";
       const known = this.#known(run.directory, name);
       const listed = entriesByName(listing);
-      const difference = await this.#compare(run, known, listed, signal);
+      const difference = await this.#compare(run, known, listed, signal, { isLookup: true });
       difference.entries.push(...listed.values());
       if (run.keepsMissing === true) difference.missing.length = 0;
       const isStale = await this.#propose(run, listing, difference, { isLast: false }, signal);
@@ -288,6 +289,7 @@ export class DirectorySync {
     known: readonly Known[],
     listed: Map<string, UfsEntry>,
     signal: AbortSignal,
+    { isLookup = false } = {},
   ): Promise<Difference> {
     const { reader } = this.#options;
     const difference: Difference = { entries: [], missing: [] };
@@ -322,7 +324,9 @@ export class DirectorySync {
           isPrimaryLink(reader, inode, { parent: run.directory, name });
         const link = { parent: run.directory, name };
         if (isChanged || isCacheDirectory(inode)) {
-          if (entry.attributesPending === true && inode.attributesPending !== true)
+          // Only a lookup tells Weir's own copy from another program's change.
+          const mayBeCopy = !isLookup && bucketObjectOf(reader, inode)?.size === entry.size;
+          if (mayBeCopy || (entry.attributesPending === true && inode.attributesPending !== true))
             inexact.push(name);
           else difference.entries.push(entry);
         } else if (!inode.mountPoint && showsOtherRights(reader, inode, link, entry)) {

@@ -6,7 +6,8 @@ import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
-import { inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
+import { bucketObjectOf } from "../state/mounts/object-stores.ts";
+import { edgeOf, inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -129,6 +130,7 @@ export class UfsLister {
         limit: pageLength,
         only: request.only,
         hint: request.hint,
+        known: this.#knownObject(directory, request),
         withSelf: this.#needsSelf(directory, mount, request),
         findsDisks: "onPath",
       },
@@ -220,6 +222,12 @@ export class UfsLister {
     if (persistence !== "persisted") return true;
     const mayBeOld = after === undefined && attributesPending !== true && mount.immutable !== true;
     return only === undefined && (loaded || mayBeOld);
+  }
+
+  #knownObject(directory: InodeId, { only }: ListRequest) {
+    const { reader } = this.#options;
+    const edge = only === undefined ? undefined : edgeOf(reader, directory, only);
+    return edge && bucketObjectOf(reader, inodeOf(reader, edge.child));
   }
 
   /** Returns the UFS location that corresponds to the directory's current path. */

@@ -51,6 +51,8 @@ export const ufsEntry = struct({
   directoryId: appended(text),
   /** The UFS refused to show the mode and owner, so they admit only the superuser. */
   hasGuessedRights: appended(boolean),
+  /** If a lookup named a `known` fingerprint, and this is Weir's copy of it: that fingerprint. */
+  copyOf: appended(text),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 

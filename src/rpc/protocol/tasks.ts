@@ -254,6 +254,8 @@ export const task = union({
     withSelf: appended(boolean),
     /** What to expect under `only`; see `StatHint` in ufs/types.ts. */
     hint: appended(lookupHint),
+    /** The object that was last seen under `only`. See `copyOf` in the result. */
+    known: appended(struct({ fingerprint: text, size: unsigned() })),
   },
   writebackOp: {
     taskId: unsigned(),

@@ -3,7 +3,12 @@ import { isDeepStrictEqual } from "node:util";
 import { requirePermit } from "../errors.ts";
 import type { OperationControl, UfsAttributes } from "../types.ts";
 import { toMetadata } from "./keys.ts";
-import { announceCopy, noteFormer, previousFingerprints } from "./previous-fingerprints.ts";
+import {
+  announceCopy,
+  confirmCopy,
+  noteFormer,
+  previousFingerprints,
+} from "./previous-fingerprints.ts";
 import { objectFingerprint, type ObjectHead, withMtime } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 
@@ -21,8 +26,10 @@ export async function setObjectAttributes(
 ): Promise<string | undefined> {
   const { key, head } = seen;
   const changes = toMetadata(attributes);
-  if (isDeepStrictEqual({ ...head.Metadata, ...changes }, head.Metadata))
+  if (isDeepStrictEqual({ ...head.Metadata, ...changes }, head.Metadata)) {
+    await confirmCopy(store, seen, control, operation);
     return objectFingerprint(head);
+  }
   const [properties, noted] = await Promise.all([
     store.properties.of(seen, operation),
     previousFingerprints(store, seen, operation),

@@ -81,6 +81,22 @@ export async function announceCopy(
   return { [tokenName]: token };
 }
 
+/**
+ * Replaces a preliminary note that an interrupted attempt may have left. It would also match a later
+ * object of the same size from a tool that preserves metadata.
+ */
+export async function confirmCopy(
+  store: ObjectStore,
+  seen: ObjectHead,
+  control: OperationControl,
+  operation: string,
+): Promise<void> {
+  if (seen.head.Metadata?.[tokenName] === undefined) return;
+  const former = await previousFingerprints(store, seen, operation);
+  const note = { former, now: objectFingerprint(seen.head), wasAnnounced: former.length > 0 };
+  await noteFormer(store, seen.key, note, control, operation);
+}
+
 /** Returns whether `fingerprint` is the object's current or a previous fingerprint. */
 export async function isKnownAs(
   store: ObjectStore,

@@ -2,7 +2,7 @@
 import { statfs } from "node:fs/promises";
 import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
-import { hasCode, partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, partsOf, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
 import {
@@ -12,7 +12,7 @@ import {
   unmountedId,
 } from "../../rpc/protocol/tasks.ts";
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
-import type { StatHint, UnderFileSystem } from "../../ufs/types.ts";
+import type { StatHint, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { dropBlockFiles, findCached } from "./cache-tasks.ts";
@@ -253,7 +253,7 @@ async function requireWritable(ufs: UnderFileSystem): Promise<void> {
 /** Lists a page of a UFS directory, or stats the names given in `only` or `paths`. */
 async function listIn(
   ufs: UnderFileSystem,
-  { path, after, limit, only, paths, hint }: Extract<Task, { kind: "listDirectory" }>,
+  { path, after, limit, only, paths, hint, known }: Extract<Task, { kind: "listDirectory" }>,
   signal: AbortSignal,
 ): Promise<
   Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after" | "hasMarker">
@@ -276,8 +276,30 @@ async function listIn(
   }
   const stat = only === "" ? undefined : await ufs.stat(joinPath(path, only), hint);
   // A second name would become a second inode, without the rights that were set on the first.
-  const isListed = stat !== undefined && stat.isUnlisted !== true;
-  return { entries: isListed ? [{ ...stat, name: only }] : [], last: false };
+  if (stat === undefined || stat.isUnlisted === true) return { entries: [], last: false };
+  // An object or a note that is unreadable must not fail the sync of its whole directory.
+  const isCopy =
+    known !== undefined &&
+    !stat.lacksMetadata &&
+    (await isOwnCopy(ufs, joinPath(path, only), stat, known).catch(
+      undefinedOn("PermissionDenied"),
+    ));
+  const entry = { ...stat, name: only, ...(isCopy && { copyOf: known.fingerprint }) };
+  return { entries: [entry], last: false };
+}
+
+/** Returns whether a file has another fingerprint than `known` only because Weir has copied it. */
+async function isOwnCopy(
+  ufs: UnderFileSystem,
+  path: string,
+  { kind, size, fingerprint }: UfsStat,
+  known: Pick<UfsStat, "size" | "fingerprint">,
+): Promise<boolean> {
+  if (kind !== "file" || size !== known.size || fingerprint === known.fingerprint) return false;
+  if (ufs instanceof UnionFileSystem)
+    return (await ufs.currentFingerprintOf(path, known.fingerprint)) === fingerprint;
+  const previous = await ufs.previousFingerprints?.(path, fingerprint);
+  return previous?.includes(known.fingerprint) === true;
 }
 
 /** Returns what a page of its listing has shown about a directory. */

@@ -143,6 +143,9 @@ describe("The trash of a cluster [needs: s3]", function () {
     assert.ok(content.equals(await buffer(parts.admin.readFile("/guarded/private/a"))));
     await parts.writtenBack();
     assert.deepEqual(await parts.admin.writeback.conflicts(), []);
+    // The restored object has another ETag, which a sync must not take for an outside change.
+    await parts.admin.sync("/guarded/private");
+    assert.equal((await parts.admin.stat("/guarded/private/a")).version, 1);
   });
 
   it("leaves the copy to the bucket with encryptHidden=false", async () => {

@@ -9,7 +9,7 @@
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
-import { adoptBase, baseOf, releaseName } from "../writeback/base-versions.ts";
+import { adoptBase, baseOf, putBase, releaseName } from "../writeback/base-versions.ts";
 import {
   type Context,
   createInode,
@@ -138,11 +138,12 @@ function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): voi
     addEntry(context, at, entry);
     return;
   }
-  const inode = inodeOf(context.state, existing.child)!;
   if (hasArrival(context, at, entry.name)) return;
-  if (inode.mountPoint) return;
   const { state } = context;
   const link: Link = { parent: directory.id, name: entry.name };
+  if (entry.copyOf !== undefined) adoptCopy(context, inodeOf(state, existing.child)!, link, entry);
+  const inode = inodeOf(state, existing.child)!;
+  if (inode.mountPoint) return;
   const successor = asSuccessorOf(state, inode, link, entry);
   if (
     !isSameKind(inode, entry) ||
@@ -164,6 +165,19 @@ function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): voi
     }
     if (isPrimaryLink(state, inode, link)) refresh(context, inodeOf(state, inode.id)!, successor);
   }
+}
+
+/**
+ * Records the ETag that Weir's own rename or attribute change has given to a file's object. A new
+ * version would fail the file's readers, and drop its cached blocks and its lineage.
+ */
+function adoptCopy(context: Context, file: Inode, link: Link, entry: UfsEntry): void {
+  const { fingerprint, copyOf } = entry;
+  if (!isRefreshable(file) || file.source!.fingerprint !== copyOf) return;
+  if (!isPrimaryLink(context.state, file, link)) return;
+  patchInternal(context, file.id, { source: { ...file.source!, fingerprint } });
+  const base = baseOf(context.state, link);
+  if (base.object) putBase(context, link, { ...base, object: { ...base.object, fingerprint } });
 }
 
 /**

@@ -3,9 +3,17 @@ import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, Mount } from "../core/model.ts";
 import { edgeOf, inodeOf, mountOf, type UnloadedName, writebackOpOf } from "../core/queries.ts";
+import { isLocalFingerprint } from "./fingerprints.ts";
 
 export function isObjectStore(mount: Mount | undefined): boolean {
   return mount !== undefined && isObjectStoreUri(writeLayerOf(mount).uri);
+}
+
+/** Returns a file's object if it is in a bucket, where Weir's own copies can change its ETag. */
+export function bucketObjectOf(reader: PointReader, file: Inode | undefined) {
+  if (file?.source === undefined || !isObjectStore(mountOf(reader, file.mountId))) return undefined;
+  const { fingerprint, size } = file.source;
+  return isLocalFingerprint(fingerprint) ? undefined : { fingerprint, size };
 }
 
 /** Returns whether a directory's mode and owner are stored in its marker. */

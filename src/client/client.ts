@@ -362,16 +362,19 @@ export class WeirClient {
       const resolved = await this.#paths.resolve(path, options);
       return this.inodes.open(resolved.status.inode, { read: true, write: false, resolved });
     }
-    const { inode } = await this.#paths.stat(path);
-    const isAppending = mode === "a";
-    return this.inodes.open(inode, {
+    const append = mode === "a";
+    // For an append, check only write permission now. Read permission is checked on the first read.
+    const options = {
       read: true,
       write: true,
-      append: isAppending,
-      // For an append, check only write permission now. Read permission is checked on the first
-      // read.
-      access: isAppending ? permission.write : undefined,
-    });
+      append,
+      access: append ? permission.write : undefined,
+    };
+    const { status, appliedIndex = 0 } = await this.#paths.resolve(path, { follow: true });
+    const handle = await this.inodes
+      .open(status.inode, { ...options, missedMove: ({ index }) => index > appliedIndex })
+      .catch(undefinedOn("NotFound"));
+    return handle ?? this.inodes.open((await this.#paths.stat(path)).inode, options);
   }
 
   /** Opens the last complete version of a file. Reads return it, or fail with `Stale`. */

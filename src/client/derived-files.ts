@@ -121,8 +121,12 @@ export abstract class DerivedFiles implements FileSystem {
     return this.outward(await this.below.update(this.inward(inode), change));
   }
 
-  async truncate(inode: InodeId, size: number): Promise<FileStatus> {
-    return this.outward(await this.below.truncate(this.inward(inode), size));
+  async truncate(
+    inode: InodeId,
+    size: number,
+    missedMove?: OpenOptions["missedMove"],
+  ): Promise<FileStatus> {
+    return this.outward(await this.below.truncate(this.inward(inode), size, missedMove));
   }
 
   async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {

@@ -11,6 +11,7 @@ import type {
   FileKind,
   FileLayout,
   FileStatus,
+  PathMove,
   Timestamp,
   WriteType,
 } from "../rpc/protocol/namespace.ts";
@@ -83,6 +84,11 @@ export interface OpenOptions {
    * `NotFound` and truncates nothing.
    */
   readonly named?: boolean | undefined;
+  /**
+   * Returns whether the lookup of the path may have missed a rename of the file or of a directory
+   * above it. An open for writing then fails with `NotFound`, and the next lookup is up to date.
+   */
+  readonly missedMove?: ((move: PathMove) => boolean) | undefined;
   /** Required `permission` bits. Default: derived from `read`, `write` and `truncate`. */
   readonly access?: number | undefined;
   /** Number of replicas of unpersisted data. Default: the path policy or the configuration. */
@@ -331,7 +337,11 @@ export interface FileSystem {
    *   if the UFS cannot store the properties
    */
   update(inode: InodeId, change: InodeUpdate): Promise<FileStatus>;
-  truncate(inode: InodeId, size: number): Promise<FileStatus>;
+  truncate(
+    inode: InodeId,
+    size: number,
+    missedMove?: OpenOptions["missedMove"],
+  ): Promise<FileStatus>;
   open(inode: InodeId, options: OpenOptions): Promise<FileHandle>;
   /**
    * Acquires a cluster-wide flock(2) or fcntl(2) lock. Returns the file's status as of the grant,

@@ -96,8 +96,12 @@ export class InodeClient extends InodeCommands implements FileSystem {
     return this.#files.create(parent, name, options);
   }
 
-  truncate(inode: InodeId, size: number): Promise<FileStatus> {
-    return this.#files.truncate(inode, size);
+  truncate(
+    inode: InodeId,
+    size: number,
+    missedMove?: OpenOptions["missedMove"],
+  ): Promise<FileStatus> {
+    return this.#files.truncate(inode, size, missedMove);
   }
 
   async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {

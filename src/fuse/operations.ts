@@ -21,10 +21,12 @@ import type {
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
-import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { Caller, FileStatus, PathMove } from "../rpc/protocol/namespace.ts";
 import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import type { PathPlace } from "../client/path-names.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
+
+type NameChecks = Pick<OpenOptions, "named" | "missedMove">;
 
 const permissionMask = 0o7777;
 
@@ -114,8 +116,12 @@ export class PosixOperations {
     return this.#open.handles.size;
   }
 
-  /** Opens a file and returns its handle. With `named`, an unlinked file fails with `NotFound`. */
-  async open(inode: InodeId, flags: number, { named = false } = {}): Promise<number> {
+  /** Opens a file and returns its handle. */
+  async open(
+    inode: InodeId,
+    flags: number,
+    { named = false, missedMove }: NameChecks = {},
+  ): Promise<number> {
     const access = flags & flagBits.accessMode;
     const write = access !== flagBits.readOnly;
     const truncate = (flags & flagBits.truncate) !== 0;
@@ -130,6 +136,7 @@ export class PosixOperations {
         append: (flags & flagBits.append) !== 0,
         truncate,
         named,
+        missedMove,
         access:
           (access === flagBits.writeOnly ? 0 : permission.read) |
           (write || truncate ? permission.write : 0),
@@ -169,16 +176,30 @@ export class PosixOperations {
 
   /**
    * Opens a path. Lookups are cached, so this retries if the masters report that the file was
-   * unlinked: another client may have replaced it.
+   * unlinked or moved: another client may have replaced it.
    */
-  async openAt(names: readonly string[], flags: number): Promise<number> {
+  openAt(names: readonly string[], flags: number): Promise<number> {
+    return this.#atPath(names, (inode, checks) => this.open(inode, flags, checks));
+  }
+
+  /** Truncates the file at a path, with the retries of `openAt`. */
+  truncateAt(names: readonly string[], size: number): Promise<FileStatus> {
+    return this.#atPath(names, (inode, { missedMove }) => this.truncate(inode, size, missedMove));
+  }
+
+  async #atPath<T>(
+    names: readonly string[],
+    use: (inode: InodeId, checks: NameChecks) => Promise<T>,
+  ): Promise<T> {
     for (let attempt = 1; ; attempt++) {
-      const { inode } = await this.#fileSystem.walk(names);
+      const { inode, movedIndex = 0 } = await this.#fileSystem.walk(names);
       // On the last attempt, accept a file that was unlinked after the lookup, as a local disk
       // does.
-      if (attempt === maxAttempts) return this.open(inode, flags);
-      const handle = await this.open(inode, flags, { named: true }).catch(undefinedOn("NotFound"));
-      if (handle !== undefined) return handle;
+      if (attempt === maxAttempts) return use(inode, {});
+      const missedMove = (move: PathMove) =>
+        move.inode === inode ? move.index > movedIndex : attempt === 1;
+      const result = await use(inode, { named: true, missedMove }).catch(undefinedOn("NotFound"));
+      if (result !== undefined) return result;
     }
   }
 
@@ -218,8 +239,10 @@ export class PosixOperations {
         if (!mayOpen || attempt === maxAttempts) throw error;
       }
       try {
-        const { inode, kind } = await this.#fileSystem.lookup(parent, name);
-        if (kind === "file") return await this.open(inode, flags);
+        const { inode, kind, movedIndex = 0 } = await this.#fileSystem.lookup(parent, name);
+        const missedMove = (move: PathMove) =>
+          attempt === 1 && move.inode === inode && move.index > movedIndex;
+        if (kind === "file") return await this.open(inode, flags, { missedMove });
         // The name exists but is not a regular file. ESTALE makes the kernel repeat the lookup, so
         // that it can follow a symlink or reject a directory.
         throw new WeirError("Stale", `Cannot open "${name}": it has become a ${kind}`);
@@ -292,9 +315,13 @@ export class PosixOperations {
     await closed.finally(() => this.#open.closing.delete(closed));
   }
 
-  async truncate(inode: InodeId, size: number): Promise<FileStatus> {
+  async truncate(
+    inode: InodeId,
+    size: number,
+    missedMove?: OpenOptions["missedMove"],
+  ): Promise<FileStatus> {
     this.#refuseReadOnly("truncate a file");
-    return this.#fileSystem.truncate(inode, size);
+    return this.#fileSystem.truncate(inode, size, missedMove);
   }
 
   truncateOpen(handle: number, size: number): Promise<void> {

@@ -217,9 +217,13 @@ export class DeferredFiles extends OverlaidFiles {
     return this.#direct([inode, parent], () => this.client.link(inode, parent, name));
   }
 
-  override truncate(inode: InodeId, size: number): Promise<FileStatus> {
+  override truncate(
+    inode: InodeId,
+    size: number,
+    missedMove?: OpenOptions["missedMove"],
+  ): Promise<FileStatus> {
     const guard = this.pending.guardRemoval(inode);
-    return this.#direct([inode], () => this.client.truncate(inode, size), guard);
+    return this.#direct([inode], () => this.client.truncate(inode, size, missedMove), guard);
   }
 
   override async lock(

@@ -134,6 +134,8 @@ export class OpenFiles {
     if (options.named === true && status.nlink === 0) {
       throw new WeirError("NotFound", `Cannot open inode ${inode}: it has been unlinked`);
     }
+    if (options.write || options.truncate === true)
+      this.#requireCurrentPath(status, options.missedMove);
     if (status.kind === "directory") {
       throw new WeirError("IsDirectory", `Cannot open inode ${inode}: it is a directory`);
     }
@@ -186,10 +188,14 @@ export class OpenFiles {
     return handle;
   }
 
-  async truncate(inode: InodeId, size: number): Promise<FileStatus> {
+  async truncate(
+    inode: InodeId,
+    size: number,
+    missedMove?: OpenOptions["missedMove"],
+  ): Promise<FileStatus> {
     // Check this caller's permission, since an existing writer may belong to another user.
     // Requesting write access also revalidates the file against the UFS.
-    await this.#inodes.freshStatus(inode, permission.write);
+    this.#requireCurrentPath(await this.#inodes.freshStatus(inode, permission.write), missedMove);
     return this.#truncate(inode, size, { lease: false });
   }
 
@@ -249,6 +255,15 @@ export class OpenFiles {
     }
   }
 
+  #requireCurrentPath(
+    { inode, moves = [] }: FileStatus,
+    missedMove: OpenOptions["missedMove"],
+  ): void {
+    if (missedMove === undefined || !moves.some(missedMove)) return;
+    for (const move of moves) this.#cache.forgetNames(move.inode, move.index);
+    throw new WeirError("NotFound", `Cannot write inode ${inode}: it has been moved`);
+  }
+
   /** Checks the permissions for an open and returns the current status. */
   async #opened(inode: InodeId, options: OpenOptions): Promise<FileStatus> {
     const writer = this.#files.get(inode)?.writer;
@@ -274,7 +289,8 @@ export class OpenFiles {
       const own = writer.pendingStatus();
       // Prefer the masters' status if it is newer. The local writer may not know yet that its lease
       // was revoked and that another client has changed the file.
-      return fresh.version > own.version ? fresh : { ...own, nlink: fresh.nlink };
+      const { nlink, movedIndex, moves } = fresh;
+      return fresh.version > own.version ? fresh : { ...own, nlink, movedIndex, moves };
     }
     const { leases } = this.#inodes;
     if (leases !== undefined && needed === permission.read && !options.write) {
@@ -311,8 +327,9 @@ export class OpenFiles {
     }
     // A layout request checks only read permission; other permissions need a separate call.
     const asksMore = access !== undefined && access !== permission.read;
-    if (asksMore) await this.#inodes.freshStatus(inode, access);
-    return (await this.#inodes.layouts.fetch(inode, 0, { opening: !asksMore })).status;
+    const checked = asksMore ? await this.#inodes.freshStatus(inode, access) : undefined;
+    const { status } = await this.#inodes.layouts.fetch(inode, 0, { opening: !asksMore });
+    return checked ? { ...status, movedIndex: checked.movedIndex, moves: checked.moves } : status;
   }
 
   #isLocated(inode: InodeId): boolean {

@@ -199,6 +199,7 @@ export class MetadataCache implements ChangeListener {
   /** Caches the status returned by a read. */
   putStatus(status: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     this.#latestIndex = Math.max(this.#latestIndex, index);
+    if (status.movedIndex !== undefined) this.forgetNames(status.inode, status.movedIndex);
     if (status.attributesPending === true) return;
     if (this.onStatus?.(status, index) === true) return;
     if (index < this.#changed.get(status.inode).index) return;
@@ -305,6 +306,11 @@ export class MetadataCache implements ChangeListener {
   /** Evicts an inode's cached status. Used when the log index of the change is not known. */
   forgetStatus(inode: InodeId): void {
     this.#statuses.delete(inode);
+  }
+
+  /** Forgets the names that an inode had before a rename, whose notification may be on its way. */
+  forgetNames(inode: InodeId, index: number): void {
+    if (this.#renamed.get(inode).index < index) this.#renamed.note(inode, this.#countChange(index));
   }
 
   forgetName(parent: InodeId, name: string): void {

@@ -57,7 +57,7 @@ export interface TruncateOptions {
   readonly opened?: FileStatus;
 }
 
-type TruncateFlags = Pick<Extract<ClientCommand, { kind: "truncate" }>, "draft" | "sawOverwrite">;
+type TruncateFlags = Pick<Extract<ClientCommand, { kind: "truncate" }>, "draft" | "movedIndex">;
 
 interface WriterOptions {
   readonly writeReplicas?: number | undefined;
@@ -362,11 +362,11 @@ export class InodeWriter {
     // Register this handle as overwriting the file before any await. Otherwise closing another
     // handle could mark the overwrite as finished, and the empty file would be written back.
     if (holder !== undefined) this.draft.holders.add(holder);
-    const sawOverwrite = options.opened?.draft === "overwrite" || undefined;
+    const movedIndex = options.opened && (options.opened.movedIndex ?? 0);
     const send = async () => {
       const leasing = options.lease === true && this.#lease.held === undefined;
       const draft = holder === undefined ? undefined : true;
-      const flags = { draft, sawOverwrite };
+      const flags = { draft, movedIndex };
       const sent = leasing ? this.#leaseAndTruncate(size, flags) : this.#sendTruncate(size, flags);
       const changed = await sent.catch((thrown: unknown) => {
         const error = toWeirError(thrown, this.#truncating(size));

@@ -4,7 +4,7 @@
  *
  * Invariant: a handle is closed again if the reply that opened it cannot be delivered.
  */
-import type { AttributeChanges, BytesTaker } from "../../client/file-system.ts";
+import type { AttributeChanges, BytesTaker, OpenOptions } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -14,7 +14,9 @@ import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
+import type { PathPlace } from "../../client/path-names.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
+import { CachedNames, unknownThread } from "./caching/cached-names.ts";
 import { Callers } from "./callers.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
@@ -107,6 +109,7 @@ export class Service {
   readonly #callers: Callers;
   readonly #pages: PageCache;
   readonly #cachedAttributes: CachedAttributes;
+  readonly #cachedNames: CachedNames;
   readonly #order = new ReadOrder();
   /**
    * Files whose cached pages are being invalidated. The value is true if another invalidation was
@@ -147,7 +150,9 @@ export class Service {
     const generationOf = passthrough && ((inode: InodeId) => passthrough.generationOf(inode));
     this.#cachedAttributes = new CachedAttributes(operations, lifetimes.attributesMs, clock, state);
     const fileMsOf = (status: FileStatus) => this.#cachedAttributes.grant(status);
-    this.#lifetimes = { ...lifetimes, generationOf, fileMsOf };
+    this.#cachedNames = new CachedNames(lifetimes.nameMs, clock);
+    const onName = (status: FileStatus) => this.#cachedNames.grant(status);
+    this.#lifetimes = { ...lifetimes, generationOf, fileMsOf, onName };
     const onLocked = async (handle: number, status: FileStatus) => {
       passthrough?.onLocked(handle, status);
       if (passthrough?.has(handle) === true) return;
@@ -260,18 +265,19 @@ export class Service {
         return { reply: bytesReply(Buffer.from(target, "latin1")) };
       }
       case "unlink":
+        await this.#checkPaths(header, { parent: node, name: body.name });
         await this.#asCaller(header).unlink({ parent: node, name: body.name });
         return done;
       case "rmdir":
         await this.#asCaller(header).rmdir({ parent: node, name: body.name });
         return done;
-      case "rename":
-        await this.#asCaller(header).rename(
-          { parent: node, name: body.name },
-          { parent: body.newParent, name: body.newName },
-          body.flags,
-        );
+      case "rename": {
+        const from = { parent: node, name: body.name };
+        const to = { parent: body.newParent, name: body.newName };
+        await this.#checkPaths(header, from, to);
+        await this.#asCaller(header).rename(from, to, body.flags);
         return done;
+      }
       case "statfs":
         return { reply: statfsReply(await this.#own.statFs(node)) };
       case "setxattr":
@@ -401,7 +407,10 @@ export class Service {
     try {
       const status = await this.#asCaller(header).files.lookup(node, name);
       const isRetry = status.kind === "file" && this.#openRetries.found(pid, status.inode);
-      if (isRetry) this.#passthrough?.retireBackedNode(status.inode);
+      if (isRetry) {
+        this.#passthrough?.retireBackedNode(status.inode);
+        this.#cachedNames.found(status.inode, pid);
+      }
       return this.#entry(status);
     } catch (error) {
       this.#openRetries.end(pid);
@@ -416,7 +425,7 @@ export class Service {
    * Awaits an open and records whether it failed with ESTALE, in which case the kernel will retry
    * it.
    */
-  async #trackRetry({ pid }: Header, opening: Promise<KernelResponse>): Promise<KernelResponse> {
+  async #trackRetry<T>({ pid }: Header, opening: Promise<T>): Promise<T> {
     try {
       const response = await opening;
       this.#openRetries.end(pid);
@@ -435,7 +444,10 @@ export class Service {
     const handle = await this.#openNamed(header, flags);
     let reply: Buffer;
     try {
-      if ((flags & truncates) === 0 && !this.#openRetries.isRetry(header.pid, header.node)) {
+      const isRetry =
+        this.#openRetries.isRetry(header.pid, header.node) ||
+        ((flags & accessMode) !== 0 && this.#isReopen(header));
+      if ((flags & truncates) === 0 && !isRetry) {
         this.#cachedAttributes.check(header.node, handle, header.pid);
       }
       if (killsSetId) await this.#privileges.drop(header.node);
@@ -485,8 +497,8 @@ export class Service {
 
   /**
    * Opens a file by node id. The kernel may have taken the id from a stale dentry. If the file has
-   * been unlinked, fails with ESTALE, so that the kernel looks the name up again and finds any file
-   * that another client has put in its place.
+   * been unlinked, or is to be written and has been moved, fails with ESTALE. The kernel then looks
+   * the path up again, and finds any file that another client has put in its place.
    */
   async #openNamed(header: Header, flags: number): Promise<number> {
     const { node, pid } = header;
@@ -501,11 +513,38 @@ export class Service {
       // change the flag later, and mmap writes through the same handle must never append.
       return await this.#asCaller(header).open(node, flags & ~appends, {
         named: !isOpen && !wasNamed,
+        missedMove: this.#missedMoveOf(header),
       });
     } catch (error) {
       if (!hasCode(error, "NotFound")) throw error;
     }
     throw new WeirError("Stale", `Cannot open inode ${node}: it was removed or replaced`);
+  }
+
+  #isReopen({ pid }: Header): boolean {
+    return pid !== unknownThread && this.#openRetries.isReopen(pid);
+  }
+
+  #missedMoveOf(header: Header): OpenOptions["missedMove"] {
+    const { node, pid } = header;
+    const isRetry = this.#openRetries.isRetry(pid, node) || this.#isReopen(header);
+    return isRetry ? undefined : this.#cachedNames.testFor(node, pid);
+  }
+
+  #checkPaths({ pid }: Header, ...places: PathPlace[]): Promise<void> {
+    const statusOf = (directory: InodeId) =>
+      this.#own.files.getStatus(directory).catch(undefinedOn("NotFound", "PermissionDenied"));
+    return this.#cachedNames.checkPaths(places, pid, statusOf);
+  }
+
+  /** Implements truncate(2), which the kernel retries after ESTALE as it does an open. */
+  async #truncateNamed(header: Header, size: number): Promise<FileStatus> {
+    const { node } = header;
+    const status = await this.#asCaller(header)
+      .truncate(node, size, this.#missedMoveOf(header))
+      .catch(undefinedOn("NotFound"));
+    if (status !== undefined) return status;
+    throw new WeirError("Stale", `Cannot truncate inode ${node}: it was removed or moved`);
   }
 
   async #create(header: Header, body: CreateBody): Promise<KernelResponse> {
@@ -582,7 +621,8 @@ export class Service {
     const by = this.#asCaller(header);
     let status: FileStatus | undefined;
     if (size !== undefined) {
-      if (handle === undefined) status = await by.truncate(node, size);
+      if (handle === undefined)
+        status = await this.#trackRetry(header, this.#truncateNamed(header, size));
       else await this.#own.truncateOpen(handle, size);
     }
     const changes = this.#changesOf(body);

@@ -221,7 +221,13 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
       hidden.closed(handle);
       await operations.release(handle);
     },
-    truncate: async (path: string, size: number) => operations.truncate(await inodeAt(path), size),
+    truncate: async (path: string, size: number) => {
+      const names = namesOf(path);
+      const inode = hidden.inodeOf(names.at(-1));
+      return inode === undefined
+        ? operations.truncateAt(names, size)
+        : operations.truncate(inode, size);
+    },
     ftruncate: async (_path: string, handle: number, size: number) =>
       operations.truncateOpen(handle, size),
     mkdir: async (path: string, mode: number) => operations.mkdir(await placeAt(path), mode),

@@ -13,6 +13,7 @@ import {
   maxNameBytes,
   uidOf,
   type WriteType,
+  type FileStatus,
 } from "../../rpc/protocol/namespace.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
@@ -36,6 +37,7 @@ import {
   xattrOf,
   mountOf,
   workersOf,
+  movesOf,
 } from "../state/core/queries.ts";
 import { recordRootDisks } from "../ufs-sync/disk-workers.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
@@ -180,7 +182,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const respond = () => {
       const node = existingInode(metastore, inode);
       if (access !== undefined) requireOpenable(metastore, caller, node, access);
-      const status = statusForOpen(metastore, node);
+      const status = withMoves(parts, statusForOpen(metastore, node), access);
       return { appliedIndex: appliedIndex(), status };
     };
     return withBarriers(parts, { consistency, holder, target: inode }, call, () => {
@@ -378,9 +380,10 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       // A sync may have brought other rights along with new content.
       requireReadable(metastore, caller, inode, opened ?? false);
       if (!layouts.isLost(layout)) {
+        const status = withMoves(parts, layout.status, access);
         return {
           appliedIndex: readAtIndex,
-          layout: withReadTokens(parts, layout, principal, caller),
+          layout: withReadTokens(parts, { ...layout, status }, principal, caller),
         };
       }
       // Only the leader decides that data is lost.
@@ -549,6 +552,10 @@ async function syncChangedFile(
       `Cannot read ${quoted(link.name)}: it no longer exists in the UFS`,
     );
   }
+}
+
+function withMoves({ metastore }: MasterParts, status: FileStatus, access = 0): FileStatus {
+  return isForWriting(access) ? { ...status, moves: movesOf(metastore, status.inode) } : status;
 }
 
 function isForWriting(access = 0): boolean {

@@ -294,10 +294,10 @@ export const clientCommands = {
     /** With size 0, marks the file as being rewritten, which delays write-back (see `endDraft`). */
     draft: appended(boolean),
     /**
-     * The caller found the file in the middle of another overwrite. Fails with `Stale` if a rollback
-     * has since made the inode `NAME.partial-N`.
+     * With `draft`: the file's `movedIndex` as the caller knows it, or 0 for none. Fails with `Stale`
+     * if a rollback has since taken the name from the inode.
      */
-    sawOverwrite: appended(boolean),
+    movedIndex: appended(unsigned()),
   }),
   /**
    * Punches a hole at [from, to), keeping the size. `Busy` means partly done: resend to continue.

@@ -299,8 +299,13 @@ export const fileStatus = struct({
   dataSet: appended(inodeId),
   /** If the latest changes were appends: the file before the first of them. */
   appendBase: appended(struct({ version: unsigned(), mtime: timestamp })),
+  /** Log index at which the inode last lost a name. */
+  movedIndex: appended(unsigned()),
+  /** In responses to checks for write access: each `movedIndex` of the file and its ancestors. */
+  moves: appended(list(struct({ inode: inodeId, index: unsigned() }))),
 });
 export type FileStatus = Infer<typeof fileStatus>;
+export type PathMove = NonNullable<FileStatus["moves"]>[number];
 
 /** Attributes as of `appliedIndex`, returned with command results to refresh client caches. */
 export const postOpAttributes = struct({

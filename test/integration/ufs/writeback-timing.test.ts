@@ -220,6 +220,63 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         assert.deepEqual(await stored(), { f: "new", "f.partial": "part" });
       });
 
+      const writes = ["printf new >f", "printf new >>f", "printf new 1<>f"];
+      for (const write of [...writes, `perl -e 'truncate "f", 0 or die'; printf new >>f`]) {
+        it(`does not follow a cached name to a renamed file: ${write}`, async () => {
+          await pausing(`test -e f; pause; ${write}`, async () => {
+            await client.rename(inWeir("f"), inWeir("backup"));
+            await client.writeFile(inWeir("f"), []);
+          });
+          assert.equal(await read("backup"), "old");
+          await untilStored("f", "new");
+        });
+      }
+
+      // The new size shows that the change notifications have arrived.
+      const notified = 'while test "$(stat -c %s out/f)" = 3; do :; done';
+      for (const [what, change] of Object.entries({
+        overwrite: "printf new >out/f",
+        remove: `${notified}; rm out/f; printf new >out/f`,
+        replace: `${notified}; printf new >g; mv g out/f`,
+      })) {
+        it(`does not follow a cached name into a renamed directory to ${what} a file`, async () => {
+          await client.mkdir(inWeir("out"));
+          await client.rename(inWeir("f"), inWeir("out/f"));
+          await pausing(`test -e out/f; pause; ${change}`, async () => {
+            await client.rename(inWeir("out"), inWeir("backup"));
+            await client.mkdir(inWeir("out"));
+            await client.writeFile(inWeir("out/f"), []);
+            await client.writeFile(inWeir("backup/f"), Buffer.from("er"), { append: true });
+          });
+          assert.deepEqual([await read("backup/f"), await read("out/f")], ["older", "new"]);
+        });
+      }
+
+      it("removes a tree that it has just renamed", async () => {
+        await run(
+          "mkdir -p a/b; touch a/x a/b/x a/b/y; mv a c; mv c/b/y c/y; rm -r c; ! test -e c",
+        );
+      });
+
+      it("does not follow a cached name to a partial file", async () => {
+        const writer = await connect();
+        const file = await writer.open(inWeir("f"), "r+");
+        await file.truncate(0);
+        await file.write(0, Buffer.from("part"));
+        await file.flush();
+        await pausing("test -e f; pause; printf new >f", async () => {
+          await writer.close();
+          await eventually("the rollback", async () => (await read("f")) === "old");
+        });
+        await untilStored("f", "new");
+        assert.deepEqual(await stored(), { f: "new", "f.partial": "part" });
+      });
+
+      it("writes to a file that it has just renamed, by name and by descriptor", async () => {
+        await run("exec 3<f; mv f g; printf 1 >>g; printf 2 >>/proc/self/fd/3");
+        await untilStored("g", "old12");
+      });
+
       it("keeps both versions when the mount stops during an overwrite", async () => {
         await pausing("exec 3>f; printf part >&3; pause", async () => {
           await mounts[place]!.stop();

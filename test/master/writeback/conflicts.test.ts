@@ -241,8 +241,20 @@ for (const [title, open] of Object.entries(stores)) {
       const f = await stored("f");
       const truncate = { kind: "truncate", inode: inode("f"), size: 0, draft: true } as const;
       const partial = overwrite("f")("interrupted");
-      world.machine.refused("Stale", { ...truncate, sawOverwrite: true }, world.session);
+      world.machine.refused("Stale", { ...truncate, movedIndex: 0 }, world.session);
       await expect({ f, "f~": partial }, ["interrupted"]);
+    });
+
+    it("refuses writes to a file that a rollback has unlinked", async () => {
+      const f = await stored("f");
+      const id = inode("f");
+      const finish = overwrite("f");
+      const unchanged = { uid: undefined, gid: undefined, atime: undefined, mtime: undefined };
+      world.machine.done({ kind: "setAttributes", inode: id, mode: 0o666, ...unchanged });
+      finish("discarded");
+      assert.notEqual(inode("f"), id);
+      world.machine.refused("Stale", { kind: "lease", inode: id }, world.session);
+      await expect({ f }, []);
     });
 
     it("returns all hard links to content whose upload had to be retried", async () => {

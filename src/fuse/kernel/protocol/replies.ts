@@ -33,6 +33,8 @@ export interface Lifetimes {
   readonly attributesMs: number;
   /** Returns how long the kernel may cache these attributes of a regular file. Default: 0. */
   readonly fileMsOf?: ((status: FileStatus) => number) | undefined;
+  /** Called for each name that a reply gives to the kernel. */
+  readonly onName?: ((status: FileStatus) => void) | undefined;
   /** Returns the generation number that goes into the inode's FUSE node id. Default: 0. */
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
 }
@@ -252,6 +254,7 @@ function writeEntry(reply: Buffer, at: number, status: FileStatus, lifetimes: Li
   const { inode } = status;
   writeNode(reply, at + entry.node, { inode, generation: lifetimes.generationOf?.(inode) ?? 0 });
   writeLifetime(reply, at + entry.entryValid, at + entry.entryValidNs, lifetimes.nameMs);
+  lifetimes.onName?.(status);
   const attributesMs = attributesMsOf(status, lifetimes);
   writeLifetime(reply, at + entry.attrValid, at + entry.attrValidNs, attributesMs);
   writeAttributes(reply, at + entry.attributes, status);

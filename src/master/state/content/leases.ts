@@ -33,6 +33,10 @@ export function requireFile(inode: Inode): void {
   if (inode.kind !== "file") refuse("InvalidArgument", `a ${inode.kind} has no content`);
 }
 
+export function refuseRolledBack(): never {
+  return refuse("Stale", "a failed overwrite was rolled back meanwhile; open the file again");
+}
+
 /** Grants or reuses the session's lease. Fails with `LeaseConflict` if another session has it. */
 export function grantLease(context: Context, id: InodeId): WriteId {
   const inode = inodeOf(context.state, id)!;
@@ -40,6 +44,7 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   requireFile(inode);
   requireWritable(context, inode);
   requireLeasable(context, inode);
+  if (inode.isRolledBack === true) refuseRolledBack();
   if (session === 0) refuse("InvalidArgument", "a write lease needs a session");
   if (inode.lease?.session === session) return inode.lease.writeId;
   requireNoOtherLease(context, inode);

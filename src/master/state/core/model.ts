@@ -371,7 +371,7 @@ export const inode = struct({
    * content (`persistedVersion`). Jobs that need that version can read it from there.
    */
   former: appended(struct({ writeId, fingerprint: text, size: unsigned() })),
-  /** Last log index at which the directory was renamed or moved. */
+  /** Last log index at which the inode was renamed or lost a hard link. */
   movedIndex: appended(unsigned()),
   /** Garbage collection state, if the file's block files contain dead bytes. */
   blockFileGc: appended(
@@ -548,6 +548,8 @@ export const inode = struct({
    * it (quotas/unlinked-usage.ts). A file's list never changes.
    */
   lastQuotas: appended(list(inodeId)),
+  /** A rollback has unlinked the file. No user asked for that, so writes to it must fail. */
+  isRolledBack: appended(boolean),
 });
 export type Inode = Infer<typeof inode>;
 

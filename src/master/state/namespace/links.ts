@@ -136,7 +136,8 @@ function setLinks(context: Context, id: InodeId, given: Links, nlink?: number): 
     const ctime = context.seenAt ?? context.wallTime;
     const isMoved = from !== undefined && first !== undefined && from !== first.parent;
     const movesAll = now.kind === "directory" && isMoved;
-    patchKnown(context, now, { nlink, ctime, link, movedAt: movesAll ? ctime : now.movedAt });
+    const movedAt = movesAll ? ctime : now.movedAt;
+    patchKnown(context, now, { nlink, ctime, link, movedAt, movedIndex: context.index });
   } else if (now.link !== link) patchInternal(context, id, { link });
   if (now.kind === "directory" && first !== undefined) {
     patchInternal(context, id, { movedIndex: context.index });

@@ -16,7 +16,7 @@ import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts"
 import { retireInode } from "../content/block-files.ts";
 import { type Context, refuse, requireInode, patchInode } from "../core/context.ts";
 import { draftKey, writebackOpKey } from "../core/keys.ts";
-import { endLease } from "../content/leases.ts";
+import { endLease, refuseRolledBack } from "../content/leases.ts";
 import { type Inode, presence, writebackOp } from "../core/model.ts";
 import { conflictOf } from "./conflicts.ts";
 import { objectToRestore, oldObjectOf, restoreFromUfs } from "./old-objects.ts";
@@ -57,18 +57,18 @@ export function contentToKeep(context: Context, file: Inode): PreviousContent | 
 export function requireOverwritable(
   { state }: Context,
   file: Inode,
-  { sawOverwrite }: CommandOf<"truncate">,
+  { movedIndex = Infinity }: CommandOf<"truncate">,
 ): void {
-  // If this overwrite failed too, its rollback could not bring the later writes back.
+  // If this overwrite failed too, its rollback could not bring the later writes back. A live
+  // draft gets no such protection: it may never end, and concurrent overwrites must succeed.
   if (file.size > 0 && file.pendingRestore?.hasLaterWrites === true) {
     const hint = "wait for its write-back (`weir writeback ls`), or remove the file";
     refuse("Stale", `a failed overwrite awaits its rollback; ${hint}`);
   }
-  if (sawOverwrite !== true || (file.draft ?? file.pendingRestore) !== undefined) return;
+  if ((file.movedIndex ?? 0) <= movedIndex) return;
   const link = primaryLinkOf(state, file.id);
-  if (link !== undefined && conflictOf(state, link)?.kind === "interrupted") {
-    refuse("Stale", "a failed overwrite was rolled back meanwhile; open the file again");
-  }
+  const isPartial = link !== undefined && conflictOf(state, link)?.kind === "interrupted";
+  if (isPartial || file.isRolledBack === true) refuseRolledBack();
 }
 
 /**

@@ -162,7 +162,7 @@ function restoreAsNewInode(
   });
   if (retained !== undefined) setPartialAside(context, inodeOf(state, id)!);
   else if (keepsBytes) moveAside(context, inodeOf(state, id)!, "interrupted");
-  else forgetFileLink(context, inodeOf(state, id)!, link);
+  else forgetFileLink(context, patchInode(context, id, { isRolledBack: true }), link);
 
   const restored = createInode(
     context,

@@ -19,7 +19,7 @@ import type {
   ReadRange,
 } from "../client/file-system.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
-import type { InodeId } from "../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
 import type { Caller, FileStatus, PathMove } from "../rpc/protocol/namespace.ts";
 import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
@@ -192,12 +192,18 @@ export class PosixOperations {
     use: (inode: InodeId, checks: NameChecks) => Promise<T>,
   ): Promise<T> {
     for (let attempt = 1; ; attempt++) {
-      const { inode, movedIndex = 0 } = await this.#fileSystem.walk(names);
+      const movedIndexes = new Map<InodeId, number>();
+      let inode = rootInodeId;
+      for (const name of names) {
+        const status = await this.#fileSystem.lookup(inode, name);
+        inode = status.inode;
+        movedIndexes.set(inode, status.movedIndex ?? 0);
+      }
       // On the last attempt, accept a file that was unlinked after the lookup, as a local disk
       // does.
       if (attempt === maxAttempts) return use(inode, {});
       const missedMove = (move: PathMove) =>
-        move.inode === inode ? move.index > movedIndex : attempt === 1;
+        move.index > (movedIndexes.get(move.inode) ?? Infinity);
       const result = await use(inode, { named: true, missedMove }).catch(undefinedOn("NotFound"));
       if (result !== undefined) return result;
     }

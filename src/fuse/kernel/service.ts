@@ -414,6 +414,7 @@ export class Service {
       return this.#entry(status);
     } catch (error) {
       this.#openRetries.end(pid);
+      this.#cachedNames.missing(name, pid);
       const place = { parent: node, name };
       const ms = hasCode(error, "NotFound") ? this.#cachedAttributes.grantAbsence(place) : 0;
       if (ms === 0) throw error;

@@ -16,7 +16,7 @@ export const unknownThread = 0;
 interface Generation {
   /** For each inode, the lowest `movedIndex` with which the kernel got one of its names. */
   readonly indexes: Map<InodeId, number>;
-  /** Refused requests whose retries cannot be recognized. A second refusal would fail the call. */
+  /** Requests that were refused. The kernel retries once, so a second refusal would fail them. */
   readonly refused: Set<string>;
 }
 
@@ -36,10 +36,13 @@ export class CachedNames {
   }
 
   /** Records that the kernel gets a name of the inode. */
-  grant({ inode, movedIndex = 0 }: FileStatus): void {
+  grant({ inode, kind, movedIndex = 0 }: FileStatus): void {
     this.#rotate();
     const { indexes } = this.#young;
-    if (movedIndex < (indexes.get(inode) ?? Infinity)) indexes.set(inode, movedIndex);
+    // The kernel keeps only one name of a directory, so this one replaces any other.
+    if (kind === "directory") this.#old.indexes.delete(inode);
+    else if (movedIndex >= (indexes.get(inode) ?? Infinity)) return;
+    indexes.set(inode, movedIndex);
   }
 
   /** Returns `OpenOptions.missedMove` for a request that the kernel has just sent. */
@@ -48,7 +51,7 @@ export class CachedNames {
     this.#rotate();
     return ({ inode, index }) =>
       lowestIndex(generations, inode) < index &&
-      (thread !== unknownThread || this.#isFirst(`${file}`));
+      (thread !== unknownThread || this.#isFirst(`${file}`, generations));
   }
 
   /** Records that a retry has looked the file up, so that it is not refused. */
@@ -56,9 +59,14 @@ export class CachedNames {
     if (thread === unknownThread) this.#young.refused.add(`${file}`);
   }
 
+  /** Records a failed lookup, which ends the retry of an unlink. */
+  missing(name: string, thread: number): void {
+    this.#endRetry(`${thread}/${name}`, thread);
+  }
+
   /**
-   * Checks the paths of a request that removes or replaces a name. It uses the client's cache,
-   * which the change feed updates, because asking the masters would double the requests.
+   * Checks the paths of a request that removes or replaces a name. `statusOf` may use the client's
+   * cache, which the change feed updates: always asking the masters would double the requests.
    * @throws WeirError `Stale`, once, if the kernel may have reached a directory by an old name
    */
   async checkPaths(
@@ -66,22 +74,31 @@ export class CachedNames {
     thread: number,
     statusOf: (directory: InodeId) => Promise<FileStatus | undefined>,
   ): Promise<void> {
+    const request = [thread, ...places.map(({ name }) => name)].join("/");
+    if (this.#endRetry(request, thread)) return;
     const generations = [this.#young, this.#old];
     this.#rotate();
-    const { name } = places[0]!;
     const directories = new Set(places.map(({ parent }) => parent));
     for (const directory of directories) {
       const granted = lowestIndex(generations, directory);
       if (granted === Infinity) continue;
       const { movedIndex = 0, parent } = (await statusOf(directory)) ?? {};
-      if (granted < movedIndex && this.#isFirst(`${thread}/${name}`))
-        throw new WeirError("Stale", `Cannot change "${name}": a directory above it was moved`);
+      if (granted < movedIndex && this.#isFirst(request, generations))
+        throw new WeirError("Stale", `Cannot use directory ${directory}: it has been moved`);
       if (parent !== undefined) directories.add(parent);
     }
   }
 
-  #isFirst(request: string): boolean {
-    if (this.#young.refused.has(request) || this.#old.refused.has(request)) return false;
+  /** Returns whether the request was refused before. The thread's next one is checked again. */
+  #endRetry(request: string, thread: number): boolean {
+    if (thread === unknownThread) return false;
+    return this.#young.refused.delete(request) || this.#old.refused.delete(request);
+  }
+
+  /** `earlier` are the generations from when the request arrived, which may be long ago. */
+  #isFirst(request: string, earlier: readonly Generation[]): boolean {
+    const all = [...earlier, this.#young, this.#old];
+    if (all.some(({ refused }) => refused.has(request))) return false;
     this.#young.refused.add(request);
     return true;
   }

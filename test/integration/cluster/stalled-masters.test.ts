@@ -34,7 +34,11 @@ describe("Masters that were all stalled", function () {
       for (const each of cluster.masters) each.pause();
       await sleep(4000);
       for (const each of cluster.masters) each.resume();
-      await cluster.settled(connection);
+      // A slow disk can start an election before the stall, and no grace period delays that one.
+      await eventually("all masters to know one leader", async () => {
+        const all = await cluster.settled(connection);
+        return all.every(({ term, leader }) => leader !== undefined && term === all[0]!.term);
+      });
       await eventually("the gateway to see the leader", () => quorum.state === "present");
       const leader = await cluster.leader(connection);
       const follower = (leader + 1) % cluster.masters.length;

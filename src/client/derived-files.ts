@@ -18,7 +18,7 @@ import type {
 } from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
-import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus, PathMove } from "../rpc/protocol/namespace.ts";
 import type { PathPlace } from "./path-names.ts";
 import type { InodeUpdate } from "./metadata/inode-updates.ts";
 
@@ -151,6 +151,10 @@ export abstract class DerivedFiles implements FileSystem {
 
   keepUnchanged(status: FileStatus, wantedMs: number): number {
     return this.below.keepUnchanged(status, wantedMs);
+  }
+
+  movesOf(directory: InodeId): Promise<readonly PathMove[]> {
+    return this.below.movesOf(this.inward(directory));
   }
 
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {

@@ -371,6 +371,11 @@ export interface FileSystem {
   keepUnchanged(status: FileStatus, wantedMs: number): number;
   /** Like `keepUnchanged`, for a name that does not exist. Grants time only in a data set. */
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number;
+  /**
+   * Returns the latest renames of a directory and its ancestors, including all that other clients
+   * have completed. Later lookups reflect them. Takes one request unless leases cover the path.
+   */
+  movesOf(directory: InodeId): Promise<readonly PathMove[]>;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;
 }

@@ -13,7 +13,7 @@ import type {
 } from "../client/file-system.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
-import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus, PathMove } from "../rpc/protocol/namespace.ts";
 import type { Activity } from "./activity.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
@@ -75,6 +75,10 @@ export class ControlFiles extends DerivedFiles {
     let status = await this.below.getStatus(rootInodeId);
     for (const name of names) status = await this.lookup(status.inode, name);
     return status;
+  }
+
+  override async movesOf(directory: InodeId): Promise<readonly PathMove[]> {
+    return isControlFile(directory) ? [] : this.below.movesOf(directory);
   }
 
   override async getStatus(inode: InodeId): Promise<FileStatus> {

@@ -77,6 +77,7 @@ type DirectCalls = Pick<
   | "testLock"
   | "keepUnchanged"
   | "keepAbsent"
+  | "movesOf"
   | "isOwn"
 >;
 

@@ -25,6 +25,7 @@ import {
   maxLeaseBatch,
   maxLeasesPerSession,
 } from "../../rpc/protocol/directory-leases.ts";
+import type { PathMove } from "../../rpc/protocol/namespace.ts";
 
 /**
  * Longest time for which `promise` guarantees to keep a lease. Another client that wants to change
@@ -72,6 +73,8 @@ interface Lease {
   createsUntilMs: number;
   usedMs: number;
   usedExclusivelyMs: number;
+  /** The renames along the directory's path, if they were read under this lease. */
+  moves?: readonly PathMove[];
 }
 
 export class LeaseTable {
@@ -125,6 +128,17 @@ export class LeaseTable {
     return this.remainingMs(directory, mode) > 0
       ? this.#leases.get(this.#leased(directory))!.id
       : undefined;
+  }
+
+  /** Returns what `keepMoves` has stored with the lease `id`. */
+  movesOf(directory: InodeId, id: Position | undefined): readonly PathMove[] | undefined {
+    const lease = this.#leases.get(directory);
+    return lease?.id === id ? lease?.moves : undefined;
+  }
+
+  keepMoves(directory: InodeId, id: Position | undefined, moves: readonly PathMove[]): void {
+    const lease = this.#leases.get(directory);
+    if (lease !== undefined && lease.id === id) lease.moves = moves;
   }
 
   /** Returns how long the lease is certain to last, or 0. Counts as a use of the lease. */

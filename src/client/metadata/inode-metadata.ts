@@ -10,7 +10,7 @@ import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
-import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus, PathMove } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters, hasChangingGroups } from "../caller.ts";
 import type { Capacity, DirectoryEntry } from "../file-system.ts";
 import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
@@ -146,6 +146,25 @@ export abstract class InodeMetadata {
   /** Returns an up-to-date status: cached if a directory lease covers it, else from the masters. */
   async currentStatus(inode: InodeId): Promise<FileStatus> {
     return this.leases?.status(inode) ?? this.freshStatus(inode);
+  }
+
+  async movesOf(directory: InodeId): Promise<readonly PathMove[]> {
+    const { leases } = this;
+    // Nothing in a data set can be removed, so its old paths are harmless.
+    if (directory === rootInodeId || leases?.isInDataSet(directory) === true) return [];
+    // Another client's move of an ancestor ends an exclusive lease first.
+    const lease = leases?.table.idOf(directory, "exclusive");
+    const known = leases?.table.movesOf(directory, lease);
+    if (known !== undefined) return known;
+    const { parent, movedIndex = 0 } = leases?.status(directory) ?? {};
+    const request = { inode: directory, consistency: "linearizable", withMoves: true } as const;
+    const moves =
+      parent === undefined
+        ? ((await this.read(masterApi.getStatus, request)).status.moves ?? [])
+        : [{ inode: directory, index: movedIndex }, ...(await this.movesOf(parent))];
+    for (const { inode, index } of moves) this.cache.forgetNames(inode, index);
+    leases?.table.keepMoves(directory, lease, moves);
+    return moves;
   }
 
   /** Evicts an inode that the masters reported missing, so its names are looked up again. */

@@ -533,9 +533,9 @@ export class Service {
   }
 
   #checkPaths({ pid }: Header, ...places: PathPlace[]): Promise<void> {
-    const statusOf = (directory: InodeId) =>
-      this.#own.files.getStatus(directory).catch(undefinedOn("NotFound", "PermissionDenied"));
-    return this.#cachedNames.checkPaths(places, pid, statusOf);
+    const movesOf = (directory: InodeId) =>
+      this.#own.files.movesOf(directory).catch(undefinedOn("NotFound", "PermissionDenied"));
+    return this.#cachedNames.checkPaths(places, pid, movesOf);
   }
 
   /** Implements truncate(2), which the kernel retries after ESTALE as it does an open. */
@@ -663,6 +663,8 @@ export class Service {
   }
 
   async #openDirectory(header: Header): Promise<KernelResponse> {
+    // `rm -r` removes files through this descriptor, where a retry could not correct the path.
+    await this.#checkPaths(header, { parent: header.node, name: "" });
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.files.getStatus(header.node).catch(undefinedOn("NotFound"));
     if (status !== undefined) await this.#checkAccess(header.node, permission.read);

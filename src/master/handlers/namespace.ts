@@ -174,7 +174,8 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     return withLayout(parts, resolved, request, call);
   });
 
-  server.handle(masterApi.getStatus, ({ inode, consistency, caller, access, holder }, call) => {
+  server.handle(masterApi.getStatus, (request, call) => {
+    const { inode, consistency, caller, access, holder } = request;
     const read = () =>
       hasPendingAttributes(metastore, inode)
         ? loadAttributes(parts, [inode], call.signal).then(respond)
@@ -182,7 +183,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const respond = () => {
       const node = existingInode(metastore, inode);
       if (access !== undefined) requireOpenable(metastore, caller, node, access);
-      const status = withMoves(parts, statusForOpen(metastore, node), access);
+      const status = withMoves(parts, statusForOpen(metastore, node), request);
       return { appliedIndex: appliedIndex(), status };
     };
     return withBarriers(parts, { consistency, holder, target: inode }, call, () => {
@@ -380,7 +381,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       // A sync may have brought other rights along with new content.
       requireReadable(metastore, caller, inode, opened ?? false);
       if (!layouts.isLost(layout)) {
-        const status = withMoves(parts, layout.status, access);
+        const status = withMoves(parts, layout.status, request);
         return {
           appliedIndex: readAtIndex,
           layout: withReadTokens(parts, { ...layout, status }, principal, caller),
@@ -554,8 +555,13 @@ async function syncChangedFile(
   }
 }
 
-function withMoves({ metastore }: MasterParts, status: FileStatus, access = 0): FileStatus {
-  return isForWriting(access) ? { ...status, moves: movesOf(metastore, status.inode) } : status;
+function withMoves(
+  { metastore }: MasterParts,
+  status: FileStatus,
+  request: { readonly access?: number | undefined; readonly withMoves?: boolean | undefined },
+): FileStatus {
+  const isWanted = request.withMoves === true || isForWriting(request.access);
+  return isWanted ? { ...status, moves: movesOf(metastore, status.inode) } : status;
 }
 
 function isForWriting(access = 0): boolean {

@@ -301,7 +301,7 @@ export const fileStatus = struct({
   appendBase: appended(struct({ version: unsigned(), mtime: timestamp })),
   /** Log index at which the inode last lost a name. */
   movedIndex: appended(unsigned()),
-  /** In responses to checks for write access: each `movedIndex` of the file and its ancestors. */
+  /** With `withMoves` or a check for write access: each `movedIndex` along the inode's path. */
   moves: appended(list(struct({ inode: inodeId, index: unsigned() }))),
 });
 export type FileStatus = Infer<typeof fileStatus>;

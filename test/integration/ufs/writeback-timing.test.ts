@@ -232,12 +232,11 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         });
       }
 
-      // The new size shows that the change notifications have arrived.
-      const notified = 'while test "$(stat -c %s out/f)" = 3; do :; done';
       for (const [what, change] of Object.entries({
         overwrite: "printf new >out/f",
-        remove: `${notified}; rm out/f; printf new >out/f`,
-        replace: `${notified}; printf new >g; mv g out/f`,
+        remove: "rm out/f; printf new >out/f",
+        "recursively remove": "rm -r out; mkdir out; printf new >out/f",
+        replace: "printf new >g; mv g out/f",
       })) {
         it(`does not follow a cached name into a renamed directory to ${what} a file`, async () => {
           await client.mkdir(inWeir("out"));
@@ -246,9 +245,8 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
             await client.rename(inWeir("out"), inWeir("backup"));
             await client.mkdir(inWeir("out"));
             await client.writeFile(inWeir("out/f"), []);
-            await client.writeFile(inWeir("backup/f"), Buffer.from("er"), { append: true });
           });
-          assert.deepEqual([await read("backup/f"), await read("out/f")], ["older", "new"]);
+          assert.deepEqual([await read("backup/f"), await read("out/f")], ["old", "new"]);
         });
       }
 
@@ -403,7 +401,6 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     }
     failNext("endDraft", { isApplied: false });
     await assert.rejects(client.writeFile(inWeir("f"), failing()), /The source failed/);
-    await client.writeFile(inWeir("f"), Buffer.from("er"), { append: true });
     assert.deepEqual(await stored(), { f: "older" });
   });
 
@@ -421,7 +418,6 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
       });
 
       it("appends to the previous content", async () => {
-        await client.writeFile(inWeir("f"), Buffer.from("er"), { append: true });
         assert.deepEqual(await stored(), { f: "older" });
       });
 

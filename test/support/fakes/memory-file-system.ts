@@ -237,6 +237,10 @@ export class MemoryFileSystem implements FileSystem {
 
   wasRead(): void {}
 
+  async movesOf() {
+    return [];
+  }
+
   keepAbsent(): number {
     return 0;
   }

@@ -47,11 +47,8 @@ export class CachedNames {
 
   /** Returns `OpenOptions.missedMove` for a request that the kernel has just sent. */
   testFor(file: InodeId, thread: number): (move: PathMove) => boolean {
-    const generations = [this.#young, this.#old];
-    this.#rotate();
-    return ({ inode, index }) =>
-      lowestIndex(generations, inode) < index &&
-      (thread !== unknownThread || this.#isFirst(`${file}`, generations));
+    // `OpenRetries` recognizes the retries of known threads.
+    return this.#test(thread === unknownThread ? `${file}` : undefined);
   }
 
   /** Records that a retry has looked the file up, so that it is not refused. */
@@ -59,48 +56,52 @@ export class CachedNames {
     if (thread === unknownThread) this.#young.refused.add(`${file}`);
   }
 
-  /** Records a failed lookup, which ends the retry of an unlink. */
+  /** Records a failed lookup, which ends the retry of an unlink or opendir. */
   missing(name: string, thread: number): void {
-    this.#endRetry(`${thread}/${name}`, thread);
+    this.#endRetry(`${thread}/${name}`);
+    this.#endRetry(`${thread}/`);
   }
 
   /**
-   * Checks the paths of a request that removes or replaces a name. `statusOf` may use the client's
-   * cache, which the change feed updates: always asking the masters would double the requests.
+   * Checks the paths of an unlink, a rename or, with an empty name, an opendir.
    * @throws WeirError `Stale`, once, if the kernel may have reached a directory by an old name
    */
   async checkPaths(
     places: readonly PathPlace[],
     thread: number,
-    statusOf: (directory: InodeId) => Promise<FileStatus | undefined>,
+    movesOf: (directory: InodeId) => Promise<readonly PathMove[] | undefined>,
   ): Promise<void> {
-    const request = [thread, ...places.map(({ name }) => name)].join("/");
-    if (this.#endRetry(request, thread)) return;
-    const generations = [this.#young, this.#old];
-    this.#rotate();
-    const directories = new Set(places.map(({ parent }) => parent));
-    for (const directory of directories) {
-      const granted = lowestIndex(generations, directory);
-      if (granted === Infinity) continue;
-      const { movedIndex = 0, parent } = (await statusOf(directory)) ?? {};
-      if (granted < movedIndex && this.#isFirst(request, generations))
-        throw new WeirError("Stale", `Cannot use directory ${directory}: it has been moved`);
-      if (parent !== undefined) directories.add(parent);
+    const directories = [...new Set(places.map(({ parent }) => parent))];
+    const caller = thread === unknownThread ? `in ${directories.join()}` : thread;
+    const request = [caller, ...places.map(({ name }) => name)].join("/");
+    if (thread !== unknownThread && this.#endRetry(request)) return;
+    // A directory without a cached name was reached through a descriptor.
+    const named = directories.filter(
+      (each) => lowestIndex([this.#young, this.#old], each) < Infinity,
+    );
+    const isMissed = this.#test(request);
+    for (const moves of await Promise.all(named.map(movesOf))) {
+      const move = moves?.find(isMissed);
+      if (move) throw new WeirError("Stale", `Cannot use directory ${move.inode}: it has moved`);
     }
   }
 
-  /** Returns whether the request was refused before. The thread's next one is checked again. */
-  #endRetry(request: string, thread: number): boolean {
-    if (thread === unknownThread) return false;
-    return this.#young.refused.delete(request) || this.#old.refused.delete(request);
+  /** Whether the request is a retry is decided now, so that concurrent ones are all refused. */
+  #test(request: string | undefined): (move: PathMove) => boolean {
+    const generations = [this.#young, this.#old];
+    this.#rotate();
+    if (request !== undefined && generations.some(({ refused }) => refused.has(request)))
+      return () => false;
+    return ({ inode, index }) => {
+      if (lowestIndex(generations, inode) >= index) return false;
+      if (request !== undefined) this.#young.refused.add(request);
+      return true;
+    };
   }
 
-  /** `earlier` are the generations from when the request arrived, which may be long ago. */
-  #isFirst(request: string, earlier: readonly Generation[]): boolean {
-    const all = [...earlier, this.#young, this.#old];
-    if (all.some(({ refused }) => refused.has(request))) return false;
-    this.#young.refused.add(request);
-    return true;
+  /** Returns whether the request was refused before. The thread's next one is checked again. */
+  #endRetry(request: string): boolean {
+    return this.#young.refused.delete(request) || this.#old.refused.delete(request);
   }
 
   #rotate(): void {

@@ -78,7 +78,14 @@ export const namespaceMethods = {
   /** Returns an inode's status, after checking the `access` permission bits if given. */
   getStatus: method(
     "getStatus",
-    struct({ inode, consistency, caller: optionalCaller, access: appended(unsigned()), holder }),
+    struct({
+      inode,
+      consistency,
+      caller: optionalCaller,
+      access: appended(unsigned()),
+      holder,
+      withMoves: appended(boolean),
+    }),
     struct({ appliedIndex, status: fileStatus }),
   ),
   /** Reads an extended attribute. `NoData` if it is missing or hidden from the caller. */

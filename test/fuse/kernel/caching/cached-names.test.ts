@@ -13,7 +13,7 @@ describe("The kernel's cached names", () => {
   let clock: ManualClock;
   let names: CachedNames;
   const unlink = (parent: InodeId, thread: number) =>
-    names.checkPaths([{ parent, name: "f" }], thread, async (each) => statusOf(each, 9));
+    names.checkPaths([{ parent, name: "f" }], thread, async (inode) => [{ inode, index: 9 }]);
 
   beforeEach(() => {
     clock = new ManualClock();
@@ -33,6 +33,11 @@ describe("The kernel's cached names", () => {
     await assert.rejects(unlink(b, 7), { code: "Stale" });
     names.missing("f", 7);
     await assert.rejects(unlink(a, 7), { code: "Stale" });
+  });
+
+  it("refuses all concurrent opens from other PID namespaces", () => {
+    const opens = [names.testFor(file, unknownThread), names.testFor(file, unknownThread)];
+    assert.ok(opens.every((isMissed) => isMissed(move)));
   });
 
   it("does not refuse a slow retry from another PID namespace", () => {

@@ -157,14 +157,23 @@ export abstract class InodeMetadata {
     const known = leases?.table.movesOf(directory, lease);
     if (known !== undefined) return known;
     const { parent, movedIndex = 0 } = leases?.status(directory) ?? {};
-    const request = { inode: directory, consistency: "linearizable", withMoves: true } as const;
     const moves =
       parent === undefined
-        ? ((await this.read(masterApi.getStatus, request)).status.moves ?? [])
+        ? await this.#fetchMoves(directory)
         : [{ inode: directory, index: movedIndex }, ...(await this.movesOf(parent))];
     for (const { inode, index } of moves) this.cache.forgetNames(inode, index);
     leases?.table.keepMoves(directory, lease, moves);
     return moves;
+  }
+
+  async #fetchMoves(inode: InodeId): Promise<readonly PathMove[]> {
+    const request = { inode, consistency: "linearizable", withMoves: true } as const;
+    try {
+      return (await this.read(masterApi.getStatus, request)).status.moves ?? [];
+    } catch (error) {
+      if (hasCode(error, "NotFound")) this.forget(inode);
+      throw error;
+    }
   }
 
   /** Evicts an inode that the masters reported missing, so its names are looked up again. */

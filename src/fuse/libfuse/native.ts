@@ -165,7 +165,8 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
   /** Like `placeAt`, but never follows a cached name that another client has renamed. */
   const currentPlaceAt = async (path: string): Promise<PathPlace> => {
     const place = await placeAt(path);
-    return (await operations.files.movesOf(place.parent)).length > 0 ? placeAt(path) : place;
+    const moves = await operations.files.movesOf(place.parent).catch(undefinedOn("NotFound"));
+    return moves?.length === 0 ? place : placeAt(path);
   };
 
   const inodeAt = async (path: string) => (await statusAt(path)).inode;

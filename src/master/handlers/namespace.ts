@@ -187,6 +187,8 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       return { appliedIndex: appliedIndex(), status };
     };
     return withBarriers(parts, { consistency, holder, target: inode }, call, () => {
+      // Renames are known without the UFS. Pending attributes grant no access meanwhile.
+      if (request.withMoves === true && access === undefined) return respond();
       if (isForWriting(access)) return revalidateOpened(parts, inode, call.signal).then(read);
       if (isNeverSynced(parts) || consistency === "stale") return read();
       const link = primaryLinkOf(metastore, inode);

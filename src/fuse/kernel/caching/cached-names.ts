@@ -16,11 +16,16 @@ export const unknownThread = 0;
 interface Generation {
   /** For each inode, the lowest `movedIndex` with which the kernel got one of its names. */
   readonly indexes: Map<InodeId, number>;
-  /** Requests that were refused. The kernel retries once, so a second refusal would fail them. */
-  readonly refused: Set<string>;
+  /** Refused requests, and the index up to which moves must not fail their only retry. */
+  readonly refused: Map<string, number>;
 }
 
-const newGeneration = (): Generation => ({ indexes: new Map(), refused: new Set() });
+/** A list of the directory names that were replaced. Only running checks hold its earlier items. */
+interface Replaced {
+  next?: PathMove & Replaced;
+}
+
+const newGeneration = (): Generation => ({ indexes: new Map(), refused: new Map() });
 
 export class CachedNames {
   readonly #periodMs: number;
@@ -28,6 +33,7 @@ export class CachedNames {
   #young = newGeneration();
   #old = newGeneration();
   #rotatedMs: number;
+  #replaced: Replaced = {};
 
   constructor(nameMs: number, clock: Clock) {
     this.#periodMs = nameMs + marginMs;
@@ -40,20 +46,31 @@ export class CachedNames {
     this.#rotate();
     const { indexes } = this.#young;
     // The kernel keeps only one name of a directory, so this one replaces any other.
-    if (kind === "directory") this.#old.indexes.delete(inode);
-    else if (movedIndex >= (indexes.get(inode) ?? Infinity)) return;
+    if (kind === "directory") {
+      const index = lowestIndex([this.#young, this.#old], inode);
+      if (index < movedIndex) {
+        this.#replaced.next = { inode, index };
+        this.#replaced = this.#replaced.next;
+      }
+      this.#old.indexes.delete(inode);
+    } else if (movedIndex >= (indexes.get(inode) ?? Infinity)) return;
     indexes.set(inode, movedIndex);
   }
 
   /** Returns `OpenOptions.missedMove` for a request that the kernel has just sent. */
   testFor(file: InodeId, thread: number): (move: PathMove) => boolean {
     // `OpenRetries` recognizes the retries of known threads.
-    return this.#test(thread === unknownThread ? `${file}` : undefined);
+    const isMissed = this.#test(thread === unknownThread ? this.#exemptIndex(`${file}`) : 0);
+    return (move) => {
+      if (!isMissed(move)) return false;
+      this.found(file, thread);
+      return true;
+    };
   }
 
   /** Records that a retry has looked the file up, so that it is not refused. */
   found(file: InodeId, thread: number): void {
-    if (thread === unknownThread) this.#young.refused.add(`${file}`);
+    if (thread === unknownThread) this.#young.refused.set(`${file}`, Infinity);
   }
 
   /** Records a failed lookup, which ends the retry of an unlink or opendir. */
@@ -74,34 +91,38 @@ export class CachedNames {
     const directories = [...new Set(places.map(({ parent }) => parent))];
     const caller = thread === unknownThread ? `in ${directories.join()}` : thread;
     const request = [caller, ...places.map(({ name }) => name)].join("/");
-    if (thread !== unknownThread && this.#endRetry(request)) return;
     // A directory without a cached name was reached through a descriptor.
     const named = directories.filter(
       (each) => lowestIndex([this.#young, this.#old], each) < Infinity,
     );
-    const isMissed = this.#test(request);
-    for (const moves of await Promise.all(named.map(movesOf))) {
-      const move = moves?.find(isMissed);
-      if (move) throw new WeirError("Stale", `Cannot use directory ${move.inode}: it has moved`);
-    }
+    const isMissed = this.#test(this.#exemptIndex(request));
+    if (thread !== unknownThread) this.#endRetry(request);
+    const moves = (await Promise.all(named.map(movesOf))).flatMap((each) => each ?? []);
+    const missed = moves.find(isMissed);
+    if (missed === undefined) return;
+    this.#young.refused.set(request, Math.max(...moves.map(({ index }) => index)));
+    throw new WeirError("Stale", `Cannot use directory ${missed.inode}: it has moved`);
   }
 
-  /** Whether the request is a retry is decided now, so that concurrent ones are all refused. */
-  #test(request: string | undefined): (move: PathMove) => boolean {
+  /** Judges moves after `exemptIndex` by the names that the kernel has now. */
+  #test(exemptIndex: number): (move: PathMove) => boolean {
     const generations = [this.#young, this.#old];
+    const replaced = this.#replaced;
     this.#rotate();
-    if (request !== undefined && generations.some(({ refused }) => refused.has(request)))
-      return () => false;
     return ({ inode, index }) => {
-      if (lowestIndex(generations, inode) >= index) return false;
-      if (request !== undefined) this.#young.refused.add(request);
-      return true;
+      if (index <= exemptIndex) return false;
+      for (let each = replaced.next; each !== undefined; each = each.next)
+        if (each.inode === inode && each.index < index) return true;
+      return lowestIndex(generations, inode) < index;
     };
   }
 
-  /** Returns whether the request was refused before. The thread's next one is checked again. */
-  #endRetry(request: string): boolean {
-    return this.#young.refused.delete(request) || this.#old.refused.delete(request);
+  #exemptIndex(request: string): number {
+    return this.#young.refused.get(request) ?? this.#old.refused.get(request) ?? 0;
+  }
+
+  #endRetry(request: string): void {
+    for (const { refused } of [this.#young, this.#old]) refused.delete(request);
   }
 
   #rotate(): void {

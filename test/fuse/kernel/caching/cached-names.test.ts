@@ -12,8 +12,8 @@ describe("The kernel's cached names", () => {
   const move = { inode: file, index: 9 };
   let clock: ManualClock;
   let names: CachedNames;
-  const unlink = (parent: InodeId, thread: number) =>
-    names.checkPaths([{ parent, name: "f" }], thread, async (inode) => [{ inode, index: 9 }]);
+  const unlink = (parent: InodeId, thread: number, index = 9) =>
+    names.checkPaths([{ parent, name: "f" }], thread, async (inode) => [{ inode, index }]);
 
   beforeEach(() => {
     clock = new ManualClock();
@@ -33,6 +33,18 @@ describe("The kernel's cached names", () => {
     await assert.rejects(unlink(b, 7), { code: "Stale" });
     names.missing("f", 7);
     await assert.rejects(unlink(a, 7), { code: "Stale" });
+  });
+
+  it("refuses a call although the directory gets its new name during the check", async () => {
+    const checking = unlink(a, 7);
+    names.grant(statusOf(a, 9));
+    await assert.rejects(checking, { code: "Stale" });
+  });
+
+  it("does not take a call after a further move for a retry", async () => {
+    await assert.rejects(unlink(a, unknownThread), { code: "Stale" });
+    await unlink(a, unknownThread);
+    await assert.rejects(unlink(a, unknownThread, 10), { code: "Stale" });
   });
 
   it("refuses all concurrent opens from other PID namespaces", () => {

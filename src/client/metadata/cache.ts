@@ -174,6 +174,11 @@ export class MetadataCache implements ChangeListener {
     return isMoved ? undefined : entry?.value;
   }
 
+  /** Returns the log index at which the cached status was read, or 0 if there is none. */
+  indexOfStatus(inode: InodeId): number {
+    return this.#statuses.peek(inode)?.index ?? 0;
+  }
+
   /**
    * The inode of a name, "absent", or undefined when it is not known. With `keepsAbsence`, a
    * negative entry ends only by an invalidation, however old it is.

@@ -156,7 +156,8 @@ export abstract class InodeMetadata {
     const lease = leases?.table.idOf(directory, "exclusive");
     const known = leases?.table.movesOf(directory, lease);
     if (known !== undefined) return known;
-    const { parent, movedIndex = 0 } = leases?.status(directory) ?? {};
+    const { parent, movedIndex = 0 } =
+      leases?.status(directory) ?? this.#inLeasedParent(directory) ?? {};
     const moves =
       parent === undefined
         ? await this.#fetchMoves(directory)
@@ -164,6 +165,15 @@ export abstract class InodeMetadata {
     for (const { inode, index } of moves) this.cache.forgetNames(inode, index);
     leases?.table.keepMoves(directory, lease, moves);
     return moves;
+  }
+
+  /** Returns a directory's cached status if a move since then would have ended its parent's lease. */
+  #inLeasedParent(directory: InodeId): FileStatus | undefined {
+    const status = this.cache.status(directory);
+    const table = this.leases?.table;
+    if (status?.parent === undefined || table === undefined) return undefined;
+    const isHeld = table.isHeldSince(status.parent, this.cache.indexOfStatus(directory));
+    return isHeld && table.remainingMs(status.parent) > 0 ? status : undefined;
   }
 
   async #fetchMoves(inode: InodeId): Promise<readonly PathMove[]> {

@@ -250,6 +250,16 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         });
       }
 
+      it("notices the rename of a directory whose parent it has leased", async () => {
+        await client.mkdir(inWeir("out"));
+        await client.rename(inWeir("f"), inWeir("out/f"));
+        await pausing("ls -l . >/dev/null; pause; rm -r out", async () => {
+          await client.rename(inWeir("out"), inWeir("backup"));
+          await client.mkdir(inWeir("out"));
+        });
+        assert.equal(await read("backup/f"), "old");
+      });
+
       it("removes a tree that it has just renamed", async () => {
         await run(
           "mkdir -p a/b; touch a/x a/b/x a/b/y; mv a c; mv c/b/y c/y; rm -r c; ! test -e c",

@@ -411,6 +411,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     }
     failNext("endDraft", { isApplied: false });
     await assert.rejects(client.writeFile(inWeir("f"), failing()), /The source failed/);
+    await client.writeFile(inWeir("f"), Buffer.from("er"), { append: true });
     assert.deepEqual(await stored(), { f: "older" });
   });
 
@@ -428,6 +429,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
       });
 
       it("appends to the previous content", async () => {
+        await client.writeFile(inWeir("f"), Buffer.from("er"), { append: true });
         assert.deepEqual(await stored(), { f: "older" });
       });
 

@@ -233,7 +233,7 @@ fuse:
   allowOther: false
   # Mounts read-only.
   readOnly: false
-  # How long the kernel caches names and directory attributes.
+  # How long the kernel caches file names and directory attributes.
   kernelCacheMs: 1s
   # Lets the kernel read locally cached files directly (requires root and Linux 6.9). `auto` covers
   # only read-only UFS mounts and immutable paths. `always` covers all files, but an open reader

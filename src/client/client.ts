@@ -372,7 +372,7 @@ export class WeirClient {
     };
     const { status, appliedIndex = 0 } = await this.#paths.resolve(path, { follow: true });
     const handle = await this.inodes
-      .open(status.inode, { ...options, missedMove: ({ index }) => index > appliedIndex })
+      .open(status.inode, { ...options, missedMove: (index) => index > appliedIndex })
       .catch(undefinedOn("NotFound"));
     return handle ?? this.inodes.open((await this.#paths.stat(path)).inode, options);
   }

@@ -18,7 +18,7 @@ import type {
 } from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
-import type { Actor, FileStatus, PathMove } from "../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { PathPlace } from "./path-names.ts";
 import type { InodeUpdate } from "./metadata/inode-updates.ts";
 
@@ -153,8 +153,8 @@ export abstract class DerivedFiles implements FileSystem {
     return this.below.keepUnchanged(status, wantedMs);
   }
 
-  movesOf(directory: InodeId): Promise<readonly PathMove[]> {
-    return this.below.movesOf(this.inward(directory));
+  keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
+    return this.below.keepName(this.inward(parent), name, status, wantedMs);
   }
 
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {

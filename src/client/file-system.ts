@@ -11,7 +11,6 @@ import type {
   FileKind,
   FileLayout,
   FileStatus,
-  PathMove,
   Timestamp,
   WriteType,
 } from "../rpc/protocol/namespace.ts";
@@ -85,10 +84,10 @@ export interface OpenOptions {
    */
   readonly named?: boolean | undefined;
   /**
-   * Returns whether the lookup of the path may have missed a rename of the file or of a directory
-   * above it. An open for writing then fails with `NotFound`, and the next lookup is up to date.
+   * Returns whether the lookup of the file may have missed its rename at this log index.
+   * An open for writing then fails with `NotFound`, and the next lookup is up to date.
    */
-  readonly missedMove?: ((move: PathMove) => boolean) | undefined;
+  readonly missedMove?: ((movedIndex: number) => boolean) | undefined;
   /** Required `permission` bits. Default: derived from `read`, `write` and `truncate`. */
   readonly access?: number | undefined;
   /** Number of replicas of unpersisted data. Default: the path policy or the configuration. */
@@ -371,11 +370,8 @@ export interface FileSystem {
   keepUnchanged(status: FileStatus, wantedMs: number): number;
   /** Like `keepUnchanged`, for a name that does not exist. Grants time only in a data set. */
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number;
-  /**
-   * Returns the latest renames of a directory and its ancestors, including all that other clients
-   * have completed. Later lookups reflect them. Takes one request unless leases cover the path.
-   */
-  movesOf(directory: InodeId): Promise<readonly PathMove[]>;
+  /** Like `keepUnchanged`, for the name of a directory that `lookup` has just found. */
+  keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;
 }

@@ -13,7 +13,7 @@ import type {
 } from "../client/file-system.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
-import type { Actor, FileStatus, PathMove } from "../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { Activity } from "./activity.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
@@ -77,8 +77,8 @@ export class ControlFiles extends DerivedFiles {
     return status;
   }
 
-  override async movesOf(directory: InodeId): Promise<readonly PathMove[]> {
-    return isControlFile(directory) ? [] : this.below.movesOf(directory);
+  override keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
+    return isControlFile(status.inode) ? wantedMs : super.keepName(parent, name, status, wantedMs);
   }
 
   override async getStatus(inode: InodeId): Promise<FileStatus> {

@@ -19,9 +19,9 @@ import type {
   ReadRange,
 } from "../client/file-system.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
-import { type InodeId, rootInodeId } from "../lib/ids.ts";
+import type { InodeId } from "../lib/ids.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
-import type { Caller, FileStatus, PathMove } from "../rpc/protocol/namespace.ts";
+import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
 import type { PathPlace } from "../client/path-names.ts";
 import { timestampAt } from "../rpc/inode-rules/relatime.ts";
@@ -77,7 +77,7 @@ type DirectCalls = Pick<
   | "testLock"
   | "keepUnchanged"
   | "keepAbsent"
-  | "movesOf"
+  | "keepName"
   | "isOwn"
 >;
 
@@ -193,18 +193,11 @@ export class PosixOperations {
     use: (inode: InodeId, checks: NameChecks) => Promise<T>,
   ): Promise<T> {
     for (let attempt = 1; ; attempt++) {
-      const movedIndexes = new Map<InodeId, number>();
-      let inode = rootInodeId;
-      for (const name of names) {
-        const status = await this.#fileSystem.lookup(inode, name);
-        inode = status.inode;
-        movedIndexes.set(inode, status.movedIndex ?? 0);
-      }
+      const { inode, movedIndex = 0 } = await this.#fileSystem.walk(names);
       // On the last attempt, accept a file that was unlinked after the lookup, as a local disk
       // does.
       if (attempt === maxAttempts) return use(inode, {});
-      const missedMove = (move: PathMove) =>
-        move.index > (movedIndexes.get(move.inode) ?? Infinity);
+      const missedMove = (index: number) => index > movedIndex;
       const result = await use(inode, { named: true, missedMove }).catch(undefinedOn("NotFound"));
       if (result !== undefined) return result;
     }
@@ -247,8 +240,7 @@ export class PosixOperations {
       }
       try {
         const { inode, kind, movedIndex = 0 } = await this.#fileSystem.lookup(parent, name);
-        const missedMove = (move: PathMove) =>
-          attempt === 1 && move.inode === inode && move.index > movedIndex;
+        const missedMove = (index: number) => attempt === 1 && index > movedIndex;
         if (kind === "file") return await this.open(inode, flags, { missedMove });
         // The name exists but is not a regular file. ESTALE makes the kernel repeat the lookup, so
         // that it can follow a symlink or reject a directory.

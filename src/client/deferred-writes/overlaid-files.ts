@@ -7,7 +7,7 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { FileLock, RequestedLock } from "../../rpc/inode-rules/locks.ts";
-import { type FileStatus, maxNameBytes, type PathMove } from "../../rpc/protocol/namespace.ts";
+import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../derived-files.ts";
 import type { Capacity, DirectoryEntry } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
@@ -52,12 +52,10 @@ export abstract class OverlaidFiles extends DerivedFiles {
     return status;
   }
 
-  override async movesOf(directory: InodeId): Promise<readonly PathMove[]> {
-    const { parent, movedIndex = 0 } = this.pending.overlay.status(directory) ?? {};
-    if (parent === undefined || this.client.leases?.table.has(directory) === true)
-      return super.movesOf(directory);
-    // The masters may not know the directory yet.
-    return [{ inode: directory, index: movedIndex }, ...(await this.movesOf(parent))];
+  override keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
+    // The masters would refuse to lease a directory whose creation is still queued.
+    const isQueued = this.pending.overlay.child({ parent, name }) !== undefined;
+    return isQueued ? 0 : super.keepName(parent, name, status, wantedMs);
   }
 
   override async getStatus(inode: InodeId): Promise<FileStatus> {

@@ -49,7 +49,7 @@ export class DataSets {
   async enter(directory: InodeId, root: InodeId): Promise<boolean> {
     if (this.covers(directory)) return true;
     const { masters, cache, config } = this.#options;
-    const { table, listings, demand, acquiring } = this.#holder;
+    const { table, listings, demand } = this.#holder;
     // A full cache must still renew the lease of the directories that it has.
     const fits = listings.of(directory) !== undefined || this.#holder.mayLoadDataSet(root);
     if (!fits || demand.isRefused(root, "shared")) return false;
@@ -57,10 +57,7 @@ export class DataSets {
     if (table.has(root) && table.remainingMs(root) === 0) return false;
     try {
       if (table.freshMs(root) === 0) {
-        const running =
-          acquiring.get(root) ?? this.#acquire(root).finally(() => acquiring.delete(root));
-        acquiring.set(root, running);
-        await running;
+        await acquireUnlisted(this.#options, this.#holder, root);
         if (table.freshMs(root) === 0) return false;
       }
       const { requestedAtMs } = cache.mark();
@@ -81,23 +78,39 @@ export class DataSets {
     }
     return this.covers(directory);
   }
+}
 
-  async #acquire(root: InodeId): Promise<void> {
-    const { masters, session, clock, config } = this.#options;
-    const { table, demand } = this.#holder;
-    let isGranted = false;
-    try {
-      const holder = await session.ensure();
-      const requestedAtMs = clock.monotonicMs();
-      const { lease } = await masters.call(
-        masterApi.leaseDataSet,
-        { directory: root },
-        { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
-      );
-      const isOwn = lease !== undefined && holder === session.current;
-      isGranted = isOwn && table.onGrant(lease, requestedAtMs);
-    } finally {
-      if (!isGranted) demand.refuse(root, "shared");
-    }
+/** Requests a shared lease without a listing, or waits for the request in flight. */
+export function acquireUnlisted(
+  options: DataSetOptions,
+  holder: LeaseHolder,
+  directory: InodeId,
+): Promise<void> {
+  const { acquiring } = holder;
+  const running =
+    acquiring.get(directory) ??
+    requestLease(options, holder, directory).finally(() => acquiring.delete(directory));
+  acquiring.set(directory, running);
+  return running;
+}
+
+async function requestLease(
+  { masters, session, clock, config }: DataSetOptions,
+  { table, demand }: LeaseHolder,
+  directory: InodeId,
+): Promise<void> {
+  let isGranted = false;
+  try {
+    const holder = await session.ensure();
+    const requestedAtMs = clock.monotonicMs();
+    const { lease } = await masters.call(
+      masterApi.leaseDirectory,
+      { directory },
+      { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
+    );
+    const isOwn = lease !== undefined && holder === session.current;
+    isGranted = isOwn && table.onGrant(lease, requestedAtMs);
+  } finally {
+    if (!isGranted) demand.refuse(directory, "shared");
   }
 }

@@ -4,7 +4,7 @@
  * lookup is usually not enough.
  */
 import type { Clock } from "../../lib/clock.ts";
-import { lru } from "../../lib/collections/lru.ts";
+import { type Lru, lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { contendedMs, type LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -13,6 +13,8 @@ const maxTracked = 10_000;
 /** A directory's count of cache misses restarts after this long without a miss. */
 const windowMs = 60_000;
 export const missesPerPage = 4;
+/** High enough that a directory whose files are read gets its lease with the first page. */
+const missesPerLease = 16;
 /**
  * Once this many subdirectories of one parent have been leased, assume a tree walk and lease each
  * further one on its first cache miss.
@@ -25,6 +27,11 @@ const leadingSiblings = 3;
 const refreshIntervalMs = 1000;
 const refreshBurst = 4;
 
+interface Misses {
+  readonly count: number;
+  readonly atMs: number;
+}
+
 export class Demand {
   /**
    * Maps a file to the directory in which it was last looked up. An open supplies only the inode,
@@ -32,7 +39,8 @@ export class Demand {
    */
   readonly parents = lru<InodeId, InodeId>(maxTracked);
   readonly #clock: Clock;
-  readonly #misses = lru<InodeId, { count: number; atMs: number }>(maxTracked);
+  readonly #misses = lru<InodeId, Misses>(maxTracked);
+  readonly #pathMisses = lru<InodeId, Misses>(maxTracked);
   readonly #loadedBelow = lru<InodeId, number>(maxTracked);
   readonly #refusedUntilMs = lru<string, number>(maxTracked);
   #nextRefreshMs = Number.NEGATIVE_INFINITY;
@@ -46,10 +54,19 @@ export class Demand {
    * page of its listing.
    */
   miss(directory: InodeId, needed = missesPerPage): boolean {
+    return this.#count(this.#misses, directory, needed);
+  }
+
+  /** Counts a lookup that a lease would have saved. Returns true if it should now be requested. */
+  missOnPath(directory: InodeId): boolean {
+    return this.#count(this.#pathMisses, directory, missesPerLease);
+  }
+
+  #count(misses: Lru<InodeId, Misses>, directory: InodeId, needed: number): boolean {
     const atMs = this.#clock.monotonicMs();
-    const known = this.#misses.get(directory);
+    const known = misses.get(directory);
     const count = known !== undefined && atMs - known.atMs < windowMs ? known.count + 1 : 1;
-    this.#misses.set(directory, { count: count < needed ? count : 0, atMs });
+    misses.set(directory, { count: count < needed ? count : 0, atMs });
     return count >= needed;
   }
 

@@ -19,6 +19,7 @@ import { missesPerPage } from "./demand.ts";
 import { type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
 import type { Entry, Listing } from "./listings.ts";
 import { PageLoader, pageSize } from "./page-loader.ts";
+import { PathLeases } from "./path-leases.ts";
 import type { LeaseTable } from "./table.ts";
 
 const listAccess = permission.read | permission.execute;
@@ -32,6 +33,7 @@ const sortedPerMiss = 100;
 
 export class DirectoryLeases {
   readonly table: LeaseTable;
+  readonly paths: PathLeases;
   readonly #options: InodeClientOptions;
   readonly #holder: LeaseHolder;
   readonly #loader: PageLoader;
@@ -43,6 +45,7 @@ export class DirectoryLeases {
    */
   constructor(options: InodeClientOptions, holder: LeaseHolder, caller: Actor | "unknown") {
     this.table = holder.table;
+    this.paths = new PathLeases(options, holder);
     this.#options = options;
     this.#holder = holder;
     this.#loader = new PageLoader(options, holder);

@@ -57,7 +57,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
   readonly demand: Demand;
   /** The request in flight for the next page of each directory's listing. */
   readonly loading = new Map<InodeId, Promise<boolean>>();
-  /** The request in flight for the lease of each data set. */
+  /** The request in flight for each lease that comes without a listing. */
   readonly acquiring = new Map<InodeId, Promise<void>>();
   readonly #options: HolderOptions;
   /** The highest sequence number of a request that failed and may still be applied. */

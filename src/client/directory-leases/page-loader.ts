@@ -54,7 +54,9 @@ export class PageLoader {
     mode: LeaseMode = "shared",
     { ifCached = false } = {},
   ): Promise<boolean> {
-    const { table, listings, demand } = this.#holder;
+    const { table, listings, demand, acquiring } = this.#holder;
+    // Of two concurrent grants, the masters would report the first as refused.
+    if (acquiring.has(directory)) await acquiring.get(directory)!.catch(() => undefined);
     const root = this.dataSets.rootOf(directory);
     if (root !== undefined && (mode !== "shared" || !(await this.dataSets.enter(directory, root))))
       return false;

@@ -25,7 +25,6 @@ import {
   maxLeaseBatch,
   maxLeasesPerSession,
 } from "../../rpc/protocol/directory-leases.ts";
-import type { PathMove } from "../../rpc/protocol/namespace.ts";
 
 /**
  * Longest time for which `promise` guarantees to keep a lease. Another client that wants to change
@@ -37,6 +36,10 @@ const maxPromiseMs = 1000;
  * to reach the kernel, and the kernel's clock is coarse.
  */
 const promiseSlackMs = 30;
+/** A directory's name is promised only briefly, since that delays any change in the directory. */
+const nameMs = 100;
+/** No later request checks a name, so also allow for a thread that waits for a busy CPU. */
+const nameSlackMs = 200;
 /**
  * If the wall clock jumps this far ahead of the monotonic clock, assume that the machine was
  * suspended.
@@ -73,8 +76,6 @@ interface Lease {
   createsUntilMs: number;
   usedMs: number;
   usedExclusivelyMs: number;
-  /** The renames along the directory's path, if they were read under this lease. */
-  moves?: readonly PathMove[];
 }
 
 export class LeaseTable {
@@ -130,17 +131,6 @@ export class LeaseTable {
       : undefined;
   }
 
-  /** Returns what `keepMoves` has stored with the lease `id`. */
-  movesOf(directory: InodeId, id: Position | undefined): readonly PathMove[] | undefined {
-    const lease = this.#leases.get(directory);
-    return lease?.id === id ? lease?.moves : undefined;
-  }
-
-  keepMoves(directory: InodeId, id: Position | undefined, moves: readonly PathMove[]): void {
-    const lease = this.#leases.get(directory);
-    if (lease !== undefined && lease.id === id) lease.moves = moves;
-  }
-
   /** Returns how long the lease is certain to last, or 0. Counts as a use of the lease. */
   remainingMs(directory: InodeId, mode: LeaseMode = "shared"): number {
     const lease = this.#leases.get(this.#leased(directory));
@@ -182,9 +172,21 @@ export class LeaseTable {
    */
   promise(directory: InodeId, wantedMs: number): number {
     const ms = Math.min(wantedMs, maxPromiseMs, this.freshMs(directory) - promiseSlackMs);
+    return this.#keep(directory, ms, promiseSlackMs);
+  }
+
+  /** Like `promise`, for the directory's own name. Grants little more than is already promised. */
+  promiseName(directory: InodeId, wantedMs: number): number {
+    const untilMs = this.#promisedUntilMs.get(this.#leased(directory)) ?? 0;
+    const heldMs = Math.max(nameMs + nameSlackMs, untilMs - this.#nowMs());
+    const ms = Math.min(heldMs, this.remainingMs(directory)) - nameSlackMs;
+    return this.#keep(directory, Math.min(wantedMs, ms), nameSlackMs);
+  }
+
+  #keep(directory: InodeId, ms: number, slackMs: number): number {
     if (ms <= 0) return 0;
     const leased = this.#leased(directory);
-    const untilMs = this.#leases.get(leased)!.usedMs + ms + promiseSlackMs;
+    const untilMs = this.#leases.get(leased)!.usedMs + ms + slackMs;
     const earlierMs = this.#promisedUntilMs.get(leased) ?? untilMs;
     this.#promisedUntilMs.set(leased, Math.max(untilMs, earlierMs));
     return ms;

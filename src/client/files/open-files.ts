@@ -135,7 +135,7 @@ export class OpenFiles {
       throw new WeirError("NotFound", `Cannot open inode ${inode}: it has been unlinked`);
     }
     if (options.write || options.truncate === true)
-      this.#requireCurrentPath(status, options.missedMove);
+      this.#requireCurrentName(status, options.missedMove);
     if (status.kind === "directory") {
       throw new WeirError("IsDirectory", `Cannot open inode ${inode}: it is a directory`);
     }
@@ -195,7 +195,7 @@ export class OpenFiles {
   ): Promise<FileStatus> {
     // Check this caller's permission, since an existing writer may belong to another user.
     // Requesting write access also revalidates the file against the UFS.
-    this.#requireCurrentPath(await this.#inodes.freshStatus(inode, permission.write), missedMove);
+    this.#requireCurrentName(await this.#inodes.freshStatus(inode, permission.write), missedMove);
     return this.#truncate(inode, size, { lease: false });
   }
 
@@ -255,12 +255,12 @@ export class OpenFiles {
     }
   }
 
-  #requireCurrentPath(
-    { inode, moves = [] }: FileStatus,
+  #requireCurrentName(
+    { inode, movedIndex }: FileStatus,
     missedMove: OpenOptions["missedMove"],
   ): void {
-    if (missedMove === undefined || !moves.some(missedMove)) return;
-    for (const move of moves) this.#cache.forgetNames(move.inode, move.index);
+    if (movedIndex === undefined || missedMove?.(movedIndex) !== true) return;
+    this.#cache.forgetNames(inode, movedIndex);
     throw new WeirError("NotFound", `Cannot write inode ${inode}: it has been moved`);
   }
 
@@ -289,8 +289,8 @@ export class OpenFiles {
       const own = writer.pendingStatus();
       // Prefer the masters' status if it is newer. The local writer may not know yet that its lease
       // was revoked and that another client has changed the file.
-      const { nlink, movedIndex, moves } = fresh;
-      return fresh.version > own.version ? fresh : { ...own, nlink, movedIndex, moves };
+      const { nlink, movedIndex } = fresh;
+      return fresh.version > own.version ? fresh : { ...own, nlink, movedIndex };
     }
     const { leases } = this.#inodes;
     if (leases !== undefined && needed === permission.read && !options.write) {
@@ -329,7 +329,7 @@ export class OpenFiles {
     const asksMore = access !== undefined && access !== permission.read;
     const checked = asksMore ? await this.#inodes.freshStatus(inode, access) : undefined;
     const { status } = await this.#inodes.layouts.fetch(inode, 0, { opening: !asksMore });
-    return checked ? { ...status, movedIndex: checked.movedIndex, moves: checked.moves } : status;
+    return checked ? { ...status, movedIndex: checked.movedIndex } : status;
   }
 
   #isLocated(inode: InodeId): boolean {

@@ -174,9 +174,9 @@ export class MetadataCache implements ChangeListener {
     return isMoved ? undefined : entry?.value;
   }
 
-  /** Returns the log index at which the cached status was read, or 0 if there is none. */
-  indexOfStatus(inode: InodeId): number {
-    return this.#statuses.peek(inode)?.index ?? 0;
+  /** Returns the log index at which a cached name was read, or 0 if it is not cached. */
+  indexOfName(parent: InodeId, name: string): number {
+    return this.#names.peek(nameKey(parent, name))?.index ?? 0;
   }
 
   /**

@@ -2,18 +2,21 @@
  * The queries of `InodeClient`. Looks up names and attributes on behalf of one user, in the
  * client's caches or on the masters.
  *
- * Invariant: a cached name is returned only if the user may search its directory. The check is
- * needed because all users share the cache.
+ * Invariants
+ * 1. A cached name is returned only if the user may search its directory. The check is needed
+ *    because all users share the cache.
+ * 2. A lookup never returns a directory or symbolic link by a name that another client has removed.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
-import type { Actor, FileStatus, PathMove } from "../../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters, hasChangingGroups } from "../caller.ts";
 import type { Capacity, DirectoryEntry } from "../file-system.ts";
 import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
+import { needsNameLease } from "../directory-leases/path-leases.ts";
 import type { MetadataCache } from "./cache.ts";
 import { noSuchName } from "./no-such-name.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
@@ -67,7 +70,10 @@ export abstract class InodeMetadata {
       const cached = this.#recentStatus(known);
       // A link count of 0 means that the file was deleted, so ignore the cached name even if its
       // invalidation has not arrived yet.
-      if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
+      if (cached !== undefined && cached.nlink > 0) {
+        const isUsable = !needsNameLease(cached) || leases?.paths.covers(parent, name, known);
+        if (isUsable === true) return this.overlaid(cached);
+      }
     }
     const mark = this.cache.mark();
     try {
@@ -89,6 +95,8 @@ export abstract class InodeMetadata {
       if (!isKept) this.cache.putName(parent, name, status.inode, at);
       this.cache.putStatus(status, at);
       leases?.onFound(parent, status);
+      if (known !== undefined && needsNameLease(status))
+        leases?.paths.onRepeated(parent, name, status);
       return this.overlaid(status);
     } catch (error) {
       if (hasCode(error, "NotFound")) this.cache.putAbsence(parent, name, mark);
@@ -120,6 +128,7 @@ export abstract class InodeMetadata {
     if (leased !== undefined) return leased === "absent" ? undefined : leased;
     const known = this.cache.name(parent, name);
     if (known === undefined || known === "absent") return undefined;
+    if (this.leases?.paths.covers(parent, name, known) !== true) return undefined;
     if (this.identity === "superuser") return known;
     const status = this.cache.status(parent);
     return status !== undefined && this.#mayPass(status) ? known : undefined;
@@ -146,44 +155,6 @@ export abstract class InodeMetadata {
   /** Returns an up-to-date status: cached if a directory lease covers it, else from the masters. */
   async currentStatus(inode: InodeId): Promise<FileStatus> {
     return this.leases?.status(inode) ?? this.freshStatus(inode);
-  }
-
-  async movesOf(directory: InodeId): Promise<readonly PathMove[]> {
-    const { leases } = this;
-    // Nothing in a data set can be removed, so its old paths are harmless.
-    if (directory === rootInodeId || leases?.isInDataSet(directory) === true) return [];
-    // Another client's move of an ancestor ends an exclusive lease first.
-    const lease = leases?.table.idOf(directory, "exclusive");
-    const known = leases?.table.movesOf(directory, lease);
-    if (known !== undefined) return known;
-    const { parent, movedIndex = 0 } =
-      leases?.status(directory) ?? this.#inLeasedParent(directory) ?? {};
-    const moves =
-      parent === undefined
-        ? await this.#fetchMoves(directory)
-        : [{ inode: directory, index: movedIndex }, ...(await this.movesOf(parent))];
-    for (const { inode, index } of moves) this.cache.forgetNames(inode, index);
-    leases?.table.keepMoves(directory, lease, moves);
-    return moves;
-  }
-
-  /** Returns a directory's cached status if a move since then would have ended its parent's lease. */
-  #inLeasedParent(directory: InodeId): FileStatus | undefined {
-    const status = this.cache.status(directory);
-    const table = this.leases?.table;
-    if (status?.parent === undefined || table === undefined) return undefined;
-    const isHeld = table.isHeldSince(status.parent, this.cache.indexOfStatus(directory));
-    return isHeld && table.remainingMs(status.parent) > 0 ? status : undefined;
-  }
-
-  async #fetchMoves(inode: InodeId): Promise<readonly PathMove[]> {
-    const request = { inode, consistency: "linearizable", withMoves: true } as const;
-    try {
-      return (await this.read(masterApi.getStatus, request)).status.moves ?? [];
-    } catch (error) {
-      if (hasCode(error, "NotFound")) this.forget(inode);
-      throw error;
-    }
   }
 
   /** Evicts an inode that the masters reported missing, so its names are looked up again. */
@@ -294,6 +265,10 @@ export abstract class InodeMetadata {
   keepUnchanged(status: FileStatus, wantedMs: number): number {
     if (this.shared.files.get(status.inode)?.writer !== undefined) return 0;
     return this.leases?.keepUnchanged(status, wantedMs) ?? 0;
+  }
+
+  keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
+    return this.leases?.paths.keep(parent, name, status, wantedMs) ?? 0;
   }
 
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {

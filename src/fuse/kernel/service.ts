@@ -14,7 +14,7 @@ import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
-import type { PathPlace } from "../../client/path-names.ts";
+import { needsNameLease } from "../../client/directory-leases/path-leases.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { CachedNames, unknownThread } from "./caching/cached-names.ts";
 import { Callers } from "./callers.ts";
@@ -150,9 +150,13 @@ export class Service {
     const generationOf = passthrough && ((inode: InodeId) => passthrough.generationOf(inode));
     this.#cachedAttributes = new CachedAttributes(operations, lifetimes.attributesMs, clock, state);
     const fileMsOf = (status: FileStatus) => this.#cachedAttributes.grant(status);
-    this.#cachedNames = new CachedNames(lifetimes.nameMs, clock);
-    const onName = (status: FileStatus) => this.#cachedNames.grant(status);
-    this.#lifetimes = { ...lifetimes, generationOf, fileMsOf, onName };
+    this.#cachedNames = new CachedNames(lifetimes.nameMs, clock, state);
+    const nameMsOf = (status: FileStatus) => {
+      if (status.kind === "file") this.#cachedNames.grant(status);
+      // Only LOOKUP promises a lease. Other replies may be sent long after their names were read.
+      return needsNameLease(status) ? 0 : lifetimes.nameMs;
+    };
+    this.#lifetimes = { ...lifetimes, generationOf, fileMsOf, nameMsOf };
     const onLocked = async (handle: number, status: FileStatus) => {
       passthrough?.onLocked(handle, status);
       if (passthrough?.has(handle) === true) return;
@@ -265,7 +269,6 @@ export class Service {
         return { reply: bytesReply(Buffer.from(target, "latin1")) };
       }
       case "unlink":
-        await this.#checkPaths(header, { parent: node, name: body.name });
         await this.#asCaller(header).unlink({ parent: node, name: body.name });
         return done;
       case "rmdir":
@@ -274,7 +277,6 @@ export class Service {
       case "rename": {
         const from = { parent: node, name: body.name };
         const to = { parent: body.newParent, name: body.newName };
-        await this.#checkPaths(header, from, to);
         await this.#asCaller(header).rename(from, to, body.flags);
         return done;
       }
@@ -411,10 +413,11 @@ export class Service {
         this.#passthrough?.retireBackedNode(status.inode);
         this.#cachedNames.found(status.inode, pid);
       }
-      return this.#entry(status);
+      if (!needsNameLease(status)) return this.#entry(status);
+      const nameMs = this.#own.files.keepName(node, name, status, this.#lifetimes.nameMs);
+      return this.#entry(status, { ...this.#lifetimes, nameMsOf: () => nameMs });
     } catch (error) {
       this.#openRetries.end(pid);
-      this.#cachedNames.missing(name, pid);
       const place = { parent: node, name };
       const ms = hasCode(error, "NotFound") ? this.#cachedAttributes.grantAbsence(place) : 0;
       if (ms === 0) throw error;
@@ -530,12 +533,6 @@ export class Service {
     const { node, pid } = header;
     const isRetry = this.#openRetries.isRetry(pid, node) || this.#isReopen(header);
     return isRetry ? undefined : this.#cachedNames.testFor(node, pid);
-  }
-
-  #checkPaths({ pid }: Header, ...places: PathPlace[]): Promise<void> {
-    const movesOf = (directory: InodeId) =>
-      this.#own.files.movesOf(directory).catch(undefinedOn("NotFound", "PermissionDenied"));
-    return this.#cachedNames.checkPaths(places, pid, movesOf);
   }
 
   /** Implements truncate(2), which the kernel retries after ESTALE as it does an open. */
@@ -663,8 +660,6 @@ export class Service {
   }
 
   async #openDirectory(header: Header): Promise<KernelResponse> {
-    // `rm -r` removes files through this descriptor, where a retry could not correct the path.
-    await this.#checkPaths(header, { parent: header.node, name: "" });
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.files.getStatus(header.node).catch(undefinedOn("NotFound"));
     if (status !== undefined) await this.#checkAccess(header.node, permission.read);
@@ -716,9 +711,9 @@ export class Service {
     return { reply: attrReply(status, this.#lifetimes) };
   }
 
-  #entry(status: FileStatus): KernelResponse {
+  #entry(status: FileStatus, lifetimes = this.#lifetimes): KernelResponse {
     this.#directories.note(status);
-    return { reply: entryReply(status, this.#lifetimes) };
+    return { reply: entryReply(status, lifetimes) };
   }
 
   #asCaller(header: Header): PosixOperations {

@@ -162,12 +162,6 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     }
     return { parent: (await operations.files.walk(names)).inode, name };
   };
-  /** Like `placeAt`, but never follows a cached name that another client has renamed. */
-  const currentPlaceAt = async (path: string): Promise<PathPlace> => {
-    const place = await placeAt(path);
-    const moves = await operations.files.movesOf(place.parent).catch(undefinedOn("NotFound"));
-    return moves?.length === 0 ? place : placeAt(path);
-  };
 
   const inodeAt = async (path: string) => (await statusAt(path)).inode;
 
@@ -255,15 +249,14 @@ function pathOperationsOf(operations: PosixOperations): Record<string, PathOpera
     removexattr: async (path: string, name: string) =>
       operations.removeXattr(await inodeAt(path), nameOf(name)),
     unlink: async (path: string) => {
-      if (!hidden.forget(namesOf(path).at(-1) ?? ""))
-        await operations.unlink(await currentPlaceAt(path));
+      if (!hidden.forget(namesOf(path).at(-1) ?? "")) await operations.unlink(await placeAt(path));
     },
     rmdir: async (path: string) => {
       if (!hidden.isEmpty) hidden.requireNoneIn(await inodeAt(path));
       await operations.rmdir(await placeAt(path));
     },
     rename: async (from: string, to: string) => {
-      const [source, target] = await Promise.all([currentPlaceAt(from), currentPlaceAt(to)]);
+      const [source, target] = await Promise.all([placeAt(from), placeAt(to)]);
       if (hidden.isHiding(target.name)) {
         const { inode } = await operations.files.lookup(source.parent, source.name);
         if (operations.isOpen(inode)) {

@@ -538,8 +538,8 @@ export const configSchema = z
         /** Mounts read-only. */
         readOnly: z.boolean().default(false),
         /**
-         * How long the kernel caches names and directory attributes. It caches file attributes
-         * only under a lease, and for at most a second.
+         * How long the kernel caches file names and directory attributes. It caches directory names
+         * and file attributes only under a lease, and for at most a second.
          */
         kernelCacheMs: measure(duration, 0, 3_600_000).prefault("1s"),
         /**

@@ -44,7 +44,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   testLock: readers,
   sessionLocks: readers,
   directoryLeases: readers,
-  leaseDataSet: readers,
+  leaseDirectory: readers,
   list: readers,
   pathOf: readers,
   prefetch: readers,

@@ -56,16 +56,17 @@ export function serveDirectoryLeases(server: MasterServer, parts: MasterParts): 
     return { appliedIndex: metastore.appliedIndex, leases, recalls };
   });
 
-  server.handle(masterApi.leaseDataSet, async (request, call) => {
+  server.handle(masterApi.leaseDirectory, async (request, call) => {
     await confirmedLeader(parts, call.signal);
-    if (!isInDataSet(metastore, request.directory)) return { lease: undefined };
-    const id = await acquireForListing(parts, { ...request, lease: "shared" }, call);
+    // Outside a data set, a lease without a listing serves only lookups of directories and links.
+    const acquire = isInDataSet(metastore, request.directory) ? acquireForListing : acquireLease;
+    const id = await acquire(parts, { ...request, lease: "shared" }, call);
     return { lease: listedLease(parts, request, id)?.lease };
   });
 }
 
 /**
- * Returns whether file operations are audited. If so, no directory leases are granted, because they
+ * Returns whether file operations are audited. If so, no listings are leased, because they
  * let clients open files without contacting a master, which would bypass the audit log.
  */
 function isAudited({ config }: MasterParts): boolean {
@@ -143,20 +144,32 @@ interface Listing {
  */
 export async function acquireForListing(
   parts: MasterParts,
+  listing: Listing,
+  call: Pick<CallContext, "principal" | "signal">,
+): Promise<Position | undefined> {
+  if (isAudited(parts)) return undefined;
+  const isCacheable = (inode: Inode) =>
+    (inode.loaded || isInDataSet(parts.metastore, inode.id)) &&
+    lifetimesOf(parts, inode).freshForMs !== 0;
+  return acquireLease(parts, listing, call, isCacheable);
+}
+
+async function acquireLease(
+  parts: MasterParts,
   { directory, caller, holder: session, lease, renews }: Listing,
   { principal, signal }: Pick<CallContext, "principal" | "signal">,
+  isCacheable: (directory: Inode) => boolean = () => true,
 ): Promise<Position | undefined> {
   const { metastore, proposer } = parts;
   if (lease === undefined || session === undefined || !isKnownOwner(parts, principal, session))
     return undefined;
-  if (isAudited(parts)) return undefined;
   const mode = principal.role === "read-only" ? "shared" : lease;
   const isUntrusted = ordinaryUserOf(principal) !== undefined;
   const applicant = { session, caller, isUntrusted, clusterTimeMs: nowMsOf(parts) };
   // Avoid a Raft proposal if the lease would be refused, or if the listing could not be cached.
   const isPossible =
     grantableMode(metastore, applicant, directory, mode) !== undefined &&
-    lifetimesOf(parts, inodeOf(metastore, directory)!).freshForMs !== 0;
+    isCacheable(inodeOf(metastore, directory)!);
   const held = leaseOf(metastore, { directory, session });
   // Without `renews`, the client may be releasing this lease, and needs one with a higher id.
   const isRenewal = held !== undefined && held.id === renews;

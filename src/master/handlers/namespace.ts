@@ -13,7 +13,6 @@ import {
   maxNameBytes,
   uidOf,
   type WriteType,
-  type FileStatus,
 } from "../../rpc/protocol/namespace.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import { statusForOpen } from "../state/policies/immutable.ts";
@@ -37,7 +36,6 @@ import {
   xattrOf,
   mountOf,
   workersOf,
-  movesOf,
 } from "../state/core/queries.ts";
 import { recordRootDisks } from "../ufs-sync/disk-workers.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
@@ -183,12 +181,10 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const respond = () => {
       const node = existingInode(metastore, inode);
       if (access !== undefined) requireOpenable(metastore, caller, node, access);
-      const status = withMoves(parts, statusForOpen(metastore, node), request);
+      const status = statusForOpen(metastore, node);
       return { appliedIndex: appliedIndex(), status };
     };
     return withBarriers(parts, { consistency, holder, target: inode }, call, () => {
-      // Renames are known without the UFS. Pending attributes grant no access meanwhile.
-      if (request.withMoves === true && access === undefined) return respond();
       if (isForWriting(access)) return revalidateOpened(parts, inode, call.signal).then(read);
       if (isNeverSynced(parts) || consistency === "stale") return read();
       const link = primaryLinkOf(metastore, inode);
@@ -383,10 +379,9 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       // A sync may have brought other rights along with new content.
       requireReadable(metastore, caller, inode, opened ?? false);
       if (!layouts.isLost(layout)) {
-        const status = withMoves(parts, layout.status, request);
         return {
           appliedIndex: readAtIndex,
-          layout: withReadTokens(parts, { ...layout, status }, principal, caller),
+          layout: withReadTokens(parts, layout, principal, caller),
         };
       }
       // Only the leader decides that data is lost.
@@ -555,15 +550,6 @@ async function syncChangedFile(
       `Cannot read ${quoted(link.name)}: it no longer exists in the UFS`,
     );
   }
-}
-
-function withMoves(
-  { metastore }: MasterParts,
-  status: FileStatus,
-  request: { readonly access?: number | undefined; readonly withMoves?: boolean | undefined },
-): FileStatus {
-  const isWanted = request.withMoves === true || isForWriting(request.access);
-  return isWanted ? { ...status, moves: movesOf(metastore, status.inode) } : status;
 }
 
 function isForWriting(access = 0): boolean {

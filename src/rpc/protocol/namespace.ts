@@ -301,11 +301,8 @@ export const fileStatus = struct({
   appendBase: appended(struct({ version: unsigned(), mtime: timestamp })),
   /** Log index at which the inode last lost a name. */
   movedIndex: appended(unsigned()),
-  /** With `withMoves` or a check for write access: each `movedIndex` along the inode's path. */
-  moves: appended(list(struct({ inode: inodeId, index: unsigned() }))),
 });
 export type FileStatus = Infer<typeof fileStatus>;
-export type PathMove = NonNullable<FileStatus["moves"]>[number];
 
 /** Attributes as of `appliedIndex`, returned with command results to refresh client caches. */
 export const postOpAttributes = struct({

@@ -97,6 +97,15 @@ describe("reads under directory leases [needs: fuse]", function () {
   it("cost a few requests per directory for a program that lists nothing", () =>
     assertRequests(0.1 * samples.length, readSamples));
 
+  it("cost a few requests for a long path through directories that were never listed", async () => {
+    await fs.mkdir(join(home, "deep/x/y/z"), { recursive: true });
+    await fs.symlink("y", join(home, "deep/x/link"));
+    await weir("fs", "mount", "/deep", `file://${join(home, "deep")}`);
+    await assertRequests(100, async () => {
+      for (let i = 0; i < 1000; i++) await fs.stat(a("deep/x/link/z"));
+    });
+  });
+
   describe("with two mounts", () => {
     let client: WeirClient;
 

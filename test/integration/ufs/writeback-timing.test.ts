@@ -237,17 +237,32 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         remove: "rm out/f; printf new >out/f",
         "recursively remove": "rm -r out; mkdir out; printf new >out/f",
         replace: "printf new >g; mv g out/f",
+        "enter it and remove": "cd out; rm *; printf new >f",
       })) {
-        it(`does not follow a cached name into a renamed directory to ${what} a file`, async () => {
-          await client.mkdir(inWeir("out"));
-          await client.rename(inWeir("f"), inWeir("out/f"));
-          await pausing(`test -e out/f; pause; ${change}`, async () => {
-            await client.rename(inWeir("out"), inWeir("backup"));
+        // Repeated use makes the mount take leases.
+        for (const uses of [1, 100]) {
+          const script = `for i in {1..${uses}}; do test -d out; done; pause; ${change}`;
+          const purpose = `to ${what} a file (${uses} earlier lookups)`;
+
+          it(`does not follow a cached name into a renamed directory ${purpose}`, async () => {
             await client.mkdir(inWeir("out"));
-            await client.writeFile(inWeir("out/f"), []);
+            await client.rename(inWeir("f"), inWeir("out/f"));
+            await pausing(script, async () => {
+              await client.rename(inWeir("out"), inWeir("backup"));
+              await client.mkdir(inWeir("out"));
+              await client.writeFile(inWeir("out/f"), []);
+            });
+            assert.deepEqual([await read("backup/f"), await read("out/f")], ["old", "new"]);
           });
-          assert.deepEqual([await read("backup/f"), await read("out/f")], ["old", "new"]);
-        });
+
+          it(`does not follow a cached name of a replaced symbolic link ${purpose}`, async () => {
+            await run("mkdir v1 v2; mv f v1; touch v2/f; ln -s v1 out; ln -s v2 next; sync .");
+            await pausing(script, async () => {
+              await client.rename(inWeir("next"), inWeir("out"));
+            });
+            assert.deepEqual([await read("v1/f"), await read("out/f")], ["old", "new"]);
+          });
+        }
       }
 
       it("notices the rename of a directory whose parent it has leased", async () => {

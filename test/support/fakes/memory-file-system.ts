@@ -237,8 +237,8 @@ export class MemoryFileSystem implements FileSystem {
 
   wasRead(): void {}
 
-  async movesOf() {
-    return [];
+  keepName(_parent: InodeId, _name: string, _status: FileStatus, wantedMs: number): number {
+    return wantedMs;
   }
 
   keepAbsent(): number {

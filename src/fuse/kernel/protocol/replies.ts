@@ -33,8 +33,8 @@ export interface Lifetimes {
   readonly attributesMs: number;
   /** Returns how long the kernel may cache these attributes of a regular file. Default: 0. */
   readonly fileMsOf?: ((status: FileStatus) => number) | undefined;
-  /** Called for each name that a reply gives to the kernel. */
-  readonly onName?: ((status: FileStatus) => void) | undefined;
+  /** Returns how long the kernel may cache a name of this inode. Default: `nameMs`. */
+  readonly nameMsOf?: ((status: FileStatus) => number) | undefined;
   /** Returns the generation number that goes into the inode's FUSE node id. Default: 0. */
   readonly generationOf?: ((inode: InodeId) => number) | undefined;
 }
@@ -253,8 +253,8 @@ function writeEntry(reply: Buffer, at: number, status: FileStatus, lifetimes: Li
   const { entry } = output;
   const { inode } = status;
   writeNode(reply, at + entry.node, { inode, generation: lifetimes.generationOf?.(inode) ?? 0 });
-  writeLifetime(reply, at + entry.entryValid, at + entry.entryValidNs, lifetimes.nameMs);
-  lifetimes.onName?.(status);
+  const nameMs = lifetimes.nameMsOf?.(status) ?? lifetimes.nameMs;
+  writeLifetime(reply, at + entry.entryValid, at + entry.entryValidNs, nameMs);
   const attributesMs = attributesMsOf(status, lifetimes);
   writeLifetime(reply, at + entry.attrValid, at + entry.attrValidNs, attributesMs);
   writeAttributes(reply, at + entry.attributes, status);

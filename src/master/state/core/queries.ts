@@ -230,18 +230,7 @@ export function statusOf(inode: Inode): FileStatus {
     dataSet: undefined,
     appendBase: inode.appends?.until === inode.version ? inode.appends.base : undefined,
     movedIndex: inode.movedIndex,
-    moves: undefined,
   };
-}
-
-/** Returns `FileStatus.moves`, along the path of the inode's first hard link. */
-export function movesOf(reader: PointReader, id: InodeId): FileStatus["moves"] {
-  const moves = [];
-  for (let at: InodeId | undefined = id; at !== undefined; at = primaryLinkOf(reader, at)?.parent) {
-    const index = inodeOf(reader, at)?.movedIndex;
-    if (index !== undefined) moves.push({ inode: at, index });
-  }
-  return moves.length > 0 ? moves : undefined;
 }
 
 /**

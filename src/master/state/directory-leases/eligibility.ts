@@ -72,7 +72,7 @@ export function grantableMode(
   const directory = inodeOf(reader, id);
   if (directory?.kind !== "directory") return undefined;
   const dataSet = dataSetOf(reader, directory);
-  if (dataSet === undefined ? !directory.loaded : dataSet !== id) return undefined;
+  if (dataSet !== undefined && dataSet !== id) return undefined;
   if (directory.attributesPending === true || !isReachable(reader, id)) return undefined;
   if (sessionOf(reader, session)?.closing !== false) return undefined;
   // The lease of a data set reveals nothing, since each read under it is checked by itself.
@@ -96,7 +96,7 @@ export function grantableMode(
   if (wanted === "shared" || hasOthers || contended.includes("exclusive")) return "shared";
   if (uid !== undefined && holdingsOfUser(reader, uid).exclusive >= maxExclusivePerUser)
     return "shared";
-  const mayCreate = may(reader, caller, directory, permission.write);
+  const mayCreate = directory.loaded && may(reader, caller, directory, permission.write);
   return mayCreate && allowsLocalCreates(reader, id) ? "exclusive" : "shared";
 }
 

@@ -84,7 +84,6 @@ export const namespaceMethods = {
       caller: optionalCaller,
       access: appended(unsigned()),
       holder,
-      withMoves: appended(boolean),
     }),
     struct({ appliedIndex, status: fileStatus }),
   ),

@@ -64,11 +64,11 @@ export const sessionMethods = {
     struct({ appliedIndex, leases: list(leaseGrant), recalls: list(leaseRecall) }),
   ),
   /**
-   * Requests the lease of the data set whose root is `directory`, for the session in `holder`. It
-   * covers every read of the data set that reflects the grant.
+   * Requests a shared lease without a listing, for the session in `holder`. It covers the reads
+   * that reflect the grant: in the directory or, for the root of a data set, in all of that.
    */
-  leaseDataSet: method(
-    "leaseDataSet",
+  leaseDirectory: method(
+    "leaseDirectory",
     struct({ directory: inodeId, caller: optionalCaller, holder }),
     struct({ lease: optional(leaseGrant) }),
   ),

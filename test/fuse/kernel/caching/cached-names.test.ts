@@ -1,50 +1,38 @@
 /** The kernel retries a call only once, so each stale name must be refused exactly once. */
 import assert from "node:assert/strict";
 import { CachedNames, unknownThread } from "../../../../src/fuse/kernel/caching/cached-names.ts";
+import { collectInto, SavedState } from "../../../../src/fuse/saved-state.ts";
 import type { InodeId } from "../../../../src/lib/ids.ts";
 import type { FileStatus } from "../../../../src/rpc/protocol/namespace.ts";
 import { ManualClock } from "../../../support/manual-clock.ts";
 
 describe("The kernel's cached names", () => {
   const [a, b, file] = [2, 3, 4] as [InodeId, InodeId, InodeId];
-  const statusOf = (inode: InodeId, movedIndex?: number) =>
-    ({ inode, kind: inode === file ? "file" : "directory", movedIndex }) as FileStatus;
-  const move = { inode: file, index: 9 };
+  const statusOf = (inode: InodeId, movedIndex?: number) => ({ inode, movedIndex }) as FileStatus;
+  const move = 9;
   let clock: ManualClock;
   let names: CachedNames;
-  const unlink = (parent: InodeId, thread: number, index = 9) =>
-    names.checkPaths([{ parent, name: "f" }], thread, async (inode) => [{ inode, index }]);
+  const saved = new Map<string, string>();
 
   beforeEach(() => {
     clock = new ManualClock();
-    names = new CachedNames(1000, clock);
-    for (const inode of [a, b, file]) names.grant(statusOf(inode));
+    names = new CachedNames(1000, clock, new SavedState([], collectInto(saved)));
+    names.grant(statusOf(file));
   });
 
-  it("keeps a file's old name beside its new one, but not a directory's", async () => {
-    for (const inode of [a, file]) names.grant(statusOf(inode, 9));
+  it("keeps a file's old name beside its new one", () => {
+    for (const inode of [a, file]) names.grant(statusOf(inode, move));
     assert.equal(names.testFor(file, 7)(move), true);
-    await unlink(a, 7);
+    assert.equal(names.testFor(a, 7)(move), false);
   });
 
-  it("checks a thread's next call again, whether or not its retry found the name", async () => {
-    await assert.rejects(unlink(a, 7), { code: "Stale" });
-    await unlink(a, 7);
-    await assert.rejects(unlink(b, 7), { code: "Stale" });
-    names.missing("f", 7);
-    await assert.rejects(unlink(a, 7), { code: "Stale" });
-  });
-
-  it("refuses a call although the directory gets its new name during the check", async () => {
-    const checking = unlink(a, 7);
-    names.grant(statusOf(a, 9));
-    await assert.rejects(checking, { code: "Stale" });
-  });
-
-  it("does not take a call after a further move for a retry", async () => {
-    await assert.rejects(unlink(a, unknownThread), { code: "Stale" });
-    await unlink(a, unknownThread);
-    await assert.rejects(unlink(a, unknownThread, 10), { code: "Stale" });
+  it("distrusts all names for a while after a restart, however long that took", () => {
+    names = new CachedNames(1000, clock, new SavedState([...saved]));
+    for (const isMissed of [true, false]) {
+      clock.advance(60_000);
+      names.grant(statusOf(file, move));
+      assert.equal(names.testFor(file, 7)(move), isMissed);
+    }
   });
 
   it("refuses all concurrent opens from other PID namespaces", () => {

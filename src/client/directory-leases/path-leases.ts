@@ -1,0 +1,63 @@
+/**
+ * Leases the directories that paths lead through, without listing them. The cached name of a
+ * directory or symbolic link may be used only under a lease: after another client's `mv d d.bak`,
+ * `cd d && rm *` must not reach the renamed directory.
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { acquireUnlisted, type DataSetOptions } from "./data-sets.ts";
+import type { LeaseHolder } from "./holder.ts";
+
+/** Returns whether a path can lead through the inode, and another client can change its name. */
+export function needsNameLease({ inode, kind, dataSet = inode }: FileStatus): boolean {
+  return (kind === "directory" || kind === "symlink") && dataSet === inode;
+}
+
+export class PathLeases {
+  readonly #options: DataSetOptions;
+  readonly #holder: LeaseHolder;
+
+  constructor(options: DataSetOptions, holder: LeaseHolder) {
+    this.#options = options;
+    this.#holder = holder;
+  }
+
+  /** Returns whether another client's change to a cached name would have ended a lease. */
+  covers(parent: InodeId, name: string, inode: InodeId): boolean {
+    const { table, listings } = this.#holder;
+    const { cache } = this.#options;
+    const listed = listings.of(parent)?.entries.get(name)?.inode;
+    if (listed === inode && table.remainingMs(parent) > 0) return true;
+    if (cache.name(parent, name) !== inode) return false;
+    const index = cache.indexOfName(parent, name);
+    return [inode, parent].some(
+      (each) => table.isHeldSince(each, index) && table.remainingMs(each) > 0,
+    );
+  }
+
+  /**
+   * Implements `FileSystem.keepName`. The parent's lease is not enough: this mount may move the
+   * directory out of it, and the kernel then keeps the entry's timeout.
+   */
+  keep(parent: InodeId, name: string, { inode, kind }: FileStatus, wantedMs: number): number {
+    if (kind !== "directory" || wantedMs === 0) return 0;
+    this.#want(inode);
+    return this.covers(parent, name, inode) ? this.#holder.table.promiseName(inode, wantedMs) : 0;
+  }
+
+  /** Counts a lookup that went to the masters although the name was cached. */
+  onRepeated(parent: InodeId, name: string, { inode, kind }: FileStatus): void {
+    if (this.covers(parent, name, inode)) return;
+    if (kind === "directory") this.#want(inode);
+    this.#want(parent);
+  }
+
+  #want(directory: InodeId): void {
+    const { table, demand, loading } = this.#holder;
+    if (table.has(directory) || loading.has(directory)) return;
+    if (demand.isRefused(directory, "shared") || !this.#holder.mayLoad(directory, 0)) return;
+    // Until the grant, and after a failure, lookups go to the masters.
+    if (demand.missOnPath(directory))
+      acquireUnlisted(this.#options, this.#holder, directory).catch(() => undefined);
+  }
+}

@@ -370,8 +370,6 @@ export interface FileSystem {
   keepUnchanged(status: FileStatus, wantedMs: number): number;
   /** Like `keepUnchanged`, for a name that does not exist. Grants time only in a data set. */
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number;
-  /** Like `keepUnchanged`, for the name of a directory that `lookup` has just found. */
-  keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;
 }

@@ -77,10 +77,6 @@ export class ControlFiles extends DerivedFiles {
     return status;
   }
 
-  override keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
-    return isControlFile(status.inode) ? wantedMs : super.keepName(parent, name, status, wantedMs);
-  }
-
   override async getStatus(inode: InodeId): Promise<FileStatus> {
     return isControlFile(inode) ? statusOf(inode) : this.below.getStatus(inode);
   }

@@ -77,7 +77,6 @@ type DirectCalls = Pick<
   | "testLock"
   | "keepUnchanged"
   | "keepAbsent"
-  | "keepName"
   | "isOwn"
 >;
 

@@ -125,14 +125,13 @@ describe("a client shared by several callers", () => {
     assert.equal(asked("lookup"), before);
   });
 
-  it("resolves a path from cached names even if directory attributes were invalidated", async () => {
-    const { directory, file } = await makeDirectory(0o755);
+  it("resolves a file from its cached name, but not a directory that no lease covers", async () => {
+    const { file } = await makeDirectory(0o755);
     assert.equal((await client.walk([])).inode, rootInodeId);
     assert.equal((await client.walk(["d", "f"])).inode, file);
-    cache.invalidateStatus(directory, Number.MAX_SAFE_INTEGER);
     const before = asked("lookup");
     assert.equal((await client.walk(["d", "f"])).inode, file);
-    assert.equal(asked("lookup"), before);
+    assert.equal(asked("lookup"), before + 1);
     await refused("NotFound", client.walk(["none", "f"]));
   });
 

@@ -8,6 +8,7 @@ import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { FileLock, RequestedLock } from "../../rpc/inode-rules/locks.ts";
 import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import { needsNameLease } from "../directory-leases/path-leases.ts";
 import { DerivedFiles } from "../derived-files.ts";
 import type { Capacity, DirectoryEntry } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
@@ -33,9 +34,11 @@ export abstract class OverlaidFiles extends DerivedFiles {
     if (isPlain && directory.kind === "directory" && this.#may(directory, permission.execute)) {
       const child = overlay.child({ parent, name });
       if (child === "absent") throw noSuchName(parent, name);
-      if (child !== undefined) return this.getStatus(child);
       try {
-        return await super.lookup(parent, name);
+        if (child === undefined) return await super.lookup(parent, name);
+        const status = await this.getStatus(child);
+        // After a lost lease, the change may have been committed, and the name changed by others.
+        if (!needsNameLease(status) || this.#isLeased(parent)) return status;
       } catch (error) {
         // A chmod that is still queued may grant the permission, so commit it and retry below.
         if (!hasCode(error, "PermissionDenied")) throw error;
@@ -50,12 +53,6 @@ export abstract class OverlaidFiles extends DerivedFiles {
     let status = await this.getStatus(rootInodeId);
     for (const name of names) status = await this.lookup(status.inode, name);
     return status;
-  }
-
-  override keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
-    // The masters would refuse to lease a directory whose creation is still queued.
-    const isQueued = this.pending.overlay.child({ parent, name }) !== undefined;
-    return isQueued ? 0 : super.keepName(parent, name, status, wantedMs);
   }
 
   override async getStatus(inode: InodeId): Promise<FileStatus> {
@@ -118,6 +115,13 @@ export abstract class OverlaidFiles extends DerivedFiles {
     const status = this.pending.overlay.status(inode);
     if (status === undefined) return undefined;
     return status.hasXattrs === true ? this.pending.files.get(inode)?.xattrs : new Map();
+  }
+
+  /** Returns whether a lease covers the directory, or the one in which its creation is queued. */
+  #isLeased(directory: InodeId): boolean {
+    const origin = this.pending.overlay.originOf(directory);
+    if (origin !== undefined) return this.#isLeased(origin.parent);
+    return (this.client.leases?.table.remainingMs(directory) ?? 0) > 0;
   }
 
   #may(status: FileStatus, access: number): boolean {

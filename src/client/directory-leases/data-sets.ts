@@ -11,6 +11,7 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MetadataCache } from "../metadata/cache.ts";
 import type { Session } from "../session/session.ts";
+import type { Purpose } from "./demand.ts";
 import type { LeaseHolder } from "./holder.ts";
 
 export interface DataSetOptions {
@@ -57,7 +58,7 @@ export class DataSets {
     if (table.has(root) && table.remainingMs(root) === 0) return false;
     try {
       if (table.freshMs(root) === 0) {
-        await acquireUnlisted(this.#options, this.#holder, root);
+        await acquireUnlisted(this.#options, this.#holder, root, "shared");
         if (table.freshMs(root) === 0) return false;
       }
       const { requestedAtMs } = cache.mark();
@@ -85,11 +86,12 @@ export function acquireUnlisted(
   options: DataSetOptions,
   holder: LeaseHolder,
   directory: InodeId,
+  purpose: Purpose,
 ): Promise<void> {
   const { acquiring } = holder;
   const running =
     acquiring.get(directory) ??
-    requestLease(options, holder, directory).finally(() => acquiring.delete(directory));
+    requestLease(options, holder, directory, purpose).finally(() => acquiring.delete(directory));
   acquiring.set(directory, running);
   return running;
 }
@@ -98,6 +100,7 @@ async function requestLease(
   { masters, session, clock, config }: DataSetOptions,
   { table, demand }: LeaseHolder,
   directory: InodeId,
+  purpose: Purpose,
 ): Promise<void> {
   let isGranted = false;
   try {
@@ -111,6 +114,6 @@ async function requestLease(
     const isOwn = lease !== undefined && holder === session.current;
     isGranted = isOwn && table.onGrant(lease, requestedAtMs);
   } finally {
-    if (!isGranted) demand.refuse(directory, "shared");
+    if (!isGranted) demand.refuse(directory, purpose);
   }
 }

@@ -14,7 +14,7 @@ const maxTracked = 10_000;
 const windowMs = 60_000;
 export const missesPerPage = 4;
 /** High enough that a directory whose files are read gets its lease with the first page. */
-const missesPerLease = 16;
+const missesPerLease = 8;
 /**
  * Once this many subdirectories of one parent have been leased, assume a tree walk and lease each
  * further one on its first cache miss.
@@ -26,6 +26,9 @@ const leadingSiblings = 3;
  */
 const refreshIntervalMs = 1000;
 const refreshBurst = 4;
+
+/** What a lease is requested for: a listing in some mode, or path lookups alone. */
+export type Purpose = LeaseMode | "path";
 
 interface Misses {
   readonly count: number;
@@ -86,14 +89,14 @@ export class Demand {
    * Suppresses lease requests for a directory for `forMs`. Suppressing shared leases also
    * suppresses exclusive ones.
    */
-  refuse(directory: InodeId, mode: LeaseMode, forMs = contendedMs): void {
+  refuse(directory: InodeId, mode: Purpose, forMs = contendedMs): void {
     const untilMs = this.#clock.monotonicMs() + forMs;
-    for (const each of [mode, "exclusive"]) {
+    for (const each of mode === "shared" ? [mode, "exclusive"] : [mode]) {
       this.#refusedUntilMs.set(`${each} ${directory}`, untilMs);
     }
   }
 
-  isRefused(directory: InodeId, mode: LeaseMode): boolean {
+  isRefused(directory: InodeId, mode: Purpose): boolean {
     const untilMs = this.#refusedUntilMs.get(`${mode} ${directory}`);
     return untilMs !== undefined && this.#clock.monotonicMs() < untilMs;
   }

@@ -4,6 +4,7 @@
  * `cd d && rm *` must not reach the renamed directory.
  */
 import type { InodeId } from "../../lib/ids.ts";
+import { maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { acquireUnlisted, type DataSetOptions } from "./data-sets.ts";
 import type { LeaseHolder } from "./holder.ts";
@@ -35,16 +36,6 @@ export class PathLeases {
     );
   }
 
-  /**
-   * Implements `FileSystem.keepName`. The parent's lease is not enough: this mount may move the
-   * directory out of it, and the kernel then keeps the entry's timeout.
-   */
-  keep(parent: InodeId, name: string, { inode, kind }: FileStatus, wantedMs: number): number {
-    if (kind !== "directory" || wantedMs === 0) return 0;
-    this.#want(inode);
-    return this.covers(parent, name, inode) ? this.#holder.table.promiseName(inode, wantedMs) : 0;
-  }
-
   /** Counts a lookup that went to the masters although the name was cached. */
   onRepeated(parent: InodeId, name: string, { inode, kind }: FileStatus): void {
     if (this.covers(parent, name, inode)) return;
@@ -53,11 +44,13 @@ export class PathLeases {
   }
 
   #want(directory: InodeId): void {
-    const { table, demand, loading } = this.#holder;
-    if (table.has(directory) || loading.has(directory)) return;
-    if (demand.isRefused(directory, "shared") || !this.#holder.mayLoad(directory, 0)) return;
+    const { table, demand, loading, acquiring } = this.#holder;
+    if (table.has(directory) || loading.has(directory) || demand.isRefused(directory, "path"))
+      return;
+    // Leave the other half of the leases for listings and deferred changes.
+    const fits = table.size + acquiring.size < maxLeasesPerSession / 2;
+    if (!fits || !this.#holder.mayLoad(directory, 0) || !demand.missOnPath(directory)) return;
     // Until the grant, and after a failure, lookups go to the masters.
-    if (demand.missOnPath(directory))
-      acquireUnlisted(this.#options, this.#holder, directory).catch(() => undefined);
+    acquireUnlisted(this.#options, this.#holder, directory, "path").catch(() => undefined);
   }
 }

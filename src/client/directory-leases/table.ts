@@ -36,10 +36,6 @@ const maxPromiseMs = 1000;
  * to reach the kernel, and the kernel's clock is coarse.
  */
 const promiseSlackMs = 30;
-/** A directory's name is promised only briefly, since that delays any change in the directory. */
-const nameMs = 100;
-/** No later request checks a name, so also allow for a thread that waits for a busy CPU. */
-const nameSlackMs = 200;
 /**
  * If the wall clock jumps this far ahead of the monotonic clock, assume that the machine was
  * suspended.
@@ -172,21 +168,9 @@ export class LeaseTable {
    */
   promise(directory: InodeId, wantedMs: number): number {
     const ms = Math.min(wantedMs, maxPromiseMs, this.freshMs(directory) - promiseSlackMs);
-    return this.#keep(directory, ms, promiseSlackMs);
-  }
-
-  /** Like `promise`, for the directory's own name. Grants little more than is already promised. */
-  promiseName(directory: InodeId, wantedMs: number): number {
-    const untilMs = this.#promisedUntilMs.get(this.#leased(directory)) ?? 0;
-    const heldMs = Math.max(nameMs + nameSlackMs, untilMs - this.#nowMs());
-    const ms = Math.min(heldMs, this.remainingMs(directory)) - nameSlackMs;
-    return this.#keep(directory, Math.min(wantedMs, ms), nameSlackMs);
-  }
-
-  #keep(directory: InodeId, ms: number, slackMs: number): number {
     if (ms <= 0) return 0;
     const leased = this.#leased(directory);
-    const untilMs = this.#leases.get(leased)!.usedMs + ms + slackMs;
+    const untilMs = this.#leases.get(leased)!.usedMs + ms + promiseSlackMs;
     const earlierMs = this.#promisedUntilMs.get(leased) ?? untilMs;
     this.#promisedUntilMs.set(leased, Math.max(untilMs, earlierMs));
     return ms;

@@ -65,15 +65,14 @@ export abstract class InodeMetadata {
     }
     const known = leased ?? this.#cachedName(parent, name);
     const isAllowed = leased !== undefined || this.identity === "superuser";
-    if (known !== undefined && (isAllowed || (await this.#maySearch(parent)))) {
+    const isUsable =
+      known === "absent" || (known !== undefined && this.#isCurrent(parent, name, known));
+    if (isUsable && (isAllowed || (await this.#maySearch(parent)))) {
       if (known === "absent") throw noSuchName(parent, name);
       const cached = this.#recentStatus(known);
       // A link count of 0 means that the file was deleted, so ignore the cached name even if its
       // invalidation has not arrived yet.
-      if (cached !== undefined && cached.nlink > 0) {
-        const isUsable = !needsNameLease(cached) || leases?.paths.covers(parent, name, known);
-        if (isUsable === true) return this.overlaid(cached);
-      }
+      if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
     }
     const mark = this.cache.mark();
     try {
@@ -104,6 +103,13 @@ export abstract class InodeMetadata {
     }
   }
 
+  /** Returns whether a cached name has a lease, or needs none. */
+  #isCurrent(parent: InodeId, name: string, inode: InodeId): boolean {
+    if (this.leases?.paths.covers(parent, name, inode) === true) return true;
+    const status = this.cachedStatus(inode);
+    return status !== undefined && !needsNameLease(status);
+  }
+
   /** Looks a name up in the ordinary cache. A name stays missing in a data set until it is loaded. */
   #cachedName(parent: InodeId, name: string): InodeId | "absent" | undefined {
     return this.cache.name(parent, name, { keepsAbsence: this.leases?.isInDataSet(parent) });
@@ -128,7 +134,7 @@ export abstract class InodeMetadata {
     if (leased !== undefined) return leased === "absent" ? undefined : leased;
     const known = this.cache.name(parent, name);
     if (known === undefined || known === "absent") return undefined;
-    if (this.leases?.paths.covers(parent, name, known) !== true) return undefined;
+    if (!this.#isCurrent(parent, name, known)) return undefined;
     if (this.identity === "superuser") return known;
     const status = this.cache.status(parent);
     return status !== undefined && this.#mayPass(status) ? known : undefined;
@@ -265,10 +271,6 @@ export abstract class InodeMetadata {
   keepUnchanged(status: FileStatus, wantedMs: number): number {
     if (this.shared.files.get(status.inode)?.writer !== undefined) return 0;
     return this.leases?.keepUnchanged(status, wantedMs) ?? 0;
-  }
-
-  keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
-    return this.leases?.paths.keep(parent, name, status, wantedMs) ?? 0;
   }
 
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {

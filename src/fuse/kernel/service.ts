@@ -6,6 +6,7 @@
  */
 import type { AttributeChanges, BytesTaker, OpenOptions } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -80,6 +81,7 @@ const done: KernelResponse = { reply: emptyReply };
 
 /** Dummy handle returned when `PageDropper` opens a file only to invalidate its cached pages. */
 const dropperHandle = 0;
+const maxCheckedNames = 10_000;
 const uncached: Lifetimes = { nameMs: 0, attributesMs: 0 };
 
 export interface ServiceOptions {
@@ -90,6 +92,8 @@ export interface ServiceOptions {
   readonly buffers: Buffers;
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
+  /** Whether the mount is read-only, so that an outdated path cannot destroy anything. */
+  readonly readOnly?: boolean;
   readonly dropper: PageDropper;
   /** Called for each passthrough open. */
   readonly onPassed: () => void;
@@ -110,6 +114,8 @@ export class Service {
   readonly #pages: PageCache;
   readonly #cachedAttributes: CachedAttributes;
   readonly #cachedNames: CachedNames;
+  /** The directories and symbolic links that callers have looked up, by `parent/name`. */
+  readonly #checkedNames = lru<string, { inode: InodeId; untilMs: number }>(maxCheckedNames);
   readonly #order = new ReadOrder();
   /**
    * Files whose cached pages are being invalidated. The value is true if another invalidation was
@@ -153,8 +159,8 @@ export class Service {
     this.#cachedNames = new CachedNames(lifetimes.nameMs, clock, state);
     const nameMsOf = (status: FileStatus) => {
       if (status.kind === "file") this.#cachedNames.grant(status);
-      // Only LOOKUP promises a lease. Other replies may be sent long after their names were read.
-      return needsNameLease(status) ? 0 : lifetimes.nameMs;
+      // The kernel's timeout starts when the caller next runs, so it could outlast any lease.
+      return needsNameLease(status) && options.readOnly !== true ? 0 : lifetimes.nameMs;
     };
     this.#lifetimes = { ...lifetimes, generationOf, fileMsOf, nameMsOf };
     const onLocked = async (handle: number, status: FileStatus) => {
@@ -407,15 +413,13 @@ export class Service {
       };
     }
     try {
-      const status = await this.#asCaller(header).files.lookup(node, name);
+      const status = await this.#find(header, name);
       const isRetry = status.kind === "file" && this.#openRetries.found(pid, status.inode);
       if (isRetry) {
         this.#passthrough?.retireBackedNode(status.inode);
         this.#cachedNames.found(status.inode, pid);
       }
-      if (!needsNameLease(status)) return this.#entry(status);
-      const nameMs = this.#own.files.keepName(node, name, status, this.#lifetimes.nameMs);
-      return this.#entry(status, { ...this.#lifetimes, nameMsOf: () => nameMs });
+      return this.#entry(status);
     } catch (error) {
       this.#openRetries.end(pid);
       const place = { parent: node, name };
@@ -423,6 +427,27 @@ export class Service {
       if (ms === 0) throw error;
       return { reply: absenceReply(ms) };
     }
+  }
+
+  /**
+   * Looks a name up. If the kernel could have cached it but for the risk of a rename, the kernel's
+   * permission check suffices. Ours would ask the masters about every directory that has an ACL.
+   */
+  async #find(header: Header, name: string): Promise<FileStatus> {
+    const { node } = header;
+    const key = `${node}/${name}`;
+    const nowMs = this.#clock.monotonicMs();
+    const checked = this.#checkedNames.peek(key);
+    if (checked !== undefined && nowMs < checked.untilMs) {
+      const status = await this.#own.files
+        .lookup(node, name)
+        .catch(undefinedOn("PermissionDenied"));
+      if (status?.inode === checked.inode) return status;
+    }
+    const status = await this.#asCaller(header).files.lookup(node, name);
+    if (needsNameLease(status))
+      this.#checkedNames.set(key, { inode: status.inode, untilMs: nowMs + this.#lifetimes.nameMs });
+    return status;
   }
 
   /**
@@ -711,9 +736,9 @@ export class Service {
     return { reply: attrReply(status, this.#lifetimes) };
   }
 
-  #entry(status: FileStatus, lifetimes = this.#lifetimes): KernelResponse {
+  #entry(status: FileStatus): KernelResponse {
     this.#directories.note(status);
-    return { reply: entryReply(status, lifetimes) };
+    return { reply: entryReply(status, this.#lifetimes) };
   }
 
   #asCaller(header: Header): PosixOperations {

@@ -147,7 +147,7 @@ export async function acquireForListing(
   listing: Listing,
   call: Pick<CallContext, "principal" | "signal">,
 ): Promise<Position | undefined> {
-  if (isAudited(parts)) return undefined;
+  if (listing.lease === undefined || isAudited(parts)) return undefined;
   const isCacheable = (inode: Inode) =>
     (inode.loaded || isInDataSet(parts.metastore, inode.id)) &&
     lifetimesOf(parts, inode).freshForMs !== 0;

@@ -237,10 +237,6 @@ export class MemoryFileSystem implements FileSystem {
 
   wasRead(): void {}
 
-  keepName(_parent: InodeId, _name: string, _status: FileStatus, wantedMs: number): number {
-    return wantedMs;
-  }
-
   keepAbsent(): number {
     return 0;
   }

@@ -15,6 +15,7 @@ import type {
   Capacity,
   LockOptions,
   NodeOptions,
+  LookupOptions,
 } from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
@@ -54,8 +55,8 @@ export abstract class DerivedFiles implements FileSystem {
     return handle;
   }
 
-  async lookup(parent: InodeId, name: string): Promise<FileStatus> {
-    return this.outward(await this.below.lookup(this.inward(parent), name));
+  async lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus> {
+    return this.outward(await this.below.lookup(this.inward(parent), name, options));
   }
 
   async walk(names: readonly string[]): Promise<FileStatus> {

@@ -301,7 +301,7 @@ export interface FileSystem {
   /** Returns a view that acts as `caller`. */
   as(caller: Actor): FileSystem;
   /** @throws WeirError `NotFound`, `NotDirectory` */
-  lookup(parent: InodeId, name: string): Promise<FileStatus>;
+  lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus>;
   /** Resolves path components from the root. @throws WeirError as `lookup` */
   walk(names: readonly string[]): Promise<FileStatus>;
   getStatus(inode: InodeId): Promise<FileStatus>;
@@ -389,4 +389,9 @@ export interface ListOptions {
    * placeholders.
    */
   readonly namesOnly?: boolean;
+}
+
+export interface LookupOptions {
+  /** Whether even the name of a file may be taken from the cache only under a lease. */
+  readonly fresh?: boolean;
 }

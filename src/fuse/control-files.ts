@@ -10,6 +10,7 @@ import type {
   FileSystem,
   OpenOptions,
   Capacity,
+  LookupOptions,
 } from "../client/file-system.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
@@ -56,7 +57,11 @@ export class ControlFiles extends DerivedFiles {
     return new ControlFiles(this.below.as(caller), this.#options);
   }
 
-  override async lookup(parent: InodeId, name: string): Promise<FileStatus> {
+  override async lookup(
+    parent: InodeId,
+    name: string,
+    options?: LookupOptions,
+  ): Promise<FileStatus> {
     if (parent === directoryInode) {
       const inode = Object.hasOwn(inodes, name) ? inodes[name as keyof typeof inodes] : undefined;
       if (inode !== undefined && this.#has(inode)) return statusOf(inode);
@@ -65,8 +70,9 @@ export class ControlFiles extends DerivedFiles {
         `Cannot find "${name}" in "${directoryName}": it does not exist`,
       );
     }
-    if (parent !== rootInodeId || name !== directoryName) return this.below.lookup(parent, name);
-    const real = await this.below.lookup(parent, name).catch(undefinedOn("NotFound"));
+    if (parent !== rootInodeId || name !== directoryName)
+      return this.below.lookup(parent, name, options);
+    const real = await this.below.lookup(parent, name, options).catch(undefinedOn("NotFound"));
     return real ?? statusOf(directoryInode);
   }
 

@@ -10,7 +10,7 @@ import type { FileLock, RequestedLock } from "../../rpc/inode-rules/locks.ts";
 import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { needsNameLease } from "../directory-leases/path-leases.ts";
 import { DerivedFiles } from "../derived-files.ts";
-import type { Capacity, DirectoryEntry } from "../file-system.ts";
+import type { Capacity, DirectoryEntry, LookupOptions } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
 import { noSuchName } from "../metadata/no-such-name.ts";
 import type { PendingChanges } from "./pending-changes.ts";
@@ -26,16 +26,20 @@ export abstract class OverlaidFiles extends DerivedFiles {
     this.pending = pending;
   }
 
-  override async lookup(parent: InodeId, name: string): Promise<FileStatus> {
+  override async lookup(
+    parent: InodeId,
+    name: string,
+    options?: LookupOptions,
+  ): Promise<FileStatus> {
     const { overlay } = this.pending;
     const directory = overlay.status(parent);
-    if (directory === undefined) return super.lookup(parent, name);
+    if (directory === undefined) return super.lookup(parent, name, options);
     const isPlain = name !== "." && name !== ".." && name.length <= maxNameBytes;
     if (isPlain && directory.kind === "directory" && this.#may(directory, permission.execute)) {
       const child = overlay.child({ parent, name });
       if (child === "absent") throw noSuchName(parent, name);
       try {
-        if (child === undefined) return await super.lookup(parent, name);
+        if (child === undefined) return await super.lookup(parent, name, options);
         const status = await this.getStatus(child);
         // After a lost lease, the change may have been committed, and the name changed by others.
         if (!needsNameLease(status) || this.#isLeased(parent)) return status;
@@ -45,7 +49,7 @@ export abstract class OverlaidFiles extends DerivedFiles {
       }
     }
     await this.pending.settle(parent);
-    return super.lookup(parent, name);
+    return super.lookup(parent, name, options);
   }
 
   override async walk(names: readonly string[]): Promise<FileStatus> {
@@ -121,7 +125,7 @@ export abstract class OverlaidFiles extends DerivedFiles {
   #isLeased(directory: InodeId): boolean {
     const origin = this.pending.overlay.originOf(directory);
     if (origin !== undefined) return this.#isLeased(origin.parent);
-    return (this.client.leases?.table.remainingMs(directory) ?? 0) > 0;
+    return (this.client.leases?.table.remainingMs(directory, "exclusive") ?? 0) > 0;
   }
 
   #may(status: FileStatus, access: number): boolean {

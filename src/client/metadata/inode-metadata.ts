@@ -14,7 +14,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters, hasChangingGroups } from "../caller.ts";
-import type { Capacity, DirectoryEntry } from "../file-system.ts";
+import type { Capacity, DirectoryEntry, LookupOptions } from "../file-system.ts";
 import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
 import { needsNameLease } from "../directory-leases/path-leases.ts";
 import type { MetadataCache } from "./cache.ts";
@@ -54,7 +54,7 @@ export abstract class InodeMetadata {
   }
 
   /** @throws WeirError `NotFound`, `NotDirectory` */
-  async lookup(parent: InodeId, name: string): Promise<FileStatus> {
+  async lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus> {
     const { leases } = this;
     const prefetch = leases?.untilPrefetched(parent, name);
     if (prefetch !== undefined) await prefetch;
@@ -63,7 +63,7 @@ export abstract class InodeMetadata {
     if (isMiss && leases !== undefined && (await leases.onMiss(parent))) {
       leased = leases.child(parent, name);
     }
-    const known = leased ?? this.#cachedName(parent, name);
+    const known = options?.fresh === true ? leased : (leased ?? this.#cachedName(parent, name));
     const isAllowed = leased !== undefined || this.identity === "superuser";
     const isUsable =
       known === "absent" || (known !== undefined && this.#isCurrent(parent, name, known));

@@ -108,7 +108,7 @@ export async function mountKernel(
     activity.passedFiles++;
   };
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
-  const service = new Service({ ...parts, access: options.access, readOnly: options.readOnly });
+  const service = new Service({ ...parts, access: options.access });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
   let onGone = () =>
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));

@@ -16,6 +16,7 @@ const awaitedMs = 30_000;
 
 interface Try {
   readonly sinceMs: number;
+  readonly refused: InodeId;
   found?: InodeId;
 }
 
@@ -29,10 +30,16 @@ export class OpenRetries {
   }
 
   /** Records that a thread's open failed with ESTALE. */
-  begin(thread: number): void {
+  begin(thread: number, refused: InodeId): void {
     this.#forgetOld();
     this.#tries.delete(thread);
-    this.#tries.set(thread, { sinceMs: this.#clock.monotonicMs() });
+    this.#tries.set(thread, { sinceMs: this.#clock.monotonicMs(), refused });
+  }
+
+  /** Returns whether a retry by the thread is expected. */
+  isPending(thread: number): boolean {
+    this.#forgetOld();
+    return this.#tries.has(thread);
   }
 
   /** If the thread is retrying an open, remembers which inode its lookup found and returns true. */
@@ -50,10 +57,10 @@ export class OpenRetries {
   }
 
   /** Returns whether the thread retries without a lookup, as for /proc/PID/fd/N or a bind mount. */
-  isReopen(thread: number): boolean {
+  isReopen(thread: number, inode: InodeId): boolean {
     this.#forgetOld();
     const known = this.#tries.get(thread);
-    return known !== undefined && known.found === undefined;
+    return known?.refused === inode && known.found === undefined;
   }
 
   /** Returns whether another thread is about to retry opening the file. */

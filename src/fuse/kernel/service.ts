@@ -6,7 +6,6 @@
  */
 import type { AttributeChanges, BytesTaker, OpenOptions } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { lru } from "../../lib/collections/lru.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -15,9 +14,9 @@ import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
-import { needsNameLease } from "../../client/directory-leases/path-leases.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { CachedNames, unknownThread } from "./caching/cached-names.ts";
+import { PathChecks } from "./caching/path-checks.ts";
 import { Callers } from "./callers.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
@@ -77,11 +76,13 @@ export type Served = Exclude<
 
 type BodyOf<K extends Body["kind"]> = Extract<Body, { kind: K }>;
 
+/** A program sends one of these before it gets any name. Unlike I/O, they always have a caller. */
+const namingKinds: ReadonlySet<Served["kind"]> = new Set(["lookup", "create", "readdirplus"]);
+
 const done: KernelResponse = { reply: emptyReply };
 
 /** Dummy handle returned when `PageDropper` opens a file only to invalidate its cached pages. */
 const dropperHandle = 0;
-const maxCheckedNames = 10_000;
 const uncached: Lifetimes = { nameMs: 0, attributesMs: 0 };
 
 export interface ServiceOptions {
@@ -92,8 +93,6 @@ export interface ServiceOptions {
   readonly buffers: Buffers;
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
-  /** Whether the mount is read-only, so that an outdated path cannot destroy anything. */
-  readonly readOnly?: boolean;
   readonly dropper: PageDropper;
   /** Called for each passthrough open. */
   readonly onPassed: () => void;
@@ -114,8 +113,7 @@ export class Service {
   readonly #pages: PageCache;
   readonly #cachedAttributes: CachedAttributes;
   readonly #cachedNames: CachedNames;
-  /** The directories and symbolic links that callers have looked up, by `parent/name`. */
-  readonly #checkedNames = lru<string, { inode: InodeId; untilMs: number }>(maxCheckedNames);
+  readonly #pathChecks: PathChecks;
   readonly #order = new ReadOrder();
   /**
    * Files whose cached pages are being invalidated. The value is true if another invalidation was
@@ -157,11 +155,8 @@ export class Service {
     this.#cachedAttributes = new CachedAttributes(operations, lifetimes.attributesMs, clock, state);
     const fileMsOf = (status: FileStatus) => this.#cachedAttributes.grant(status);
     this.#cachedNames = new CachedNames(lifetimes.nameMs, clock, state);
-    const nameMsOf = (status: FileStatus) => {
-      if (status.kind === "file") this.#cachedNames.grant(status);
-      // The kernel's timeout starts when the caller next runs, so it could outlast any lease.
-      return needsNameLease(status) && options.readOnly !== true ? 0 : lifetimes.nameMs;
-    };
+    this.#pathChecks = new PathChecks(operations.files, lifetimes.nameMs, clock);
+    const nameMsOf = (status: FileStatus) => this.#cachedNames.grant(status);
     this.#lifetimes = { ...lifetimes, generationOf, fileMsOf, nameMsOf };
     const onLocked = async (handle: number, status: FileStatus) => {
       passthrough?.onLocked(handle, status);
@@ -206,7 +201,8 @@ export class Service {
   }
 
   async #serve(header: Header, body: Served, signal?: AbortSignal): Promise<KernelResponse> {
-    const { node } = header;
+    const { node, pid } = header;
+    if (namingKinds.has(body.kind)) this.#cachedNames.noteCaller(pid);
     switch (body.kind) {
       case "read":
         return this.#read(node, body);
@@ -412,17 +408,19 @@ export class Service {
         reply: entryReply(await this.#own.files.getStatus(inode), { ...uncached, generationOf }),
       };
     }
+    const place = { parent: node, name };
+    // The open that follows a retry's lookup does not check the name again.
+    const fresh = this.#openRetries.isPending(pid);
     try {
-      const status = await this.#find(header, name);
-      const isRetry = status.kind === "file" && this.#openRetries.found(pid, status.inode);
+      const status = await this.#pathChecks.lookup(this.#asCaller(header).files, place, { fresh });
+      const isRetry = fresh && status.kind === "file" && this.#openRetries.found(pid, status.inode);
       if (isRetry) {
         this.#passthrough?.retireBackedNode(status.inode);
-        this.#cachedNames.found(status.inode, pid);
+        this.#cachedNames.found(status.inode, status.movedIndex ?? 0, pid);
       }
       return this.#entry(status);
     } catch (error) {
       this.#openRetries.end(pid);
-      const place = { parent: node, name };
       const ms = hasCode(error, "NotFound") ? this.#cachedAttributes.grantAbsence(place) : 0;
       if (ms === 0) throw error;
       return { reply: absenceReply(ms) };
@@ -430,37 +428,16 @@ export class Service {
   }
 
   /**
-   * Looks a name up. If the kernel could have cached it but for the risk of a rename, the kernel's
-   * permission check suffices. Ours would ask the masters about every directory that has an ACL.
-   */
-  async #find(header: Header, name: string): Promise<FileStatus> {
-    const { node } = header;
-    const key = `${node}/${name}`;
-    const nowMs = this.#clock.monotonicMs();
-    const checked = this.#checkedNames.peek(key);
-    if (checked !== undefined && nowMs < checked.untilMs) {
-      const status = await this.#own.files
-        .lookup(node, name)
-        .catch(undefinedOn("PermissionDenied"));
-      if (status?.inode === checked.inode) return status;
-    }
-    const status = await this.#asCaller(header).files.lookup(node, name);
-    if (needsNameLease(status))
-      this.#checkedNames.set(key, { inode: status.inode, untilMs: nowMs + this.#lifetimes.nameMs });
-    return status;
-  }
-
-  /**
    * Awaits an open and records whether it failed with ESTALE, in which case the kernel will retry
    * it.
    */
-  async #trackRetry<T>({ pid }: Header, opening: Promise<T>): Promise<T> {
+  async #trackRetry<T>({ pid, node }: Header, opening: Promise<T>): Promise<T> {
     try {
       const response = await opening;
       this.#openRetries.end(pid);
       return response;
     } catch (error) {
-      if (hasCode(error, "Stale")) this.#openRetries.begin(pid);
+      if (hasCode(error, "Stale")) this.#openRetries.begin(pid, node);
       else this.#openRetries.end(pid);
       throw error;
     }
@@ -507,7 +484,7 @@ export class Service {
         version: this.#own.opened(handle).version,
         isReader,
         isCached,
-        isReopen: this.#openRetries.isReopen(pid),
+        isReopen: this.#openRetries.isReopen(pid, node),
         local,
       }) ?? "cached";
     if (typeof backing !== "number") {
@@ -550,8 +527,8 @@ export class Service {
     throw new WeirError("Stale", `Cannot open inode ${node}: it was removed or replaced`);
   }
 
-  #isReopen({ pid }: Header): boolean {
-    return pid !== unknownThread && this.#openRetries.isReopen(pid);
+  #isReopen({ pid, node }: Header): boolean {
+    return pid !== unknownThread && this.#openRetries.isReopen(pid, node);
   }
 
   #missedMoveOf(header: Header): OpenOptions["missedMove"] {
@@ -675,9 +652,8 @@ export class Service {
     const isForKernel = name === capabilities || name.startsWith(accessLists);
     if (!isForKernel)
       return sized(await this.#asCaller(header).files.getXattr(header.node, name), size);
-    const { hasXattrs, hasAcl } = await this.#own.files.getStatus(header.node);
-    if (hasXattrs !== true && hasAcl !== true) return { ...done, errno: errnoOf.NoData };
-    return sized(await this.#own.files.getXattr(header.node, name), size);
+    const value = await this.#pathChecks.xattr(await this.#own.files.getStatus(header.node), name);
+    return value === undefined ? { ...done, errno: errnoOf.NoData } : sized(value, size);
   }
 
   async #checkAccess(node: InodeId, requested: number): Promise<void> {

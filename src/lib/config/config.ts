@@ -539,8 +539,7 @@ export const configSchema = z
         readOnly: z.boolean().default(false),
         /**
          * How long the kernel caches file names and directory attributes. It caches directory names
-         * only in data sets and on read-only mounts, and file attributes only under a lease, for at
-         * most a second.
+         * only in data sets, and file attributes only under a lease, for at most a second.
          */
         kernelCacheMs: measure(duration, 0, 3_600_000).prefault("1s"),
         /**

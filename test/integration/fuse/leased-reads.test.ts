@@ -11,6 +11,7 @@ import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
+import { aclOf, setHostAcl } from "../../support/host-acls.ts";
 import { type ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
 
 const run = promisify(execFile);
@@ -105,6 +106,19 @@ describe("reads under directory leases [needs: fuse]", function () {
       for (let i = 0; i < 1000; i++) await fs.stat(a("deep/x/link/z"));
     });
   });
+
+  it("cost no request per path walk through directories with ACLs [needs: root]", () =>
+    assertRequests(300, async () => {
+      await fs.mkdir(a("acl/x/y"), { recursive: true, mode: 0o700 });
+      const allow = (path: string, rights: string) =>
+        setHostAcl(a(path), aclOf(`u::rwx,u:1234:${rights},g::-,m::rx,o::-`));
+      for (const path of ["acl", "acl/x"]) allow(path, "rx");
+      const script = 'for i in {1..1000}; do test -d "$0"; done';
+      const walk = () => run("bash", ["-ec", script, a("acl/x/y")], { uid: 1234, gid: 1234 });
+      await walk();
+      allow("acl/x", "r");
+      await assert.rejects(walk());
+    }));
 
   describe("with two mounts", () => {
     let client: WeirClient;

@@ -275,6 +275,16 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         assert.equal(await read("backup/f"), "old");
       });
 
+      it("does not follow a cached name after a retry that left the mount", async () => {
+        await client.writeFile(inWeir("g"), []);
+        await run("ln -s /dev/null null");
+        await pausing("test -e f -a -e g; pause; printf x >g || :; printf new >f", async () => {
+          await client.rename(inWeir("null"), inWeir("g"));
+          await client.rename(inWeir("f"), inWeir("backup"));
+        });
+        assert.equal(await read("backup"), "old");
+      });
+
       it("removes a tree that it has just renamed", async () => {
         await run(
           "mkdir -p a/b; touch a/x a/b/x a/b/y; mv a c; mv c/b/y c/y; rm -r c; ! test -e c",

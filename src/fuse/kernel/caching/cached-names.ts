@@ -2,6 +2,7 @@
  * Tracks the file names that the kernel may have cached. Nothing invalidates them before they expire,
  * so after another client's `mv f f.bak`, the kernel can still resolve `f` to the renamed file.
  */
+import { needsNameLease } from "../../../client/directory-leases/path-leases.ts";
 import type { Clock } from "../../../lib/clock.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
@@ -15,32 +16,45 @@ export const unknownThread = 0;
 class Generation {
   /** For each file, the lowest `movedIndex` with which the kernel got one of its names. */
   readonly indexes = new Map<InodeId, number>();
-  /** The files whose open by an unknown thread was refused, and must not fail its only retry. */
-  readonly refused = new Set<InodeId>();
+  /** For opens by unknown threads: the `movedIndex` up to which moves must not fail their retry. */
+  readonly refused = new Map<InodeId, number>();
   /** Whether the kernel may have any name from the previous serving process. */
   isInherited = false;
 }
 
 export class CachedNames {
-  readonly #periodMs: number;
+  readonly #nameMs: number;
   readonly #clock: Clock;
   #young = new Generation();
   #old = new Generation();
   #rotatedMs: number | undefined;
+  #hasUnknownThreads = false;
 
   constructor(nameMs: number, clock: Clock, state: SavedState) {
-    this.#periodMs = nameMs + marginMs;
+    this.#nameMs = nameMs;
     this.#clock = clock;
     const hasNames = state.value<boolean>("hasNames");
     this.#old.isInherited = hasNames.inherited === true;
     hasNames.set(true);
   }
 
-  /** Records that the kernel gets a name of the file. */
-  grant({ inode, movedIndex = 0 }: FileStatus): void {
+  /**
+   * Stops the caching of file names once a thread without an id asks for one. Its retry could not be
+   * told from another open that came through an old name.
+   */
+  noteCaller(thread: number): void {
+    this.#hasUnknownThreads ||= thread === unknownThread;
+  }
+
+  /** Records that the kernel gets a name of the inode. Returns its lifetime in milliseconds. */
+  grant(status: FileStatus): number {
+    // The kernel's timeout starts when the caller next runs, so it could outlast any lease.
+    if (needsNameLease(status)) return 0;
+    const { inode, dataSet, movedIndex = 0 } = status;
     this.#rotate();
     const { indexes } = this.#young;
     if (movedIndex < (indexes.get(inode) ?? Infinity)) indexes.set(inode, movedIndex);
+    return this.#hasUnknownThreads && dataSet === undefined ? 0 : this.#nameMs;
   }
 
   /** Returns `OpenOptions.missedMove` for a request that the kernel has just sent. */
@@ -48,27 +62,28 @@ export class CachedNames {
     const generations = [this.#young, this.#old];
     this.#rotate();
     // `OpenRetries` recognizes the retries of known threads.
-    if (thread === unknownThread && generations.some(({ refused }) => refused.has(file)))
-      return () => false;
+    const exempt =
+      thread === unknownThread ? generations.map(({ refused }) => refused.get(file) ?? 0) : [];
     return (movedIndex) => {
+      if (exempt.some((index) => movedIndex <= index)) return false;
       const isMissed = generations.some(
         ({ isInherited, indexes }) => isInherited || (indexes.get(file) ?? Infinity) < movedIndex,
       );
-      if (isMissed) this.found(file, thread);
+      if (isMissed) this.found(file, movedIndex, thread);
       return isMissed;
     };
   }
 
   /** Records that a retry has looked the file up, so that it is not refused. */
-  found(file: InodeId, thread: number): void {
-    if (thread === unknownThread) this.#young.refused.add(file);
+  found(file: InodeId, movedIndex: number, thread: number): void {
+    if (thread === unknownThread) this.#young.refused.set(file, movedIndex);
   }
 
   #rotate(): void {
     const nowMs = this.#clock.monotonicMs();
     // Start with the first request, which may have waited for a slow restart.
     this.#rotatedMs ??= nowMs;
-    if (nowMs - this.#rotatedMs < this.#periodMs) return;
+    if (nowMs - this.#rotatedMs < this.#nameMs + marginMs) return;
     [this.#old, this.#young, this.#rotatedMs] = [this.#young, new Generation(), nowMs];
   }
 }

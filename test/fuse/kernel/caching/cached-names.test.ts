@@ -35,6 +35,18 @@ describe("The kernel's cached names", () => {
     }
   });
 
+  it("does not take an open after a further move for a retry", () => {
+    const isRefused = (index: number) => names.testFor(file, unknownThread)(index);
+    assert.deepEqual([move, move, move + 1].map(isRefused), [true, false, true]);
+  });
+
+  it("lets the kernel cache no file names once another PID namespace uses the mount", () => {
+    names.noteCaller(7);
+    assert.equal(names.grant(statusOf(file)), 1000);
+    names.noteCaller(unknownThread);
+    assert.equal(names.grant(statusOf(file)), 0);
+  });
+
   it("refuses all concurrent opens from other PID namespaces", () => {
     const opens = [names.testFor(file, unknownThread), names.testFor(file, unknownThread)];
     assert.ok(opens.every((isMissed) => isMissed(move)));

@@ -42,7 +42,8 @@ export abstract class OverlaidFiles extends DerivedFiles {
         if (child === undefined) return await super.lookup(parent, name, options);
         const status = await this.getStatus(child);
         // After a lost lease, the change may have been committed, and the name changed by others.
-        if (!needsNameLease(status) || this.#isLeased(parent)) return status;
+        const needsLease = needsNameLease(status) || options?.fresh === true;
+        if (!needsLease || this.#isLeased(parent)) return status;
       } catch (error) {
         // A chmod that is still queued may grant the permission, so commit it and retry below.
         if (!hasCode(error, "PermissionDenied")) throw error;

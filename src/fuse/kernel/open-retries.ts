@@ -7,6 +7,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { unknownThread } from "./caching/cached-names.ts";
 
 /**
  * How long to expect the kernel's retry of an open. The retry never comes if the kernel itself
@@ -16,8 +17,9 @@ const awaitedMs = 30_000;
 
 interface Try {
   readonly sinceMs: number;
-  readonly refused: InodeId;
-  found?: InodeId;
+  /** Each set has at most one file, except for the id that unknown threads share. */
+  readonly refused: Set<InodeId>;
+  readonly found: Set<InodeId>;
 }
 
 export class OpenRetries {
@@ -30,10 +32,16 @@ export class OpenRetries {
   }
 
   /** Records that a thread's open failed with ESTALE. */
-  begin(thread: number, refused: InodeId): void {
+  begin(thread: number, inode: InodeId): void {
     this.#forgetOld();
+    const shared = thread === unknownThread ? this.#tries.get(thread) : undefined;
+    const { refused = new Set<InodeId>(), found = new Set<InodeId>() } = shared ?? {};
     this.#tries.delete(thread);
-    this.#tries.set(thread, { sinceMs: this.#clock.monotonicMs(), refused });
+    this.#tries.set(thread, {
+      sinceMs: this.#clock.monotonicMs(),
+      refused: refused.add(inode),
+      found,
+    });
   }
 
   /** Returns whether a retry by the thread is expected. */
@@ -46,27 +54,31 @@ export class OpenRetries {
   found(thread: number, inode: InodeId): boolean {
     this.#forgetOld();
     const known = this.#tries.get(thread);
-    if (known !== undefined) known.found = inode;
+    if (thread !== unknownThread) known?.found.clear();
+    known?.found.add(inode);
+    known?.refused.delete(inode);
     return known !== undefined;
   }
 
   /** Returns whether the thread's open of this file is a retry. */
   isRetry(thread: number, inode: InodeId): boolean {
     this.#forgetOld();
-    return this.#tries.get(thread)?.found === inode;
+    return this.#tries.get(thread)?.found.has(inode) === true;
   }
 
   /** Returns whether the thread retries without a lookup, as for /proc/PID/fd/N or a bind mount. */
   isReopen(thread: number, inode: InodeId): boolean {
     this.#forgetOld();
     const known = this.#tries.get(thread);
-    return known?.refused === inode && known.found === undefined;
+    return (
+      known?.refused.has(inode) === true && (thread === unknownThread || known.found.size === 0)
+    );
   }
 
   /** Returns whether another thread is about to retry opening the file. */
   isAwaited(inode: InodeId, { by }: { readonly by: number }): boolean {
     for (const [thread, { found }] of this.#tries)
-      if (found === inode && thread !== by) return true;
+      if (found.has(inode) && thread !== by) return true;
     return false;
   }
 

@@ -285,7 +285,9 @@ export class Service {
       case "statfs":
         return { reply: statfsReply(await this.#own.statFs(node)) };
       case "setxattr":
-        await this.#asCaller(header).setXattr(node, body.name, body.value, body.flags);
+        await this.#pathChecks.changing(
+          this.#asCaller(header).setXattr(node, body.name, body.value, body.flags),
+        );
         this.#privileges.onSet(body.name);
         return done;
       case "getxattr":
@@ -295,7 +297,7 @@ export class Service {
         return sized(Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1"), body.size);
       }
       case "removexattr":
-        await this.#asCaller(header).removeXattr(node, body.name);
+        await this.#pathChecks.changing(this.#asCaller(header).removeXattr(node, body.name));
         return done;
       case "fallocate":
         await this.#own.allocate(body.handle, body);
@@ -414,11 +416,12 @@ export class Service {
     try {
       const status = await this.#pathChecks.lookup(this.#asCaller(header).files, place, { fresh });
       const isRetry = fresh && status.kind === "file" && this.#openRetries.found(pid, status.inode);
-      if (isRetry) {
-        this.#passthrough?.retireBackedNode(status.inode);
-        this.#cachedNames.found(status.inode, status.movedIndex ?? 0, pid);
-      }
-      return this.#entry(status);
+      if (!isRetry) return this.#entry(status);
+      this.#passthrough?.retireBackedNode(status.inode);
+      this.#cachedNames.grant(status);
+      this.#cachedNames.found(status.inode, status.movedIndex ?? 0, pid);
+      // If the retry has ended unseen, a later open must not pass for it without a lookup.
+      return { reply: entryReply(status, { ...this.#lifetimes, nameMsOf: () => 0 }) };
     } catch (error) {
       this.#openRetries.end(pid);
       const ms = hasCode(error, "NotFound") ? this.#cachedAttributes.grantAbsence(place) : 0;
@@ -627,7 +630,8 @@ export class Service {
     }
     const changes = this.#changesOf(body);
     if (Object.values(changes).some((each) => each !== undefined)) {
-      status = await by.setAttributes(node, changes);
+      const change = by.setAttributes(node, changes);
+      status = await (changes.mode === undefined ? change : this.#pathChecks.changing(change));
     }
     if (body.killsSetId && (await this.#privileges.drop(node))) status = undefined;
     return this.#attributes(status ?? (await this.#statusOf(node, handle)));

@@ -281,6 +281,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         await pausing("test -e f -a -e g; pause; printf x >g || :; printf new >f", async () => {
           await client.rename(inWeir("null"), inWeir("g"));
           await client.rename(inWeir("f"), inWeir("backup"));
+          await client.writeFile(inWeir("f"), []);
         });
         assert.equal(await read("backup"), "old");
       });

@@ -76,7 +76,8 @@ export class CachedNames {
 
   /** Records that a retry has looked the file up, so that it is not refused. */
   found(file: InodeId, movedIndex: number, thread: number): void {
-    if (thread === unknownThread) this.#young.refused.set(file, movedIndex);
+    const { refused } = this.#young;
+    if (thread === unknownThread) refused.set(file, Math.max(movedIndex, refused.get(file) ?? 0));
   }
 
   #rotate(): void {

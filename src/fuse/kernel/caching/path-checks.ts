@@ -22,6 +22,7 @@ export class PathChecks {
   readonly #clock: Clock;
   readonly #names = lru<string, { inode: InodeId; untilMs: number }>(maxEntries);
   readonly #xattrs = lru<string, { value: Uint8Array | undefined; untilMs: number }>(maxEntries);
+  #changeCount = 0;
 
   /** `own` has the mount's credentials. `lifetimeMs` must be 0 if the kernel cannot check callers. */
   constructor(own: Files, lifetimeMs: number, clock: Clock) {
@@ -49,12 +50,16 @@ export class PathChecks {
     return status;
   }
 
+  /** Awaits a change of rights through this mount. Two changes can have the same ctime. */
+  changing<T>(change: Promise<T>): Promise<T> {
+    return change.finally(() => this.#changeCount++);
+  }
+
   /** Returns an ACL or capabilities for the kernel, or undefined if the inode has none. */
   async xattr(status: FileStatus, name: string): Promise<Uint8Array | undefined> {
     const { inode, kind, ctime, hasXattrs, hasAcl } = status;
     if (hasXattrs !== true && hasAcl !== true) return undefined;
-    // A change of an attribute sets ctime.
-    const key = `${inode}/${ctime.sec}.${ctime.nsec}/${name}`;
+    const key = `${this.#changeCount}/${inode}/${ctime.sec}.${ctime.nsec}/${name}`;
     const nowMs = this.#clock.monotonicMs();
     const known = this.#xattrs.peek(key);
     if (known !== undefined && nowMs < known.untilMs) return known.value;

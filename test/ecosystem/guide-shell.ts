@@ -1,10 +1,10 @@
 /** Runs the commands of a page in docs/guides against a test cluster, as a reader would. */
-import assert from "node:assert/strict";
 import { execFile, execFileSync } from "node:child_process";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import type { LocalCluster } from "../support/local-cluster.ts";
+import { followSection } from "../support/page-commands.ts";
 
 const repository = join(import.meta.dirname, "../..");
 
@@ -22,12 +22,12 @@ export function runScript(name: string, ...args: readonly string[]): string {
 export class GuideShell {
   /** The working directory of all commands. It is inside the cluster's directory. */
   readonly directory: string;
-  readonly #sections: readonly string[];
+  readonly #page: string;
   readonly #environment: NodeJS.ProcessEnv;
 
   constructor(page: string, cluster: LocalCluster, environment: NodeJS.ProcessEnv) {
     this.directory = join(cluster.directory, "guide");
-    this.#sections = readFileSync(join(repository, "docs/guides", page), "utf8").split(/^## /m);
+    this.#page = `guides/${page}`;
     const bin = join(this.directory, "bin");
     this.#environment = {
       ...process.env,
@@ -60,15 +60,6 @@ export class GuideShell {
 
   /** Runs the `sh` blocks under a heading, and checks that they print its `text` blocks. */
   async follow(heading: string): Promise<void> {
-    const commands = this.#blocks(heading, "sh");
-    assert.ok(commands.length > 0, `The guide has no commands under "${heading}"`);
-    const output = await this.run(commands.join(""));
-    for (const text of this.#blocks(heading, "text")) assert.ok(output.includes(text), output);
-  }
-
-  #blocks(heading: string, language: string): string[] {
-    const section = this.#sections.find((each) => each.startsWith(`${heading}\n`)) ?? "";
-    const blocks = [...section.matchAll(/^```(\w+)\n([^]*?)^```/gm)];
-    return blocks.filter((block) => block[1] === language).map((block) => block[2]!);
+    await followSection(this.#page, heading, (script) => this.run(script));
   }
 }

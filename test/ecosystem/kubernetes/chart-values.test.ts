@@ -8,8 +8,8 @@ import type {
 } from "@kubernetes/client-node";
 import { parse, parseAllDocuments } from "yaml";
 import { loadConfig } from "../../../src/lib/config/config.ts";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { chart, run, waitMs } from "./support/cluster.ts";
-import { codeBlocks } from "./support/guide.ts";
 import { mergeValues, type Values } from "./support/release.ts";
 
 async function render(values: Values, args: readonly string[] = [], release = "weir") {

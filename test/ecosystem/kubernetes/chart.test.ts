@@ -4,8 +4,8 @@ import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Cluster } from "../../../src/api/schemas/cluster.ts";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { chart, run, until, waitMs } from "./support/cluster.ts";
-import { codeBlocks } from "./support/guide.ts";
 import { arbitraryId, useNamespace } from "./support/namespace.ts";
 import { imageValues, mergeValues, Release, smallValues, type Values } from "./support/release.ts";
 

@@ -6,9 +6,9 @@ import { ensureSecrets } from "../../../src/kubernetes/credentials/run.ts";
 import { quoted } from "../../../src/lineage/sandbox/confinement.ts";
 import { dayMs } from "../../../src/security/tls/certificates.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { natsServerPid } from "../nats-server-pid.ts";
 import { kubeconfig, run, until } from "./support/cluster.ts";
-import { codeBlocks } from "./support/guide.ts";
 import { useNamespace } from "./support/namespace.ts";
 import { installWeir, type Release, type Values } from "./support/release.ts";
 

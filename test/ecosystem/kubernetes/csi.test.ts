@@ -5,10 +5,10 @@ import { parse } from "yaml";
 import { secretText } from "../../../src/kubernetes/client.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import type { Worker } from "../../../src/api/schemas/cluster.ts";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { image, kubectl, run, until } from "./support/cluster.ts";
 import { runCsiSanity } from "./support/csi-sanity.ts";
 import { createVolumeSecret, driverName, inlineVolume, installDriver } from "./support/driver.ts";
-import { codeBlocks } from "./support/guide.ts";
 import { restrictedPod, useNamespace } from "./support/namespace.ts";
 import { installWeir, type Release } from "./support/release.ts";
 

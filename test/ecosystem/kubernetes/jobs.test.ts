@@ -4,8 +4,8 @@ import { join } from "node:path";
 import type { V1NetworkPolicy } from "@kubernetes/client-node";
 import { build } from "esbuild";
 import { parse } from "yaml";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { image, until } from "./support/cluster.ts";
-import { codeBlocks } from "./support/guide.ts";
 import { useNamespace } from "./support/namespace.ts";
 import { installWeir, mergeValues, type Release, type Values } from "./support/release.ts";
 

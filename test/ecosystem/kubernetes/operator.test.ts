@@ -6,8 +6,8 @@ import type { ClusterStatus } from "../../../src/kubernetes/operator/cluster/sta
 import type { Resource } from "../../../src/kubernetes/operator/resource.ts";
 import type { ClusterMember } from "../../../src/rpc/protocol/master/cluster.ts";
 import type { Worker } from "../../../src/api/schemas/cluster.ts";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { image, run, until } from "./support/cluster.ts";
-import { codeBlocks } from "./support/guide.ts";
 import { useNamespace } from "./support/namespace.ts";
 import { installWeir, mergeValues, Release, smallValues, type Values } from "./support/release.ts";
 

@@ -2,9 +2,9 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { kubectl, repository, run, until } from "./support/cluster.ts";
 import { driverName } from "./support/driver.ts";
-import { codeBlocks } from "./support/guide.ts";
 import { Minio } from "./support/minio.ts";
 import { useNamespace } from "./support/namespace.ts";
 import { installWeir } from "./support/release.ts";

@@ -2,9 +2,9 @@
 import assert from "node:assert/strict";
 import type { V1PersistentVolume, V1PersistentVolumeClaim } from "@kubernetes/client-node";
 import { parse } from "yaml";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { kubectl, run, until } from "./support/cluster.ts";
 import { driverName } from "./support/driver.ts";
-import { codeBlocks } from "./support/guide.ts";
 import { type Namespace, useNamespace } from "./support/namespace.ts";
 import { exampleFile, runStage } from "./support/pachyderm.ts";
 import { installWeir, mergeValues, type Release, type Values } from "./support/release.ts";

@@ -1,0 +1,56 @@
+/**
+ * Extracts the commands and manifests of a documentation page, so that tests can run them. A page
+ * is a path below docs/, such as "guides/spark.md".
+ */
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+
+export interface CodeBlock {
+  /** The second-level heading above the block, or "" before the first one. */
+  readonly heading: string;
+  readonly language: string;
+  /** Ends with a newline. */
+  readonly code: string;
+}
+
+/** Returns a page's code blocks in order. A block in a list item loses the item's indentation. */
+export function pageBlocks(page: string): CodeBlock[] {
+  const text = readFileSync(join(import.meta.dirname, "../../docs", page), "utf8");
+  const blocks: CodeBlock[] = [];
+  let heading = "";
+  for (const match of text.matchAll(/^## (.*)|^( *)```(\w*).*\n([^]*?)^\2```/gm)) {
+    const [, title, indent = "", language = "", code = ""] = match;
+    if (title !== undefined) heading = title;
+    else blocks.push({ heading, language, code: code.replace(new RegExp(`^${indent}`, "gm"), "") });
+  }
+  return blocks;
+}
+
+/** Returns the blocks of one language under a heading. @throws AssertionError if there is none */
+export function codeBlocks(page: string, heading: string, language = "yaml"): string[] {
+  const blocks = pageBlocks(page).filter(
+    (block) => block.heading === heading && block.language === language,
+  );
+  assert.ok(blocks.length > 0, `${page} has no ${language} block under "${heading}"`);
+  return blocks.map(({ code }) => code);
+}
+
+/**
+ * Runs the `sh` blocks under a heading as one script, and checks that they print its `text` blocks.
+ * @param run returns a script's output, and rejects if any of its commands fails
+ * @returns the output
+ */
+export async function followSection(
+  page: string,
+  heading: string,
+  run: (script: string) => Promise<string>,
+): Promise<string> {
+  const output = await run(codeBlocks(page, heading, "sh").join(""));
+  for (const block of pageBlocks(page)) {
+    if (block.heading !== heading || block.language !== "text") continue;
+    // `run` may trim the last newline.
+    assert.ok(`${output}\n`.includes(block.code), `Expected:\n${block.code}Printed:\n${output}`);
+  }
+  return output;
+}

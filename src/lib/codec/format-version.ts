@@ -9,7 +9,7 @@ import { type Appended, type Schema, text } from "./schema.ts";
  * Increment this version with the first format change after a release, as
  * docs/operations/upgrades.md describes. It must fit in one byte.
  */
-export const formatVersion = 15;
+export const formatVersion = 16;
 
 /**
  * Checks the version of stored data. `subject` names the data in the error.

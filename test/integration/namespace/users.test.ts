@@ -35,6 +35,7 @@ describe("users of a cluster [needs: root]", function () {
     const overrides = { worker: { jobUser: jobs.uid, jobCgroup: join(directory, "none") } };
     cluster = await LocalCluster.start({
       directory,
+      masters: 1,
       workers: 1,
       startTimeoutMs: 60_000,
       overrides,

@@ -36,110 +36,17 @@ function assertCached(counts: BucketCounts): void {
   assert.equal(counts.get, 0, `fetched again: ${JSON.stringify(counts)}`);
 }
 
-interface Mount {
-  readonly shortCircuit: boolean;
-}
-
-function overridesOf({ shortCircuit }: Mount) {
+/** Declares all tests for a mount that reads directly from its workers' tiers, or over NATS. */
+export function describeCounts({ shortCircuit }: { shortCircuit: boolean }): void {
   // On a slow machine, the default interval would end during a pass and change the counts.
-  return { client: { shortCircuit }, master: { syncIntervalMs: 3_600_000 } };
-}
-
-/** Declares the tests of the bytes that are fetched for large files. */
-export function describeLargeFiles(mount: Mount): void {
-  const overrides = overridesOf(mount);
+  const overrides = { client: { shortCircuit }, master: { syncIntervalMs: 3_600_000 } };
 
   describe("of a bucket", function () {
     this.timeout(600_000);
     const world = new CountedCluster({ latencyMs, overrides });
-
-    for (const [title, each, limit] of [
-      ["headers", headers, 10],
-      ["ranges", ranges, 4],
-    ] as const) {
-      it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
-        const name = await world.attach(each.set);
-        assertBytes(await world.read(name, each), each, limit);
-        assertCached(await world.read(name, each));
-      });
-    }
-
-    it("pieces of 4 MiB: fetches at most 2.5 bytes per byte", async () => {
-      const reads = ranges.reads.slice(0, 8).map((read) => ({ ...read, length: 4 * 2 ** 20 }));
-      const pieces = { ...ranges, reads };
-      assertBytes(await world.read(await world.attach(pieces.set), pieces), pieces, 2.5);
-    });
-
-    it("scan: fetches at most 1.05 bytes per byte with 8 GETs at once, and nothing again", async () => {
-      const name = await world.attach(scan.set);
-      // A reader with fewer GETs in flight would get no further than this.
-      world.bucket.holdUntilConcurrent({ fromOffset: 128 * 2 ** 20, count: 8 });
-      const counts = await world.read(name, scan);
-      assertBytes(counts, scan, 1.05);
-      assert.ok(counts.maxInFlight >= 8, JSON.stringify(counts));
-      assertCached(await world.read(name, scan));
-    });
-
-    describe("through the S3 API", () => {
-      let gateway: TestGateway;
-      let s3: S3Client;
-      before(async () => {
-        gateway = await startGateway(world.cluster);
-        s3 = s3ClientOf(gateway, await s3KeyOf(world.cluster));
-      });
-      after(async () => {
-        s3?.destroy();
-        await gateway?.stop();
-      });
-
-      async function getAll(Bucket: string, { set, reads }: ReadCase): Promise<BucketCounts> {
-        const get = async ({ file, offset, length }: Read) => {
-          const Range = `bytes=${offset}-${offset + length - 1}`;
-          const { Body } = await s3.send(
-            new GetObjectCommand({ Bucket, Key: keyOf(set, file), Range }),
-          );
-          const isIntact = contentOf(file, offset, length).equals(
-            await Body!.transformToByteArray(),
-          );
-          assert.ok(isIntact, `wrong bytes in file ${file} at ${offset}`);
-        };
-        await pMap(reads, get, { concurrency: 8 });
-        return world.takeCounts();
-      }
-
-      for (const [title, each, limit] of [
-        ["headers", headers, 10],
-        ["ranges", ranges, 4],
-      ] as const) {
-        it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
-          const name = await world.attach(each.set);
-          assertBytes(await getAll(name, each), each, limit);
-          assertCached(await getAll(name, each));
-        });
-      }
-    });
-  });
-}
-
-/** Declares the tests of the requests that small files cost. */
-export function describeSmallFiles(mount: Mount): void {
-  const overrides = overridesOf(mount);
-
-  describe("of a bucket", function () {
-    this.timeout(600_000);
-    const world = new CountedCluster({ latencyMs, overrides });
-
-    for (const [title, each, limit] of [
-      ["sample", sample, 3.2],
-      ["flat", flat, 2.1],
-      ["epoch as root", epoch, 1.1],
-    ] as const) {
-      it(`${title}: makes at most ${limit} requests per file, and fetches nothing again`, async () => {
-        const name = await world.attach(each.set);
-        assertRequests(await world.read(name, each), each, limit);
-        assertCached(await world.read(name, each));
-      });
-    }
+    describeSmallFiles(world);
+    describeEpochs(world);
+    describeLargeFiles(world);
   });
 
   // This needs its own cluster, because reading the master's metrics checks every other bucket.
@@ -149,27 +56,6 @@ export function describeSmallFiles(mount: Mount): void {
 
     it("immutable: a cached epoch costs no UFS request and no log entry", () =>
       world.assertFreeEpoch(1000));
-  });
-}
-
-/** Declares the tests of epochs as other users, and with a small cache. */
-export function describeEpochs(mount: Mount): void {
-  const overrides = overridesOf(mount);
-
-  describe("of a bucket", function () {
-    this.timeout(600_000);
-    const world = new CountedCluster({ latencyMs, overrides });
-
-    it("epoch as another user: makes at most 1.1 requests per file", async () => {
-      const name = await world.attach(epoch.set);
-      assertRequests(await world.read(name, epoch, { uid: 4321 }), epoch, 1.1);
-    });
-
-    it("epoch with a user's token: makes at most 1.1 requests per file", async () => {
-      await world.mountWithToken("user-mnt", 4321);
-      const name = await world.attach(epoch.set);
-      assertRequests(await world.read(name, epoch, { at: "user-mnt" }), epoch, 1.1);
-    });
   });
 
   describe("with a small cache", function () {
@@ -190,5 +76,101 @@ export function describeEpochs(mount: Mount): void {
       await world.read(name, oversized);
       assertBytes(await world.read(name, oversized), oversized, 0.6);
     });
+  });
+}
+
+/** Declares the tests of the bytes that are fetched for large files. */
+function describeLargeFiles(world: CountedCluster): void {
+  for (const [title, each, limit] of [
+    ["headers", headers, 10],
+    ["ranges", ranges, 4],
+  ] as const) {
+    it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
+      const name = await world.attach(each.set);
+      assertBytes(await world.read(name, each), each, limit);
+      assertCached(await world.read(name, each));
+    });
+  }
+
+  it("pieces of 4 MiB: fetches at most 2.5 bytes per byte", async () => {
+    const reads = ranges.reads.slice(0, 8).map((read) => ({ ...read, length: 4 * 2 ** 20 }));
+    const pieces = { ...ranges, reads };
+    assertBytes(await world.read(await world.attach(pieces.set), pieces), pieces, 2.5);
+  });
+
+  it("scan: fetches at most 1.05 bytes per byte with 8 GETs at once, and nothing again", async () => {
+    const name = await world.attach(scan.set);
+    // A reader with fewer GETs in flight would get no further than this.
+    world.bucket.holdUntilConcurrent({ fromOffset: 128 * 2 ** 20, count: 8 });
+    const counts = await world.read(name, scan);
+    assertBytes(counts, scan, 1.05);
+    assert.ok(counts.maxInFlight >= 8, JSON.stringify(counts));
+    assertCached(await world.read(name, scan));
+  });
+
+  describe("through the S3 API", () => {
+    let gateway: TestGateway;
+    let s3: S3Client;
+    before(async () => {
+      gateway = await startGateway(world.cluster);
+      s3 = s3ClientOf(gateway, await s3KeyOf(world.cluster));
+    });
+    after(async () => {
+      s3?.destroy();
+      await gateway?.stop();
+    });
+
+    async function getAll(Bucket: string, { set, reads }: ReadCase): Promise<BucketCounts> {
+      const get = async ({ file, offset, length }: Read) => {
+        const Range = `bytes=${offset}-${offset + length - 1}`;
+        const { Body } = await s3.send(
+          new GetObjectCommand({ Bucket, Key: keyOf(set, file), Range }),
+        );
+        const isIntact = contentOf(file, offset, length).equals(await Body!.transformToByteArray());
+        assert.ok(isIntact, `wrong bytes in file ${file} at ${offset}`);
+      };
+      await pMap(reads, get, { concurrency: 8 });
+      return world.takeCounts();
+    }
+
+    for (const [title, each, limit] of [
+      ["headers", headers, 10],
+      ["ranges", ranges, 4],
+    ] as const) {
+      it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
+        const name = await world.attach(each.set);
+        assertBytes(await getAll(name, each), each, limit);
+        assertCached(await getAll(name, each));
+      });
+    }
+  });
+}
+
+/** Declares the tests of the requests that small files cost. */
+function describeSmallFiles(world: CountedCluster): void {
+  for (const [title, each, limit] of [
+    ["sample", sample, 3.2],
+    ["flat", flat, 2.1],
+    ["epoch as root", epoch, 1.1],
+  ] as const) {
+    it(`${title}: makes at most ${limit} requests per file, and fetches nothing again`, async () => {
+      const name = await world.attach(each.set);
+      assertRequests(await world.read(name, each), each, limit);
+      assertCached(await world.read(name, each));
+    });
+  }
+}
+
+/** Declares the tests of epochs as other users. */
+function describeEpochs(world: CountedCluster): void {
+  it("epoch as another user: makes at most 1.1 requests per file", async () => {
+    const name = await world.attach(epoch.set);
+    assertRequests(await world.read(name, epoch, { uid: 4321 }), epoch, 1.1);
+  });
+
+  it("epoch with a user's token: makes at most 1.1 requests per file", async () => {
+    await world.mountWithToken("user-mnt", 4321);
+    const name = await world.attach(epoch.set);
+    assertRequests(await world.read(name, epoch, { at: "user-mnt" }), epoch, 1.1);
   });
 }

@@ -33,7 +33,7 @@ describe("A conflict with an outside change", function () {
     await mkdir(inUfs("tree/below"), { recursive: true });
     for (const path of ["open", "uncached", "tree/below/known"])
       await writeFile(inUfs(path), "base");
-    cluster = await LocalCluster.start({ directory });
+    cluster = await LocalCluster.start({ directory, masters: 1 });
     client = await WeirClient.connect({
       config: cluster.config,
       logger: silentLogger,

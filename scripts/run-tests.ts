@@ -1,60 +1,73 @@
 /**
  * Sets up and runs test suites, in parallel by file, and ends with one line of totals. Tests are
- * left out only on request (`WEIR_TEST_WITHOUT`, `--start-within`), and the output names them
- * and counts them as skipped.
+ * left out only on request (`WEIR_TEST_WITHOUT`, `--share`), and the output says which and counts
+ * them as skipped.
  */
 import { spawnSync } from "node:child_process";
 import { availableParallelism, constants } from "node:os";
 import pMap from "p-map";
 import { s3Server } from "../test/support/servers/s3-server.ts";
 import { readCommandLine, refuse } from "./command-line.ts";
+import { usesSources } from "./tests/compiled.ts";
+import { recordDurations } from "./tests/durations.ts";
 import { withEnvironment } from "./tests/environment.ts";
-import { countTests, runCommand, runMocha } from "./tests/execute.ts";
-import { type Need, needs, needsOf, probeNeeds, switchedOff } from "./tests/needs.ts";
-import { rotated } from "./tests/rotation.ts";
-import { type Suite, suites, testFilesOf } from "./tests/suites.ts";
+import { runCommand, runMocha } from "./tests/execute.ts";
+import { type Group, groupsOf } from "./tests/groups.ts";
+import { type Need, needs, probeNeeds, switchedOff } from "./tests/needs.ts";
+import { groupsInShare, type Job, jobsOf, shareCount } from "./tests/plan.ts";
+import { precompile } from "./tests/precompile.ts";
+import { type Suite, suites } from "./tests/suites.ts";
 import { addTally, emptyTally, type Tally, totalsLine } from "./tests/tally.ts";
-
-interface Job {
-  readonly name: string;
-  readonly suite: Suite;
-  /** Empty if the job is a command, which counts as one test. */
-  readonly files: readonly string[];
-  run(): Promise<Tally>;
-}
 
 /** A test file may run a whole cluster, with memory tiers in /dev/shm. */
 const maxJobs = 4;
 /** A job that runs for longer is considered hung. */
-const defaultBudgetMs = 15 * 60_000;
-/** Files per job of slow unit tests: enough to amortise the start of a process. */
-const batchSize = 16;
+const budgetMs = 15 * 60_000;
 
+const marks = { default: "*", required: "+", rotating: "~", nightly: " " };
 const usage = `Usage: npm test [-- SUITE …]           default: the suites marked with *
        npm run test:full [SUITE …]     default: all other suites
-${suites.map((s) => `  ${s.isDefault ? "*" : s.isRequired ? "+" : " "} ${s.name.padEnd(14)}${s.summary}`).join("\n")}
+${suites.map((s) => `  ${marks[s.schedule ?? "nightly"]} ${s.name.padEnd(16)}${s.summary}`).join("\n")}
 
-  --start-within SECONDS   after this time, skip the remaining files of the unmarked suites
-  --rotate SEED            run the unmarked suites' files in an order that depends on SEED
+  --share N                run as CI does: the suites marked with +, and of those marked with ~
+                           the share N modulo ${shareCount}
+  --match PATTERN          run only the files whose "SUITE: PATH" matches this regular expression
+  --list                   list the files with their recorded durations, and run nothing
+  --record                 record the durations of the files that pass
+  --jobs N                 run N processes at a time (default: one per core, at most ${maxJobs})
   WEIR_TEST_WITHOUT=LIST   leave out tests that need any of: ${needs.join(", ")}
 `;
 const { positionals: names, values } = readCommandLine("run the tests", usage, {
   allowPositionals: true,
   options: {
     full: { type: "boolean", default: false },
-    "start-within": { type: "string", default: "Infinity" },
-    rotate: { type: "string" },
+    share: { type: "string" },
+    match: { type: "string", default: "" },
+    list: { type: "boolean", default: false },
+    record: { type: "boolean", default: false },
+    jobs: { type: "string" },
   },
 });
 const unknown = names.find((name) => !suites.some((suite) => suite.name === name));
 if (unknown !== undefined) refuse(`Cannot run "${unknown}": there is no such suite`, usage);
-const lastStartMs = Number(values["start-within"]) * 1000;
-if (Number.isNaN(lastStartMs)) refuse("Cannot use --start-within: expected seconds", usage);
-const chosen = suites.filter(({ name, isDefault = false }) =>
-  names.length === 0 ? isDefault !== values.full : names.includes(name),
+const share = integerOption("share", 0);
+const concurrency = integerOption("jobs", 1) ?? Math.min(availableParallelism(), maxJobs);
+const off = needsSwitchedOff();
+const chosen = suites.filter(({ name, schedule }) =>
+  names.length === 0 ? (schedule === "default") !== values.full : names.includes(name),
 );
 
-const off = needsSwitchedOff();
+await precompile();
+const all = (await groupsOf(chosen, off)).filter(({ name }) => name.match(values.match));
+const selected = share === undefined ? all : groupsInShare(all, share);
+const runnable = selected.filter(({ count }) => count > 0);
+if (values.list) {
+  for (const { name, count, seconds } of runnable) {
+    process.stdout.write(`${name}: ${count} in ${seconds} s\n`);
+  }
+  await new Promise((resolve) => process.stdout.write("", resolve));
+  process.exit(0);
+}
 await setUp();
 // Tests stay on this machine, and every process would spend 0.1 s loading extra certificates.
 // Only a test that installs a package from a registry needs them.
@@ -69,35 +82,29 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
 }
 
 let total: Tally = emptyTally;
-const notRun: Job[] = [];
 /** Repeated at the end, because a long log is often cut to its last lines. */
 const failures: string[] = [];
 const print = (text: string) => {
   if (text.startsWith("  ✗ ")) failures.push(text);
   process.stdout.write(text);
 };
-const processors = availableParallelism();
-// A worker pool already occupies every core, so it runs alone.
-for (const suite of chosen.filter((each) => each.sharesProcesses)) await runJob(jobsOf(suite)[0]!);
-const parallelJobs = chosen
-  .filter((suite) => !suite.sharesProcesses && !suite.runsAlone)
-  .flatMap((suite) => jobsOf(suite));
-const optionalJobs = parallelJobs.filter(({ suite }) => isOptional(suite));
-const orderedJobs = [
-  ...parallelJobs.filter(({ suite }) => !isOptional(suite)),
-  ...(values.rotate === undefined ? optionalJobs : rotated(optionalJobs, values.rotate)),
-];
-await pMap(orderedJobs, runJob, { concurrency: Math.min(processors, maxJobs) });
+await pMap(jobsOf(runnable.filter(({ suite }) => !suite.runsAlone)), (job) => runJob(job), {
+  concurrency,
+});
 for (const suite of chosen.filter((each) => each.runsAlone)) await runAlone(suite);
-if (off.length > 0 && total.skipped > 0) {
-  process.stdout.write(`\nLeft out by WEIR_TEST_WITHOUT=${off.join(",")}: ${total.skipped}\n`);
-}
-if (notRun.length > 0) {
-  const commands = notRun.filter(({ files }) => files.length === 0);
-  const skipped = commands.length + countTests(notRun.flatMap(({ files }) => files));
-  process.stdout.write(`\nLeft out by the time limit: ${skipped}\n`);
-  total = addTally(total, { ...emptyTally, skipped });
-}
+const others = all.filter((group) => !selected.includes(group));
+const sizeOf = ({ count, excludedCount }: Group) => count + excludedCount;
+reportLeftOut(`by WEIR_TEST_WITHOUT=${off.join(",")}`, selected, (group) => group.excludedCount);
+reportLeftOut(
+  `for shares other than ${(share ?? 0) % shareCount}`,
+  others.filter(({ suite }) => suite.schedule),
+  sizeOf,
+);
+reportLeftOut(
+  "for the nightly workflow",
+  others.filter(({ suite }) => !suite.schedule),
+  sizeOf,
+);
 if (failures.length > 0) process.stdout.write(`\nFailures:\n${failures.join("")}`);
 process.stdout.write(`\n${totalsLine(total)}\n`);
 if (interruptedBy !== undefined) {
@@ -109,12 +116,8 @@ if (interruptedBy !== undefined) {
 
 /** Installs, builds and starts what the chosen suites need. Exits if something is unavailable. */
 async function setUp(): Promise<void> {
-  if (chosen.every(({ name }) => name === "unit" || name === "check")) return;
-  // The tooling tests contain tags only as sample input.
-  const files = chosen.filter(({ name }) => name !== "tooling").flatMap(testFilesOf);
-  const required = [
-    ...new Set([...needsOf(files), ...chosen.flatMap((suite) => suite.needs ?? [])]),
-  ].filter((need) => !off.includes(need));
+  if (runnable.every(({ suite }) => suite.name === "unit" || suite.name === "check")) return;
+  const required = [...new Set(runnable.flatMap((group) => group.needs))];
   const flags = required.map((need) => `--${need}`);
   runScript("scripts/setup.sh", ...flags, ...(required.includes("fuse") ? [] : ["--no-fuse"]));
   const unmet = probeNeeds(required);
@@ -127,14 +130,10 @@ async function setUp(): Promise<void> {
   if (unmet.length > 0) process.exit(1);
   // Built programs start faster than the sources, but coverage is measured only on the sources.
   runScript("scripts/build.sh", "programs");
-  if (!process.env["NODE_V8_COVERAGE"]) process.env["WEIR_TEST_DIST"] = "1";
+  if (!usesSources) process.env["WEIR_TEST_DIST"] = "1";
   process.env["WEIR_TEST_WITHOUT"] = off.join(",");
   // Starting the S3 server takes longer than most test files, so they all share one.
   if (required.includes("s3")) process.env["WEIR_TEST_S3"] = (await s3Server()).endpoint;
-}
-
-function isOptional({ isDefault, isRequired }: Suite): boolean {
-  return !isDefault && !isRequired;
 }
 
 function runScript(...command: string[]): void {
@@ -142,53 +141,63 @@ function runScript(...command: string[]): void {
 }
 
 async function runAlone(suite: Suite): Promise<void> {
+  const jobs = jobsOf(runnable.filter((group) => group.suite === suite));
+  if (jobs.length === 0 || interruptedBy !== undefined) return;
   const runJobs = async (environment?: NodeJS.ProcessEnv) => {
-    for (const job of jobsOf(suite, environment)) await runJob(job);
+    for (const job of jobs) await runJob(job, environment);
   };
-  const isLeftOut =
-    interruptedBy !== undefined ||
-    performance.now() > lastStartMs ||
-    suite.needs?.some((need) => off.includes(need));
-  // Jobs that are left out need no set-up, but still report themselves.
-  if (suite.wrapper === undefined || isLeftOut) return runJobs();
+  if (suite.wrapper === undefined) return runJobs();
   if (await withEnvironment(suite.wrapper, runJobs)) return;
   print(`  ✗ ${suite.name}: the set-up or the clean-up failed\n`);
   total = addTally(total, { ...emptyTally, failed: 1 });
 }
 
-async function runJob(job: Job): Promise<void> {
+async function runJob({ name, suite, groups }: Job, environment?: NodeJS.ProcessEnv) {
   if (interruptedBy !== undefined) return;
   const startedMs = performance.now();
-  if (startedMs > lastStartMs && isOptional(job.suite)) {
-    notRun.push(job);
-    process.stdout.write(`== ${job.name}: NOT RUN, the time limit has passed\n`);
-    return;
+  // The time up to a test's result counts for its file, and so includes loading and hooks.
+  const spentMs = new Map<string, number>();
+  let lastMs = startedMs;
+  const onResult = ({ file }: { file: string }) => {
+    const key = (groups.find((group) => group.file === file) ?? groups[0]!).name;
+    spentMs.set(key, (spentMs.get(key) ?? 0) + performance.now() - lastMs);
+    lastMs = performance.now();
+  };
+  const files = groups.map(({ file }) => file);
+  const selection = { files, suite: suite.name, without: off };
+  const command = suite.commands?.[files[0]!];
+  let tally = await (command === undefined
+    ? runMocha({ selection, launcher: suite.launcher, budgetMs, environment, onResult, print })
+    : runCommand({ name, command: ["sh", "-c", `exec ${command}`], budgetMs, print }));
+  onResult(groups.at(-1)!);
+
+  const expected = groups.reduce((sum, { count }) => sum + count, 0);
+  if (tally.failed === 0 && tally.passed + tally.skipped < expected) {
+    print(`  ✗ ${name} ran fewer than its ${expected} tests\n`);
+    tally = { ...tally, failed: 1 };
   }
-  const tally = await job.run();
+  if (values.record && tally.failed === 0) recordDurations(spentMs);
   total = addTally(total, tally);
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
-  process.stdout.write(`== ${job.name}: ${totalsLine(tally)} in ${seconds} s\n`);
+  process.stdout.write(`== ${name}: ${totalsLine(tally)} in ${seconds} s\n`);
 }
 
-function jobsOf(suite: Suite, environment?: NodeJS.ProcessEnv): Job[] {
-  const { name, command, speed, launcher, budgetMs = defaultBudgetMs } = suite;
-  if (command !== undefined) {
-    return [{ name, suite, files: [], run: () => runCommand({ name, command, budgetMs, print }) }];
-  }
-  const files = testFilesOf(suite);
-  const job = (title: string, specs: string[], jobs = 1): Job => ({
-    name: title,
-    suite,
-    files: specs,
-    run: () =>
-      runMocha({ without: off, budgetMs, speed, specs, jobs, launcher, environment, print }),
+/** Prints how many tests of each suite did not run, and counts them as skipped. */
+function reportLeftOut(reason: string, groups: Group[], countOf: (group: Group) => number): void {
+  const counts = chosen.flatMap((suite) => {
+    const own = groups.filter((group) => group.suite === suite);
+    const skipped = own.reduce((sum, group) => sum + countOf(group), 0);
+    total = addTally(total, { ...emptyTally, skipped });
+    return skipped === 0 ? [] : [`${suite.name} ${skipped}`];
   });
-  if (suite.sharesProcesses) return [job(name, files, processors)];
-  if (speed !== "slow") return files.map((file) => job(`${name}: ${file}`, [file]));
-  return Array.from({ length: Math.ceil(files.length / batchSize) }, (_, i) => {
-    const batch = files.slice(i * batchSize, (i + 1) * batchSize);
-    return job(`${name}: ${batch[0]!} to ${batch.at(-1)!}`, batch);
-  });
+  if (counts.length > 0) process.stdout.write(`\nLeft out ${reason}: ${counts.join(", ")}\n`);
+}
+
+function integerOption(option: "share" | "jobs", min: number): number | undefined {
+  const text = values[option];
+  if (text === undefined) return undefined;
+  if (/^\d+$/.test(text) && Number(text) >= min) return Number(text);
+  return refuse(`Cannot use --${option} "${text}": expected an integer from ${min}`, usage);
 }
 
 function needsSwitchedOff(): Need[] {

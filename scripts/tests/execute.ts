@@ -2,82 +2,66 @@
  * Runs test files or a command in a child process with a time limit, streams failures and counts
  * results. A child that crashes, times out or reports nothing counts as one failure.
  */
-import { type ChildProcess, execFileSync, spawn } from "node:child_process";
+import { type ChildProcess, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
-import { type Need, patternOf } from "./needs.ts";
+import type { Selection, Test, TestEvent } from "./mocha-main.ts";
+import { compiledFileOf, usesSources } from "./compiled.ts";
 import { emptyTally, type Tally } from "./tally.ts";
-
-interface TestEvent {
-  readonly fullTitle: string;
-  readonly file?: string;
-  readonly duration?: number;
-  readonly err?: string;
-  readonly stack?: string | null;
-}
 
 type Print = (text: string) => void;
 
 const toStdout: Print = (text) => void process.stdout.write(text);
 
-const mocha = "node_modules/mocha/bin/mocha.js";
-const reporter = "--reporter=./scripts/tests/reporter.cjs";
+const main = "scripts/tests/mocha-main.ts";
+const nodeArguments = usesSources
+  ? ["--import=tsx", main]
+  : ["--enable-source-maps", compiledFileOf(main)];
 const slowMs = 10_000;
 /** Grace period for a terminated child to stop its subprocesses. */
 const endingMs = 5000;
 
-/**
- * Runs mocha over `specs`; suites tagged with one of `without` are left out and counted as skipped.
- */
+/** Runs the selected tests in one process. Call `precompile` first. */
 export async function runMocha(options: {
-  specs: readonly string[];
-  without: readonly Need[];
+  selection: Selection;
   budgetMs: number;
-  /** Number of worker processes among which the files are divided. Default: 1. */
-  jobs?: number;
-  /** Selects tests by whether their title has the tag `[slow]`. Default: all tests. */
-  speed?: "fast" | "slow" | undefined;
   /** A command prefix for mocha. */
   launcher?: readonly string[] | undefined;
   /** Default: this process's environment. */
   environment?: NodeJS.ProcessEnv | undefined;
+  /** Called when a test has ended. */
+  onResult?: (test: Test) => void;
   print?: Print;
 }): Promise<Tally> {
   const print = options.print ?? toStdout;
-  const pool = (options.jobs ?? 1) > 1 ? ["--parallel", `--jobs=${String(options.jobs)}`] : [];
-  const speed = { all: "", fast: "(?!.*\\[slow\\])", slow: "(?=.*\\[slow\\])" }[
-    options.speed ?? "all"
-  ];
-  const unmet = `.*${patternOf(options.without)}`;
-  const left = options.without.length === 0 ? 0 : countTests(options.specs, `^${speed}${unmet}`);
-  const filter = [`--grep=^${speed}(?!${unmet})`];
-  const [program, ...args] = [...(options.launcher ?? []), process.execPath, mocha];
-  const child = spawn(program, [...args, ...pool, ...filter, reporter, ...options.specs], {
+  const [program, ...args] = [...(options.launcher ?? []), process.execPath, ...nodeArguments];
+  const child = spawn(program!, [...args, JSON.stringify(options.selection)], {
     stdio: ["ignore", "pipe", "inherit"],
     env: options.environment,
     detached: true,
   });
 
-  const tally = { passed: 0, failed: 0, skipped: left };
+  const tally = { ...emptyTally };
   let last = "the first test";
   let ended = false;
   const read = readLines(child, (line) => {
     const { output, event } = parseLine(line);
     if (event === undefined || output !== "") print(`${output}\n`);
     if (event === undefined) return;
-    const [kind, detail] = event;
-    if (kind === "pass") {
-      tally.passed++;
-      last = detail.fullTitle;
-      if ((detail.duration ?? 0) > slowMs) {
-        print(`  slow: ${detail.fullTitle} (${String(detail.duration)} ms)\n`);
-      }
-    } else if (kind === "fail") {
-      tally.failed++;
-      last = detail.fullTitle;
-      print(`  ✗ ${detail.fullTitle}\n${indent(detail.stack ?? detail.err ?? "")}\n`);
-    } else if (kind === "end") {
+    if (event.kind === "end") {
       ended = true;
-      tally.skipped += (detail as unknown as { pending: number }).pending;
+      return;
+    }
+    last = event.title;
+    options.onResult?.(event);
+    if (event.kind === "pending") {
+      tally.skipped++;
+      print(`  skipped: ${event.title}\n`);
+    } else if (event.kind === "fail") {
+      tally.failed++;
+      print(`  ✗ ${event.title}\n${indent(event.stack)}\n`);
+    } else {
+      tally.passed++;
+      if (event.durationMs > slowMs) print(`  slow: ${event.title} (${event.durationMs} ms)\n`);
     }
   });
   const end = await waitWithin(child, options.budgetMs);
@@ -113,23 +97,27 @@ export async function runCommand(options: {
 }
 
 /**
- * Counts the tests in `specs` whose full title matches `pattern`, without running them.
+ * Lists the tests in `files` without running them.
  * @throws Error if a file cannot be loaded
  */
-export function countTests(specs: readonly string[], pattern = "^"): number {
-  if (specs.length === 0) return 0;
-  const args = [mocha, "--dry-run", "--exit", `--grep=${pattern}`, reporter, ...specs];
-  const stdout = execFileSync(process.execPath, args, { encoding: "utf8", maxBuffer: Infinity });
-  return stdout.split("\n").filter((line) => parseLine(line).event?.[0] === "pass").length;
+export async function listTests(files: readonly string[]): Promise<Test[]> {
+  const tests: Test[] = [];
+  const { failed } = await runMocha({
+    selection: { files, dryRun: true },
+    budgetMs: 10 * 60_000,
+    onResult: (test) => tests.push(test),
+    print: () => undefined,
+  });
+  if (failed > 0) throw new Error("Cannot list the tests: a file failed to load, as shown above");
+  return tests;
 }
 
 /** Splits a line into the output of a test and the reporter's event, if one follows. */
-function parseLine(line: string): { output: string; event?: [string, TestEvent] } {
-  const at = line.lastIndexOf('\x1e["');
+function parseLine(line: string): { output: string; event?: TestEvent } {
+  const at = line.lastIndexOf('\x1e{"');
   if (at < 0) return { output: line };
   try {
-    const event = JSON.parse(line.slice(at + 1)) as [string, TestEvent];
-    return { output: line.slice(0, at), event };
+    return { output: line.slice(0, at), event: JSON.parse(line.slice(at + 1)) as TestEvent };
   } catch {
     return { output: line };
   }

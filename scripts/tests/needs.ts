@@ -3,7 +3,7 @@
  * fails the run with advice on fixing it, unless it is explicitly disabled.
  */
 import { spawnSync } from "node:child_process";
-import { accessSync, constants, existsSync, readFileSync } from "node:fs";
+import { accessSync, constants, existsSync } from "node:fs";
 
 export const needs = [
   "root",
@@ -49,15 +49,16 @@ export function switchedOff(variable: string | undefined): Need[] {
   });
 }
 
-/** Returns the requirements tagged in these test files. */
-export function needsOf(files: readonly string[]): Need[] {
-  const text = files.map((file) => readFileSync(file, "utf8")).join("\n");
-  return needs.filter((need) => text.includes(`[needs: ${need}]`));
-}
-
-/** A pattern for mocha's --grep that matches the tests with one of these needs. */
-export function patternOf(some: readonly Need[]): string {
-  return `\\[needs: (${some.join("|")})\\]`;
+/**
+ * Returns the requirements tagged in a test's full title.
+ * @throws Error for an unknown requirement
+ */
+export function needsOf(title: string): Need[] {
+  return [...title.matchAll(/\[needs: (.*?)\]/g)].map(([, word]) => {
+    const need = needs.find((each) => each === word);
+    if (need !== undefined) return need;
+    throw new Error(`Cannot run "${title}": expected one of ${needs.join(", ")} in each tag`);
+  });
 }
 
 /** Returns the requirements in `some` that this machine does not meet. */

@@ -31,7 +31,8 @@ async function exportedSchemas(): Promise<[string, unknown][]> {
   for (const file of readdirSync(source, { recursive: true, encoding: "utf8" })) {
     const url = new URL(file, source);
     if (!file.endsWith(".ts") || !definesSchemas.test(readFileSync(url, "utf8"))) continue;
-    for (const [key, value] of Object.entries((await import(url.href)) as object)) {
+    const stem = file.slice(0, -".ts".length);
+    for (const [key, value] of Object.entries((await import(`../../src/${stem}.ts`)) as object)) {
       const name = `${file.split("/")[0]}.${key}`;
       if (isSchema(value) || isMethod(value)) add(name, value);
       else if (isRecord(value)) {

@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { existsSync, mkdirSync, writeFileSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { withEnvironment } from "../../scripts/tests/environment.ts";
-import { countTests, runCommand, runMocha } from "../../scripts/tests/execute.ts";
-import { needsOf, patternOf, switchedOff } from "../../scripts/tests/needs.ts";
-import { rotated } from "../../scripts/tests/rotation.ts";
-import { suites, testFilesOf } from "../../scripts/tests/suites.ts";
+import { runCommand, runMocha } from "../../scripts/tests/execute.ts";
+import type { Selection } from "../../scripts/tests/mocha-main.ts";
+import { needsOf, switchedOff } from "../../scripts/tests/needs.ts";
+import { precompile } from "../../scripts/tests/precompile.ts";
 import { totalsLine } from "../../scripts/tests/tally.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 
@@ -19,54 +19,54 @@ describe("a suite", () => {
 });
 describe("another suite [needs: fuse]", () => {
   it("mounts", () => undefined);
-  it("unmounts [slow]", () => undefined);
 });
+it("takes long [slow]", () => undefined);
 `;
 
 describe("the test runner", () => {
+  before(precompile);
+
   it("ends with totals that mention skipped tests only if there are any", () => {
     assert.equal(totalsLine({ passed: 3, failed: 0, skipped: 0 }), "3 passed, 0 failed");
     assert.equal(totalsLine({ passed: 3, failed: 1, skipped: 2 }), "3 passed, 1 failed, 2 skipped");
   });
 
-  it("counts passed, failed and explicitly excluded tests", () =>
+  it("runs the tests of one file in the suites that their own tags select", () =>
     withTempDir(async (directory) => {
       const file = join(directory, "sample.test.cjs");
       writeFileSync(file, sample);
       let printed = "";
       const print = (text: string) => void (printed += text);
-      const all = await runMocha({ specs: [file], without: [], budgetMs: 60_000, print });
-      assert.deepEqual(all, { passed: 3, failed: 1, skipped: 1 });
-      const without = await runMocha({ specs: [file], without: ["fuse"], budgetMs: 60_000, print });
-      assert.deepEqual(without, { passed: 1, failed: 1, skipped: 3 });
-      assert.match(printed, /✗ a suite fails/);
-      const options = { specs: [file], without: [], budgetMs: 60_000, print };
-      const fast = await runMocha({ ...options, speed: "fast" });
-      assert.deepEqual(fast, { passed: 2, failed: 1, skipped: 1 });
-      const slow = await runMocha({ ...options, speed: "slow" });
-      assert.deepEqual(slow, { passed: 1, failed: 0, skipped: 0 });
+      const run = (selection: Partial<Selection>) =>
+        runMocha({ selection: { files: [file], ...selection }, budgetMs: 60_000, print });
+      assert.deepEqual(await run({}), { passed: 3, failed: 1, skipped: 1 });
+      assert.match(printed, /✗ a suite fails.*skipped: a suite is left for later/s);
+      assert.deepEqual(await run({ without: ["fuse"] }), { passed: 2, failed: 1, skipped: 1 });
+      assert.deepEqual(await run({ suite: "unit" }), { passed: 1, failed: 1, skipped: 1 });
+      for (const suite of ["mount", "properties"]) {
+        assert.deepEqual(await run({ suite }), { passed: 1, failed: 0, skipped: 0 });
+      }
     })).timeout(60_000);
 
-  it("requires the suites that protect data", () => {
-    const required = suites.filter(({ isRequired }) => isRequired).map(({ name }) => name);
-    assert.deepEqual(required.sort(), ["api", "faults", "mount", "properties", "scenarios"]);
+  it("names the suites whose tests it left out, and counts these as skipped", () => {
+    const args = ["--import=tsx", "scripts/run-tests.ts", "examples", "faults", "--share=0"];
+    const env = { ...process.env, WEIR_TEST_WITHOUT: "netns" };
+    const { stdout, status } = spawnSync(process.execPath, args, { encoding: "utf8", env });
+    assert.match(stdout, /WITHOUT=netns: faults \d.*other than 0: faults \d.*nightly.*examples 1/s);
+    assert.ok(stdout.endsWith("\n0 passed, 0 failed, 10 skipped\n"), stdout);
+    assert.equal(status, 1);
   });
 
-  it("gives every job an early turn over a series of commits", () => {
-    const jobs = Array.from({ length: 100 }, (_, i) => ({ name: `job ${i}` }));
-    const orders = Array.from({ length: 30 }, (_, i) => rotated(jobs, `commit ${i}`));
-    assert.equal(new Set(orders.flatMap((order) => order.slice(0, 33))).size, jobs.length);
-    assert.deepEqual(rotated(jobs.toReversed(), "commit 0"), orders[0]);
-  });
-
-  it("counts the tests that the time limit left out as skipped", () => {
-    const args = ["--import=tsx", "scripts/run-tests.ts", "tooling", "--start-within=0"];
-    const { stdout } = spawnSync(process.execPath, args, { encoding: "utf8" });
-    const files = testFilesOf(suites.find(({ name }) => name === "tooling")!);
-    const count = countTests(files);
-    assert.ok(count > files.length);
-    assert.ok(stdout.endsWith(`\n0 passed, 0 failed, ${count} skipped\n`), stdout);
-  }).timeout(180_000);
+  it("fails a test that leaves a rejection unhandled", () =>
+    withTempDir(async (directory) => {
+      const file = join(directory, "sample.test.cjs");
+      writeFileSync(
+        file,
+        'it("rejects", (done) => { Promise.reject(new Error()); setTimeout(done); });',
+      );
+      const options = { selection: { files: [file] }, budgetMs: 60_000, print: () => undefined };
+      assert.notEqual((await runMocha(options)).failed, 0);
+    }));
 
   it("counts a result that follows output without a final newline", () =>
     withTempDir(async (directory) => {
@@ -78,7 +78,7 @@ describe("the test runner", () => {
       );
       let printed = "";
       const print = (text: string) => void (printed += text);
-      const tally = await runMocha({ specs: [file], without: [], budgetMs: 60_000, print });
+      const tally = await runMocha({ selection: { files: [file] }, budgetMs: 60_000, print });
       assert.deepEqual(tally, { passed: 1, failed: 1, skipped: 0 });
       assert.match(printed, /^one\ntwo\n {2}✗ fails\n/);
     })).timeout(60_000);
@@ -115,11 +115,11 @@ describe("the test runner", () => {
       let printed = "";
       const print = (text: string) => void (printed += text);
       assert.equal(
-        (await runMocha({ specs: [crash], without: [], budgetMs: 60_000, print })).failed,
+        (await runMocha({ selection: { files: [crash] }, budgetMs: 60_000, print })).failed,
         1,
       );
       assert.equal(
-        (await runMocha({ specs: [hang], without: [], budgetMs: 4000, print })).failed,
+        (await runMocha({ selection: { files: [hang] }, budgetMs: 4000, print })).failed,
         1,
       );
       const command = ["sh", "-c", "exit 3"];
@@ -127,18 +127,14 @@ describe("the test runner", () => {
       assert.match(printed, /longer than its budget/);
     })).timeout(60_000);
 
-  it("finds requirement tags in titles and rejects unknown exclusions", () =>
-    withTempDir(async (directory) => {
-      mkdirSync(join(directory, "a"));
-      const file = join(directory, "a", "b.test.ts");
-      writeFileSync(file, sample);
-      assert.deepEqual(needsOf([file]), ["fuse"]);
-      assert.deepEqual(switchedOff(" fuse, s3 "), ["fuse", "s3"]);
-      assert.deepEqual(switchedOff(undefined), []);
-      assert.throws(
-        () => switchedOff("fuze"),
-        /Cannot leave out "fuze".*root, fuse, programs, s3, netns/,
-      );
-      assert.match("x [needs: s3] y", new RegExp(patternOf(["fuse", "s3"])));
-    }));
+  it("finds requirement tags in titles and rejects unknown ones", () => {
+    assert.deepEqual(needsOf("a [needs: fuse] b [needs: s3]"), ["fuse", "s3"]);
+    assert.throws(() => needsOf("a [needs: fuse, s3]"), /expected one of root, fuse/);
+    assert.deepEqual(switchedOff(" fuse, s3 "), ["fuse", "s3"]);
+    assert.deepEqual(switchedOff(undefined), []);
+    assert.throws(
+      () => switchedOff("fuze"),
+      /Cannot leave out "fuze".*root, fuse, programs, s3, netns/,
+    );
+  });
 });

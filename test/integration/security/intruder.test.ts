@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { chmodSync, mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { join, parse } from "node:path";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -16,7 +16,8 @@ import { type Attack, type Intruder, intruderUid } from "./attack.ts";
 
 const attacks: Attack[] = [];
 for (const file of readdirSync(join(import.meta.dirname, "attacks"))) {
-  attacks.push(...((await import(`./attacks/${file}`)) as { attacks: Attack[] }).attacks);
+  const { name } = parse(file);
+  attacks.push(...((await import(`./attacks/${name}.ts`)) as { attacks: Attack[] }).attacks);
 }
 
 class NoToken extends Credentials {

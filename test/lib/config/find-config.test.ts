@@ -91,7 +91,7 @@ describe("the search for a local cluster", () => {
     }
   });
 
-  it("never accesses a Weir mount, and leaves only the cluster's own [needs: root, fuse]", () => {
+  it("never accesses a Weir mount, and leaves only the cluster's own [needs: root] [needs: fuse]", () => {
     for (const name of ["mnt", "other"]) {
       fs.mkdirSync(at(name));
       // Closing the device leaves a dead mount, on which every access fails.

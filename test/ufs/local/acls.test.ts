@@ -134,7 +134,7 @@ describe("POSIX ACLs of a local UFS", () => {
     await put(ufs, "old", "x");
     const script = `
       process.dlopen = () => { throw new Error("no addons"); };
-      const { LocalFileSystem } = await import("./src/ufs/local/local.ts");
+      const { LocalFileSystem } = await import("${new URL("../../../src/ufs/local/local.ts", import.meta.url).href}");
       const ufs = await LocalFileSystem.open("", Buffer.from(process.argv[1]));
       await ufs.write("new", [], { size: 0, attributes: { mode: 0o664 } });
       console.log((await ufs.stat("old")).mode.toString(8));`;

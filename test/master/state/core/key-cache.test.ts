@@ -4,8 +4,10 @@ import * as keys from "../../../../src/master/state/core/keys.ts";
 
 describe("The cache of the latest directory entry key", () => {
   it("gives a new process the same key for the root's name as any other", async () => {
-    const url = new URL("../../../../src/master/state/core/keys.ts?fresh", import.meta.url);
-    const fresh = (await import(url.href)) as typeof keys;
+    const query = "fresh";
+    const fresh = (await import(
+      `../../../../src/master/state/core/keys.ts?${query}`
+    )) as typeof keys;
     keys.edgeKey(1 as InodeId, "other");
     assert.equal(fresh.edgeKey(0 as InodeId, ""), keys.edgeKey(0 as InodeId, ""));
   });

@@ -1,0 +1,27 @@
+/**
+ * The recorded durations of test files, in seconds on two cores. They only plan a run: no test fails
+ * for taking longer.
+ */
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+
+const file = join(import.meta.dirname, "durations.json");
+
+/** Returns the seconds by `Group.name`. */
+export function readDurations(): Map<string, number> {
+  return new Map(Object.entries(JSON.parse(readFileSync(file, "utf8")) as Record<string, number>));
+}
+
+/** Adds or replaces durations, given in milliseconds, and drops those of removed files. */
+export function recordDurations(spentMs: ReadonlyMap<string, number>): void {
+  const durations = readDurations();
+  for (const [name, ms] of spentMs) {
+    // Hundreds of files take no time worth recording.
+    if (ms < 1000) durations.delete(name);
+    else durations.set(name, Math.round(ms / 1000));
+  }
+  const entries = [...durations]
+    .filter(([name]) => !name.endsWith(".ts") || existsSync(name.split(": ")[1]!))
+    .sort(([a], [b]) => (a < b ? -1 : 1));
+  writeFileSync(file, `${JSON.stringify(Object.fromEntries(entries), null, 2)}\n`);
+}

@@ -1,0 +1,59 @@
+/** Finds the tests of suites by loading their files. */
+import assert from "node:assert/strict";
+import { suiteOf, testFilesOf } from "./classify.ts";
+import { readDurations } from "./durations.ts";
+import { listTests } from "./execute.ts";
+import { type Need, needsOf } from "./needs.ts";
+import type { Suite } from "./suites.ts";
+
+/** The tests that one file has in one suite, or one command. A group runs in one process. */
+export interface Group {
+  /** `SUITE: FILE` */
+  readonly name: string;
+  readonly suite: Suite;
+  /** A path relative to the repository, or the title of a command. */
+  readonly file: string;
+  /** The number of tests to run, and what they need. */
+  readonly count: number;
+  readonly needs: readonly Need[];
+  /** The number of tests with a need that is switched off. */
+  readonly excludedCount: number;
+  /** The recorded duration, or an estimate. */
+  readonly seconds: number;
+}
+
+/**
+ * Returns the groups of these suites. Call `precompile` first.
+ * @param without the needs that are switched off
+ * @throws Error if a file cannot be loaded
+ */
+export async function groupsOf(
+  suites: readonly Suite[],
+  without: readonly Need[],
+): Promise<Group[]> {
+  const durations = readDurations();
+  const listed = await listTests(testFilesOf(suites.map(({ name }) => name)));
+  const classified = listed.map((test) => ({ ...test, suite: suiteOf(test) }));
+  return suites.flatMap((suite) => {
+    const tests = suite.commands
+      ? Object.keys(suite.commands).map((title) => ({ file: title, title }))
+      : classified.filter((test) => test.suite === suite.name);
+    assert.ok(tests.length > 0, `The suite ${suite.name} has no tests`);
+    return [...new Set(tests.map(({ file }) => file))].map((file) => {
+      const name = `${suite.name}: ${file}`;
+      const needsByTest = tests
+        .filter((test) => test.file === file)
+        .map(({ title }) => [...(suite.needs ?? []), ...needsOf(title)]);
+      const met = needsByTest.filter((needs) => !needs.some((need) => without.includes(need)));
+      return {
+        name,
+        suite,
+        file,
+        count: met.length,
+        needs: [...new Set(met.flat())],
+        excludedCount: needsByTest.length - met.length,
+        seconds: durations.get(name) ?? (suite.sharesProcesses ? 0.25 : 60),
+      };
+    });
+  });
+}

@@ -88,6 +88,14 @@ export function tryParseUfsUri(uri: string): UfsAddress | string {
   return { scheme, authority, prefix };
 }
 
+/** Returns whether `uri` is certain to be at or below `parent`, however a server reads it. */
+export function isUriWithin(uri: string, parent: string): boolean {
+  // Servers resolve `..`, also if it is percent-encoded, or has white space or a parameter.
+  const mayEscape = /\/(\.|%2e){2}([/?#; ]|$)|%2f|%5c|[\\\p{Cc}]/iu.test(uri);
+  const asDirectory = (text: string) => (text.endsWith("/") ? text : `${text}/`);
+  return !mayEscape && asDirectory(uri).startsWith(asDirectory(parent));
+}
+
 /** Decodes percent escapes to bytes, so that a URI can name any directory. */
 function parseDirectory(path: string): UfsAddress | string {
   if (path === "") return "it names no directory, expected file:///DIRECTORY";

@@ -61,8 +61,8 @@ export const knownOptions = {
     encryptHiddenOption,
     holesOption,
   ],
-  http: ["user", "password", "token", "index", "caFile"],
-  https: ["user", "password", "token", "index", "caFile"],
+  http: ["user", "password", "token", "index", "confined", "caFile"],
+  https: ["user", "password", "token", "index", "confined", "caFile"],
   webhdfs: ["user", "delegation", holesOption],
   swebhdfs: ["user", "delegation", "caFile", holesOption],
 } as const;

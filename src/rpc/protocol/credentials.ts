@@ -19,6 +19,7 @@ const shownOptions: ReadonlySet<string> = new Set([
   "caFile",
   "endpoint",
   "index",
+  "confined",
   "region",
   "pathStyle",
   "profile",

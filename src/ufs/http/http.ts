@@ -18,7 +18,16 @@ import {
   mountRefusal,
   requireComplete,
 } from "../errors.ts";
-import { discard, type HttpResponse, HttpClient, readBody, redirectOf } from "./client.ts";
+import { isUriWithin } from "../../lib/ufs-uri.ts";
+import { flagReader } from "../object-store/options.ts";
+import {
+  discard,
+  type HttpRequest,
+  type HttpResponse,
+  HttpClient,
+  readBody,
+  redirectOf,
+} from "./client.ts";
 import { directoriesOf, escapedName, type Names, namesInPage } from "./names.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import { cannot, internalComponentsOf, joinPath } from "../paths.ts";
@@ -55,12 +64,13 @@ export async function openHttp(
   if (user !== undefined && token !== undefined) {
     throw refuse("both user and token are set, expected only one");
   }
+  const isConfined = flagReader(options, refuse)("confined", false);
   const basic = `Basic ${Buffer.from(`${user ?? ""}:${password ?? ""}`).toString("base64")}`;
   const authorization = token === undefined ? basic : `Bearer ${token}`;
   const credentials =
     (user ?? token) === undefined ? undefined : { origin: url.origin, authorization };
   const client = await HttpClient.create(await loadCaCertificates(caFile, refuse), credentials);
-  const files = new HttpFiles(uri, url, client, index);
+  const files = new HttpFiles(uri, url, client, { index, isConfined });
   return readOnlyView(files, "HTTP mounts are read-only");
 }
 
@@ -71,14 +81,22 @@ class HttpFiles {
   readonly #client: HttpClient;
   /** Path of the index file, relative to the root. */
   readonly #index: string | undefined;
+  /** Whether redirects and the index file must be below the root. */
+  readonly #isConfined: boolean;
   #listed: { readonly path: string; readonly names: Names; readonly atMs: number } | undefined;
   #indexed: { readonly directories: ReadonlyMap<string, Names>; readonly atMs: number } | undefined;
 
-  constructor(uri: string, root: URL, client: HttpClient, index: string | undefined) {
+  constructor(
+    uri: string,
+    root: URL,
+    client: HttpClient,
+    { index, isConfined }: { index: string | undefined; isConfined: boolean },
+  ) {
     this.uri = uri;
     this.#root = root;
     this.#client = client;
     this.#index = index;
+    this.#isConfined = isConfined;
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
@@ -130,10 +148,7 @@ class HttpFiles {
           "accept-encoding": "identity",
           range: `bytes=${offset}-${offset + length - 1}`,
         };
-        const response = await this.#client.follow(
-          { method: "GET", url, headers, signal },
-          operation,
-        );
+        const response = await this.#follow({ method: "GET", url, headers, signal }, operation);
         const range = rangeOf(response, offset, operation);
         if (range === undefined) return;
         const { size, skip } = range;
@@ -164,6 +179,26 @@ class HttpFiles {
     return Promise.resolve();
   }
 
+  /** Like `HttpClient.follow`. @throws WeirError `PermissionDenied` if it leaves a confined mount */
+  async #follow(
+    request: HttpRequest,
+    operation: string,
+    stopAt: (target: URL) => boolean = () => false,
+  ): Promise<HttpResponse> {
+    const { origin, pathname } = this.#root;
+    const escapes = (url: URL) =>
+      this.#isConfined && !isUriWithin(url.origin + url.pathname, origin + pathname);
+    if (!escapes(request.url)) {
+      const stops = (target: URL) => escapes(target) || stopAt(target);
+      const response = await this.#client.follow(request, operation, stops);
+      const target = redirectOf(response, request.url);
+      if (target === undefined || stopAt(target)) return response;
+      discard(response);
+    }
+    const reason = "a redirect or the index leads out of the mount, which needs confined=false";
+    throw new WeirError("PermissionDenied", `${operation}: ${reason}`);
+  }
+
   /** Returns the status of a path, or undefined if it does not exist. */
   async #head(path: string, operation: string): Promise<UfsStat | undefined> {
     const url = this.#urlOf(path, operation);
@@ -171,12 +206,12 @@ class HttpFiles {
     // Servers redirect a directory URL to the same URL with a trailing slash.
     const isDirectory = (target: URL) => target.pathname === `${url.pathname}/`;
     const head = { method: "HEAD", url, headers } as const;
-    let response = await this.#client.follow(head, operation, isDirectory);
+    let response = await this.#follow(head, operation, isDirectory);
     discard(response);
     const lacksLength = response.status === 200 && response.headers["content-length"] === undefined;
     if (lacksLength || response.status === 405 || response.status === 501) {
       const first = { method: "GET", url, headers: { ...headers, range: "bytes=0-0" } } as const;
-      response = await this.#client.follow(first, operation, isDirectory);
+      response = await this.#follow(first, operation, isDirectory);
       response.body.destroy();
     }
     const target = redirectOf(response, url);
@@ -214,7 +249,7 @@ class HttpFiles {
       return known.names;
     }
     const url = path === "" ? this.#root : new URL(`${this.#urlOf(path, operation).href}/`);
-    const response = await this.#client.follow({ method: "GET", url, signal }, operation);
+    const response = await this.#follow({ method: "GET", url, signal }, operation);
     if (response.status !== 200) {
       discard(response);
       const isForbidden = response.status === 403;
@@ -237,7 +272,7 @@ class HttpFiles {
     const known = this.#indexed;
     if (known !== undefined && performance.now() - known.atMs < listingMs) return known.directories;
     const url = new URL(this.#index!, this.#root);
-    const response = await this.#client.follow({ method: "GET", url, signal }, operation);
+    const response = await this.#follow({ method: "GET", url, signal }, operation);
     if (response.status !== 200) {
       discard(response);
       throw statusError(response.status, operation, `while fetching the index "${url.pathname}"`);

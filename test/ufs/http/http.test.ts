@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
@@ -55,6 +55,32 @@ describe("a web server as UFS", () => {
     };
     assert.equal(Buffer.compare(await readWhole(ufs, "f"), content), 0);
     assert.ok(count > 3);
+    await ufs.close();
+  });
+
+  it("sends no request outside a confined mount", async () => {
+    mkdirSync(join(directory, "team"));
+    for (const path of ["team/own", "secret"]) writeFileSync(join(directory, path), path);
+    let [location, outside] = ["", 0];
+    server.before = ({ url = "" }, to) => {
+      if (url.includes("secret")) outside++;
+      if (url.endsWith("/link")) to.writeHead(302, { location }).end();
+      return url.endsWith("/link");
+    };
+    const uri = `${server.url.replace(/\/$/, "")}/team`;
+    const confined = (options = {}) =>
+      openUfs({ uri, readOnly: true, options: { confined: "true", ...options } });
+    const ufs = await confined();
+    for (location of ["../secret", "..%2fsecret", "http://127.0.0.1:1/team/own"]) {
+      const indexed = await confined({ index: location });
+      await assert.rejects(indexed.list("", { limit: 9 }), /out of the mount/);
+      await indexed.close();
+      await assert.rejects(ufs.stat("link"), /out of the mount/);
+      await assert.rejects(readWhole(ufs, "link"), /out of the mount/);
+    }
+    assert.equal(outside, 0);
+    location = "own";
+    assert.equal((await readWhole(ufs, "link")).toString(), "team/own");
     await ufs.close();
   });
 

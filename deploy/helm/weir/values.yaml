@@ -145,9 +145,18 @@ backup:
   resources:
     requests: { cpu: 10m, memory: 128Mi }
 
+# See docs/guides/kubernetes-datasets.md. Removing an entry suspends the Datasets that need it.
 datasets:
-  # The storage that new Datasets may mount, with everything below it. `s3://` allows all buckets.
-  # Anyone who can create a Dataset can use the workers' cloud identity for these URIs.
+  # The other namespaces that may have Datasets. Each has its own four lists, as described below,
+  # and inherits nothing.
+  #   team:
+  #     allowedUris: ["s3://photos"]
+  #     allowWorkerIdentity: false # lets Datasets without credentials use the workers' identity
+  #     allowShared: false
+  #     allowPin: false
+  namespaces: {}
+  # The remaining lists apply to the cluster's own namespace, which may use the workers' identity.
+  # The storage that Datasets may mount, with everything below it. `s3://` allows all buckets.
   allowedUris: []
   # The servers besides AWS and Google that Datasets may use, such as http://minio:9000. For an Azure
   # account, write https://ACCOUNT.blob.core.windows.net. They can receive the workers' AWS and Azure
@@ -211,8 +220,11 @@ csi:
 # The operator manages WeirCluster and Dataset resources, and provisions volumes for StorageClasses.
 operator:
   enabled: false
-  # The namespaces to watch. Default: all.
+  # The namespaces whose clusters it serves. Default: all.
   namespaces: []
+  # With `namespaces`: further namespaces that have only Datasets. They must exist. The operator may
+  # get Secrets by name there, and create and delete claims.
+  datasetNamespaces: []
   # Labels nodes by the Datasets that they cache, and makes pods prefer those nodes.
   locality: true
   resources:

@@ -8,7 +8,6 @@ import { type Config, loadConfig } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import { secretText, undefinedIfNotFound } from "../client.ts";
-import { type DatasetPolicy, datasetPolicyOf } from "./dataset/policy.ts";
 import type { OperatorContext } from "./resource.ts";
 
 /** The namespace and the name of a WeirCluster or Helm release. */
@@ -22,7 +21,25 @@ export interface Admin {
   readonly config: Config;
   /** The cluster's trusted CAs, in PEM format. */
   readonly caCert: string;
-  readonly datasets: DatasetPolicy;
+}
+
+function missing({ namespace, name }: ClusterName, what: string): WeirError {
+  const operation = `Cannot reach the cluster "${name}" in the namespace "${namespace}"`;
+  return new WeirError("NotFound", `${operation}: there is no ${what}`);
+}
+
+/** Returns the data of a cluster's ConfigMap. @throws WeirError `NotFound` */
+export async function readClusterConfig(
+  { kubernetes: { core } }: OperatorContext,
+  cluster: ClusterName,
+): Promise<Record<string, string>> {
+  const name = `${cluster.name}-config`;
+  const configMap = await core
+    .readNamespacedConfigMap({ namespace: cluster.namespace, name })
+    .catch(undefinedIfNotFound);
+  if (configMap?.data?.["weir.yaml"] !== undefined) return configMap.data;
+  const hint = 'check "cluster" and "clusterNamespace"';
+  throw missing(cluster, `ConfigMap "${name}" with weir.yaml. Hint: ${hint}`);
 }
 
 /**
@@ -30,23 +47,19 @@ export interface Admin {
  * @throws WeirError `NotFound` if the cluster's ConfigMap or admin Secret does not exist
  */
 export async function withAdmin<T>(
-  { kubernetes: { core } }: OperatorContext,
-  { namespace, name }: ClusterName,
+  context: OperatorContext,
+  cluster: ClusterName,
   use: (admin: Admin) => Promise<T>,
 ): Promise<T> {
-  const missing = (what: string) =>
-    new WeirError("NotFound", `Cannot reach the cluster "${name}": there is no ${what}`);
-  const configMap = await core
-    .readNamespacedConfigMap({ namespace, name: `${name}-config` })
-    .catch(undefinedIfNotFound);
-  const text = configMap?.data?.["weir.yaml"];
-  if (text === undefined) throw missing(`ConfigMap "${name}-config" with weir.yaml`);
+  const { namespace, name } = cluster;
+  const text = (await readClusterConfig(context, cluster))["weir.yaml"]!;
   const secretName = `${name}-admin`;
-  const secret = await core
+  const secret = await context.kubernetes.core
     .readNamespacedSecret({ namespace, name: secretName })
     .catch(undefinedIfNotFound);
   const { "ca.crt": caCert, "admin.pem": adminPem } = secretText(secret ?? {});
-  if (!caCert || !adminPem) throw missing(`Secret "${secretName}" with ca.crt and admin.pem`);
+  if (!caCert || !adminPem)
+    throw missing(cluster, `Secret "${secretName}" with ca.crt and admin.pem`);
 
   const certsDir = await mkdtemp(join(tmpdir(), "weir-admin-"));
   try {
@@ -55,7 +68,7 @@ export async function withAdmin<T>(
     const config = adminConfig(text, certsDir);
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "operator" });
     try {
-      return await use({ client, config, caCert, datasets: datasetPolicyOf(configMap?.data) });
+      return await use({ client, config, caCert });
     } finally {
       await client.close();
     }

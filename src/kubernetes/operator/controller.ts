@@ -16,6 +16,8 @@ const maxBackoffMs = 30_000;
 /** If a method throws, the error becomes a false `Ready` condition and an event, and is retried. */
 export interface Controller<Spec, Status> {
   readonly plural: string;
+  /** Lists the resources to reconcile. Default: those in the watched namespaces. */
+  readonly list?: () => Promise<Resource<Spec, Status>[]>;
   /** Takes a bounded step towards the spec. Returns the delay in milliseconds until the next. */
   reconcile(pass: Pass<Spec, Status>): Promise<number>;
   /** Runs repeatedly after deletion was requested. Returns true once the resource may go. */
@@ -60,9 +62,9 @@ export function runController<Spec, Status>(
   context: OperatorContext,
   controller: Controller<Spec, Status>,
 ): Promise<void> {
-  const { plural } = controller;
+  const { plural, list = () => listResources<Spec, Status>(context, plural) } = controller;
   return runTasks(context, { plural, everyMs: pollMs, maxStarts: Infinity }, async () =>
-    (await listResources<Spec, Status>(context, plural)).map((resource) => {
+    (await list()).map((resource) => {
       const { uid, generation, deletionTimestamp, annotations } = resource.metadata;
       const run = () => runPass(controller, new Pass(context, plural, resource));
       return { key: uid, inputs: [generation, deletionTimestamp, annotations], run };

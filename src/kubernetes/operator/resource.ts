@@ -58,6 +58,10 @@ export interface OperatorContext {
   readonly signal: AbortSignal;
 }
 
+export function isWatched({ namespaces }: OperatorContext, namespace: string): boolean {
+  return namespaces.length === 0 || namespaces.includes(namespace);
+}
+
 interface Event {
   readonly type: "Normal" | "Warning";
   readonly reason: string;

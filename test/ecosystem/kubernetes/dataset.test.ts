@@ -1,23 +1,39 @@
 /** Follows the Dataset guide with a real operator, CSI driver, S3 server and scheduler. */
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import type { V1Pod, V1PodSpec } from "@kubernetes/client-node";
+import type { V1Pod, V1PodSpec, V1Secret } from "@kubernetes/client-node";
 import { parse } from "yaml";
+import { secretText } from "../../../src/kubernetes/client.ts";
 import type { Dataset } from "../../../src/kubernetes/operator/dataset/resource.ts";
 import { codeBlocks } from "../../support/page-commands.ts";
 import { kubectl, until } from "./support/cluster.ts";
 import { driverName } from "./support/driver.ts";
 import { Minio } from "./support/minio.ts";
-import { restrictedPod, useNamespace } from "./support/namespace.ts";
+import { type Namespace, restrictedPod, useNamespace } from "./support/namespace.ts";
 import { installWeir, type Release } from "./support/release.ts";
 
 const guide = "guides/kubernetes-datasets.md";
 
 describe("A Dataset [needs: kubernetes]", function () {
   const system = useNamespace(this, "dataset-system", "privileged");
-  const namespace = useNamespace(this, "dataset");
-  const [secret = "", dataset = "", volumes = ""] = codeBlocks(guide, "Create a Dataset");
-  const s3 = new Minio(namespace, "YOUR_ACCESS_KEY");
+  const home = useNamespace(this, "dataset");
+  const namespace = useNamespace(this, "team");
+  const rival = useNamespace(this, "rival");
+  const [secret = "", dataset = "", volumes = ""] = codeBlocks(guide, "Create a Dataset").map(
+    (text) => text.replace("clusterNamespace: weir", `clusterNamespace: ${home.name}`),
+  );
+  const { datasets } = parse(codeBlocks(guide, "Allow a namespace")[0]!) as {
+    datasets: { namespaces: { team: object } };
+  };
+  const rules = datasets.namespaces.team;
+  const rivalRules = { ...rules, allowedUris: ["s3://lake/rival"] };
+  const allowing = ({ name }: Namespace, entry: object | null) => ({
+    datasets: { namespaces: { [name]: entry } },
+  });
+  const path = `/datasets/${namespace.name}/photos`;
+  const tokenSecret = `secret/weir-dataset.${namespace.name}.photos`;
+  const user = `dataset.${namespace.name}.photos`;
+  const s3 = new Minio(home, "YOUR_ACCESS_KEY");
   const label = `${namespace.name}.dataset.weir.io/photos`;
   const volume = `pv/weir-dataset.${namespace.name}.photos`;
   const photo = randomBytes(1_500_000).toString("hex");
@@ -28,40 +44,52 @@ describe("A Dataset [needs: kubernetes]", function () {
     const values = {
       cluster: { enabled: false },
       csi: { enabled: true, driverName: driverName(system) },
-      operator: { enabled: true, namespaces: [namespace.name] },
+      operator: {
+        enabled: true,
+        namespaces: [home.name],
+        datasetNamespaces: [namespace.name, rival.name],
+      },
     };
     operator = await installWeir(system, { name: "system", values });
-    // The last Dataset is deleted with its namespace, which must not leave its volume behind.
+    // The last Datasets are deleted with their namespaces, which must leave no volume behind.
+    system.defer(() => system.wait(`pv/weir-dataset.${home.name}.photos`, "delete"));
     system.defer(() => system.wait(volume, "delete"));
-    [weir] = await Promise.all([installWeir(namespace), s3.install()]);
+    const policy = allowing(namespace, { ...rules, allowPin: true, allowShared: true });
+    [weir] = await Promise.all([installWeir(home, { values: policy }), s3.install()]);
     namespace.defer(() =>
       namespace.kubectl("delete", "pod", "writer", "reader", "--ignore-not-found"),
     );
     await s3.start("YOUR_SECRET_KEY");
     await s3.request("PUT", "photos");
+    await s3.request("PUT", "lake");
+    await s3.request("PUT", "lake/rival/own", "own");
     await s3.request("PUT", "photos/2024/a.jpg", photo);
     await s3.request("PUT", "photos/2024/notes.txt", "x".repeat(1_000_000));
   });
 
   /** Polls, and touches the Dataset so that the operator does not wait for its next refresh. */
-  function reconciled<T>(what: string, probe: () => Promise<T>) {
+  function reconciled<T>(what: string, probe: () => Promise<T>, where = namespace) {
     return until(
       what,
       async () => {
-        await namespace.kubectl("annotate", "dataset/photos", "--overwrite", `poll=${Date.now()}`);
+        await where.kubectl("annotate", "dataset/photos", "--overwrite", `poll=${Date.now()}`);
         return await probe();
       },
       120_000,
     );
   }
 
-  const reports = (pattern: RegExp, type = "Ready") =>
-    reconciled(`${type} to match ${pattern}`, async () => {
-      const { status } = await namespace.get<Dataset>("dataset/photos");
-      const condition = status?.conditions?.find((each) => each.type === type);
-      assert.match(`${condition?.reason}: ${condition?.message}`, pattern);
-      return true;
-    });
+  const reports = (pattern: RegExp, type = "Ready", where = namespace) =>
+    reconciled(
+      `${type} to match ${pattern}`,
+      async () => {
+        const { status } = await where.get<Dataset>("dataset/photos");
+        const condition = status?.conditions?.find((each) => each.type === type);
+        assert.match(`${condition?.reason}: ${condition?.message}`, pattern);
+        return true;
+      },
+      where,
+    );
   const shows = (pattern: RegExp) =>
     reconciled(`kubectl get to match ${pattern}`, async () => {
       assert.match(await namespace.kubectl("get", "datasets"), pattern);
@@ -70,8 +98,8 @@ describe("A Dataset [needs: kubernetes]", function () {
   const patch = (spec: object) =>
     namespace.kubectl("patch", "dataset/photos", "--type=merge", "-p", JSON.stringify({ spec }));
   const labelledNodes = () => kubectl("get", "nodes", "-l", label, "--output=name");
-  const startPod = (name: string) =>
-    namespace.startPod(
+  const startPod = (name: string, where = namespace) =>
+    where.startPod(
       name,
       { volumeMounts: [{ name: "photos", mountPath: "/photos" }] },
       parse(volumes) as V1PodSpec,
@@ -107,6 +135,9 @@ describe("A Dataset [needs: kubernetes]", function () {
       /Warning +PermissionDenied/,
     );
     await assert.rejects(namespace.get("pvc/photos"), /NotFound/);
+    for (const spec of [{ clusterNamespace: null }, { owner: { uid: 7, gid: 7 } }]) {
+      await assert.rejects(patch(spec), /cannot be changed/);
+    }
     await assert.rejects(patch({ uri: "s3://other" }), /cannot be changed/);
     await assert.rejects(patch({ options: { secretKey: "x" } }), /put credentials in the Secret/);
   });
@@ -116,9 +147,9 @@ describe("A Dataset [needs: kubernetes]", function () {
     await namespace.apply(renamed.replace("spec:", "spec:\n  owner: { uid: 1000, gid: 1000 }"));
     await until("the refusal", async () => {
       const { status } = await namespace.get<Dataset>("dataset/intruder");
-      return JSON.stringify(status ?? {}).includes("datasets.allowedOwners");
+      return JSON.stringify(status ?? {}).includes(`${namespace.name}.allowedOwners`);
     });
-    await assert.rejects(namespace.get("secret/intruder-dataset"), /NotFound/);
+    await assert.rejects(home.get(tokenSecret.replace("photos", "intruder")), /NotFound/);
     await namespace.kubectl("delete", "dataset/intruder");
   });
 
@@ -131,30 +162,43 @@ describe("A Dataset [needs: kubernetes]", function () {
     await namespace.wait("dataset/photos", "condition=Preloaded");
     await patch({ pin: null });
     await namespace.wait("dataset/photos", "jsonpath={.status.observedGeneration}=3");
-    await weir.weir("fs", "free", "/datasets/photos");
+    await weir.weir("fs", "free", path);
     await shows(/ 0% +0 /);
     assert.equal(await labelledNodes(), "");
     await namespace.kubectl("annotate", "dataset/photos", "weir.io/reload=1");
     await shows(/ 75% +1 /);
   });
 
+  it("preloads again after its worker was replaced", async () => {
+    const jobOf = async () => (await namespace.get<Dataset>("dataset/photos")).status!.preload!.job;
+    await reports(/^Loaded/, "Preloaded");
+    const [worker] = await home.pods(weir.selector("worker"));
+    const claims = worker!.spec!.volumes!.flatMap(({ name, persistentVolumeClaim: claim }) =>
+      claim && name !== "root" ? `pvc/${claim.claimName}` : [],
+    );
+    // With its volume, a worker keeps its id. Without, it gets a new one.
+    for (const lost of [[], claims]) {
+      const before = await jobOf();
+      await home.kubectl("delete", ...lost, "pod/weir-worker-0");
+      await weir.ready();
+      await reconciled("a new load", async () => (await jobOf()) !== before);
+      await reports(/^Loaded/, "Preloaded");
+      await shows(/ 75% +1 /);
+    }
+  });
+
   it("replaces a deleted claim, and a token that is about to expire", async () => {
     await namespace.kubectl("delete", "pvc/photos");
-    const { id } = await weir.json<{ id: string }>("token", "create", "dataset-photos", "--ttl=1d");
-    await namespace.kubectl(
-      "annotate",
-      "secret/photos-dataset",
-      "--overwrite",
-      `weir.io/token-id=${id}`,
-    );
+    const { id } = await weir.json<{ id: string }>("token", "create", user, "--ttl=1d");
+    await home.kubectl("annotate", tokenSecret, "--overwrite", `weir.io/token-id=${id}`);
     await reconciled(
       "a new token",
-      async () => !JSON.stringify(await namespace.get("secret/photos-dataset")).includes(id),
+      async () => !JSON.stringify(await home.get(tokenSecret)).includes(id),
     );
     await reconciled("a new claim", async () =>
       (await namespace.kubectl("get", "pvc/photos")).includes("Bound"),
     );
-    assert.match(await weir.weir("user", "ls"), /dataset-photos +user +20000/);
+    assert.match(await weir.weir("user", "ls"), new RegExp(`${user} +user +2\\d{9}`));
   });
 
   it("lets an unprivileged pod read and change objects that other programs wrote", async () => {
@@ -170,11 +214,87 @@ describe("A Dataset [needs: kubernetes]", function () {
     );
     const { spec } = await namespace.get<V1Pod>("pod/writer");
     assert.ok(JSON.stringify(spec?.affinity ?? {}).includes(label));
-    await assert.rejects(weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /may not read/);
+    await assert.rejects(weir.weir("fs", "ls", "--as=7:7", path), /may not read/);
+  });
+
+  it("refuses an unlisted namespace, and another team's storage and Secret", async () => {
+    await rival.apply(dataset);
+    await reports(/^NotPermitted: Cannot use a Dataset in the namespace/, "Ready", rival);
+    await weir.apply(allowing(rival, rivalRules));
+    await reports(/^NotPermitted: .*allowedUris/, "Ready", rival);
+    await rival.kubectl("delete", "dataset/photos");
+    const own = dataset.replace("s3://photos", "s3://lake/rival");
+    await rival.apply(own.replace(/secretName.*/, ""));
+    await reports(/^NotPermitted: .*allowWorkerIdentity/, "Ready", rival);
+    await rival.apply(own);
+    await reports(/^NotFound: Cannot find a Secret/, "Ready", rival);
+    assert.doesNotMatch(await weir.shell("weir fs mounts; weir user ls"), /rival/);
+  });
+
+  it("is closed to another team's Dataset of the same name, and even to its token", async () => {
+    await rival.apply(secret);
+    await reports(/^Bound/, "Ready", rival);
+    await startPod("reader", rival);
+    assert.equal(await rival.shell("reader", "ls /photos"), "own\n");
+    const link = `ln -s ../../${namespace.name}/photos /photos/link; ls /photos/link/`;
+    await assert.rejects(rival.shell("reader", link), /No such file/);
+    assert.equal(await rival.kubectl("get", "secrets", "--output=name"), "secret/photos-keys\n");
+    const stolen = await home.get<V1Secret>(`secret/weir-dataset.${rival.name}.photos`);
+    const cat = (file: string) =>
+      weir.exec(["env", `WEIR_TOKEN=${secretText(stolen)["token"]}`, "weir", "fs", "cat", file]);
+    assert.equal(await cat(`/datasets/${rival.name}/photos/own`), "own");
+    await assert.rejects(cat(`${path}/2024/notes.txt`), /may not/);
+  });
+
+  it("gives the operator no control over a team's namespace", async () => {
+    const account = `--as=system:serviceaccount:${system.name}:system-operator`;
+    for (const right of ["list secrets", "create secrets", "create jobs", "create rolebindings"]) {
+      await assert.rejects(rival.kubectl("auth", "can-i", ...right.split(" "), account), /^no/m);
+    }
+  });
+
+  it("is suspended while its namespace is not listed, whatever the team does", async () => {
+    const canRead = () =>
+      rival.shell("reader", "cat /photos/own").then(
+        () => true,
+        () => false,
+      );
+    assert.ok(await canRead());
+    await rival.kubectl("delete", "rolebindings", "--all");
+    await reports(/operator.datasetNamespaces/, "Ready", rival);
+    await weir.apply(allowing(rival, null));
+    await until("the pod to lose access", async () => !(await canRead()));
+    await reports(/^NotPermitted/, "Ready", rival);
+    assert.equal(await namespace.shell("writer", "cat /photos/2024/b"), "new\n");
+    await Promise.all([operator.apply(), weir.apply(allowing(rival, rivalRules))]);
+    await reports(/^Bound/, "Ready", rival);
+    // A change of the pod makes kubelet deliver the new token at once.
+    await rival.kubectl("annotate", "pod/reader", "poll=1");
+    await until("the pod to regain access", canRead);
+  });
+
+  it("is written back and removed after its finalizer and its namespace are gone", async () => {
+    await weir.weir("policy", "set", `/datasets/${rival.name}/photos`, "--write-type=MUST_CACHE");
+    await rival.shell("reader", "echo last >/photos/last");
+    await rival.kubectl("delete", "dataset/photos", "--wait=false");
+    await rival.kubectl(
+      "patch",
+      "dataset/photos",
+      "--type=merge",
+      "-p",
+      "metadata: {finalizers: []}",
+    );
+    await rival.apply(dataset.replace("s3://photos", "s3://lake/rival/other"));
+    await reports(/^Busy: .*an earlier Dataset/, "Ready", rival);
+    await rival.remove();
+    await system.wait(`pv/weir-dataset.${rival.name}.photos`, "delete");
+    assert.equal(await s3.request("GET", "lake/rival/last"), "last\n");
+    assert.doesNotMatch(await weir.shell("weir fs mounts; weir user ls"), /rival/);
+    assert.doesNotMatch(await home.kubectl("get", "secrets"), /rival/);
   });
 
   it("attracts pods away from emptier nodes, unless its node is too busy", async () => {
-    const node = (await namespace.pods(weir.selector("worker")))[0]!.spec!.nodeName!;
+    const node = (await home.pods(weir.selector("worker")))[0]!.spec!.nodeName!;
     assert.equal(await labelledNodes(), `node/${node}\n`);
     const spares = [1, 2].map((index) => `${namespace.name}-${index}`);
     const capacity = { cpu: "4000", memory: "100Ti", pods: "100" };
@@ -215,7 +335,7 @@ describe("A Dataset [needs: kubernetes]", function () {
   it("is deleted only after its pods are gone and all data is in the bucket", async () => {
     await namespace.kubectl("delete", "dataset/photos", "--cascade=foreground", "--wait=false");
     await reports(/^InUse/);
-    await weir.weir("policy", "set", "/datasets/photos", "--write-type", "MUST_CACHE");
+    await weir.weir("policy", "set", path, "--write-type", "MUST_CACHE");
     await namespace.shell("writer", "echo precious >/photos/late");
     await s3.start("ROTATED_KEY");
     await namespace.kubectl("delete", "pod/writer");
@@ -228,7 +348,8 @@ describe("A Dataset [needs: kubernetes]", function () {
     assert.equal(await s3.request("GET", "photos/late"), "precious\n");
     assert.ok((await s3.request("GET", "photos/2024/a.jpg")) === photo);
     assert.doesNotMatch(await weir.shell("weir fs mounts; weir user ls"), /photos/);
-    assert.equal(await namespace.kubectl("get", "pvc,secrets", "-l", "weir.io/dataset"), "");
+    await assert.rejects(namespace.get("pvc/photos"), /NotFound/);
+    await assert.rejects(home.get(tokenSecret), /NotFound/);
     await namespace.wait(volume, "delete");
     assert.equal(await labelledNodes(), "");
   });
@@ -257,8 +378,14 @@ describe("A Dataset [needs: kubernetes]", function () {
     await startPod("reader");
     assert.equal(await namespace.shell("reader", "cat /photos/late"), "precious\n");
     await assert.rejects(namespace.shell("reader", "touch /photos/x"), /Read-only/);
-    assert.match(await weir.weir("fs", "ls", "--as=7:7", "/datasets/photos"), /late/);
+    assert.match(await weir.weir("fs", "ls", "--as=7:7", path), /late/);
     assert.match(await weir.weir("fs", "mounts"), /photos.* immutable /);
     await assert.rejects(patch({ immutable: false }), /only on a Dataset with readOnly/);
+  });
+
+  it("also works in the cluster's namespace", async () => {
+    await home.apply(secret, dataset.replace(/clusterNamespace.*/, "readOnly: true"));
+    await reports(/^Bound/, "Ready", home);
+    assert.equal((await home.get<Dataset>("dataset/photos")).status?.owner, "20000:20000");
   });
 });

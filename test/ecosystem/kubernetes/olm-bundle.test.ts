@@ -127,7 +127,9 @@ describe("The OLM bundle [needs: kubernetes]", function () {
     const spec = mergeValues(smallValues, { datasets: { allowedUris: [] } });
     await tenant.apply(mergeValues(cluster!, { spec }), dataset!);
     await tenant.wait("weircluster/weir");
-    await until("the Dataset's token", () => tenant.get("secret/photos-dataset"));
+    await until("the Dataset's status", async () =>
+      JSON.stringify(await tenant.get("dataset/photos")).includes("datasets.allowedUris"),
+    );
     const volumes = [{ name: "data", persistentVolumeClaim: { claimName: "photos" } }];
     const pod = JSON.stringify(restrictedPod("reader", {}, { volumes }));
     const create = ["create", "--dry-run=server", "--filename=-", "--output=json"];

@@ -7,7 +7,7 @@ import { kubectl, repository, run, until } from "./support/cluster.ts";
 import { driverName } from "./support/driver.ts";
 import { Minio } from "./support/minio.ts";
 import { useNamespace } from "./support/namespace.ts";
-import { installWeir } from "./support/release.ts";
+import { installWeir, smallValues } from "./support/release.ts";
 
 const guide = "guides/spark-kubernetes.md";
 const template = "deploy/spark/pod-template.yaml";
@@ -26,20 +26,26 @@ spark.ui.enabled false
 
 describe("Spark on Kubernetes [needs: kubernetes]", function () {
   const system = useNamespace(this, "spark-system", "privileged");
+  const home = useNamespace(this, "spark-cluster");
   const namespace = useNamespace(this, "spark");
-  const s3 = new Minio(namespace, "YOUR_ACCESS_KEY");
+  const s3 = new Minio(home, "YOUR_ACCESS_KEY");
   const label = `${namespace.name}.dataset.weir.io/lake`;
-  const commands = (heading: string) => codeBlocks(guide, heading, "sh").join("");
+  const localize = (text: string) =>
+    text
+      .replace(/(-n|clusterNamespace:) weir/g, `$1 ${home.name}`)
+      .replaceAll("/team/", `/${namespace.name}/`);
+  const commands = (heading: string) => localize(codeBlocks(guide, heading, "sh").join(""));
 
   before(async () => {
     const values = {
       cluster: { enabled: false },
       csi: { enabled: true, driverName: driverName(system) },
-      operator: { enabled: true, namespaces: [namespace.name] },
+      operator: { enabled: true, namespaces: [home.name], datasetNamespaces: [namespace.name] },
     };
+    const datasets = { namespaces: { [namespace.name]: smallValues["datasets"] } };
     await Promise.all([
       installWeir(system, { name: "spark", values }),
-      installWeir(namespace),
+      installWeir(home, { values: { datasets } }),
       s3.install(),
     ]);
     await s3.start("YOUR_SECRET_KEY");
@@ -49,7 +55,7 @@ describe("Spark on Kubernetes [needs: kubernetes]", function () {
       await namespace.kubectl("delete", "pod/submit", "dataset/lake", "--ignore-not-found");
     });
     const manifests = codeBlocks("guides/kubernetes-datasets.md", "Create a Dataset").slice(0, 2);
-    await namespace.apply(...manifests.map((text) => text.replaceAll("photos", "lake")));
+    await namespace.apply(...manifests.map((text) => localize(text).replaceAll("photos", "lake")));
     await namespace.wait("dataset/lake");
     await follow("Prepare the job");
     await startSubmitPod();

@@ -1,5 +1,5 @@
 /** Shuts down a deleted WeirCluster in an order that keeps its data. */
-import { listResources } from "../controller.ts";
+import { listDatasets } from "../dataset/resource.ts";
 import { asAdmin } from "./actions.ts";
 import { listOwned, removeObject } from "./objects.ts";
 import { observeWeir, selectorOf } from "./observe.ts";
@@ -40,9 +40,10 @@ export async function removeCluster(pass: ClusterPass): Promise<boolean> {
 async function datasetsInUse({ context, resource }: ClusterPass): Promise<Activity | undefined> {
   const { name, namespace } = resource.metadata;
   const scope = { ...context, namespaces: [namespace] };
-  const names = (await listResources<{ cluster: string }, object>(scope, "datasets"))
-    .filter(({ spec }) => spec.cluster === name)
-    .map(({ metadata }) => metadata.name);
+  // Only mounted Datasets count, or any namespace could block the deletion by naming the cluster.
+  const names = (await listDatasets(scope))
+    .filter(({ spec, status }) => spec.cluster === name && status?.mount !== undefined)
+    .map(({ metadata }) => `${metadata.namespace}/${metadata.name}`);
   if (names.length === 0) return undefined;
   return { reason: "InUse", message: `Delete these Datasets first: ${names.join(", ")}` };
 }

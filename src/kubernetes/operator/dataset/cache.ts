@@ -1,12 +1,14 @@
 /** Publishes how much of a Dataset is cached: in its status, and as labels on nodes. */
 import { LRUCache } from "lru-cache";
 import { CacheSurvey } from "../../../client/monitoring/cache-survey.ts";
-import { shortNameOf } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { mergePatch, undefinedIfNotFound } from "../../client.ts";
+import type { OperatorContext } from "../resource.ts";
+import { type Identity, pathOf } from "./identity.ts";
 import { type Level, levelsOf, nodeLabelOf } from "./locality.ts";
-import { type DatasetPass, pathOf } from "./resource.ts";
+import type { DatasetPass } from "./resource.ts";
+import type { Worker } from "./workers.ts";
 
 /** Bounds the leader's work per pass. A large Dataset is surveyed over several passes. */
 const surveyMsPerPass = 1000;
@@ -18,9 +20,10 @@ const surveys = new LRUCache<string, CacheSurvey>({ max: 1000 });
 export async function measureCache(
   pass: DatasetPass,
   client: WeirClient,
+  workers: readonly Worker[],
 ): Promise<Map<string, Level> | undefined> {
   const { uid } = pass.resource.metadata;
-  const { inode } = await client.stat(pathOf(pass.resource));
+  const { inode } = await client.stat(pathOf(pass.resource.metadata));
   const unfinished = surveys.get(uid);
   const survey = unfinished?.root === inode ? unfinished : new CacheSurvey(inode);
   surveys.set(uid, survey);
@@ -30,7 +33,7 @@ export async function measureCache(
     await survey.step(client.masters);
   }
   surveys.delete(uid);
-  const levels = levelsOf(await bytesByNode(pass, client, survey));
+  const levels = levelsOf(bytesByNode(workers, survey));
   Object.assign(pass.status, cacheSummary(survey), { nodes: levels.size });
   return levels;
 }
@@ -54,19 +57,10 @@ export function cacheSummary({
  * Sums the cached bytes per node. Node names come from the worker pods in Kubernetes, not from
  * Weir, so that a tenant's cluster cannot get nodes labeled on which it does not run.
  */
-async function bytesByNode(
-  { context, resource }: DatasetPass,
-  client: WeirClient,
-  { bytesByWorker }: CacheSurvey,
-): Promise<Map<string, number>> {
-  const { items } = await context.kubernetes.core.listNamespacedPod({
-    namespace: resource.metadata.namespace,
-    labelSelector: `app.kubernetes.io/instance=${resource.spec.cluster},app.kubernetes.io/component=worker`,
-  });
-  const nodeOfPod = new Map(items.map((pod) => [pod.metadata?.name, pod.spec?.nodeName]));
+function bytesByNode(workers: readonly Worker[], { bytesByWorker }: CacheSurvey) {
   const sums = new Map<string, number>();
-  for (const { id, address } of await client.replicas.workers()) {
-    const node = nodeOfPod.get(shortNameOf({ address }));
+  for (const { id, pod } of workers) {
+    const node = pod?.spec?.nodeName;
     if (node !== undefined) sums.set(node, (sums.get(node) ?? 0) + (bytesByWorker.get(id) ?? 0));
   }
   return sums;
@@ -74,11 +68,12 @@ async function bytesByNode(
 
 /** Sets the Dataset's label on the given nodes, and removes it from all others. */
 export async function labelNodes(
-  { context, resource }: DatasetPass,
+  context: OperatorContext,
+  dataset: Identity,
   levels: ReadonlyMap<string, Level>,
 ): Promise<void> {
   const { core } = context.kubernetes;
-  const key = nodeLabelOf(resource.metadata);
+  const key = nodeLabelOf(dataset);
   const { items } = await core.listNode({ labelSelector: key });
   const current = new Map(items.map(({ metadata }) => [metadata!.name!, metadata!.labels![key]]));
   for (const name of new Set([...current.keys(), ...levels.keys()])) {

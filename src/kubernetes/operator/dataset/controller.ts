@@ -1,33 +1,43 @@
 /**
  * Reconciles Datasets.
  *
- * 1. The claim is created after the mount and deleted before it, so pods never use a bare path.
- * 2. Unmounting is never forced. The masters refuse it while anything is unpersisted.
- * 3. The token is renewed for as long as pods can use it, even if the UFS or its Secret fails.
+ * 1. Nothing is created for a Dataset that the cluster's policy refuses.
+ * 2. The volume is created first and deleted last, so sweep.ts finds everything that is left over.
+ * 3. The token and the claim exist only while the mount does, so pods never use a bare path.
+ * 4. Unmounting is never forced. The masters refuse it while anything is unpersisted.
+ * 5. The token is renewed while the policy allows the mount, even if the UFS or its Secret fails.
  */
-import { kubernetesError, undefinedIfNotFound } from "../../client.ts";
+import { kubernetesError } from "../../client.ts";
 import { type Admin, withAdmin } from "../admin.ts";
 import { pollMs, runController } from "../controller.ts";
 import type { OperatorContext } from "../resource.ts";
 import { labelNodes, measureCache } from "./cache.ts";
-import { ensureMount, findMount, removeMount, reportWriteback } from "./mount.ts";
+import { identityOf, pathOf } from "./identity.ts";
+import { ensureMount, findMount, readOptions, reportWriteback, requireHealthy } from "./mount.ts";
+import { accessOf, type DatasetPolicy, refusalOf, requireAllowed } from "./policy.ts";
 import { ensurePin, ensurePreload } from "./preload.ts";
-import { type DatasetPass, datasetPlural, pathOf, warn } from "./resource.ts";
+import { isActive, isInstalled, release } from "./release.ts";
+import {
+  type DatasetPass,
+  datasetPlural,
+  listDatasets,
+  readPolicy,
+  refreshMs,
+  type Settings,
+  warn,
+} from "./resource.ts";
+import { runSweep } from "./sweep.ts";
+import { ensureToken, ensureUser } from "./token.ts";
 import {
   ensureClaim,
-  ensureToken,
+  ensureVolume,
+  findVolume,
+  recordOf,
   removeClaim,
-  removeUser,
-  removeSecret,
-  removeVolume,
+  updateVolume,
 } from "./volume.ts";
 import { runWebhook } from "./webhook.ts";
-
-const refreshMs = 15_000;
-
-interface Settings {
-  readonly hasLocality: boolean;
-}
+import { observeWorkers } from "./workers.ts";
 
 /** Runs the controller, and the webhook if the chart enables locality, until the operator stops. */
 export async function runDatasets(context: OperatorContext): Promise<void> {
@@ -36,16 +46,13 @@ export async function runDatasets(context: OperatorContext): Promise<void> {
   await Promise.all([
     runController(context, {
       plural: datasetPlural,
-      reconcile: (pass: DatasetPass) => asAdmin(pass, (admin) => reconcile(pass, admin, settings)),
+      list: () => listDatasets(context),
+      reconcile: (pass: DatasetPass) => reconcile(pass, settings),
       finalize: (pass: DatasetPass) => finalize(pass, settings),
     }),
+    runSweep(context, settings),
     webhook === undefined ? Promise.resolve() : runWebhook(context, webhook, certsDir),
   ]);
-}
-
-function asAdmin<T>({ context, resource }: DatasetPass, use: (admin: Admin) => Promise<T>) {
-  const { namespace } = resource.metadata;
-  return withAdmin(context, { namespace, name: resource.spec.cluster }, use);
 }
 
 /** Returns a rejection handler that reports the error as a false condition. */
@@ -54,68 +61,84 @@ function reportAs(pass: DatasetPass, type: string) {
   return (thrown: unknown) => warn(pass, type, kubernetesError(thrown, operation));
 }
 
-async function reconcile(pass: DatasetPass, admin: Admin, settings: Settings): Promise<number> {
+async function reconcile(pass: DatasetPass, settings: Settings): Promise<number> {
+  const { context, resource } = pass;
+  const dataset = identityOf(resource);
+  const policy = await readPolicy(context, dataset.cluster);
+  // A namespace that is not listed must not even cost the cluster a connection.
+  requireAllowed(policy, dataset, {});
+  return await withAdmin(context, dataset.cluster, async (admin) => {
+    const { client } = admin;
+    await reportWriteback(pass, client);
+    const volume = await applySpec(pass, admin, policy);
+    const isBound = await ensureClaim(context, dataset, volume);
+    const workers = await observeWorkers(context, client, dataset.cluster);
+    await ensurePreload(pass, client, workers).catch(reportAs(pass, "Preloaded"));
+    const levels = await measureCache(pass, client, workers);
+    if (levels !== undefined && settings.hasLocality) await labelNodes(context, dataset, levels);
+    const claim = `the PersistentVolumeClaim "${dataset.name}"`;
+    if (isBound) pass.condition("Ready", true, "Bound", `Pods can use ${claim}`);
+    else pass.condition("Ready", false, "Binding", `Waiting for Kubernetes to bind ${claim}`);
+    return isBound ? refreshMs : pollMs;
+  });
+}
+
+/** Applies the spec and the Secret to the mount, and renews the token. Returns the volume. */
+async function applySpec(pass: DatasetPass, admin: Admin, policy: DatasetPolicy) {
+  const { context, resource } = pass;
   const { client } = admin;
-  await ensureToken(pass, admin);
-  await reportWriteback(pass, client);
-  await ensureMount(pass, admin);
-  const isBound = await ensureClaim(pass);
-  await ensurePin(pass, client);
-  await ensurePreload(pass, client).catch(reportAs(pass, "Preloaded"));
-  const levels = await measureCache(pass, client);
-  if (levels !== undefined && settings.hasLocality) await labelNodes(pass, levels);
-  const claim = `the PersistentVolumeClaim "${pass.resource.metadata.name}"`;
-  if (isBound) pass.condition("Ready", true, "Bound", `Pods can use ${claim}`);
-  else pass.condition("Ready", false, "Binding", `Waiting for Kubernetes to bind ${claim}`);
-  return isBound ? refreshMs : pollMs;
+  const dataset = identityOf(resource);
+  try {
+    const chosen = await readOptions(pass);
+    const access = accessOf(resource.spec, chosen.options);
+    requireAllowed(policy, dataset, access);
+    const volume = await ensureVolume(context, dataset);
+    await ensureUser(client, dataset);
+    const mount = await ensureMount(pass, client, chosen);
+    await updateVolume(pass, volume, access);
+    await ensurePin(client, mount.path, resource.spec.pin);
+    requireHealthy(mount);
+    return volume;
+  } finally {
+    const applied = recordOf(await findVolume(context, dataset))?.access;
+    const isAllowed = applied !== undefined && refusalOf(policy, dataset, applied) === undefined;
+    if (isAllowed) await ensureToken(context, admin, dataset);
+  }
 }
 
 async function finalize(pass: DatasetPass, settings: Settings): Promise<boolean> {
-  const name = pass.resource.metadata.namespace;
-  const { status } = await pass.context.kubernetes.core.readNamespace({ name });
-  // Skip the cleanup inside a namespace that is being deleted. The Weir cluster is deleted with it,
-  // and so are the operator's permissions there.
-  if (status?.phase !== "Terminating" && !(await finalizeInNamespace(pass))) return false;
-  if (settings.hasLocality) await labelNodes(pass, new Map());
-  await removeVolume(pass);
-  return true;
-}
-
-async function finalizeInNamespace(pass: DatasetPass): Promise<boolean> {
-  const { metadata, spec } = pass.resource;
-  const isUnused = await removeClaim(pass);
-  const masters = await pass.context.kubernetes.apps
-    .readNamespacedStatefulSet({ namespace: metadata.namespace, name: `${spec.cluster}-master` })
-    .catch(undefinedIfNotFound);
-  if (masters !== undefined) await asAdmin(pass, (admin) => release(pass, admin, isUnused));
+  const { context } = pass;
+  const dataset = identityOf(pass.resource);
+  // Do not delay the deletion of a namespace. The sweep waits for the pods and for write-back.
+  if (!(await isActive(context, dataset.namespace))) return true;
+  if ((await findVolume(context, dataset)) === undefined)
+    return await removeClaim(context, dataset);
+  const isUnused = await removeClaim(context, dataset);
+  const hasCluster = await isInstalled(context, dataset.cluster);
+  if (hasCluster) await withAdmin(context, dataset.cluster, (admin) => keepServing(pass, admin));
   if (!isUnused) {
-    const message = `Waiting until no pod uses the claim. Hint: kubectl describe pvc ${metadata.name}`;
+    const message = `Waiting until no pod uses the claim. Hint: kubectl describe pvc ${dataset.name}`;
     pass.condition("Ready", false, "InUse", message);
     return false;
   }
-  await removeSecret(pass);
-  if (masters === undefined && pass.status.mount !== undefined) {
-    const message = `The cluster "${spec.cluster}" is not installed. Its volumes keep ${pathOf(pass.resource)} and any unpersisted data`;
+  await release(context, dataset, settings);
+  if (!hasCluster && pass.status.mount !== undefined) {
+    const message = `The cluster "${dataset.cluster.name}" is not installed. Its volumes keep ${pathOf(dataset)} and any unpersisted data`;
     await pass.event("Warning", "MountKept", message);
   }
   return true;
 }
 
-async function release(pass: DatasetPass, admin: Admin, isUnused: boolean): Promise<void> {
-  const { client } = admin;
-  // Write-back may need new credentials to finish. But the Secret is often deleted together with
-  // the Dataset, so a failure must not block the deletion.
-  if ((await findMount(client, pass.resource)) !== undefined) {
-    await ensureMount(pass, admin).then(
-      () => pass.condition("MountUpdated", true, "Updated"),
-      reportAs(pass, "MountUpdated"),
-    );
-  }
-  await reportWriteback(pass, client);
-  if (!isUnused) {
-    await ensureToken(pass, admin);
-    return;
-  }
-  await removeMount(client, pass.resource);
-  await removeUser(client, pass.resource);
+/**
+ * During the deletion, write-back may need new credentials, and pods a new token. But the Secret is
+ * often deleted together with the Dataset, so a failure must not block the deletion.
+ */
+async function keepServing(pass: DatasetPass, admin: Admin): Promise<void> {
+  const dataset = identityOf(pass.resource);
+  if ((await findMount(admin.client, dataset)) === undefined) return;
+  await applySpec(pass, admin, await readPolicy(pass.context, dataset.cluster)).then(
+    () => pass.condition("MountUpdated", true, "Updated"),
+    reportAs(pass, "MountUpdated"),
+  );
+  await reportWriteback(pass, admin.client);
 }

@@ -1,25 +1,19 @@
 /** Mounts a Dataset's UFS in Weir, keeps its options current, and unmounts it without loss. */
+import { dirname } from "node:path/posix";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
-import type { Admin } from "../admin.ts";
-import {
-  requireAllowedHdfsUser,
-  requireAllowedOptions,
-  requireAllowedOwner,
-  requireAllowedUri,
-} from "./policy.ts";
-import { runningJobs } from "./preload.ts";
-import {
-  type Dataset,
-  type DatasetPass,
-  datasetsDirectory,
-  isReadOnly,
-  pathOf,
-  warn,
-} from "./resource.ts";
+import { type Identity, identityOf, pathOf } from "./identity.ts";
+import { cancelLoads, runningJobs } from "./preload.ts";
+import { type DatasetPass, explainForbidden, warn } from "./resource.ts";
+
+interface ChosenOptions {
+  readonly options: Readonly<Record<string, string>>;
+  /** The version of the Secret, or "" without one. */
+  readonly version: string;
+}
 
 /**
  * Only Secrets of this type are used. Otherwise the right to create a Dataset would be enough to
@@ -39,34 +33,32 @@ export const hiddenOptions = [
 /** Returns the Dataset's mount. Other storage at the same path is never changed or unmounted. */
 export async function findMount(
   client: WeirClient,
-  dataset: Dataset,
+  dataset: Identity,
 ): Promise<MountInfo | undefined> {
   const mounts = await client.mounts.all();
-  return mounts.find(({ path, uri }) => path === pathOf(dataset) && uri === dataset.spec.uri);
+  return mounts.find(({ path, uri }) => path === pathOf(dataset) && uri === dataset.uri);
 }
 
 /**
  * Creates or updates the mount. Masters test new options first, so bad ones change nothing.
- * @throws WeirError the error of the UFS; `NotFound` without the Secret; `NotPermitted` by policy.ts
+ * @throws WeirError the error of the UFS
  */
-export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void> {
-  const { client, datasets } = admin;
+export async function ensureMount(
+  pass: DatasetPass,
+  client: WeirClient,
+  { options: chosen, version }: ChosenOptions,
+): Promise<MountInfo> {
   const { resource, status } = pass;
-  const { uri, immutable = false, shared, owner } = resource.spec;
-  const readOnly = isReadOnly(resource.spec);
-  const path = pathOf(resource);
-  const { credentials, version } = await readCredentials(pass);
+  const { immutable = false, shared } = resource.spec;
+  const dataset = identityOf(resource);
+  const { uri, readOnly, owner } = dataset;
+  const path = pathOf(dataset);
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
   const ids = /^(s3|gs|az):/.test(uri) && { uid: String(owner.uid), gid: String(owner.gid) };
-  const chosen = { ...resource.spec.options, ...credentials };
-  requireAllowedOwner(owner, datasets.allowedOwners);
-  requireAllowedOptions(chosen, datasets.allowedEndpoints);
-  requireAllowedHdfsUser(uri, chosen, datasets.allowedHdfsUsers);
   const options = { ...chosen, ...ids };
-  let mount = await findMount(client, resource);
+  let mount = await findMount(client, dataset);
   if (mount === undefined) {
-    requireAllowedUri(uri, datasets.allowedUris);
-    await client.mkdir(datasetsDirectory, { parents: true });
+    await client.mkdir(dirname(path), { parents: true });
     // Create the mount as private, because only a private mount accepts an owner. It keeps that
     // owner if the update below makes it shared.
     await client.mounts.add(path, uri, { readOnly, immutable, options, shared: false, owner });
@@ -87,19 +79,30 @@ export async function ensureMount(pass: DatasetPass, admin: Admin): Promise<void
     await client.mounts.update(path, { readOnly, immutable, shared, set: options, unset });
     status.mount = { id: mount.id, revision };
     status.path = path;
+    status.owner = `${owner.uid}:${owner.gid}`;
   }
-  if (trouble !== undefined) {
-    const message = `Cannot reach ${uri} from worker ${trouble.worker}: ${trouble.reason}`;
-    throw new WeirError("Unavailable", message);
-  }
+  return mount;
 }
 
-async function readCredentials({ context, resource }: DatasetPass) {
-  const name = resource.spec.secretName;
-  if (name === undefined) return { credentials: {}, version: "" };
+/** @throws WeirError `Unavailable` if a worker cannot reach the UFS */
+export function requireHealthy({ uri, unhealthy: [trouble] = [] }: MountInfo): void {
+  if (trouble === undefined) return;
+  const message = `Cannot reach ${uri} from worker ${trouble.worker}: ${trouble.reason}`;
+  throw new WeirError("Unavailable", message);
+}
+
+/**
+ * Returns the mount options from the spec, and from the Secret in the Dataset's own namespace.
+ * @throws WeirError `NotFound` without the Secret
+ */
+export async function readOptions({ context, resource }: DatasetPass): Promise<ChosenOptions> {
+  const { uri, secretName: name } = resource.spec;
+  const options = { ...(/^https?:/.test(uri) && { confined: "true" }), ...resource.spec.options };
+  if (name === undefined) return { options, version: "" };
   const secret = await context.kubernetes.core
     .readNamespacedSecret({ namespace: resource.metadata.namespace, name })
-    .catch(undefinedIfNotFound);
+    .catch(undefinedIfNotFound)
+    .catch(explainForbidden("Cannot read the Secret"));
   if (secret?.type !== secretType) {
     throw new WeirError(
       "NotFound",
@@ -110,7 +113,8 @@ async function readCredentials({ context, resource }: DatasetPass) {
   const entries = Object.entries(secretText(secret)).map(
     ([key, value]) => [key, value.replace(/\r?\n$/, "")] as const,
   );
-  return { credentials: Object.fromEntries(entries), version: secret.metadata!.resourceVersion! };
+  const version = secret.metadata!.resourceVersion!;
+  return { options: { ...options, ...Object.fromEntries(entries) }, version };
 }
 
 /**
@@ -118,7 +122,7 @@ async function readCredentials({ context, resource }: DatasetPass) {
  * stuck ones end up at the front of the queue.
  */
 export async function reportWriteback(pass: DatasetPass, client: WeirClient): Promise<void> {
-  const mount = await findMount(client, pass.resource);
+  const mount = await findMount(client, identityOf(pass.resource));
   if (mount === undefined || mount.readOnly) return;
   const after = { mountId: mount.id, op: 0 as WritebackOpId };
   const { writeback } = await client.writeback.page({ after, onlyFailed: false, limit: 100 });
@@ -133,11 +137,11 @@ export async function reportWriteback(pass: DatasetPass, client: WeirClient): Pr
  * Unmounts the UFS, which keeps its files. Starts write-back of files that are only in the cache.
  * @throws WeirError `Busy` until everything is persisted
  */
-export async function removeMount(client: WeirClient, dataset: Dataset): Promise<void> {
+export async function removeMount(client: WeirClient, dataset: Identity): Promise<void> {
   const mount = await findMount(client, dataset);
   if (mount === undefined) return;
   const { path, pendingOps = 0 } = mount;
-  for (const { id } of await runningJobs(client, path, "load")) await client.treeOps.cancel(id);
+  await cancelLoads(client, path);
   const { usage } = await client.policies.usage(path);
   const isIdle = pendingOps === 0 && (await runningJobs(client, path, "persist")).length === 0;
   if (isIdle && usage.unpersistedInodes > 0) {

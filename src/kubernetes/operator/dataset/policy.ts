@@ -1,65 +1,61 @@
 /**
  * Limits what a Dataset's author may choose. The operator acts as the cluster's administrator, so
- * without these checks a Dataset could take any user's files or the workers' cloud identity.
+ * without these checks a Dataset could take any user's files or the workers' cloud identity. Pure.
  */
+import * as z from "zod";
 import { WeirError } from "../../../lib/errors.ts";
-import type { DatasetSpec } from "./resource.ts";
 import { queueOption } from "../../../lib/s3-limits.ts";
+import { isUriWithin } from "../../../lib/ufs-uri.ts";
+import { type Identity, uidOf } from "./identity.ts";
+import type { DatasetSpec } from "./resource.ts";
+
+const list = z.array(z.string()).default([]);
+const flag = z.boolean().default(false);
+const rulesSchema = z.object({
+  allowedUris: list,
+  /** Each is `UID:GID`. */
+  allowedOwners: list,
+  allowedEndpoints: list,
+  allowedHdfsUsers: list,
+  allowWorkerIdentity: flag,
+  allowShared: flag,
+  allowPin: flag,
+});
+type Rules = z.infer<typeof rulesSchema>;
+const policySchema = rulesSchema.extend({
+  // Helm can pass on the null with which an administrator removed a namespace.
+  namespaces: z.record(z.string(), rulesSchema.nullable()).nullish(),
+});
 
 /** The chart's values under `datasets`. */
-export interface DatasetPolicy {
-  readonly allowedUris: readonly string[];
-  /** Each is `UID:GID`. */
-  readonly allowedOwners: readonly string[];
-  readonly allowedEndpoints: readonly string[];
-  readonly allowedHdfsUsers: readonly string[];
+export type DatasetPolicy = z.infer<typeof policySchema>;
+
+/** The changeable parts of a Dataset that need permission. Contains no credentials. */
+export interface Access {
+  readonly endpoint?: string | undefined;
+  readonly queue?: string | undefined;
+  /** HDFS believes this name without a password, even for its superuser. */
+  readonly hdfsUser?: string | undefined;
+  readonly usesWorkerIdentity?: boolean;
+  readonly isShared?: boolean;
+  readonly isPinned?: boolean;
 }
+
+type Options = Readonly<Record<string, string | undefined>>;
 
 /** These would override the Dataset's `owner`, or select other credentials of the workers. */
 const reservedOptions = ["uid", "gid", "profile"];
 
 /** Reads the policy from the cluster's ConfigMap. A missing list allows nothing. */
-export function datasetPolicyOf(data: Readonly<Record<string, string>> = {}): DatasetPolicy {
-  const list = (name: string) => data[`dataset-${name}`]?.split("\n").filter(Boolean) ?? [];
-  return {
-    allowedUris: list("uris"),
-    allowedOwners: list("owners"),
-    allowedEndpoints: list("endpoints"),
-    allowedHdfsUsers: list("hdfs-users"),
-  };
-}
-
-/** @throws WeirError `NotPermitted` unless `uri` is at or below one of the allowed URIs */
-export function requireAllowedUri(uri: string, allowed: readonly string[]): void {
-  // URL parsers resolve `..`, also if it is percent-encoded or mixed with white space.
-  const mayEscape = /\/(\.|%2e){2}([/?# ]|$)|%2f|%5c|[\\\p{Cc}]/iu.test(uri);
-  if (!mayEscape && allowed.some((each) => asDirectory(uri).startsWith(asDirectory(each)))) return;
-  throw notAllowed(`mount ${uri}`, "allowedUris");
-}
-
-/** @throws WeirError `NotPermitted` unless this pair of ids is allowed */
-export function requireAllowedOwner(
-  { uid, gid }: DatasetSpec["owner"],
-  allowed: readonly string[],
-): void {
-  const owner = `${uid}:${gid}`;
-  if (!allowed.includes(owner)) throw notAllowed(`use the owner "${owner}"`, "allowedOwners");
+export function datasetPolicyOf(data: Options): DatasetPolicy {
+  return policySchema.parse(JSON.parse(data["datasets.json"] ?? "{}"));
 }
 
 /**
- * Checks the mount options from a Dataset's spec and Secret. They choose the server that receives
- * credentials, and in which a bucket's name is looked up. Only AWS and Google need no permission.
- * @throws WeirError `NotPermitted`
+ * Returns the access that a Dataset asks for with the options from its spec and Secret.
+ * @throws WeirError `NotPermitted` for an option that no policy can allow
  */
-export function requireAllowedOptions(
-  options: Readonly<Record<string, string | undefined>>,
-  allowedEndpoints: readonly string[],
-): void {
-  // Even on AWS, the workers' identity may be able to empty the queues of other applications.
-  const queue = options[queueOption];
-  if (queue !== undefined && !allowedEndpoints.includes(queue)) {
-    throw notAllowed(`use the Dataset's ${queueOption}`, "allowedEndpoints");
-  }
+export function accessOf({ uri, shared, pin }: DatasetSpec, options: Options): Access {
   const { account, region = "" } = options;
   // The region becomes a part of the host name.
   const refused = /^[\w-]*$/.test(region)
@@ -69,33 +65,95 @@ export function requireAllowedOptions(
     const message = `Cannot use this "${refused}" option in a Dataset. Hint: remove it`;
     throw new WeirError("NotPermitted", message);
   }
-  const { endpoint = account && `https://${account}.blob.core.windows.net` } = options;
-  if (endpoint === undefined) return;
-  if (allowedEndpoints.some((each) => asDirectory(each) === asDirectory(endpoint))) return;
-  // Do not quote it, because it may come from the Secret.
-  throw notAllowed("use the Dataset's endpoint or Azure account", "allowedEndpoints");
+  return {
+    // Only AWS and Google need no permission.
+    endpoint: options["endpoint"] ?? (account && `https://${account}.blob.core.windows.net`),
+    // Even on AWS, the workers' identity may be able to empty the queues of other applications.
+    queue: options[queueOption],
+    hdfsUser: /^s?webhdfs:/.test(uri) ? options["user"] : undefined,
+    usesWorkerIdentity: !hasOwnIdentity(uri, options),
+    isShared: shared,
+    isPinned: pin !== undefined,
+  };
+}
+
+function hasOwnIdentity(uri: string, options: Options): boolean {
+  const has = (...keys: string[]) => keys.some((key) => Boolean(options[key]));
+  const isAnonymous = options["anonymous"] === "true";
+  if (uri.startsWith("s3:")) return isAnonymous || has("accessKey");
+  if (uri.startsWith("gs:")) return isAnonymous || has("serviceAccountKey");
+  if (uri.startsWith("az:")) return isAnonymous || has("accountKey", "sasToken");
+  if (/^s?webhdfs:/.test(uri)) return has("user", "delegation");
+  // A redirect or an index could lead to the cloud's metadata service, which has the workers' keys.
+  if (/^https?:/.test(uri)) return options["confined"] === "true";
+  // Weir checks the modes of local files against the Dataset's owner.
+  return uri.startsWith("file:");
 }
 
 /**
- * Checks the option `user`, which HDFS believes without a password, even for its superuser.
- * @throws WeirError `NotPermitted`
+ * Returns the `NotPermitted` error for a Dataset that the policy does not allow. It quotes no
+ * options, because they may come from the Secret.
  */
-export function requireAllowedHdfsUser(
-  uri: string,
-  { user }: Readonly<Record<string, string | undefined>>,
-  allowed: readonly string[],
-): void {
-  if (!/^s?webhdfs:/.test(uri) || user === undefined || allowed.includes(user)) return;
-  throw notAllowed("use the Dataset's HDFS user", "allowedHdfsUsers");
+export function refusalOf(
+  policy: DatasetPolicy,
+  { namespace, cluster, uri, owner }: Identity,
+  access: Access,
+): WeirError | undefined {
+  const isTeam = namespace !== cluster.namespace;
+  const section = isTeam ? `datasets.namespaces.${namespace}` : "datasets";
+  const refuse = (action: string, setting: string) =>
+    new WeirError(
+      "NotPermitted",
+      `Cannot ${action}: the cluster does not allow it. Hint: its administrator can allow it in ${setting}`,
+    );
+  const rules = isTeam
+    ? teamRulesOf(policy, namespace)
+    : { ...policy, allowWorkerIdentity: true, allowShared: true, allowPin: true };
+  if (rules === undefined) return refuse(`use a Dataset in the namespace "${namespace}"`, section);
+
+  // A team could create a symbolic link in its directory, and then mount that link.
+  const covers = isTeam && uri.startsWith("file:") ? isSameUrl : isUriWithin;
+  const ids = `${owner.uid}:${owner.gid}`;
+  const isEndpoint = (url: string | undefined) =>
+    url === undefined || rules.allowedEndpoints.some((each) => isSameUrl(url, each));
+  const { hdfsUser, usesWorkerIdentity, isShared, isPinned } = access;
+  const checks: [setting: keyof Rules, action: string, isAllowed: boolean][] = [
+    ["allowedUris", `mount ${uri}`, rules.allowedUris.some((each) => covers(uri, each))],
+    ["allowedOwners", `use the owner "${ids}"`, rules.allowedOwners.includes(ids)],
+    ["allowedEndpoints", "use this endpoint or Azure account", isEndpoint(access.endpoint)],
+    ["allowedEndpoints", `use this ${queueOption}`, isEndpoint(access.queue)],
+    [
+      "allowedHdfsUsers",
+      "use this HDFS user",
+      [undefined, ...rules.allowedHdfsUsers].includes(hdfsUser),
+    ],
+    [
+      "allowWorkerIdentity",
+      uri.startsWith("http")
+        ? "turn off the option confined"
+        : "use the workers' identity instead of credentials from secretName",
+      rules.allowWorkerIdentity || usesWorkerIdentity !== true,
+    ],
+    ["allowShared", "share the Dataset", rules.allowShared || isShared !== true],
+    ["allowPin", "pin the Dataset", rules.allowPin || isPinned !== true],
+  ];
+  const failed = checks.find(([, , isAllowed]) => !isAllowed);
+  return failed && refuse(failed[1], `${section}.${failed[0]}`);
 }
 
-function asDirectory(text: string): string {
-  return text.endsWith("/") ? text : `${text}/`;
+/** @throws WeirError the result of `refusalOf` */
+export function requireAllowed(policy: DatasetPolicy, dataset: Identity, access: Access): void {
+  const refusal = refusalOf(policy, dataset, access);
+  if (refusal !== undefined) throw refusal;
 }
 
-function notAllowed(action: string, list: keyof DatasetPolicy): WeirError {
-  return new WeirError(
-    "NotPermitted",
-    `Cannot ${action}: the cluster does not allow it. Hint: add it to the cluster's datasets.${list}`,
-  );
+function teamRulesOf({ namespaces }: DatasetPolicy, namespace: string): Rules | undefined {
+  const rules = new Map(Object.entries(namespaces ?? {})).get(namespace);
+  if (!rules) return undefined;
+  const uid = uidOf(namespace);
+  return { ...rules, allowedOwners: [`${uid}:${uid}`, ...rules.allowedOwners] };
+}
+
+function isSameUrl(a: string, b: string): boolean {
+  return a.replace(/\/$/, "") === b.replace(/\/$/, "");
 }

@@ -1,7 +1,18 @@
-/** Applies a Dataset's `preload` and `pin`. The masters do the work, so it outlives the operator. */
+/**
+ * Applies a Dataset's `preload` and `pin`. The masters do the work, so it outlives the operator.
+ *
+ * A preload is repeated when the workers change, and not when the cached share drops. Otherwise
+ * Datasets that do not fit in the cache would evict and load each other forever.
+ */
 import type { WeirClient } from "../../../client/client.ts";
+import { backoffMs } from "../../../lib/backoff.ts";
 import type { DataJob, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
-import { type DatasetPass, pathOf, warn } from "./resource.ts";
+import type { Pin } from "../../../rpc/protocol/path-policy.ts";
+import { pathOf } from "./identity.ts";
+import { type DatasetPass, refreshMs, warn } from "./resource.ts";
+import { areSettled, fingerprintOf, type Worker } from "./workers.ts";
+
+const maxPauseMs = 6 * 3_600_000;
 
 /** A new value of this annotation repeats the preload. */
 const reloadAnnotation = "weir.io/reload";
@@ -14,9 +25,15 @@ export async function runningJobs(client: WeirClient, path: string, what: DataJo
   );
 }
 
-export async function ensurePin({ resource }: DatasetPass, client: WeirClient): Promise<void> {
-  const path = pathOf(resource);
-  const { pin } = resource.spec;
+export async function cancelLoads(client: WeirClient, path: string): Promise<void> {
+  for (const { id } of await runningJobs(client, path, "load")) await client.treeOps.cancel(id);
+}
+
+export async function ensurePin(
+  client: WeirClient,
+  path: string,
+  pin: Pin | undefined,
+): Promise<void> {
   const current = (await client.policies.get(path)).own.pin;
   if (pin === undefined) {
     if (current !== undefined) await client.policies.clear(path, ["pin"]);
@@ -26,34 +43,72 @@ export async function ensurePin({ resource }: DatasetPass, client: WeirClient): 
 }
 
 /** Starts, follows or cancels the load job, and reports it as the condition `Preloaded`. */
-export async function ensurePreload(pass: DatasetPass, client: WeirClient): Promise<void> {
+export async function ensurePreload(
+  pass: DatasetPass,
+  client: WeirClient,
+  workers: readonly Worker[],
+): Promise<void> {
   const { resource, status } = pass;
   const { preload } = resource.spec;
   const revision = JSON.stringify([preload, resource.metadata.annotations?.[reloadAnnotation]]);
-  const isCurrent = status.preload?.revision === revision;
-  const result = status.conditions?.find(({ type }) => type === "Preloaded");
-  if (isCurrent && status.preload?.finished === true && result !== undefined) {
-    // Restate the result, because `kubectl wait` ignores a condition of an older generation.
-    pass.condition("Preloaded", result.status === "True", result.reason, result.message);
-    return;
+  const fingerprint = fingerprintOf(workers);
+  const last = status.preload?.revision === revision ? status.preload : undefined;
+  if (last?.finished === true) {
+    if (last.workers === fingerprint && restate(pass)) return;
+    if (!areSettled(workers) || Date.now() < last.notBeforeMs) return awaitWorkers(pass);
   }
-  const known = (await client.treeOps.all()).find(
-    ({ id, path }) => id === status.preload?.job && path === pathOf(resource),
-  );
-  if (!isCurrent && known?.state === "running") await client.treeOps.cancel(known.id);
+  const known = await unfinishedJob(pass, client);
+  if (last === undefined && known?.state === "running") await client.treeOps.cancel(known.id);
   if (preload === undefined) {
     delete status.preload;
     status.conditions = status.conditions?.filter(({ type }) => type !== "Preloaded") ?? [];
     return;
   }
+  if (last !== undefined && known !== undefined) return await follow(pass, known, fingerprint);
   // Masters forget finished jobs. Repeating one is cheap, because it skips cached files.
-  const job = isCurrent && known !== undefined ? known : await startLoad(pass, client);
-  status.preload = { job: job.id, revision, finished: job.state !== "running" };
+  const job = await startLoad(pass, client);
+  const fresh = { job: job.id, revision, finished: false, workers: fingerprint };
+  status.preload = { interruptions: 0, notBeforeMs: 0, ...last, ...fresh };
+  await follow(pass, job, fingerprint);
+}
+
+/**
+ * Repeats the last job's result, because `kubectl wait` ignores a condition of an older generation.
+ * Returns false if the condition no longer has that result.
+ */
+function restate(pass: DatasetPass): boolean {
+  const result = pass.status.conditions?.find(({ type }) => type === "Preloaded");
+  if (result?.reason !== "Loaded" && result?.reason !== "LoadFailed") return false;
+  pass.condition("Preloaded", result.status === "True", result.reason, result.message);
+  return true;
+}
+
+function awaitWorkers(pass: DatasetPass): void {
+  const message = "The files will be loaded again once the workers are stable";
+  pass.condition("Preloaded", false, "WorkersChanged", message);
+}
+
+/** Returns the job that was running at the previous pass, if the masters still know it. */
+async function unfinishedJob({ resource, status: { preload } }: DatasetPass, client: WeirClient) {
+  if (preload?.finished !== false) return undefined;
+  const jobs = await client.treeOps.all();
+  return jobs.find(({ id, path }) => id === preload.job && path === pathOf(resource.metadata));
+}
+
+async function follow(pass: DatasetPass, job: TreeOpInfo, fingerprint: string): Promise<void> {
+  const state = pass.status.preload!;
+  state.finished = job.state !== "running";
+  if (state.finished && state.workers !== fingerprint) {
+    // Back off, because the load itself may be what makes the workers restart.
+    state.notBeforeMs = Date.now() + backoffMs(state.interruptions++, refreshMs, maxPauseMs);
+    return awaitWorkers(pass);
+  }
+  if (state.finished) state.interruptions = 0;
   await report(pass, job);
 }
 
 async function startLoad({ resource }: DatasetPass, client: WeirClient): Promise<TreeOpInfo> {
-  const path = pathOf(resource);
+  const path = pathOf(resource.metadata);
   const { pattern: glob, bytesPerSecond } = resource.spec.preload ?? {};
   const pattern = glob === undefined ? undefined : Buffer.from(glob).toString("latin1");
   // Look for a running job first. The operator may have started one and stopped before recording

@@ -1,16 +1,28 @@
-/** The Dataset resource and the names derived from it. The chart's crds/dataset.yaml defines it. */
+/** The Dataset resource, which the chart's crds/dataset.yaml defines, and how it is read. */
+import { WeirError } from "../../../lib/errors.ts";
 import type { Pin } from "../../../rpc/protocol/path-policy.ts";
-import type { Pass, Resource } from "../resource.ts";
+import { hasStatus, kubernetesError } from "../../client.ts";
+import { type ClusterName, readClusterConfig } from "../admin.ts";
+import { listResources } from "../controller.ts";
+import { isWatched, type OperatorContext, type Pass, type Resource } from "../resource.ts";
+import { identityOf } from "./identity.ts";
+import { type DatasetPolicy, datasetPolicyOf } from "./policy.ts";
+
+export interface Owner {
+  readonly uid: number;
+  readonly gid: number;
+}
 
 export interface DatasetSpec {
   readonly cluster: string;
+  readonly clusterNamespace?: string;
   readonly uri: string;
   readonly options?: Readonly<Record<string, string>>;
   readonly secretName?: string;
   readonly readOnly: boolean;
   readonly immutable?: boolean;
   readonly shared: boolean;
-  readonly owner: { readonly uid: number; readonly gid: number };
+  readonly owner?: Owner;
   readonly preload?: { readonly pattern?: string; readonly bytesPerSecond?: number };
   readonly pin?: Pin;
   readonly mountOptions?: readonly string[];
@@ -18,10 +30,22 @@ export interface DatasetSpec {
 
 export interface DatasetStatus {
   path: string;
+  /** `UID:GID`. */
+  owner: string;
   /** The mount's id, and the versions of the spec and the Secret that were last applied to it. */
   mount: { id: number; revision: string };
   /** The last load job, and the inputs whose change starts another. */
-  preload: { job: number; revision: string; finished: boolean };
+  preload: {
+    job: number;
+    revision: string;
+    finished: boolean;
+    /** The fingerprint of the workers when the job started. */
+    workers: string;
+    /** How many jobs in a row ended with other workers than they began with. */
+    interruptions: number;
+    /** The Unix time before which a change of the workers starts no job. */
+    notBeforeMs: number;
+  };
   bytes: number;
   cachedBytes: number;
   /** `bytes` and the cached share as text, for `kubectl get`. */
@@ -34,11 +58,25 @@ export type Dataset = Resource<DatasetSpec, DatasetStatus>;
 export type DatasetPass = Pass<DatasetSpec, DatasetStatus>;
 
 export const datasetPlural = "datasets";
-export const datasetsDirectory = "/datasets";
+export const refreshMs = 15_000;
 
-/** Returns the mount point in Weir. It follows from the name, so Datasets cannot collide. */
-export function pathOf({ metadata }: Dataset): string {
-  return `${datasetsDirectory}/${metadata.name}`;
+export interface Settings {
+  readonly hasLocality: boolean;
+}
+
+/** Lists the Datasets, in any namespace, whose cluster is in a watched namespace. */
+export async function listDatasets(context: OperatorContext): Promise<Dataset[]> {
+  const everywhere = { ...context, namespaces: [] };
+  const all = await listResources<DatasetSpec, DatasetStatus>(everywhere, datasetPlural);
+  return all.filter((each) => isWatched(context, identityOf(each).cluster.namespace));
+}
+
+/** @throws WeirError `NotFound` if the cluster is not installed */
+export async function readPolicy(
+  context: OperatorContext,
+  cluster: ClusterName,
+): Promise<DatasetPolicy> {
+  return datasetPolicyOf(await readClusterConfig(context, cluster));
 }
 
 /** Sets a condition to false, and records a warning if its reason is new. */
@@ -50,7 +88,12 @@ export async function warn(
   if (pass.condition(type, false, code, message)) await pass.event("Warning", code, message);
 }
 
-/** Returns whether the mount, the token and the claim are read-only. This never changes. */
-export function isReadOnly(spec: Dataset["spec"]): boolean {
-  return spec.readOnly || spec.immutable === true;
+/** Returns a rejection handler for a request in a Dataset's namespace, which may lack a role. */
+export function explainForbidden(operation: string) {
+  return (thrown: unknown): never => {
+    if (!hasStatus(thrown, 403)) throw thrown;
+    const { code, message } = kubernetesError(thrown, operation);
+    const hint = "if the operator lacks rights, add the namespace to operator.datasetNamespaces";
+    throw new WeirError(code, `${message}. Hint: ${hint}`, { cause: thrown });
+  };
 }

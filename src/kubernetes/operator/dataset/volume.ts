@@ -1,161 +1,168 @@
 /**
- * A Dataset's PersistentVolumeClaim, its PersistentVolume, and the Secret with their token.
+ * A Dataset's PersistentVolume and its claim. The volume also records the Dataset's identity and
+ * access, out of reach of the Dataset's author.
  *
  * The objects carry a label instead of an owner reference. With one, a foreground deletion would
- * remove the token while pods still write. Objects without the label are never changed.
+ * remove them while pods still write. Objects without the label are never changed.
  */
+import { isDeepStrictEqual } from "node:util";
 import type { KubernetesObject, V1PersistentVolume } from "@kubernetes/client-node";
-import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import type { User } from "../../../rpc/protocol/users.ts";
-import { undefinedIfNotFound } from "../../client.ts";
-import type { Admin } from "../admin.ts";
-import { isSameUser, renewSecret } from "../volume-secret.ts";
-import { requireAllowedOwner } from "./policy.ts";
-import { type Dataset, type DatasetPass, isReadOnly, pathOf } from "./resource.ts";
+import { mergePatch, undefinedIfNotFound } from "../../client.ts";
+import type { OperatorContext } from "../resource.ts";
+import { type Identity, identityOf, pathOf, volumeNameOf } from "./identity.ts";
+import type { Access } from "./policy.ts";
+import { type DatasetPass, explainForbidden } from "./resource.ts";
 
-const datasetLabel = "weir.io/dataset";
+export const datasetLabel = "weir.io/dataset";
+const recordAnnotation = "weir.io/dataset-record";
 /** Kubernetes requires a size, which nothing enforces. It counts against storage quotas. */
 const capacity = { storage: "1Gi" };
 
-function namesOf({ metadata: { namespace, name } }: Dataset) {
+export interface DatasetRecord {
+  readonly dataset: Identity;
+  /** The access that was last applied to the mount. Absent until there is a mount. */
+  readonly access?: Access;
+}
+
+export function namesOf(dataset: Identity) {
+  const { namespace, name, cluster } = dataset;
   return {
     claim: { namespace, name },
-    secret: { namespace, name: `${name}-dataset` },
-    // A namespace has no dots, so this name is unambiguous.
-    volume: { name: `weir-dataset.${namespace}.${name}` },
+    secret: { namespace: cluster.namespace, name: volumeNameOf(dataset) },
+    volume: { name: volumeNameOf(dataset) },
     labels: { [datasetLabel]: name },
   };
 }
 
-function isOwned(dataset: Dataset, object: KubernetesObject | undefined): boolean {
-  return object?.metadata?.labels?.[datasetLabel] === dataset.metadata.name;
+export function isOwned(dataset: Identity, object: KubernetesObject | undefined): boolean {
+  return object?.metadata?.labels?.[datasetLabel] === dataset.name;
 }
 
-function requireOwned(dataset: Dataset, object: KubernetesObject | undefined): void {
+export function requireOwned(dataset: Identity, object: KubernetesObject | undefined): void {
   if (object === undefined || isOwned(dataset, object)) return;
   throw nameTaken(`${object.kind} "${object.metadata?.name}"`);
 }
 
-function nameTaken(what: string): WeirError {
+export function nameTaken(what: string): WeirError {
   return new WeirError(
     "AlreadyExists",
     `Cannot create the ${what}: it exists and is not this Dataset's. Hint: give the Dataset another name`,
   );
 }
 
-function userOf({ metadata, spec }: Dataset): User {
-  const role = isReadOnly(spec) ? "read-only" : "user";
-  return { name: `dataset-${metadata.name}`, role, ...spec.owner, groups: [] };
+/** Returns undefined unless `ensureVolume` made the volume. A copy under another name is not one. */
+export function recordOf({ metadata }: V1PersistentVolume = {}): DatasetRecord | undefined {
+  const text = metadata?.annotations?.[recordAnnotation];
+  if (text === undefined) return undefined;
+  const record = JSON.parse(text) as DatasetRecord;
+  return volumeNameOf(record.dataset) === metadata!.name ? record : undefined;
 }
 
-/** Keeps a valid token and the cluster's current CAs and addresses in the volume's Secret. */
-export async function ensureToken({ context, resource }: DatasetPass, admin: Admin): Promise<void> {
-  const { client, datasets } = admin;
-  requireAllowedOwner(resource.spec.owner, datasets.allowedOwners);
-  const { core } = context.kubernetes;
-  const names = namesOf(resource);
-  const secret = await core.readNamespacedSecret(names.secret).catch(undefinedIfNotFound);
-  requireOwned(resource, secret);
-  const user = userOf(resource);
-  const existing = (await client.users.list()).find(({ name }) => name === user.name);
-  if (existing === undefined) await client.users.add(user);
-  else if (!isSameUser(existing, user)) throw nameTaken(`Weir user "${user.name}"`);
-
-  const metadata = { ...names.secret, labels: names.labels };
-  await renewSecret(context, admin, {
-    secret,
-    metadata,
-    user: existing ?? { ...user, tokens: [] },
-  });
+/** Returns the Dataset's volume, but not one that a different Dataset of its name has left. */
+export async function findVolume({ kubernetes: { core } }: OperatorContext, dataset: Identity) {
+  const found = await core.readPersistentVolume(namesOf(dataset).volume).catch(undefinedIfNotFound);
+  return isDeepStrictEqual(recordOf(found)?.dataset, dataset) ? found : undefined;
 }
 
-/** Creates the claim and a volume that only this claim can bind. Returns whether they are bound. */
-export async function ensureClaim({ context, resource }: DatasetPass): Promise<boolean> {
-  const { core, objects } = context.kubernetes;
-  const names = namesOf(resource);
-  const claim = await core
-    .readNamespacedPersistentVolumeClaim(names.claim)
-    .catch(undefinedIfNotFound);
+function commonSpecOf({ readOnly }: Identity) {
+  return { accessModes: [readOnly ? "ReadOnlyMany" : "ReadWriteMany"], storageClassName: "" };
+}
+
+/** Creates a volume that only the Dataset's claim can bind. @throws WeirError `AlreadyExists`, `Busy` */
+export async function ensureVolume(
+  { kubernetes: { core }, driver }: OperatorContext,
+  dataset: Identity,
+): Promise<V1PersistentVolume> {
+  const names = namesOf(dataset);
   const volume = await core.readPersistentVolume(names.volume).catch(undefinedIfNotFound);
-  for (const each of [claim, volume]) requireOwned(resource, each);
+  if (volume !== undefined) {
+    const record = recordOf(volume);
+    if (record === undefined) throw nameTaken(`PersistentVolume "${names.volume.name}"`);
+    if (isDeepStrictEqual(record.dataset, dataset)) return volume;
+    const message = `Cannot create the volume until an earlier Dataset "${dataset.name}" has no pods and is written back`;
+    throw new WeirError("Busy", message);
+  }
+  const annotations = { [recordAnnotation]: JSON.stringify({ dataset }) };
+  const body: V1PersistentVolume = {
+    metadata: { ...names.volume, labels: names.labels, annotations },
+    spec: {
+      ...commonSpecOf(dataset),
+      capacity,
+      claimRef: names.claim,
+      persistentVolumeReclaimPolicy: "Retain",
+      csi: {
+        driver,
+        readOnly: dataset.readOnly,
+        volumeHandle: names.volume.name,
+        volumeAttributes: { path: pathOf(dataset) },
+        nodePublishSecretRef: names.secret,
+      },
+    },
+  };
+  return await core.createPersistentVolume({ body });
+}
+
+/** Stores the access that the mount now has, and the Dataset's `mountOptions`, if they changed. */
+export async function updateVolume(
+  { context, resource }: DatasetPass,
+  { metadata, spec }: V1PersistentVolume,
+  access: Access,
+): Promise<void> {
+  const record = JSON.stringify({ dataset: identityOf(resource), access });
+  const { mountOptions = [] } = resource.spec;
+  const old = [metadata!.annotations![recordAnnotation], spec!.mountOptions ?? []];
+  if (isDeepStrictEqual(old, [record, mountOptions])) return;
+  const annotations = { [recordAnnotation]: record };
+  const body = { metadata: { annotations }, spec: { mountOptions } };
+  await context.kubernetes.core.patchPersistentVolume({ name: metadata!.name!, body }, mergePatch);
+}
+
+export function readClaim({ kubernetes: { core } }: OperatorContext, dataset: Identity) {
+  const { claim } = namesOf(dataset);
+  return core.readNamespacedPersistentVolumeClaim(claim).catch(undefinedIfNotFound);
+}
+
+/** Creates the claim. Returns whether it is bound. */
+export async function ensureClaim(
+  context: OperatorContext,
+  dataset: Identity,
+  volume: V1PersistentVolume,
+): Promise<boolean> {
+  const { core } = context.kubernetes;
+  const names = namesOf(dataset);
+  const claim = await readClaim(context, dataset);
+  requireOwned(dataset, claim);
   if (claim?.metadata?.deletionTimestamp !== undefined) {
     throw new WeirError("Busy", "Cannot replace the deleted claim until no pod uses it");
   }
-  const boundUid = volume?.spec?.claimRef?.uid;
+  const boundUid = volume.spec?.claimRef?.uid;
   if (boundUid !== undefined && boundUid !== claim?.metadata?.uid) {
-    // Someone deleted the claim, and a released volume never binds again.
-    await core.deletePersistentVolume(names.volume).catch(undefinedIfNotFound);
-    return false;
-  }
-  const { mountOptions = [] } = resource.spec;
-  const readOnly = isReadOnly(resource.spec);
-  const common = {
-    accessModes: [readOnly ? "ReadOnlyMany" : "ReadWriteMany"],
-    storageClassName: "",
-  };
-  if (volume === undefined || String(volume.spec?.mountOptions ?? []) !== String(mountOptions)) {
-    const manifest: V1PersistentVolume = {
-      apiVersion: "v1",
-      kind: "PersistentVolume",
-      metadata: { ...names.volume, labels: names.labels },
-      spec: {
-        ...common,
-        capacity,
-        claimRef: names.claim,
-        persistentVolumeReclaimPolicy: "Retain",
-        mountOptions: [...mountOptions],
-        csi: {
-          driver: context.driver,
-          readOnly,
-          volumeHandle: names.volume.name,
-          volumeAttributes: { path: pathOf(resource) },
-          nodePublishSecretRef: names.secret,
-        },
-      },
-    };
-    await objects.apply(manifest, "weir-operator");
+    // Someone deleted the claim. The volume stays reserved for its name.
+    const body = { spec: { claimRef: { uid: null, resourceVersion: null } } };
+    await core.patchPersistentVolume({ ...names.volume, body }, mergePatch);
   }
   if (claim !== undefined) return claim.status?.phase === "Bound";
+  const resources = { requests: capacity };
   const body = {
     metadata: { ...names.claim, labels: names.labels },
-    spec: { ...common, volumeName: names.volume.name, resources: { requests: capacity } },
+    spec: { ...commonSpecOf(dataset), volumeName: names.volume.name, resources },
   };
-  await core.createNamespacedPersistentVolumeClaim({ namespace: names.claim.namespace, body });
+  await core
+    .createNamespacedPersistentVolumeClaim({ namespace: dataset.namespace, body })
+    .catch(explainForbidden("Cannot create the claim"));
   return false;
 }
 
 /** Returns true once the claim is gone. Kubernetes keeps a deleted claim while a pod uses it. */
-export async function removeClaim({ context, resource }: DatasetPass): Promise<boolean> {
-  const { core } = context.kubernetes;
-  const name = namesOf(resource).claim;
-  const claim = await core.readNamespacedPersistentVolumeClaim(name).catch(undefinedIfNotFound);
-  if (!isOwned(resource, claim)) return true;
+export async function removeClaim(context: OperatorContext, dataset: Identity): Promise<boolean> {
+  const claim = await readClaim(context, dataset);
+  if (!isOwned(dataset, claim)) return true;
   if (claim?.metadata?.deletionTimestamp === undefined) {
-    await core.deleteNamespacedPersistentVolumeClaim(name).catch(undefinedIfNotFound);
+    await context.kubernetes.core
+      .deleteNamespacedPersistentVolumeClaim(namesOf(dataset).claim)
+      .catch(undefinedIfNotFound)
+      .catch(explainForbidden("Cannot delete the claim"));
   }
   return false;
-}
-
-export async function removeVolume({ context, resource }: DatasetPass): Promise<void> {
-  const { core } = context.kubernetes;
-  const { volume } = namesOf(resource);
-  if (isOwned(resource, await core.readPersistentVolume(volume).catch(undefinedIfNotFound))) {
-    await core.deletePersistentVolume(volume).catch(undefinedIfNotFound);
-  }
-}
-
-export async function removeSecret({ context, resource }: DatasetPass): Promise<void> {
-  const { core } = context.kubernetes;
-  const { secret } = namesOf(resource);
-  if (isOwned(resource, await core.readNamespacedSecret(secret).catch(undefinedIfNotFound))) {
-    await core.deleteNamespacedSecret(secret).catch(undefinedIfNotFound);
-  }
-}
-
-/** Removes the volume's Weir user, which revokes its tokens. */
-export async function removeUser(client: WeirClient, dataset: Dataset): Promise<void> {
-  const user = userOf(dataset);
-  const users = await client.users.list();
-  if (users.some((each) => isSameUser(each, user))) await client.users.remove(user.name);
 }

@@ -12,10 +12,9 @@ import { fastify } from "fastify";
 import { sleepOn, systemClock } from "../../../lib/clock.ts";
 import { createAuthority, issueCertificate } from "../../../security/tls/authority.ts";
 import { dayMs } from "../../../security/tls/certificates.ts";
-import { listResources } from "../controller.ts";
 import type { OperatorContext } from "../resource.ts";
 import { affinityFor, nodeLabelOf } from "./locality.ts";
-import { datasetPlural } from "./resource.ts";
+import { listDatasets } from "./resource.ts";
 
 const port = 9443;
 const refreshMs = 5000;
@@ -51,7 +50,7 @@ export async function runWebhook(
   await server.listen({ host: "::", port }).catch(() => server.listen({ host: "0.0.0.0", port }));
   while (!signal.aborted) {
     try {
-      const datasets = await listResources(context, datasetPlural);
+      const datasets = await listDatasets(context);
       known = new Set(datasets.map(({ metadata }) => nodeLabelOf(metadata)));
       if (ca !== undefined) await publishAuthority(context, name, ca);
     } catch (err) {

@@ -29,18 +29,23 @@ spec:
             metadata:
               type: object
               properties:
-                # The Weir user "dataset-NAME" may have 64 characters.
-                name: { type: string, maxLength: 56 }
+                # The name becomes a label.
+                name: { type: string, maxLength: 63 }
             spec:
               type: object
               required: [cluster, uri]
               x-kubernetes-validations:
+                # A field's own rule does not run when the field is added or removed.
+                - rule: >-
+                    has(self.clusterNamespace) == has(oldSelf.clusterNamespace) &&
+                    has(self.owner) == has(oldSelf.owner)
+                  message: clusterNamespace and owner cannot be changed; delete the Dataset and create it again
                 # The claim's access mode is fixed.
                 - rule: self.readOnly || self.immutable == oldSelf.immutable
                   message: immutable can be changed only on a Dataset with readOnly
               properties:
                 cluster:
-                  description: The WeirCluster or Helm release in this namespace.
+                  description: The name of the WeirCluster or Helm release.
                   type: string
                   maxLength: 53
                   pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -48,6 +53,12 @@ spec:
                     - &immutable
                       rule: self == oldSelf
                       message: cannot be changed; delete the Dataset and create it again
+                clusterNamespace:
+                  description: The cluster's namespace, by default the Dataset's. Otherwise the cluster's datasets.namespaces must list the Dataset's namespace.
+                  type: string
+                  maxLength: 63
+                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                  x-kubernetes-validations: [*immutable]
                 uri:
                   description: The address of the storage, such as s3://bucket/prefix.
                   type: string
@@ -86,16 +97,15 @@ spec:
                   type: boolean
                   default: false
                 owner:
-                  description: The ids with which all pods access the files. The cluster's datasets.allowedOwners must list them.
+                  description: The ids with which all pods access the files. Each namespace has its own by default. Others must be in its allowedOwners.
                   type: object
-                  default: { uid: 20000, gid: 20000 }
                   required: [uid, gid]
                   properties:
                     uid: { type: integer, format: int64, minimum: 1, maximum: 4294967294 }
                     gid: { type: integer, format: int64, minimum: 0, maximum: 4294967294 }
                   x-kubernetes-validations: [*immutable]
                 preload:
-                  description: Loads files into the cache once. An empty object loads all files.
+                  description: Loads files into the cache, and again when the workers change. An empty object loads all files.
                   type: object
                   properties:
                     pattern:
@@ -124,6 +134,7 @@ spec:
               properties:
                 observedGeneration: { type: integer, format: int64 }
                 path: { type: string, description: The Dataset's directory in Weir. }
+                owner: { type: string, description: "The ids with which pods access the files, as UID:GID." }
                 bytes: { type: integer, format: int64 }
                 cachedBytes: { type: integer, format: int64 }
                 size: { type: string }
@@ -140,6 +151,9 @@ spec:
                     job: { type: integer, format: int64, description: The id in `weir data-jobs ls`. }
                     revision: { type: string }
                     finished: { type: boolean }
+                    workers: { type: string }
+                    interruptions: { type: integer }
+                    notBeforeMs: { type: integer, format: int64 }
                 conditions:
                   type: array
                   x-kubernetes-list-type: map

@@ -57,6 +57,10 @@
 {{- fail "config.worker.zone needs worker.zoneFromNode=false" }}
 {{- end }}
 
+{{- if get (.Values.datasets.namespaces | default dict) .Release.Namespace }}
+{{- fail (printf "Move the lists of datasets.namespaces.%s up to datasets: it is the cluster's own namespace" .Release.Namespace) }}
+{{- end }}
+
 {{- $diskBytes := include "weir.bytes" .Values.worker.storage.size | int64 }}
 {{- if lt $diskBytes (mul (include "weir.memoryTierBytes" .) 2) }}
 {{- $reason := "a stopping worker saves its memory tier there" }}

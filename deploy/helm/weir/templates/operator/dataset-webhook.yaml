@@ -41,8 +41,13 @@ webhooks:
     namespaceSelector:
       matchExpressions:
         - key: kubernetes.io/metadata.name
-          operator: {{ empty .Values.operator.namespaces | ternary "NotIn" "In" }}
-          values: {{ .Values.operator.namespaces | default (list "kube-system") | toJson }}
+          {{- with .Values.operator.namespaces }}
+          operator: In
+          values: {{ concat . $.Values.operator.datasetNamespaces | toJson }}
+          {{- else }}
+          operator: NotIn
+          values: [kube-system]
+          {{- end }}
     matchConditions:
       - name: may-use-a-dataset
         expression: >-

@@ -16,7 +16,7 @@ kind: ClusterRole
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 rules:
   {{- $manage := "[get, list, create, patch, delete]" }}
-  - { apiGroups: [weir.io], resources: [weirclusters/status, datasets/status], verbs: [patch] }
+  - { apiGroups: [weir.io], resources: [weirclusters/status], verbs: [patch] }
   - { apiGroups: [""], resources: [pods], verbs: [list, delete] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [get, create, patch, update, delete] }

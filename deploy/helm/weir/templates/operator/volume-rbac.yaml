@@ -8,6 +8,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 rules:
+  - { apiGroups: [weir.io], resources: [datasets/status], verbs: [patch] }
   - { apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, create, patch, delete] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list] }
   - { apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch] }

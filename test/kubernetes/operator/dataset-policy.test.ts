@@ -1,0 +1,175 @@
+import assert from "node:assert/strict";
+import {
+  identityOf,
+  isForeignUser,
+  pathOf,
+  uidOf,
+  userOf,
+  volumeNameOf,
+} from "../../../src/kubernetes/operator/dataset/identity.ts";
+import {
+  accessOf,
+  datasetPolicyOf,
+  requireAllowed,
+} from "../../../src/kubernetes/operator/dataset/policy.ts";
+import type { Dataset, DatasetSpec } from "../../../src/kubernetes/operator/dataset/resource.ts";
+
+const defaults = {
+  cluster: "weir",
+  clusterNamespace: "weir",
+  uri: "s3://photos",
+  readOnly: false,
+  shared: false,
+};
+const datasetIn = (namespace: string, spec: Partial<DatasetSpec> = {}, name = "photos") =>
+  ({ metadata: { namespace, name }, spec: { ...defaults, ...spec } }) as Dataset;
+
+describe("The policy for Datasets", () => {
+  const queue = "https://sqs.us-east-1.amazonaws.com/1/weir";
+  const lists = {
+    allowedUris: [
+      "s3://photos",
+      "file:///data/a/",
+      "az://",
+      "gs://lake/a",
+      "https://web/a",
+      "webhdfs://nn:1/a",
+    ],
+    allowedEndpoints: ["http://s3:9000/", "https://contoso.blob.core.windows.net", queue],
+    allowedHdfsUsers: ["etl"],
+  };
+  const namespaces = {
+    team: { ...lists, allowedOwners: ["7:8"] },
+    trusted: { ...lists, allowWorkerIdentity: true, allowShared: true, allowPin: true },
+    other: { allowedUris: ["s3://other"] },
+    removed: null,
+  };
+  const values = { ...lists, allowedOwners: ["20000:20000"], namespaces };
+  const policy = datasetPolicyOf({ "datasets.json": JSON.stringify(values) });
+  const options = { accessKey: "a", secretKey: "b" };
+
+  function allows(namespace: string, spec: Partial<DatasetSpec>): void {
+    const dataset = datasetIn(namespace, spec);
+    requireAllowed(policy, identityOf(dataset), accessOf(dataset.spec, spec.options ?? {}));
+  }
+  const refuses = (namespace: string, spec: Partial<DatasetSpec>, message: RegExp) =>
+    assert.throws(
+      () => allows(namespace, spec),
+      { code: "NotPermitted", message },
+      JSON.stringify(spec),
+    );
+
+  it("refuses namespaces that are not listed", () => {
+    for (const name of ["team-2", "removed", "constructor"]) refuses(name, {}, /in the namespace/);
+  });
+
+  it("gives a namespace nothing from the lists of the others", () => {
+    refuses("other", { options }, /datasets.namespaces.other.allowedUris/);
+    refuses("weir", { uri: "s3://other" }, /datasets.allowedUris/);
+    refuses("other", { uri: "s3://other", options: { endpoint: "http://s3:9000" } }, /Endpoints/);
+  });
+
+  it("allows only URIs at or below the listed ones", () => {
+    const escapes = [
+      "-2",
+      "/..",
+      "/.. ",
+      "/..;/b",
+      "/%2E./b",
+      "/.\t./b",
+      "/..%2fb",
+      "/..\\b",
+      "@b",
+    ];
+    for (const namespace of ["weir", "trusted"]) {
+      for (const uri of ["s3://photos/2026", "az://any/thing"]) allows(namespace, { uri });
+      for (const uri of ["s3://photos", "gs://lake/a", "https://web/a", "file:///data/a"]) {
+        allows(namespace, { uri });
+        for (const each of escapes) refuses(namespace, { uri: uri + each }, /allowedUris/);
+      }
+    }
+  });
+
+  it("keeps a team from mounting a link that it created in its directory", () => {
+    refuses("trusted", { uri: "file:///data/a/link" }, /allowedUris/);
+    allows("weir", { uri: "file:///data/a/link" });
+  });
+
+  it("allows only a namespace's own and listed owners", () => {
+    allows("team", { options, owner: { uid: 7, gid: 8 } });
+    for (const uid of [7, 20000, uidOf("other")]) {
+      refuses("team", { options, owner: { uid, gid: uid } }, /allowedOwners/);
+    }
+    refuses("weir", { owner: { uid: 20000, gid: 0 } }, /allowedOwners/);
+  });
+
+  it("lends the workers' identity only on request", () => {
+    for (const [uri, own, ...borrowing] of [
+      ["s3://photos", options, { accessKey: "" }, { anonymous: "false" }, { sasToken: "t" }],
+      ["s3://photos", { anonymous: "true" }],
+      ["gs://lake/a", { serviceAccountKey: "{}" }, options],
+      ["az://any", { account: "contoso", sasToken: "t" }, { account: "contoso" }],
+      ["webhdfs://nn:1/a", { user: "etl" }, { delegation: "" }, { anonymous: "true" }],
+      ["https://web/a", { confined: "true", user: "any" }, { confined: "false" }],
+    ] as const) {
+      allows("team", { uri, options: own });
+      for (const each of [{}, ...borrowing]) {
+        refuses("team", { uri, options: each }, /allowWorkerIdentity/);
+        allows("trusted", { uri, options: each });
+      }
+    }
+  });
+
+  it("allows sharing and pinning only on request", () => {
+    refuses("team", { options, shared: true }, /allowShared/);
+    refuses("team", { options, pin: {} }, /allowPin/);
+    for (const namespace of ["weir", "trusted"]) allows(namespace, { shared: true, pin: {} });
+  });
+
+  it("lets no option choose another server, queue, account or identity", () => {
+    allows("weir", {
+      options: { region: "eu-west-1", endpoint: "http://s3:9000", sqsQueueUrl: queue },
+    });
+    for (const each of [
+      { endpoint: "http://s3:9000.example.com" },
+      { endpoint: "http://s3:9000/other" },
+      { endpoint: "https://example.com", account: "contoso", sasToken: "t" },
+      { account: "other" },
+      { sqsQueueUrl: `${queue}-2` },
+      { sqsQueueUrl: "http://s3:9000/1/q" },
+    ]) {
+      refuses("weir", { options: each }, /allowedEndpoints/);
+    }
+    for (const each of [{ region: "a.com/" }, { profile: "admin" }, { uid: "0" }, { gid: "0" }]) {
+      refuses("weir", { options: each }, /remove it/);
+    }
+    refuses("weir", { uri: "webhdfs://nn:1/a", options: { user: "hdfs" } }, /allowedHdfsUsers/);
+  });
+});
+
+describe("The names of Datasets", () => {
+  const long = "x".repeat(62);
+  const namespaces = ["a", "a-b", "weir", long.slice(0, 28), `${long}1`, `${long}2`];
+  const all = namespaces.flatMap((namespace) =>
+    [...namespaces, "b-c", "b.c", "c"].map((name) => identityOf(datasetIn(namespace, {}, name))),
+  );
+
+  it("never collide", () => {
+    const users = all.map((each) => userOf(each).name);
+    for (const name of users) assert.match(name, /^\w[\w.-]{0,63}$/);
+    for (const names of [users, all.map(pathOf), all.map(volumeNameOf)]) {
+      assert.equal(new Set(names).size, all.length);
+    }
+  });
+
+  it("tell the users and uids of namespaces apart", () => {
+    for (const [a, b] of all.flatMap((one) => all.map((other) => [one, other] as const))) {
+      assert.equal(isForeignUser(userOf(a), b.namespace), a.namespace !== b.namespace);
+      assert.equal(a.owner.uid === b.owner.uid, a.namespace === b.namespace);
+    }
+  });
+
+  it("keep the uid that objects have recorded", () => {
+    assert.equal(uidOf("team"), 2_018_377_923);
+  });
+});

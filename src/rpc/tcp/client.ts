@@ -352,14 +352,13 @@ class Link {
     this.address = address;
     this.#pingLimit = pingLimit;
     this.#onSilent = callbacks.onSilent;
-    const connecting = setTimeout(() => {
-      this.close(
-        new WeirError(
-          "Unavailable",
-          `Cannot connect to ${address}: no answer within ${String(connectTimeoutMs)} ms`,
-        ),
-      );
-    }, connectTimeoutMs);
+    const giveUp = () => {
+      if (!socket.connecting) return;
+      const reason = `no answer within ${String(connectTimeoutMs)} ms`;
+      this.close(new WeirError("Unavailable", `Cannot connect to ${address}: ${reason}`));
+    };
+    // Poll for I/O first: if this process was stalled, the connection may be waiting for it.
+    const connecting = setTimeout(() => setImmediate(giveUp), connectTimeoutMs);
     const socket = connectTo(to, credentials, serverRole, () => {
       this.#connected = true;
     });

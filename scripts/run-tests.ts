@@ -119,6 +119,7 @@ async function setUp(): Promise<void> {
   if (runnable.every(({ suite }) => suite.name === "unit" || suite.name === "check")) return;
   const required = [...new Set(runnable.flatMap((group) => group.needs))];
   const flags = required.map((need) => `--${need}`);
+  if (runnable.some(({ suite }) => suite.schedule !== "default")) flags.push("--tools");
   runScript("scripts/setup.sh", ...flags, ...(required.includes("fuse") ? [] : ["--no-fuse"]));
   const unmet = probeNeeds(required);
   for (const { need, problem, hint } of unmet) {

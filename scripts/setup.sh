@@ -7,6 +7,8 @@
 #   setup.sh --npm-only    installs no Debian package
 #     --no-fuse         skip the FUSE packages
 #     --s3              add the S3 test server
+#     --tools           add common programs that tests and benchmarks call, such as Python and curl
+#     --etcd            add etcd, the baseline of the metadata benchmarks
 #     --programs        add the programs that are tested on a mount
 #     --venv            add Python with virtual environments
 #     --maven           add a JDK and Maven
@@ -21,12 +23,14 @@ set -u
 cd "$(dirname "$0")/.." || exit 1
 want_fuse=yes want_s3=no want_programs=no want_netns=no want_slurm=no want_dask=no
 want_prometheus=no want_browser=no want_venv=no want_torch=no want_maven=no
-want_docker=no want_container_node=no
+want_docker=no want_container_node=no want_tools=no want_etcd=no
 for argument in "$@"; do
   case $argument in
     --no-fuse) want_fuse=no ;;
     --venv) want_venv=yes ;;
     --maven) want_maven=yes ;;
+    --tools) want_tools=yes ;;
+    --etcd) want_etcd=yes ;;
     --s3) want_s3=yes ;;
     --programs) want_programs=yes ;;
     --netns) want_netns=yes ;;
@@ -71,7 +75,8 @@ if ! packages_are_current; then
   fi
   echo "Installing npm packages …"
   log=$(mktemp) || exit 1
-  if ! npm ci --no-audit --no-fund --loglevel=error >"$log" 2>&1; then
+  # As in the image: if its install script failed, npm would drop fuse-native silently.
+  if ! npm ci --ignore-scripts --no-audit --no-fund --loglevel=error >"$log" 2>&1; then
     tail -n 20 "$log" >&2
     rm -f "$log"
     complain "Cannot set up Weir: npm ci failed (above). Hint: see that the package registry can be reached, then run it again"
@@ -89,6 +94,10 @@ has_library() {
   done
   return 1
 }
+fuse_binding=node_modules/fuse-native/prebuilds/linux-$(node -p process.arch)/node.napi.node
+lacks_fuse_binding() {
+  [ "$want_fuse" = yes ] && [ -d node_modules/fuse-native ] && [ ! -e "$fuse_binding" ]
+}
 missing_packages() {
   command -v nats-server >/dev/null 2>&1 || echo nats-server
   # Only root can start the sandbox.
@@ -102,12 +111,23 @@ missing_packages() {
     command -v ceph-mon >/dev/null 2>&1 || echo ceph-mon
     command -v ceph-osd >/dev/null 2>&1 || echo ceph-osd
   fi
+  if [ "$want_tools" = yes ] || [ "$want_programs" = yes ]; then
+    for program in curl git make openssl python3; do
+      command -v $program >/dev/null 2>&1 || echo $program
+    done
+    command -v pgrep >/dev/null 2>&1 || echo procps
+    perl -MTime::HiRes -e 1 >/dev/null 2>&1 || echo perl
+  fi
+  if [ "$want_etcd" = yes ]; then
+    command -v etcd >/dev/null 2>&1 || echo etcd-server
+    command -v etcdctl >/dev/null 2>&1 || echo etcd-client
+  fi
   if [ "$want_programs" = yes ]; then
-    for program in git rsync make python3 fio strace curl jq zsh fish; do
+    for program in rsync fio strace jq zsh fish; do
       command -v $program >/dev/null 2>&1 || echo $program
     done
   fi
-  if [ "$want_programs" = yes ] || [ "$want_netns" = yes ]; then
+  if [ "$want_programs" = yes ] || [ "$want_netns" = yes ] || lacks_fuse_binding; then
     command -v gcc >/dev/null 2>&1 || echo gcc
     [ -e /usr/include/stdio.h ] || echo libc6-dev
   fi
@@ -164,9 +184,12 @@ purpose_of() {
     default-jdk-headless | maven) echo "builds and runs the Java programs that tests use" ;;
     fuse3) echo "mounts file systems (fusermount)" ;;
     libfuse2) echo "libfuse.so.2, used by the fuse-native package" ;;
-    git | rsync | gcc | make | python3 | fio | libc6-dev) echo "run on a mount by the tests" ;;
+    curl | git | make | openssl | perl | procps | python3) echo "called by tests and benchmarks" ;;
+    gcc | libc6-dev) echo "compiles test programs, and fuse-native where it has no binary" ;;
+    etcd-*) echo "the baseline of the metadata benchmarks" ;;
+    rsync | fio) echo "run on a mount by the tests" ;;
     zsh | fish) echo "used by the test of shell completion" ;;
-    curl | jq) echo "used by the scripts in test/scenarios" ;;
+    jq) echo "used by the scripts in test/scenarios" ;;
     prometheus) echo "checks metrics and alert rules in the monitoring tests" ;;
     chromium) echo "shows the dashboard in the browser tests" ;;
     strace) echo "sees which files a program opens (weir run --trace)" ;;
@@ -174,7 +197,7 @@ purpose_of() {
     munge | slurmctld | slurmd | python3-distributed) echo "runs jobs in the Slurm and Dask tests" ;;
     python3-torch | python3-pil) echo "used by the PyTorch example" ;;
     docker.io | debootstrap) echo "builds and runs images in tests" ;;
-    container* | runc | iptables | socat | procps | tini | busybox-static)
+    container* | runc | iptables | socat | tini | busybox-static)
       echo "part of the Kubernetes test cluster" ;;
     *) echo "the S3 server of the tests" ;;
   esac
@@ -194,7 +217,8 @@ if [ -n "$missing" ]; then
     echo "Installing Debian packages:" $missing "…"
     log=$(mktemp) || exit 1
     install() {
-      $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >>"$log" 2>&1
+      $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" \
+        -o DPkg::Lock::Timeout=600 >>"$log" 2>&1
     }
     updated=no
     # apt-get is slow, so install individually only the packages that are still missing.
@@ -211,8 +235,9 @@ if [ -n "$missing" ]; then
     done
     # These packages start system services that Weir does not use. One would occupy port 4222.
     for package in $missing; do
+      [ "$package" != etcd-server ] || package=etcd
       case $package in
-        nats-server | prometheus | munge | slurmctld | slurmd)
+        nats-server | etcd | prometheus | munge | slurmctld | slurmd)
           if [ -d /run/systemd/system ]; then
             $as_root systemctl disable --now "$package"
           else
@@ -232,6 +257,12 @@ for package in $missing; do
   complain "Missing: $name: $(purpose_of "$package"). Install it with:  sudo apt-get install $package"
   failed=yes
 done
+
+if [ "$failed" = no ] && lacks_fuse_binding; then
+  echo "Compiling fuse-native …"
+  sh scripts/build-fuse-native.sh "$fuse_binding" ||
+    complain "Warning: without fuse-native, only root can mount Weir"
+fi
 
 # --- the FUSE device ---
 if [ "$want_fuse" = yes ]; then

@@ -153,7 +153,7 @@ const codeOfErrno: Readonly<Record<string, ErrorCode>> = {
   EPIPE: "Unavailable",
 };
 
-/** Negative errno for FUSE (errno(3), Linux x86-64 numbers). */
+/** Negative errno for FUSE (errno(3), the same on x86-64 and arm64 Linux). */
 export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   NotFound: -2,
   AlreadyExists: -17,

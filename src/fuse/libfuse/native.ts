@@ -65,13 +65,18 @@ function loadFuse(): FuseClass {
   try {
     return createRequire(import.meta.url)("fuse-native") as FuseClass;
   } catch (cause) {
-    const { code } = cause as { code?: unknown };
-    const hint =
-      code === "MODULE_NOT_FOUND"
-        ? "the package fuse-native is not installed; run `npm install` again and check its output for the cause"
-        : `its library cannot be loaded (${firstLine(cause)}); on Debian: apt-get install libfuse2`;
-    throw new WeirError("NotSupported", `Cannot use FUSE: ${hint}`, { cause });
+    throw new WeirError("NotSupported", `Cannot use FUSE: ${loadProblem(cause)}`, { cause });
   }
+}
+
+function loadProblem(cause: unknown): string {
+  const { code } = cause as { code?: unknown };
+  if (process.arch !== "x64" && code !== "ERR_DLOPEN_FAILED") {
+    return `the package fuse-native has no binary for ${process.arch}; mount as root with the kernel transport, or compile it in a clone of Weir: npm ci --ignore-scripts && sh scripts/setup.sh`;
+  }
+  return code === "MODULE_NOT_FOUND"
+    ? "the package fuse-native is not installed; run `npm install` again and check its output for the cause"
+    : `its library cannot be loaded (${firstLine(cause)}); on Debian: apt-get install libfuse2`;
 }
 
 /** Mounts through libfuse, and resolves once the file system is mounted. */

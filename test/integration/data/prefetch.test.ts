@@ -24,7 +24,7 @@ const chunkBytes = 300_000;
 const names = Array.from({ length: 60 }, (_, i) => `f${String(i).padStart(2, "0")}`);
 const [leading, others] = [names.slice(0, 3), names.slice(3)];
 
-describe("Prefetching", function () {
+describe("Prefetching [needs: s3]", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;

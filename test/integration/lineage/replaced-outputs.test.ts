@@ -65,7 +65,7 @@ describe("a replaced directory output", () => {
     await replaceIn("/local", () => readdir(ufs, { recursive: true }).catch(() => []));
   });
 
-  it("leaves nothing behind in a bucket", async () => {
+  it("leaves nothing behind in a bucket [needs: s3]", async () => {
     const { endpoint, accessKey, secretKey } = await s3Server();
     const Bucket = `replaced-${randomUUID()}`;
     const credentials = { accessKeyId: accessKey, secretAccessKey: secretKey };

@@ -28,7 +28,7 @@ const shortMs = 300;
 const hourMs = 3_600_000;
 const user = { uid: 999, gid: 999, groups: [] };
 
-describe("A lookup in a bucket", function () {
+describe("A lookup in a bucket [needs: s3]", function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;

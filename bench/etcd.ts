@@ -101,7 +101,8 @@ async function withEtcd<T>(
           ...["--initial-cluster", cluster, "--initial-cluster-state", "new"],
           ...flags,
         ],
-        { stdio: "ignore" },
+        // Before version 3.5, etcd starts on arm64 only with this variable.
+        { stdio: "ignore", env: { ...process.env, ETCD_UNSUPPORTED_ARCH: "arm64" } },
       );
       member.on("error", () => undefined);
       members.push(member);
@@ -126,13 +127,7 @@ async function etcdctl(args: readonly string[], timeout = 60_000): Promise<strin
     const { stdout } = await promisify(execFile)("etcdctl", args, { env: environment, timeout });
     return stdout;
   } catch (error) {
-    const failed = error as { code?: unknown; stdout?: string; stderr?: string };
-    if (failed.code === "ENOENT") {
-      throw new Error(
-        "Cannot measure etcd: it is not installed: apt-get install etcd-server etcd-client",
-        { cause: error },
-      );
-    }
+    const failed = error as { stdout?: string; stderr?: string };
     // "check perf" exits with 1 if it misses its target rate. The result is still valid.
     if (failed.stdout?.includes("hroughput")) return failed.stdout;
     throw new Error(`Cannot run etcdctl ${args.join(" ")}: ${failed.stderr ?? String(error)}`, {

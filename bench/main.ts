@@ -5,32 +5,45 @@
 import { availableParallelism } from "node:os";
 import { readCommandLine, refuse } from "../scripts/command-line.ts";
 import { type Figure, table } from "./figure.ts";
+import { type BenchNeed, provide } from "./needs.ts";
 import type { BenchOptions } from "./options.ts";
 
-/** Each bench is a module with `run(options)`; loaded only when asked for. */
-const benches: Readonly<
-  Record<string, () => Promise<{ run: (options: BenchOptions) => Promise<Figure[]> }>>
-> = {
-  "raft-core": () => import("./raft-core.ts"),
-  apply: () => import("./apply.ts"),
-  metadata: () => import("./metadata.ts"),
-  security: async () => ({ run: (await import("./metadata.ts")).runSecurity }),
-  failover: () => import("./failover.ts"),
-  fairness: () => import("./fairness/fairness.ts"),
-  scale: () => import("./scale/scale.ts"),
-  "scale-out": () => import("./scale-out/scale-out.ts"),
-  stream: () => import("./stream.ts"),
-  fuse: () => import("./fuse.ts"),
-  everyday: () => import("./everyday/everyday.ts"),
-  reads: () => import("./reads/reads.ts"),
-  dlio: () => import("./dlio/dlio.ts"),
-  s3: () => import("./s3.ts"),
-  gateway: () => import("./gateway.ts"),
-  dask: () => import("./dask.ts"),
-  lineage: () => import("./lineage.ts"),
-  load: () => import("./load.ts"),
-  eviction: () => import("./eviction.ts"),
-  "block-files": () => import("./block-files.ts"),
+interface Bench {
+  readonly load: () => Promise<{ run: (options: BenchOptions) => Promise<Figure[]> }>;
+  /** Returns the requirements beyond those of a cluster without a mount. */
+  readonly needs?: (options: BenchOptions) => BenchNeed[];
+}
+
+const benches: Readonly<Record<string, Bench>> = {
+  "raft-core": { load: () => import("./raft-core.ts") },
+  apply: { load: () => import("./apply.ts") },
+  metadata: {
+    load: () => import("./metadata.ts"),
+    needs: ({ only, profile }) => (only.length === 0 && profile === undefined ? ["etcd"] : []),
+  },
+  security: { load: async () => ({ run: (await import("./metadata.ts")).runSecurity }) },
+  failover: { load: () => import("./failover.ts"), needs: () => ["etcd"] },
+  fairness: { load: () => import("./fairness/fairness.ts") },
+  scale: { load: () => import("./scale/scale.ts") },
+  "scale-out": {
+    load: () => import("./scale-out/scale-out.ts"),
+    needs: ({ only }) => (only.join() === "masters" ? [] : ["root", "netns"]),
+  },
+  stream: { load: () => import("./stream.ts") },
+  fuse: {
+    load: () => import("./fuse.ts"),
+    needs: ({ only }) => (only.join() === "native" ? ["fuse"] : ["root", "fuse"]),
+  },
+  everyday: { load: () => import("./everyday/everyday.ts"), needs: () => ["fuse", "tools"] },
+  reads: { load: () => import("./reads/reads.ts"), needs: () => ["fuse", "tools"] },
+  dlio: { load: () => import("./dlio/dlio.ts"), needs: () => ["fuse", "tools"] },
+  s3: { load: () => import("./s3.ts"), needs: () => ["fuse"] },
+  gateway: { load: () => import("./gateway.ts") },
+  dask: { load: () => import("./dask.ts"), needs: () => ["fuse", "venv"] },
+  lineage: { load: () => import("./lineage.ts"), needs: () => ["tools"] },
+  load: { load: () => import("./load.ts") },
+  eviction: { load: () => import("./eviction.ts") },
+  "block-files": { load: () => import("./block-files.ts") },
 };
 
 const known = Object.keys(benches).join(", ");
@@ -92,8 +105,8 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
   },
 });
 const name = positionals[0] ?? "";
-const load = benches[name];
-if (load === undefined) refuse(`Cannot run bench "${name}": expected one of ${known}`, usage);
+const bench = benches[name];
+if (bench === undefined) refuse(`Cannot run bench "${name}": expected one of ${known}`, usage);
 const seconds = Number(values.seconds ?? 10);
 if (!(seconds > 0 && seconds <= 3600)) {
   refuse(`Cannot run for "${values.seconds ?? ""}" seconds: expected 1 to 3600`, usage);
@@ -130,7 +143,7 @@ if (!(Number.isInteger(clients) && clients >= 1)) {
   refuse(`Cannot run "${values.clients ?? ""}" clients: expected a positive integer`, usage);
 }
 try {
-  const figures = await (await load()).run({
+  const options: BenchOptions = {
     seconds,
     kills,
     files,
@@ -146,7 +159,9 @@ try {
     aged: values.aged,
     clients,
     proxied: values.proxied,
-  });
+  };
+  provide(bench.needs?.(options) ?? []);
+  const figures = await (await bench.load()).run(options);
   const lines = values.json ? figures.map((row) => JSON.stringify(row)) : [table(figures)];
   process.stdout.write(`${lines.join("\n")}\n`);
 } catch (error) {

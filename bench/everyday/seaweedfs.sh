@@ -4,7 +4,8 @@
 #   seaweedfs.sh start DIR | remount DIR | stop DIR      WEED names an installed binary; MOUNT_OPTS go to `weed mount`
 set -euo pipefail
 verb=${1:?start, remount or stop} dir=$(realpath -m "${2:?directory}")
-weed=${WEED:-$dir/tools/bin/weed} state=$dir/state master=127.0.0.1:17333
+weed=${WEED:-$(sh "$(dirname "$0")/../../scripts/conda.sh" seaweedfs seaweedfs=4.18)/bin/weed}
+state=$dir/state master=127.0.0.1:17333
 loopback=(-ip=127.0.0.1 -ip.bind=127.0.0.1)
 
 spawn() { (cd "$state"; exec setsid "$weed" -logtostderr=true "$@") >"$state/$1.log" 2>&1 </dev/null & echo $! >"$state/$1.pid"; }
@@ -19,9 +20,6 @@ remount() {
 }
 
 start() {
-  [ -x "$weed" ] || command -v micromamba >/dev/null ||
-    { echo "Cannot install SeaweedFS: install micromamba, or set WEED to a weed binary" >&2; exit 1; }
-  [ -x "$weed" ] || micromamba create -q -y -p "$dir/tools" -c conda-forge seaweedfs=4.18 >&2
   mkdir -p "$state"/{master,volume,filer}
   spawn master "${loopback[@]}" -port=17333 -mdir="$state/master" -peers=none -telemetry=false -volumeSizeLimitMB=4096
   await sh -c "curl -sf -m 10 $master/cluster/status | grep -q 'IsLeader.:true'"

@@ -43,7 +43,7 @@ function bandwidthOf(topology: Topology, { seconds, proxied }: BenchOptions): Pr
       env: { ...process.env, TMPDIR: directory },
     });
     const [output] = await Promise.all([text(child.stdout), once(child, "exit")]);
-    if (child.exitCode !== 0) throw new Error("the run in namespaces, which needs root, failed");
+    if (child.exitCode !== 0) throw new Error("the measurement failed (above)");
     process.stderr.write(output);
     return JSON.parse(output) as Bandwidth;
   });

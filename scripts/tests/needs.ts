@@ -122,7 +122,11 @@ const probes: Record<Need, () => Omit<UnmetNeed, "need"> | undefined> = {
   netns: () =>
     spawnSync("unshare", ["--net", "true"], { stdio: "ignore" }).status === 0
       ? undefined
-      : { problem: "network namespaces may not be made", hint: "sudo npm test" },
+      : {
+          problem: "this process may not create network namespaces",
+          hint:
+            process.getuid?.() === 0 ? "start the container with --privileged" : "run it as root",
+        },
   prometheus: () => withPackages(["prometheus"]),
   browser: () => (process.env["CHROMIUM"] ? undefined : withPackages(["chromium"])),
   slurm: () => withPackages(["slurmctld", "slurmd"]),

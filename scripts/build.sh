@@ -25,10 +25,11 @@ bundle() {
 }
 
 stamp=dist/.programs-built
-if is_stale "$stamp"; then
+# The code cache works only on the Node release that made it.
+if is_stale "$stamp" || [ "$(cat "$stamp")" != "$(node --version)" ]; then
   echo "Building …"
   mkdir -p dist
-  touch dist/.building # sources that change meanwhile are newer than this
+  node --version >dist/.building # sources that change meanwhile are newer than this
   rm -rf dist/programs
   programs="cli/main master/main worker/main gateway/main fuse/main fuse/serve master/metastore/snapshot/reader master/metastore/snapshot/database-checker worker/storage/sidecar-reader ufs/local/batch-steps"
   # A worker loads the Kubernetes client only if it runs jobs there.

@@ -9,8 +9,21 @@ permissions:
   contents: read
 
 jobs:
-  full:
-    runs-on: ubuntu-24.04
+  # Runs on the oldest supported Node, and on the one that the Dockerfile names.
+  tests:
+    name: ${{ matrix.runner }}, ${{ matrix.script }}
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        script: [test, "test:image-node"]
+        include:
+          - runner: ubuntu-24.04
+            suites: --full
+          # These suites cover the native dependencies and the system calls.
+          - runner: ubuntu-24.04-arm
+            suites: scenarios mount access components programs faults
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 360
     # The scripts install Debian packages. The tests need root, FUSE and network namespaces.
     container:
@@ -27,18 +40,21 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: npm test
-      - run: npm run test:full
+      - run: npm run ${{ matrix.script }}
+      - run: npm run ${{ matrix.script }} -- ${{ matrix.suites }}
         if: ${{ !cancelled() }}
 
   # These suites use the runner's own Docker engine, so they cannot run in a container.
   containers:
-    runs-on: ubuntu-24.04
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
         suite: [deployment, kubernetes]
+        exclude:
+          - { runner: ubuntu-24.04-arm, suite: kubernetes }
     steps:
       - uses: actions/checkout@v6
         with:

@@ -7,7 +7,13 @@ import { parse } from "yaml";
 
 interface Workflow {
   readonly permissions: unknown;
-  readonly jobs: Record<string, { permissions?: unknown; steps?: readonly Step[] }>;
+  readonly jobs: Record<string, Job>;
+}
+
+interface Job {
+  readonly permissions?: unknown;
+  readonly steps?: readonly Step[];
+  readonly strategy?: { readonly matrix: { readonly script?: readonly string[] } };
 }
 
 interface Step {
@@ -22,7 +28,7 @@ const read = (path: string) => readFileSync(path, "utf8");
 const workflows = files.map((file) => parse(read(file)) as Workflow);
 const jobs = workflows.flatMap((workflow) => Object.values(workflow.jobs));
 const manifest = JSON.parse(read("package.json")) as { scripts: object };
-const checkoutsOf = ({ steps = [] }: (typeof jobs)[number]) =>
+const checkoutsOf = ({ steps = [] }: Job) =>
   steps.filter(({ uses }) => uses?.startsWith("actions/checkout@"));
 
 describe("the GitHub workflows", () => {
@@ -41,7 +47,10 @@ describe("the GitHub workflows", () => {
       paths.filter((path) => !existsSync(path)),
       [],
     );
-    const names = code.match(/(?<=npm run )\S+/g)!;
+    const names = [
+      ...code.match(/(?<=npm run )\w\S*/g)!,
+      ...jobs.flatMap(({ strategy }) => strategy?.matrix.script ?? []),
+    ];
     assert.deepEqual(
       names.filter((name) => !(name in manifest.scripts)),
       [],

@@ -37,6 +37,8 @@ export type ErrorCode =
   | "Stale"
   | "Lost"
   | "NotSupported"
+  /** The UFS has refused a request for good, and not for lack of permission. */
+  | "UfsRejected"
   | "NotLeader"
   | "Busy"
   | "DiskFull"
@@ -185,6 +187,7 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   Stale: -116,
   Lost: -5,
   NotSupported: -95,
+  UfsRejected: -5,
   NotLeader: -11,
   Busy: -16,
   DiskFull: -28,
@@ -235,6 +238,7 @@ export const exitCodeOf: Readonly<Record<ErrorCode, number>> = {
   Stale: 12,
   Lost: 14,
   NotSupported: 64,
+  UfsRejected: 74,
   NotLeader: 69,
   Busy: 75,
   DiskFull: 10,
@@ -282,6 +286,7 @@ export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
   Stale: 409,
   Lost: 410,
   NotSupported: 422,
+  UfsRejected: 422,
   NotLeader: 503,
   Busy: 409,
   DiskFull: 507,

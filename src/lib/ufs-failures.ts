@@ -21,6 +21,7 @@ const classOfCode: Readonly<Partial<Record<ErrorCode, FailureClass>>> = {
   ReadOnly: "refused",
   InvalidArgument: "refused",
   NotSupported: "refused",
+  UfsRejected: "refused",
   NameTooLong: "refused",
   TooLarge: "refused",
 };
@@ -28,6 +29,15 @@ const classOfCode: Readonly<Partial<Record<ErrorCode, FailureClass>>> = {
 /** Returns undefined for errors that each operation handles itself, such as `NotFound`. */
 export function failureClassOf(thrown: unknown): FailureClass | undefined {
   return thrown instanceof WeirError ? classOfCode[thrown.code] : undefined;
+}
+
+export function isRefusal(thrown: unknown): boolean {
+  return failureClassOf(thrown) === "refused";
+}
+
+/** Handles the failure of an optional request: yields undefined for a refusal, or rethrows. */
+export function ignoreRefusal(thrown: unknown): undefined {
+  if (!isRefusal(thrown)) throw thrown;
 }
 
 /** Returns whether an HTTP status reports throttling or an outage. */

@@ -5,6 +5,7 @@
  */
 import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { isRefusal } from "../../lib/ufs-failures.ts";
 import { type Replicas, type ReadSource, hedgedRead } from "./hedged-read.ts";
 import type { BlockClient, BlockFileId, UfsSource } from "../types.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
@@ -66,7 +67,8 @@ const zeros = new Uint8Array(256 * 1024);
  * Yields bytes [offset, offset + length), clamped to the file size, in chunks of any size.
  * @throws WeirError `Unavailable` if no source can serve a range; `Corrupt` if all replicas are
  *   corrupt; `Stale` if the UFS object has changed and a new layout is needed; `PermissionDenied`
- *   if the UFS denies every worker, as it does for an archived object
+ *   if the UFS denies every worker, as it does for an archived object; `UfsRejected` if it refuses
+ *   them for another reason
  */
 export async function* readLayout(
   layout: Layout,
@@ -221,9 +223,10 @@ async function* readSegment(
   const [first] = failures;
   const areAll = (...codes: ErrorCode[]) =>
     first !== undefined && failures.every((error) => hasCode(error, ...codes));
-  const isDenied = source !== undefined && areAll("PermissionDenied", "NotPermitted");
+  const isRefused = source !== undefined && first !== undefined && failures.every(isRefusal);
+  const refusal = areAll("PermissionDenied", "NotPermitted") ? "PermissionDenied" : "UfsRejected";
   throw new WeirError(
-    isDenied ? "PermissionDenied" : areAll("Corrupt") ? "Corrupt" : "Unavailable",
+    isRefused ? refusal : areAll("Corrupt") ? "Corrupt" : "Unavailable",
     `Cannot read bytes ${at} to ${range.to} of inode ${inode}: ${
       first === undefined
         ? "no worker has them"

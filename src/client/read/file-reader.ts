@@ -209,8 +209,10 @@ export class FileReader {
         this.#countRead(length);
         return length;
       } catch (error) {
-        // A denial is final only with a fresh layout, which may have another path or token.
-        const mayPass = isRetryable(error) || (attempt === 0 && hasCode(error, "PermissionDenied"));
+        // A refusal is final only with a fresh layout, which may have another path or token.
+        const mayPass =
+          isRetryable(error) ||
+          (attempt === 0 && hasCode(error, "PermissionDenied", "UfsRejected"));
         if (!mayPass || this.#closed) throw error;
         if (isSilence(error) || isSilence((error as Error).cause)) wait.extend();
         else await wait.extendIfSilent(this.#dirtyHolders(offset, offset + length));

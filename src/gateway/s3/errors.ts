@@ -101,6 +101,7 @@ const s3CodeOf: Readonly<Record<ErrorCode, S3ErrorCode>> = {
   // Not a 403 either, which clients report as a problem with their credentials.
   Lost: "InternalError",
   NotSupported: "NotImplemented",
+  UfsRejected: "InvalidRequest",
   NotLeader: "SlowDown",
   Busy: "SlowDown",
   DiskFull: "InsufficientStorage",

@@ -125,7 +125,7 @@ export class ChangeHints {
     ).catch((error: unknown) => {
       logger.debug({ mountId: id, error: String(error) }, "cannot check a notified key");
       // A forged event can name a key that the server never accepts.
-      const isInvalid = hasCode(error, "InvalidArgument", "NameTooLong", "NotPermitted");
+      const isInvalid = hasCode(error, "InvalidArgument", "NameTooLong", "UfsRejected");
       return { result: isInvalid ? "invalid" : "failed", emptied: undefined } as const;
     });
     this.#runningCount--;

@@ -2,7 +2,7 @@
 import { statfs } from "node:fs/promises";
 import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
-import { hasCode, partsOf, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { hasCode, partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
 import {
@@ -33,6 +33,7 @@ import type { Attempt } from "./task-table.ts";
 import { parseUfsUri } from "../../lib/ufs-uri.ts";
 import { joinPath } from "../../ufs/paths.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -112,7 +113,8 @@ export class TaskExecutor {
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);
         return this.#writeBack(task, ufs, attempt).catch(async (thrown: unknown) => {
-          if (hasCode(thrown, "PermissionDenied")) await requireMountAccess(ufs, thrown, signal);
+          if (hasCode(thrown, "PermissionDenied", "UfsRejected"))
+            await requireMountAccess(ufs, thrown, signal);
           throw thrown;
         });
       }
@@ -222,18 +224,21 @@ export class TaskExecutor {
 }
 
 /**
- * Turns a denial into an outage if the mount cannot be listed either, as with expired credentials.
+ * Turns a refusal into an outage if the mount cannot be listed either, as with expired credentials.
  * Waiting writers then outlast the renewal, and write-back sends fewer requests meanwhile.
  */
 async function requireMountAccess(
   ufs: UnderFileSystem,
-  denial: WeirError,
+  refusal: WeirError,
   signal: AbortSignal,
 ): Promise<void> {
   try {
     await ufs.list("", { limit: 0, signal });
   } catch {
-    throw new WeirError("Unavailable", denial.message, { cause: denial, outcome: denial.outcome });
+    throw new WeirError("Unavailable", refusal.message, {
+      cause: refusal,
+      outcome: refusal.outcome,
+    });
   }
 }
 
@@ -281,9 +286,7 @@ async function listIn(
   const isCopy =
     known !== undefined &&
     !stat.lacksMetadata &&
-    (await isOwnCopy(ufs, joinPath(path, only), stat, known).catch(
-      undefinedOn("PermissionDenied"),
-    ));
+    (await isOwnCopy(ufs, joinPath(path, only), stat, known).catch(ignoreRefusal));
   const entry = { ...stat, name: only, ...(isCopy && { copyOf: known.fingerprint }) };
   return { entries: [entry], last: false };
 }

@@ -1,10 +1,12 @@
 /** Reads ranges of one version of a UFS object, and counts their bytes. */
+import { LRUCache } from "lru-cache";
 import { pageBytes } from "../../blocks/pages.ts";
 import type { UfsSource } from "../../blocks/types.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { MountCounters } from "../../rpc/mount-counters.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
+import { isRefusal } from "../../lib/ufs-failures.ts";
 import type { Keyring } from "../../security/keyring.ts";
 import { openFingerprint } from "../../security/sealed-fingerprints.ts";
 import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
@@ -19,6 +21,12 @@ export interface UfsReadsOptions {
 export type Source = UfsSource &
   Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: boolean };
 
+/**
+ * How long a refused read answers for later reads of the object. The kernel, the client and other
+ * workers each try again, which would turn one failing read(2) into dozens of requests.
+ */
+const refusalMs = 3000;
+
 export class UfsReads {
   bytes = 0;
   /** The part of `bytes` that was not preloaded. */
@@ -26,6 +34,10 @@ export class UfsReads {
   /** The fetches that are not reported yet. */
   readonly byMount = new MountCounters();
   readonly #options: UfsReadsOptions;
+  readonly #refusals = new LRUCache<string, { ufs: UnderFileSystem; error: WeirError }>({
+    max: 1024,
+    ttl: refusalMs,
+  });
 
   constructor(options: UfsReadsOptions) {
     this.#options = options;
@@ -45,6 +57,10 @@ export class UfsReads {
     const ufs = await this.#options.mounts.get(source.mountId);
     const { onAttributes } = source;
     const fingerprint = openFingerprint(this.#options.keyring, source);
+    const object = `${source.mountId} ${fingerprint} ${source.path}`;
+    const refusal = this.#refusals.get(object);
+    // A mount that has got new credentials is another `ufs`.
+    if (refusal?.ufs === ufs) throw refusal.error;
     const buffered = range.length <= pageBytes;
     const options = { fingerprint, signal, buffered, onAttributes, ...range };
     const counters = () => this.byMount.of(source.mountId);
@@ -65,13 +81,16 @@ export class UfsReads {
     try {
       yield* readAt(source.path);
     } catch (thrown) {
+      if (isRefusal(thrown)) this.#refusals.set(object, { ufs, error: thrown as WeirError });
       const aside = unlinkedPath(inode, this.#options.clusterId());
       if (got > 0 || source.path === aside || !hasCode(thrown, "NotFound", "Stale")) throw thrown;
       try {
         yield* readAt(aside);
       } catch (other) {
         // If there is no hidden copy either, report the original error.
-        throw got === 0 && hasCode(other, "NotFound", "Stale") ? thrown : other;
+        throw got === 0 && (hasCode(other, "NotFound", "Stale") || isRefusal(other))
+          ? thrown
+          : other;
       }
     }
     if (got !== range.length) {

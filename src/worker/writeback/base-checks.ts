@@ -30,6 +30,7 @@ import {
 } from "./rights-checks.ts";
 import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { isHdfsFingerprint, isSameFile } from "../../ufs/file-ids.ts";
 import { entryPages } from "../../ufs/entry-pages.ts";
 
@@ -160,7 +161,7 @@ export class BaseChecks {
       if (!hasWorkersOwner(seen)) return false;
       if (seen.uid === process.geteuid?.()) return true;
     }
-    const stored = this.#storedOwner(uid).catch(undefinedOn("PermissionDenied", "NotPermitted"));
+    const stored = this.#storedOwner(uid).catch(ignoreRefusal);
     return seen.uid === (await stored);
   }
 

@@ -34,8 +34,11 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   TooManyRequests: "Busy",
   RequestLimitExceeded: "Busy",
   QuotaExceeded: "NoSpace",
+  XMinioAdminBucketQuotaExceeded: "NoSpace",
   EntityTooLarge: "NoSpace",
   KeyTooLongError: "NameTooLong",
+  XMinioInvalidObjectName: "InvalidArgument",
+  XMinioInvalidResourceName: "InvalidArgument",
   InvalidBucketName: "InvalidArgument",
   MethodNotAllowed: "NotSupported",
   NotImplemented: "NotSupported",
@@ -51,8 +54,8 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
 };
 
 /**
- * A response to HEAD has no body, and so no error code. S3's usual 503 is SlowDown, and its usual
- * 400 means an expired token or an object that is encrypted with a customer's key.
+ * A response to HEAD has no body, and so no error code. S3's usual 503 is SlowDown. A 400 that a
+ * listing does not explain (s3/middleware.ts) means that the object needs a customer's key.
  */
 const codeOfBareStatus: Readonly<Record<number, ErrorCode>> = {
   400: "PermissionDenied",
@@ -153,6 +156,12 @@ export function isNoSuchObject(thrown: unknown): boolean {
   );
 }
 
+/** Returns whether the server cannot hold such a key, as MinIO cannot hold `a//b`. */
+export function isImpossibleKey(thrown: unknown): boolean {
+  const { name } = thrown as ServiceFailure;
+  return /^(KeyTooLongError|XMinioInvalid(Object|Resource)Name)$/.test(String(name));
+}
+
 /** Returns an aborted signal's reason if it is a WeirError, else a timeout or cancellation. */
 export function cancellation(signal: AbortSignal, operation: string): WeirError {
   const cause: unknown = signal.reason;
@@ -215,21 +224,25 @@ export function statusError(status: number, operation: string, detail?: string):
 }
 
 const statusCodes: Readonly<Record<number, ErrorCode>> = {
-  // Not `InvalidArgument`, which write-back takes for a refused name or a missing object.
-  400: "NotPermitted",
   401: "PermissionDenied",
   403: "PermissionDenied",
   404: "NotFound",
+  405: "NotSupported",
+  408: "Unavailable",
   409: "Busy",
   410: "NotFound",
   412: "Stale",
+  423: "Busy",
   429: "Busy",
   501: "NotSupported",
   507: "NoSpace",
 };
 
 export function codeOfStatus(status: number): ErrorCode | undefined {
-  return statusCodes[status] ?? (status >= 500 ? "Unavailable" : undefined);
+  if (status < 400) return undefined;
+  // Not `InvalidArgument`, which write-back takes for a refused name or a missing object. MinIO and
+  // nginx use 499 for an interrupted request.
+  return statusCodes[status] ?? (status >= 499 ? "Unavailable" : "UfsRejected");
 }
 
 /** Returns a factory of errors for invalid settings of the mount `uri`. */

@@ -26,6 +26,7 @@ export const knownOptions = {
       "profile",
       "anonymous",
       "requesterPays",
+      "server",
       "sse",
       "sseKmsKeyId",
       "storageClass",

@@ -14,6 +14,7 @@ import {
   probeOwner,
   temporaryPrefix,
 } from "../lib/reserved-names.ts";
+import { ignoreRefusal } from "../lib/ufs-failures.ts";
 import { ignoreCodes } from "./errors.ts";
 import { joinPath, replacedName, replacedPrefix } from "./paths.ts";
 import type { SweepOptions, SweepPage } from "./types.ts";
@@ -60,7 +61,7 @@ export async function sweepFiles(
     if (kind === undefined || !isAbandoned(await changedMsOf(name), options)) continue;
     if (kind === "tracked" && !unused.has(name)) candidates.push(name);
     // One file that cannot be deleted must not keep the others.
-    else await remove(name).catch(ignoreCodes("NotFound", "PermissionDenied", "NotPermitted"));
+    else await remove(name).catch(ignoreCodes("NotFound")).catch(ignoreRefusal);
   }
   return candidates;
 }

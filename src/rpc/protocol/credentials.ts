@@ -25,6 +25,7 @@ const shownOptions: ReadonlySet<string> = new Set([
   "profile",
   "anonymous",
   "requesterPays",
+  "server",
   "sse",
   "sseKmsKeyId",
   "storageClass",

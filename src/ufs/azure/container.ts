@@ -12,6 +12,7 @@ import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { unsafeInAzure } from "../../lib/escaped-names.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { requireExpected } from "../conditions.ts";
 import { ignoreCodes, refuseIfAborted, requirePermit } from "../errors.ts";
 import { below } from "../object-store/keys.ts";
@@ -67,7 +68,7 @@ export class Container extends ObjectStore {
   readonly properties: BlobProperties;
   readonly hasBatchDelete = false;
   readonly toError = azureError;
-  override readonly unsafeNames = unsafeInAzure;
+  override readonly unsafeNames = () => unsafeInAzure;
   readonly #client: ContainerClient;
   readonly #agent: Agent;
   readonly #lister: BlobLister;
@@ -85,7 +86,7 @@ export class Container extends ObjectStore {
   async checkWritable(operation: string): Promise<void> {
     const account = await request(operation, undefined, (options) =>
       this.#client.getAccountInfo(options),
-    ).catch(ignoreCodes("PermissionDenied"));
+    ).catch(ignoreRefusal);
     if (account?.isHierarchicalNamespaceEnabled === true) {
       const reason = "accounts with a hierarchical namespace (Data Lake Storage) are not supported";
       throw new WeirError("NotSupported", `${operation}: ${reason}`);
@@ -154,7 +155,7 @@ export class Container extends ObjectStore {
         send({ ...options, ...(tags && { tags }) }),
       ).catch(async (thrown: unknown) => {
         // Tags need a permission of their own, whose absence must not keep data from the UFS.
-        if (tags === undefined || !hasCode(thrown, "PermissionDenied")) throw thrown;
+        if (tags === undefined || !isRefusal(thrown)) throw thrown;
         const untagged = await this.#replace(key, upload, operation, send);
         await this.properties.setTags(key, tags, operation);
         return untagged;
@@ -288,7 +289,9 @@ async function stageBlocks(
   const { operation, signal } = upload;
   const listed = await request(operation, signal, (options) =>
     blob.getBlockList("uncommitted", options),
-  ).catch(ignoreCodes("NotFound", "PermissionDenied", "NotSupported"));
+  )
+    .catch(ignoreCodes("NotFound"))
+    .catch(ignoreRefusal);
   const staged = new Set(listed?.uncommittedBlocks?.map(({ name }) => name));
   return sendParts(source, upload, async (body, partNumber) => {
     // All block ids of a blob must be equally long; 48 bytes matches the SDK's ids.

@@ -16,6 +16,7 @@ import { latin1Of, percentDecoded, percentEncoded } from "../paths.ts";
 import type { Warn } from "../types.ts";
 import { blobAt, request } from "./requests.ts";
 import { encodeTags } from "../../lib/object-properties.ts";
+import { isRefusal } from "../../lib/ufs-failures.ts";
 
 /**
  * The access tiers that a blob keeps when Weir rewrites it. The archive tier is left out, because
@@ -117,24 +118,24 @@ export class BlobProperties implements PropertyRequests {
   async tagsOf(key: string, operation: string): Promise<Tags | undefined> {
     const blob = blobAt(this.#client, key, operation);
     const reading = request(operation, undefined, (options) => blob.getTags(options));
-    return (await reading.catch(this.#warnIfDenied("read", key)))?.tags;
+    return (await reading.catch(this.#warnIfRefused("read", key)))?.tags;
   }
 
   async setTags(key: string, tags: Tags, operation: string): Promise<boolean> {
     const blob = blobAt(this.#client, key, operation);
     const writing = request(operation, undefined, (options) => blob.setTags(tags, options));
-    await writing.catch(this.#warnIfDenied("write", key));
+    await writing.catch(this.#warnIfRefused("write", key));
     return writing.then(
       () => true,
       (thrown: unknown) => hasCode(thrown, "NotFound"),
     );
   }
 
-  /** Returns an error handler that tolerates a missing permission and a missing blob. */
-  #warnIfDenied(verb: "read" | "write", key: string) {
+  /** Returns an error handler that tolerates a refusal and a missing blob. */
+  #warnIfRefused(verb: "read" | "write", key: string) {
     return (thrown: unknown): undefined => {
       if (hasCode(thrown, "NotFound")) return;
-      if (!hasCode(thrown, "PermissionDenied")) throw thrown;
+      if (!isRefusal(thrown)) throw thrown;
       const effect = "blobs that are changed through Weir lose their tags";
       if (!this.#hasWarned) this.#warn(`Cannot ${verb} the tags of "${key}"; ${effect}`);
       this.#hasWarned = true;

@@ -4,6 +4,7 @@
  * Invariant: if that is impossible, it becomes private. The bucket's default ACL may be public.
  */
 import { hasCode } from "../../lib/errors.ts";
+import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import type { Resource } from "./resources.ts";
 
 /** Uniform bucket-level access can be turned on and off while a bucket is mounted. */
@@ -34,10 +35,16 @@ export class AclKeeper {
       // Public access prevention answers with the same status as a failed precondition.
       const isPublic = acl.some(({ entity }) => entity?.startsWith("all"));
       const isPrevented = isPublic && hasCode(thrown, "Stale");
-      if (!isPrevented && !hasCode(thrown, "PermissionDenied", "NotPermitted")) throw thrown;
+      if (!isPrevented && !isRefusal(thrown)) throw thrown;
     }
-    if (!(await this.#hasAcls(operation))) return send(plain);
-    const created = await send(plain, "private");
+    const hasAcls = await this.#hasAcls(operation).catch(ignoreRefusal);
+    if (hasAcls === false) return send(plain);
+    const created = await send(plain, "private").catch((thrown: unknown) => {
+      // Without the probe, a bucket with uniform access shows itself by rejecting every ACL.
+      if (hasAcls || !hasCode(thrown, "UfsRejected")) throw thrown;
+      return undefined;
+    });
+    if (created === undefined) return send(plain);
     this.#warn?.();
     this.#warn = undefined;
     return created;

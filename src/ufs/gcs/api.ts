@@ -14,7 +14,10 @@ import type { Authorizer } from "./credentials.ts";
 import type { Resource } from "./resources.ts";
 
 const maxResponseBytes = 16 * 1024 ** 2;
-const ownCodes = { 408: "Unavailable", 503: "Busy" } as const;
+
+interface ErrorBody {
+  readonly error?: { readonly message?: string; readonly errors?: { readonly reason?: string }[] };
+}
 
 export type Query = Readonly<Record<string, string | number | undefined>>;
 
@@ -79,9 +82,11 @@ export class JsonApi {
       : withGrace(signal, ({ abortSignal }) => send({ signal: abortSignal, beforeAttempt })));
     const { status } = response;
     if (status < 300 || status === request.acceptedStatus) return response;
-    const body = await jsonOf<{ error?: { message?: string } }>(response, call).catch(() => null);
+    const body = await jsonOf<ErrorBody>(response, call).catch(() => null);
     const detail = body?.error?.message ?? "the request failed";
-    const code = ownCodes[status as keyof typeof ownCodes] ?? codeOfStatus(status);
+    // Some rate limits have the status 403.
+    const isLimited = /(rateLimit|quota)Exceeded$/i.test(body?.error?.errors?.[0]?.reason ?? "");
+    const code = isLimited || status === 503 ? "Busy" : codeOfStatus(status);
     // An earlier attempt may have been applied, whatever the status of the last one.
     throw new WeirError(code ?? "ProtocolError", `${operation}: ${detail} (${status})`, {
       outcome: "unknown",

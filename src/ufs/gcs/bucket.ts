@@ -69,7 +69,7 @@ export class GcsBucket extends ObjectStore {
   readonly options: StoreOptions;
   readonly hasBatchDelete = false;
   readonly toError = connectionError;
-  override readonly unsafeNames = /[\r\n]/;
+  override readonly unsafeNames = () => /[\r\n]/;
   readonly #api: JsonApi;
   readonly #acls: AclKeeper;
 

@@ -63,7 +63,7 @@ export function uploadWhole(
     const send = () =>
       api.json({ ...insertion(api, object, "multipart", predefinedAcl), headers, body }, call);
     // A wrong checksum has the same status and reason as an invalid request, but does not recur.
-    return (await send().catch(ignoreCodes("NotPermitted"))) ?? send();
+    return (await send().catch(ignoreCodes("UfsRejected"))) ?? send();
   });
 }
 
@@ -140,7 +140,7 @@ async function sendChunk(
       if (from >= end) return undefined;
     } catch (thrown) {
       // The session has expired, or the checksum is wrong. Neither says anything about the file.
-      if (hasCode(thrown, "NotFound", "NotPermitted")) {
+      if (hasCode(thrown, "NotFound", "UfsRejected")) {
         throw new WeirError("Busy", thrown.message, { outcome: "unknown" });
       }
       if (!hasCode(thrown, "Unavailable", "Busy") || round === chunkRounds) throw thrown;

@@ -209,7 +209,8 @@ class HttpFiles {
     let response = await this.#follow(head, operation, isDirectory);
     discard(response);
     const lacksLength = response.status === 200 && response.headers["content-length"] === undefined;
-    if (lacksLength || response.status === 405 || response.status === 501) {
+    // A redirect to a URL that is signed for GET makes HEAD fail with 403.
+    if (lacksLength || [400, 403, 405, 501].includes(response.status)) {
       const first = { method: "GET", url, headers: { ...headers, range: "bytes=0-0" } } as const;
       response = await this.#follow(first, operation, isDirectory);
       response.body.destroy();

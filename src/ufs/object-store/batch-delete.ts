@@ -1,14 +1,23 @@
 /**
  * Deletes many objects with few requests. A listing verifies their fingerprints, and one batch
  * request deletes those that match. All others fall back to `removeObject`.
+ *
+ * Invariant: only listed keys are deleted, since a versioned bucket adds a delete marker for any key.
  */
 import pMap from "p-map";
+import { batchesOf } from "../../lib/collections/batches.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { deleteResultOf, requireNoBatchError } from "../batch-delete.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { compareKeys, noteKey, replacedKey } from "./keys.ts";
 import { removeObject } from "./removal.ts";
-import { hasTime, listedFingerprint, objectMatchesFingerprint } from "./responses.ts";
+import {
+  hasTime,
+  listedFingerprint,
+  type ListedObject,
+  objectMatchesFingerprint,
+} from "./responses.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
 
 export interface ObjectToRemove {
@@ -29,11 +38,7 @@ export async function removeObjects(
   operation: string,
 ): Promise<readonly FileDeleteResult[]> {
   const plain = store.hasBatchDelete ? objects.filter(({ aside }) => aside?.must !== true) : [];
-  const unconditional = plain.filter(({ fingerprint }) => fingerprint === undefined);
-  const removed = new Set([
-    ...(await removeExpected(store, unconditional, control, operation)),
-    ...(await removeKnown(store, plain, control, operation)),
-  ]);
+  const removed = await removeListed(store, plain, control, operation);
   const results = await pMap(
     objects,
     (object): Promise<FileDeleteResult> => {
@@ -46,81 +51,112 @@ export async function removeObjects(
   return requireNoBatchError(results);
 }
 
-/** Deletes objects and Weir's related hidden objects. Returns those that were fully deleted. */
-async function removeExpected(
+/**
+ * Deletes the objects that a listing shows in their expected versions, along with Weir's hidden
+ * objects for them. Returns those that were fully deleted.
+ *
+ * Some servers ignore conditions on deletes, so each page is deleted right after it is listed,
+ * leaving little time for another program to overwrite an object.
+ */
+async function removeListed(
   store: ObjectStore,
   objects: readonly ObjectToRemove[],
   control: OperationControl,
   operation: string,
 ): Promise<ReadonlySet<ObjectToRemove>> {
   const removed = new Set<ObjectToRemove>();
-  // Each object needs up to four keys in the request: its own, and those of up to three hidden
-  // objects that Weir keeps for it, such as its previous version.
-  const atOnce = Math.floor(pageLimit / 4);
-  for (let from = 0; from < objects.length; from += atOnce) {
-    const page = objects.slice(from, from + atOnce);
-    const keys = page.flatMap(({ key, fingerprint, aside }) => {
-      const others = [replacedKey(key), noteKey(store.root, key), aside?.key].filter(
-        (each) => each !== undefined,
-      );
-      return [{ key, fingerprint }, ...others.map((each) => ({ key: each }))];
+  // For a single object, listings are no cheaper than HEAD requests.
+  if (objects.length < 2) return removed;
+  const hidden = await findHidden(store, objects, control, operation);
+  const hiddenOf = ({ key, aside }: ObjectToRemove) =>
+    [replacedKey(key), noteKey(store.root, key), aside?.key].flatMap((each) =>
+      each !== undefined && hidden.has(each) ? { key: each } : [],
+    );
+  const byKey = new Map(objects.map((object) => [object.key, object]));
+  for await (const page of findKeys(store, [...byKey.keys()], control, operation)) {
+    const expected = page.flatMap((listed) => {
+      const object = byKey.get(listed.key)!;
+      return isExpected(listed, object) ? object : [];
     });
-    const refusals = await store.deleteMany(keys, control, operation);
-    const refused = new Set(refusals.map(({ key }) => key));
-    for (const object of page) {
-      const { key, aside } = object;
-      const all = [key, replacedKey(key), aside?.key];
-      if (!all.some((each) => each !== undefined && refused.has(each))) removed.add(object);
+    // An object takes up to four keys of a request.
+    for (const batch of batchesOf(expected, pageLimit / 4)) {
+      const keys = batch.flatMap((object) => [object, ...hiddenOf(object)]);
+      const refusals = await store.deleteMany(keys, control, operation);
+      const refused = new Set(refusals.map(({ key }) => key));
+      for (const object of batch) {
+        if (![object, ...hiddenOf(object)].some(({ key }) => refused.has(key))) removed.add(object);
+      }
     }
   }
   return removed;
 }
 
-/**
- * Lists the bucket to check the objects' fingerprints, then deletes and returns those that match.
- * Some servers ignore conditions on deletes, so each page is deleted right after it is listed,
- * leaving little time for another program to overwrite an object.
- */
-async function removeKnown(
+function isExpected(listed: ListedObject, { fingerprint, isExpectedTime }: ObjectToRemove) {
+  return (
+    fingerprint === undefined ||
+    (objectMatchesFingerprint(listedFingerprint(listed), fingerprint) &&
+      hasTime({ LastModified: listed.modified }, isExpectedTime))
+  );
+}
+
+/** Returns the keys of the previous versions, notes and retained copies that the objects have. */
+async function findHidden(
   store: ObjectStore,
   objects: readonly ObjectToRemove[],
   control: OperationControl,
   operation: string,
-): Promise<ReadonlySet<ObjectToRemove>> {
-  const removed = new Set<ObjectToRemove>();
-  const known = objects
-    .filter(({ fingerprint }) => fingerprint !== undefined)
-    .sort((a, b) => compareKeys(a.key, b.key));
-  // For a single object, checking its fingerprint with a listing is no cheaper than with a HEAD
-  // request, so leave it to `removeObject`.
-  if (known.length < 2) return removed;
-  const prefix = directoryOf(known[0]!.key, known.at(-1)!.key);
-  for (let next = 0; next < known.length; ) {
-    const limit = 2 * (known.length - next);
-    const range = { prefix, startAfter: keyBefore(known[next]!.key), limit };
-    const page = await store.list(range, operation, control.signal);
-    const listed = new Map(page.keys.map((object) => [object.key, object]));
-    // Always advance by at least one object, even if unrelated keys fill the page.
-    const from = next++;
-    while (next < known.length && compareKeys(known[next]!.key, page.lastKey) <= 0) next++;
-    const expected = known.slice(from, next).filter(({ key, fingerprint, isExpectedTime }) => {
-      const object = listed.get(key);
-      return (
-        object !== undefined &&
-        objectMatchesFingerprint(listedFingerprint(object), fingerprint!) &&
-        hasTime({ LastModified: object.modified }, isExpectedTime)
-      );
-    });
-    for (const each of await removeExpected(store, expected, control, operation)) removed.add(each);
+): Promise<ReadonlySet<string>> {
+  // Each group shares a prefix that only Weir uses, so one empty listing usually settles it.
+  const groups = new Map<string, string[]>();
+  const add = (group: string, key: string | undefined) => {
+    if (key === undefined) return;
+    if (!groups.has(group)) groups.set(group, []);
+    groups.get(group)!.push(key);
+  };
+  for (const { key, aside } of objects) {
+    add(key.slice(0, key.lastIndexOf("/") + 1), replacedKey(key));
+    add("notes", noteKey(store.root, key));
+    add("retained", aside?.key);
   }
-  return removed;
+  const found = new Set<string>();
+  const find = async (keys: readonly string[]) => {
+    for await (const page of findKeys(store, keys, control, operation))
+      for (const { key } of page) found.add(key);
+  };
+  await pMap(groups.values(), find, requestConcurrency);
+  return found;
 }
 
-/** Returns the deepest directory prefix that two keys share. */
-function directoryOf(first: string, last: string): string {
+/** Yields the objects at `keys`, page by page. Ends early if the store refuses the listing. */
+async function* findKeys(
+  store: ObjectStore,
+  keys: readonly string[],
+  { signal }: OperationControl,
+  operation: string,
+): AsyncIterable<readonly ListedObject[]> {
+  const sorted = keys.toSorted(compareKeys);
+  const prefix = commonPrefix(sorted[0]!, sorted.at(-1)!);
+  const wanted = new Set(keys);
+  for (let next = 0; next < sorted.length; ) {
+    const before = keyBefore(sorted[next]!);
+    // MinIO rejects a start that is outside the prefix.
+    const startAfter = before.startsWith(prefix) ? before : undefined;
+    const range = { prefix, startAfter, limit: 2 * (sorted.length - next) };
+    const page = await store.list(range, operation, signal).catch(ignoreRefusal);
+    if (page === undefined) return;
+    yield page.keys.filter(({ key }) => wanted.delete(key));
+    if (page.token === undefined) return;
+    // Always advance by at least one key, even if unrelated ones fill the page.
+    do next++;
+    while (next < sorted.length && compareKeys(sorted[next]!, page.lastKey) <= 0);
+  }
+}
+
+function commonPrefix(first: string, last: string): string {
   let length = 0;
   while (length < first.length && first[length] === last[length]) length++;
-  return first.slice(0, first.slice(0, length).lastIndexOf("/") + 1);
+  // Do not end inside a surrogate pair.
+  return first.slice(0, length).replace(/[\ud800-\udbff]$/, "");
 }
 
 /** Returns a key that sorts shortly before the given one. */

@@ -41,7 +41,6 @@ class EncryptingStore extends ObjectStore {
   readonly options;
   readonly properties;
   readonly hasBatchDelete;
-  override readonly unsafeNames;
   readonly #inner: ObjectStore;
   readonly #hiddenKey: HiddenKey;
 
@@ -53,7 +52,6 @@ class EncryptingStore extends ObjectStore {
     this.options = inner.options;
     this.properties = inner.properties;
     this.hasBatchDelete = inner.hasBatchDelete;
-    this.unsafeNames = inner.unsafeNames;
   }
 
   head: ObjectStore["head"] = (...all) => this.#inner.head(...all);
@@ -64,6 +62,15 @@ class EncryptingStore extends ObjectStore {
   override deleteMany: ObjectStore["deleteMany"] = (...all) => this.#inner.deleteMany(...all);
   toError: ObjectStore["toError"] = (...all) => this.#inner.toError(...all);
   checkWritable = (operation: string) => this.#inner.checkWritable(operation);
+  override unsafeNames = () => this.#inner.unsafeNames();
+  override learnNames = async (path: string, operation: string) =>
+    this.#inner.learnNames?.(path, operation);
+  override pruneDirectories: Required<ObjectStore>["pruneDirectories"] = async (...all) =>
+    this.#inner.pruneDirectories?.(...all);
+  override listsEmptyPrefixes = async (operation: string) =>
+    this.#inner.listsEmptyPrefixes?.(operation) ?? false;
+  override requireListable = async (key: string, operation: string) =>
+    this.#inner.requireListable?.(key, operation);
   close = () => this.#inner.close();
 
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {

@@ -77,6 +77,7 @@ import { notedTimes } from "./time-notes.ts";
 import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { contentTypeOf } from "../../lib/content-types.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 
 /** Maximum attempts to resume an interrupted download without receiving any data. */
 const bodyAttempts = 4;
@@ -225,7 +226,7 @@ export class ObjectFileSystem implements UnderFileSystem {
         const error = this.#store.toError(thrown, operation, signal);
         const isOther = hasCode(error, "Stale", "NotFound") && received === 0;
         const copy = isOther
-          ? await this.#copyOf({ key, replaced, fingerprint }, operation)
+          ? await this.#copyOf({ key, replaced, fingerprint }, operation).catch(ignoreRefusal)
           : undefined;
         if (copy !== undefined) {
           ({ key, fingerprint } = copy);
@@ -289,7 +290,8 @@ export class ObjectFileSystem implements UnderFileSystem {
     const operation = cannot(this, "delete the previous version of", path);
     const key = replacedKey((await this.#target(path, operation)).key);
     const retained = await findKnown(this.#store, key, fingerprint, operation);
-    if (retained !== undefined) await this.#store.delete(retained.key, operation);
+    if (retained !== undefined)
+      await this.#store.delete(retained.key, operation, objectFingerprint(retained.head));
   }
 
   sweep(path: string, options: SweepOptions): Promise<SweepPage> {
@@ -401,6 +403,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     if ((await this.#store.head(key, operation)) !== undefined) {
       throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }
+    await this.#store.requireListable?.(key, operation);
     if (attributes?.hasMarker === false) return;
     await this.#putMarker(below(key), attributes ?? {}, control, operation);
   }

@@ -4,14 +4,16 @@
  * the current page but that S3 would return later.
  */
 import pMap from "p-map";
+import { pagesOf } from "../../lib/collections/pages.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { latin1Of, textOf } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import { defaultDirectory, type ListOptions, type UfsListEntry, type UfsPage } from "../types.ts";
-import { below, linkBytes, possiblyHidden } from "./keys.ts";
+import { below, compareKeys, linkBytes, possiblyHidden } from "./keys.ts";
 import { nameOf, objectNameOf } from "./names.ts";
 import { fileEntry, type ListedObject, statOf } from "./responses.ts";
-import type { ObjectStore } from "./store.ts";
+import { type KeyRange, type ObjectStore, pageLimit } from "./store.ts";
 
 /** The objects and subdirectories directly below a prefix, by name (one character per byte). */
 interface Parts {
@@ -32,7 +34,7 @@ export async function listBelow(
     return isPresent ? { entries: [], last: false } : undefined;
   }
   const after = options.after ?? "";
-  const found = await partsBelow(store, below(key), { after, limit, signal }, operation);
+  const found = await partsBelow(store, below(key), { ...options, after }, operation);
   if (found === undefined) return undefined;
   const { objects, directories } = found;
   const parts = [...new Set([...objects.keys(), ...directories])].sort();
@@ -57,7 +59,7 @@ export async function listBelow(
 async function partsBelow(
   store: ObjectStore,
   prefix: string,
-  { after, limit, signal }: ListOptions & { readonly after: string },
+  { after, limit, signal, onProgress }: ListOptions & { readonly after: string },
   operation: string,
 ): Promise<(Parts & { readonly last: boolean; readonly hasMarker: boolean }) | undefined> {
   const objects = new Map<string, ListedObject>();
@@ -77,7 +79,8 @@ async function partsBelow(
   while (!last && seen() < limit) {
     const range = { prefix, delimiter: "/", startAfter, token, limit: limit - seen() + 1 };
     const page = await store.list(range, operation, signal);
-    sawAnything ||= page.keys.length + page.prefixes.length > 0;
+    const prefixes = await nonEmpty(store, page.prefixes, { signal, onProgress }, operation);
+    sawAnything ||= page.keys.length + prefixes.length > 0;
     for (const object of page.keys) {
       const part = latin1Of(object.key.slice(prefix.length));
       hasMarker ||= part === "" && object.size === 0;
@@ -86,7 +89,7 @@ async function partsBelow(
       if (part === "" ? after !== "" || object.size === 0 : part <= after) continue;
       if (!part.startsWith(temporaryPrefix)) objects.set(part, object);
     }
-    for (const each of page.prefixes) {
+    for (const each of prefixes) {
       const part = latin1Of(each.slice(prefix.length, -1));
       // A key such as `a//b` has a directory with an empty name. That name sorts first, so include
       // it only in the first page.
@@ -101,21 +104,57 @@ async function partsBelow(
   if (!last) {
     const shown = { parts: [...objects.keys(), ...directories], directories, lastKey };
     const hidden = possiblyHidden(shown, after);
-    if (after === "" && !directories.has("")) hidden.push("");
+    if (after === "" && lastKey < "/") hidden.push("");
     for (const part of hidden) {
-      const isPresent = await store.hasPrefix(`${prefix}${textOf(part)}/`, operation, signal);
+      const wanted = `${prefix}${textOf(part)}/`;
+      const isPresent =
+        (await store.hasPrefix(wanted, operation, signal).catch(ignoreRefusal)) ??
+        (await isListedLater(store, { prefix, startAfter, token }, wanted, operation, signal));
       if (isPresent) directories.add(part);
     }
   }
   return { objects, directories, last, hasMarker };
 }
 
+/** Drops the prefixes of deleted directories. That takes a request for each, on some stores. */
+async function nonEmpty(
+  store: ObjectStore,
+  prefixes: readonly string[],
+  { signal, onProgress }: Pick<ListOptions, "signal" | "onProgress">,
+  operation: string,
+): Promise<readonly string[]> {
+  if (prefixes.length === 0 || !(await store.listsEmptyPrefixes?.(operation))) return prefixes;
+  const check = async (prefix: string) => {
+    const isPresent = await store.hasPrefix(prefix, operation, signal).catch(ignoreRefusal);
+    onProgress?.();
+    return isPresent === false ? [] : [prefix];
+  };
+  return (await pMap(prefixes, check, requestConcurrency)).flat();
+}
+
+/** Continues a listing up to the subdirectory `wanted`, which the store refuses to list itself. */
+async function isListedLater(
+  store: ObjectStore,
+  range: Omit<KeyRange, "limit">,
+  wanted: string,
+  operation: string,
+  signal: AbortSignal | undefined,
+): Promise<boolean> {
+  const fetch = (token = range.token) =>
+    store.list({ ...range, delimiter: "/", token, limit: pageLimit }, operation, signal);
+  for await (const { prefixes, lastKey } of pagesOf(fetch, ({ token }) => token)) {
+    if (compareKeys(lastKey, wanted) >= 0) return prefixes.includes(wanted);
+  }
+  return false;
+}
+
 /** Converts key components to directory entries, pairing each file with its object. */
 function entriesOf(
   parts: readonly string[],
   { objects, directories }: Parts,
-  { unsafeNames: unsafe, options }: ObjectStore,
+  store: ObjectStore,
 ): { entry: UfsListEntry; object: ListedObject | undefined }[] {
+  const [unsafe, options] = [store.unsafeNames(), store.options];
   return parts.flatMap((part) => {
     const object = objects.get(part);
     const isDirectory = directories.has(part);

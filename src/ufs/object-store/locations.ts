@@ -24,12 +24,13 @@ export async function locateKey(
   path: string,
   operation: string,
 ): Promise<KeyLocation> {
+  await store.learnNames?.(path, operation);
   let key = root;
   let isObject = false;
   for (const name of internalComponentsOf(path, operation)) {
     if (isObject)
       throw new WeirError("NotDirectory", `${operation}: a path component is not a directory`);
-    const parsed = parseName(name, operation, store.unsafeNames);
+    const parsed = parseName(name, operation, store.unsafeNames());
     const part =
       parsed.kind === "part" ? parsed.part : await longPart(store, key, name, parsed, operation);
     // The check for reserved names has seen only the escaped form.
@@ -49,7 +50,7 @@ export async function pathOfKey(
   operation: string,
 ): Promise<string> {
   const parts = key.slice(below(store.root).length).split("/");
-  const names = parts.map((part) => nameOf(part, store.unsafeNames));
+  const names = parts.map((part) => nameOf(part, store.unsafeNames()));
   if (await store.hasBelow(key, operation)) names[names.length - 1] = objectNameOf(parts.at(-1)!);
   return names.join("/");
 }
@@ -64,7 +65,8 @@ async function longPart(
 ): Promise<string> {
   const prefix = below(directoryKey);
   // A matching digest is not enough, because anyone can compute that of any component.
-  const shown = (part: string) => (isObject ? objectNameOf(part) : nameOf(part, store.unsafeNames));
+  const shown = (part: string) =>
+    isObject ? objectNameOf(part) : nameOf(part, store.unsafeNames());
   const range = { prefix: prefix + head, delimiter: "/", limit: pageLimit };
   const fetch = (token?: string) => store.list({ ...range, token }, operation);
   for await (const page of pagesOf(fetch, ({ token }) => token)) {

@@ -4,7 +4,12 @@ import { requirePermit } from "../errors.ts";
 import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
-import { type ListedObject, objectFingerprint, type ObjectHead } from "./responses.ts";
+import {
+  listedFingerprint,
+  type ListedObject,
+  objectFingerprint,
+  type ObjectHead,
+} from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 import { standsForTime } from "./time-notes.ts";
 
@@ -110,7 +115,8 @@ export async function removeEmpty(
   };
   if (token !== undefined || !keys.every(isOurs)) return;
   requirePermit(control, operation);
-  await Promise.all(keys.map((each) => store.delete(each.key, operation)));
+  await Promise.all(keys.map((each) => store.delete(each.key, operation, listedFingerprint(each))));
+  await store.pruneDirectories?.(key, control, operation);
 }
 
 /** Deletes only a directory's marker. An object with that key that has content is not a marker. */

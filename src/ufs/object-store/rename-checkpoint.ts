@@ -1,10 +1,11 @@
 /**
  * Records in a hidden object how far a directory rename has copied, so that any worker can resume
- * it without examining the finished copies again. A lost or stale checkpoint costs only requests,
- * because a copy must also have its source's ETag in a listing.
+ * it without examining the finished copies again. A refused or stale checkpoint costs only
+ * requests, because a copy must also have its source's ETag in a listing.
  */
 import { createHash } from "node:crypto";
 import { renamesDirectory } from "../../lib/reserved-names.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { requirePermit } from "../errors.ts";
 import type { OperationControl } from "../types.ts";
 import { below } from "./keys.ts";
@@ -37,7 +38,7 @@ export class RenameCheckpoint {
 
   /** Returns the source key up to which an earlier attempt has copied everything, if known. */
   async read(): Promise<string | undefined> {
-    const head = await this.#store.head(this.#key, this.#operation);
+    const head = await this.#store.head(this.#key, this.#operation).catch(ignoreRefusal);
     const stored = head?.Metadata?.[metadataName];
     this.#mayExist = stored !== undefined;
     return stored && this.#source + Buffer.from(stored, "base64url").toString();
@@ -47,12 +48,14 @@ export class RenameCheckpoint {
     const stored = Buffer.from(key.slice(this.#source.length)).toString("base64url");
     requirePermit(control, this.#operation);
     this.#mayExist = true;
-    await this.#store.putEmpty(this.#key, { [metadataName]: stored }, this.#operation);
+    await this.#store
+      .putEmpty(this.#key, { [metadataName]: stored }, this.#operation)
+      .catch(ignoreRefusal);
   }
 
   /** Deletes the checkpoint if one was read or written. */
   async remove(): Promise<void> {
-    if (this.#mayExist) await this.#store.delete(this.#key, this.#operation);
+    if (this.#mayExist) await this.#store.delete(this.#key, this.#operation).catch(ignoreRefusal);
     this.#mayExist = false;
   }
 }

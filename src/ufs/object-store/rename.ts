@@ -123,9 +123,11 @@ export async function renameBelow(
   const checkpoint = new RenameCheckpoint(store, renameKeys, operation);
   const copiedThrough = await checkpoint.read();
   if (!(await store.hasBelow(renameKeys.source, operation))) {
+    await store.pruneDirectories?.(renameKeys.source, control, operation);
     await checkpoint.remove();
     return false;
   }
+  await store.requireListable?.(renameKeys.target, operation);
   const notes = noteKey(store.root, renameKeys.source);
   const hasNotes = notes !== undefined && (await store.hasBelow(notes, operation));
   const move = new DirectoryRename(
@@ -139,6 +141,7 @@ export async function renameBelow(
   do hasMoved = await move.pass({ deletes: true });
   while (move.isPartial ? hasMoved : await store.hasBelow(renameKeys.source, operation));
   if (hasNotes && !move.isPartial) await store.deleteBelow(notes, control, operation);
+  await store.pruneDirectories?.(renameKeys.source, control, operation);
   await checkpoint.remove();
   return true;
 }

@@ -2,6 +2,7 @@
  * Finds out whether a key is a file, a directory or neither, with few requests. If it is both an
  * object and a prefix, the directory takes precedence.
  */
+import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { defaultDirectory, type StatHint, type UfsStat } from "../types.ts";
 import { below, compareKeys, fromMetadata, timestampOf } from "./keys.ts";
 import { asListed } from "./listing.ts";
@@ -14,6 +15,26 @@ const keysPerLookup = 8;
 
 /** Implements `UnderFileSystem.stat`. */
 export async function statKey(
+  store: ObjectStore,
+  location: KeyLocation,
+  hint: StatHint | undefined,
+  operation: string,
+): Promise<UfsStat | undefined> {
+  try {
+    return await statByHint(store, location, hint, operation);
+  } catch (thrown) {
+    const { key, isObject } = location;
+    if (!isRefusal(thrown) || isObject || key === store.root) throw thrown;
+    // The refused request may have been a wrong guess: a policy for `home/ann/*` covers neither the
+    // key nor the prefix `home/ann`. Only finding something settles the question.
+    const directory = await statPrefix(store, key, operation).catch(ignoreRefusal);
+    const found = directory ?? (await statObject(store, key, operation).catch(ignoreRefusal));
+    if (found === undefined) throw thrown;
+    return found;
+  }
+}
+
+async function statByHint(
   store: ObjectStore,
   { key, isObject }: KeyLocation,
   hint: StatHint | undefined,

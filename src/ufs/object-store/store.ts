@@ -48,11 +48,6 @@ export abstract class ObjectStore {
   abstract readonly properties: PropertyRequests;
   /** Whether a listing and `deleteMany` are cheaper than checking and deleting each object. */
   abstract readonly hasBatchDelete: boolean;
-  /**
-   * Matches the file names that the object store would reject or alter although they are valid
-   * UTF-8. Names are tested as latin1 strings, one character per byte.
-   */
-  readonly unsafeNames: RegExp | undefined;
   protected readonly memory = uploadMemory.ofBucket();
 
   /** Returns undefined if the object does not exist. */
@@ -87,10 +82,33 @@ export abstract class ObjectStore {
     given?: ObjectProperties,
     options?: CopyOptions,
   ): Promise<string | undefined>;
-  /** Deletes an object, conditionally on `fingerprint` if the server supports that. */
+  /**
+   * Deletes an object, conditionally on `fingerprint` if the server supports that. Pass one only for
+   * an object that was just seen. Without it, a missing object gets no delete marker.
+   */
   abstract delete(key: string, operation: string, fingerprint?: string): Promise<void>;
   abstract checkWritable(operation: string): Promise<void>;
   abstract close(): void;
+
+  /**
+   * Matches the file names that the object store would reject or alter although they are valid
+   * UTF-8. Names are tested as latin1 strings, one character per byte.
+   */
+  unsafeNames(): RegExp | undefined {
+    return undefined;
+  }
+
+  /** Identifies the server, if `unsafeNames` depends on that and matters for this UFS path. */
+  learnNames?(path: string, operation: string): Promise<void>;
+
+  /** Returns whether a listing may show prefixes below which all objects are deleted. */
+  listsEmptyPrefixes?(operation: string): Promise<boolean>;
+
+  /** @throws WeirError `UfsRejected` if objects in a new directory at `key` would not be listed */
+  requireListable?(key: string, operation: string): Promise<void>;
+
+  /** Removes the directories without objects at and below `key`, if the server keeps such. */
+  pruneDirectories?(key: string, control: OperationControl, operation: string): Promise<void>;
 
   /** Like `head`, but may return a partial description of an object that cannot be read. */
   describe(key: string, operation: string): Promise<Head | undefined> {
@@ -105,7 +123,7 @@ export abstract class ObjectStore {
     }
   }
 
-  /** Deletes up to `pageLimit` objects as `delete` does, and returns the per-key errors. */
+  /** Deletes up to `pageLimit` objects that were just listed, and returns the per-key errors. */
   async deleteMany(
     objects: readonly { readonly key: string; readonly fingerprint?: string | undefined }[],
     control: OperationControl,

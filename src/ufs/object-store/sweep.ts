@@ -6,7 +6,8 @@ import {
   renamesDirectory,
   temporaryPrefix,
 } from "../../lib/reserved-names.ts";
-import { ignoreCodes, requirePermit } from "../errors.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
+import { requirePermit } from "../errors.ts";
 import { joinPath, latin1Of, textOf } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import { isAbandoned, sweepFiles, sweepPageLength } from "../sweep.ts";
@@ -54,8 +55,7 @@ export async function sweepPrefix(
       if (directory === notesDirectory && (await isNoted(store, object, operation))) return;
       await remove(nameOf(key));
     };
-    const denied = ignoreCodes("PermissionDenied");
-    await pMap(keys, (record) => sweepRecord(record).catch(denied), requestConcurrency);
+    await pMap(keys, (record) => sweepRecord(record).catch(ignoreRefusal), requestConcurrency);
     return { candidates: [], after };
   }
   const times = new Map(keys.map(({ key, modified }) => [nameOf(key), modified?.getTime()]));

@@ -6,11 +6,17 @@ import type { Readable } from "node:stream";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
-import { httpStatusOf, ignoreCodes, isNoSuchObject, requirePermit, s3Error } from "../errors.ts";
-import { toMetadata } from "../object-store/keys.ts";
+import {
+  httpStatusOf,
+  isImpossibleKey,
+  isNoSuchObject,
+  requirePermit,
+  s3Error,
+} from "../errors.ts";
+import { below, fromMetadata, toMetadata } from "../object-store/keys.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
-import { fromMetadata } from "../object-store/keys.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import {
   conditionOf,
@@ -38,11 +44,13 @@ import { noteTime, type Written } from "../object-store/time-notes.ts";
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { Fence, type Guard } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
+import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
 import { QuickGet } from "./quick-get.ts";
 import { headOf, toPage } from "./responses.ts";
+import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { upload } from "./upload.ts";
 
 /** Maximum source size for CopyObject. */
@@ -56,6 +64,8 @@ export class Bucket extends ObjectStore {
   readonly root: string;
   readonly options: BucketOptions;
   readonly properties: BucketProperties;
+  protected readonly serverKind: () => ServerKind | undefined;
+  readonly #minioVersions: MinioVersions;
   readonly #sdk: Sdk;
   readonly #client: S3Client;
   readonly #name: string;
@@ -77,6 +87,8 @@ export class Bucket extends ObjectStore {
     this.options = bucketOptions;
     this.properties = new BucketProperties(options, (key) => this.#retimed.add(key));
     this.root = options.root;
+    this.serverKind = watchServerKind(options.client, bucketOptions.server);
+    this.#minioVersions = new MinioVersions(options);
     this.#sdk = options.sdk;
     this.#client = options.client;
     this.#name = options.bucket;
@@ -94,6 +106,14 @@ export class Bucket extends ObjectStore {
       const hint = "check that the server supports the given storageClass, sse and sseKmsKeyId";
       throw new WeirError("InvalidArgument", `${error.message}; ${hint}`, { cause: thrown });
     }
+  }
+
+  override async listsEmptyPrefixes(operation: string): Promise<boolean> {
+    return this.serverKind() === "minio" && this.#minioVersions.mayExist(operation);
+  }
+
+  override async requireListable(key: string, operation: string): Promise<void> {
+    if (this.serverKind() === "minio") await this.#minioVersions.requireNoneAt(key, operation);
   }
 
   /** Periodically aborts Weir's abandoned multipart uploads, until `close`. */
@@ -276,6 +296,11 @@ export class Bucket extends ObjectStore {
     );
   }
 
+  /** Returns false for an object that must be downloaded and uploaded to be copied. */
+  protected canCopy(_source: string, _etag: string): boolean {
+    return true;
+  }
+
   async copy(
     source: string,
     target: string,
@@ -302,8 +327,13 @@ export class Bucket extends ObjectStore {
     const { signal, permit } = options;
     // Without an ETag, nothing guarantees that all parts come from one version.
     const contentId = from.CopySourceIfMatch && JSON.stringify([from, head.LastModified]);
+    const reupload = () => {
+      const content = this.contentOf(source, head);
+      return this.put(target, content, { ...options, size, properties, contentId }, operation);
+    };
     let receipt: Receipt = {};
     const copied = await this.#run(operation, signal, async () => {
+      if (!this.canCopy(source, etag)) return reupload();
       if (uploadedByParts || size > maxCopyBytes) {
         const onVersion = (versionId: string | undefined) => void (receipt = { versionId });
         const control = { guard, signal, permit, operation, onVersion };
@@ -324,8 +354,7 @@ export class Bucket extends ObjectStore {
     }).catch((thrown: unknown) => {
       // Ceph cannot copy encrypted objects, so download and upload them instead.
       if (!hasCode(thrown, "NotSupported")) throw thrown;
-      const content = this.contentOf(source, head);
-      return this.put(target, content, { ...options, size, properties, contentId }, operation);
+      return reupload();
     });
     await this.properties.restoreTags(target, properties, operation);
     await this.#noteIfRetimed(target, { properties, source, ...receipt }, operation);
@@ -335,14 +364,21 @@ export class Bucket extends ObjectStore {
   }
 
   async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
-    const object = { Bucket: this.#name, Key: key, IfMatch: conditionOf(fingerprint) };
+    // In a versioned bucket, deleting a missing key would add a delete marker.
+    const isMissing = () => this.head(key, operation).then((head) => !head, ignoreRefusal);
+    if (fingerprint === undefined && (await isMissing())) return;
+    const send = (IfMatch?: string) =>
+      this.#run(operation, undefined, () =>
+        this.#client.send(
+          new this.#sdk.DeleteObjectCommand({ Bucket: this.#name, Key: key, IfMatch }),
+        ),
+      );
     try {
-      await this.#client.send(new this.#sdk.DeleteObjectCommand(object));
+      await send(conditionOf(fingerprint));
     } catch (thrown) {
-      const error = s3Error(thrown, operation);
-      if (fingerprint === undefined || !hasCode(error, "Stale", "NotFound", "NotSupported"))
-        throw error;
-      if (error.code === "NotSupported") await this.delete(key, operation);
+      if (fingerprint === undefined) throw thrown;
+      if (hasCode(thrown, "NotSupported", "UfsRejected")) await send();
+      else if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
     }
   }
 
@@ -364,9 +400,9 @@ export class Bucket extends ObjectStore {
     const request = { Bucket: this.#name, Delete: { Objects, Quiet: true } };
     const response = await this.#run(operation, undefined, () =>
       this.#client.send(new this.#sdk.DeleteObjectsCommand(request)),
-    ).catch(ignoreCodes("PermissionDenied", "NotSupported"));
+    ).catch(ignoreRefusal);
     // The batch was refused, so delete the objects one by one. Ceph rejects batch deletes if the
-    // credentials are restricted to a prefix.
+    // credentials are restricted to a prefix, and older servers demand a Content-MD5.
     if (response === undefined) return super.deleteMany(objects, control, operation);
     return (response.Errors ?? []).map(({ Key: key = "", Code: name, Message: message = "" }) => {
       return { key, error: s3Error({ name, message: `${key}: ${message}` }, operation) };
@@ -376,18 +412,23 @@ export class Bucket extends ObjectStore {
   async list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
     const page = await this.#run(operation, signal, async () =>
       toPage(
-        await this.#client.send(
-          new this.#sdk.ListObjectsV2Command({
-            Bucket: this.#name,
-            Prefix: range.prefix,
-            Delimiter: range.delimiter,
-            StartAfter: range.startAfter,
-            ContinuationToken: range.token,
-            MaxKeys: Math.min(range.limit, pageLimit),
-            EncodingType: "url",
+        await this.#client
+          .send(
+            new this.#sdk.ListObjectsV2Command({
+              Bucket: this.#name,
+              Prefix: range.prefix,
+              Delimiter: range.delimiter,
+              StartAfter: range.startAfter,
+              ContinuationToken: range.token,
+              MaxKeys: Math.min(range.limit, pageLimit),
+              EncodingType: "url",
+            }),
+            signal === undefined ? {} : { abortSignal: signal },
+          )
+          .catch((thrown: unknown) => {
+            if (!isImpossibleKey(thrown) || range.prefix === below(this.root)) throw thrown;
+            return { $metadata: {} };
           }),
-          signal === undefined ? {} : { abortSignal: signal },
-        ),
       ),
     );
     // S3 sends empty pages while it skips delete markers. Callers would take one for the end.

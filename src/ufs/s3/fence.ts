@@ -54,10 +54,16 @@ export class Fence {
           s3Error(thrown, options.operation, options.signal).code === "NotSupported";
         if (!isUnsupported && !isPreconditionFailure(thrown)) throw thrown;
         const now = await options.look();
-        if (isUnsupported) this.#form = forms.length;
+        if (isUnsupported) {
+          requirePermit(options, options.operation);
+          // Only a success shows that the condition was the unsupported part of the request.
+          const response = await send({});
+          this.#form = forms.length;
+          return response;
+        }
         // The precondition failed although the object has not changed. The server must expect
         // another ETag format, so try the next one.
-        else if (now !== undefined && now === seen) this.#form = Math.max(this.#form, form + 1);
+        if (now !== undefined && now === seen) this.#form = Math.max(this.#form, form + 1);
         seen = now;
       }
     }

@@ -5,7 +5,8 @@
 import { createHash } from "node:crypto";
 import { Readable } from "node:stream";
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
-import { httpStatusOf } from "../errors.ts";
+import { hasCode } from "../../lib/errors.ts";
+import { httpStatusOf, isImpossibleKey, s3Error } from "../errors.ts";
 import type { BucketOptions } from "./options.ts";
 import { decodeListed } from "./responses.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
@@ -63,8 +64,9 @@ export function reloadRejectedCredentials(client: S3Client): void {
 }
 
 /**
- * Converts 403 to `NoSuchKey` if a listing shows that the key does not exist. S3 returns 403 for
- * missing keys when the credentials may list only a prefix of the bucket.
+ * Converts a refused read to `NoSuchKey` if a listing shows that the key does not exist. S3 returns
+ * 403 for missing keys when the credentials may list only a prefix of the bucket. A 400 for HEAD has
+ * no error code, and may stand for an expired token as well as for a name that the server forbids.
  */
 export function recognizeMissingKeys(sdk: Sdk, client: S3Client): void {
   client.middlewareStack.add(
@@ -72,12 +74,23 @@ export function recognizeMissingKeys(sdk: Sdk, client: S3Client): void {
       try {
         return await next(args);
       } catch (thrown) {
-        const isRead = /^(Head|Get)ObjectCommand$/.test(context.commandName ?? "");
-        if (!isRead || httpStatusOf(thrown) !== 403) throw thrown;
+        const status = httpStatusOf(thrown);
+        const isAmbiguous =
+          context.commandName === "HeadObjectCommand"
+            ? status === 400 || status === 403
+            : context.commandName === "GetObjectCommand" &&
+              status === 403 &&
+              (thrown as Error).name !== "InvalidObjectState";
+        if (!isAmbiguous) throw thrown;
         const { Bucket, Key } = args.input as PutObjectCommandInput;
-        const { Contents } = await client.send(
-          new sdk.ListObjectsV2Command({ Bucket, Prefix: Key, MaxKeys: 1, EncodingType: "url" }),
-        );
+        const range = { Bucket, Prefix: Key, MaxKeys: 1, EncodingType: "url" } as const;
+        const { Contents } = await client
+          .send(new sdk.ListObjectsV2Command(range))
+          .catch((failure: unknown) => {
+            if (isImpossibleKey(failure)) return { Contents: undefined };
+            const isUnsupported = hasCode(s3Error(failure, ""), "UfsRejected", "NotSupported");
+            throw isUnsupported && status === 403 ? thrown : failure;
+          });
         // The key exists, but may have been created after the first request, so try that request
         // again.
         if (decodeListed(Contents?.[0]?.Key ?? "") === Key) return next(args);

@@ -12,6 +12,7 @@ import { createHash, randomUUID } from "node:crypto";
 import type { CompletedPart, CompleteMultipartUploadCommand, S3Client } from "@aws-sdk/client-s3";
 import { hasCode } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { isRefusal } from "../../lib/ufs-failures.ts";
 import {
   httpStatusOf,
   isNoSuchObject,
@@ -119,14 +120,15 @@ export class MultipartUploads {
     try {
       const done = await use(open, onPart);
       await recording;
-      await this.#forget(open.record);
+      if (recordedMs !== undefined) await this.#forget(open.record);
       return done;
     } catch (thrown) {
       await recording;
       const isKept =
         contentId !== undefined && recordedMs !== undefined && mayBeRetried(thrown, signal);
       // Only an abort keeps an abandoned request from completing the upload at some later time.
-      if (!isKept || open.isCompleting) await this.#discard(open);
+      if (!isKept || open.isCompleting)
+        await (recordedMs === undefined ? this.#abort(open.upload) : this.#discard(open));
       throw thrown;
     }
   }
@@ -244,12 +246,24 @@ export class MultipartUploads {
   }
 
   /**
-   * Tests write permission by starting a multipart upload and aborting it. Testing with a PUT and a
-   * DELETE would trigger bucket notifications, and leave two versions in a versioned bucket.
+   * Tests write permission by starting a multipart upload and aborting it. A PUT and a DELETE are
+   * the fallback: they trigger bucket notifications, and leave two versions in a versioned bucket.
    */
   async probe(properties: ObjectProperties): Promise<void> {
     const { sdk, client, bucket: Bucket, root } = this.#options;
     const target = { Bucket, Key: `${below(root)}${temporaryPrefix}probe` };
+    try {
+      await this.#startAndAbort(target, properties);
+    } catch (thrown) {
+      if (!isRefusal(s3Error(thrown, ""))) throw thrown;
+      const Body = Buffer.alloc(0);
+      await client.send(new sdk.PutObjectCommand({ ...properties, ...target, Body }));
+      await this.#forget(target.Key);
+    }
+  }
+
+  async #startAndAbort(target: Omit<Part, "UploadId">, properties: ObjectProperties) {
+    const { sdk, client } = this.#options;
     const { UploadId } = await client.send(
       new sdk.CreateMultipartUploadCommand({ ...properties, ...target }),
     );

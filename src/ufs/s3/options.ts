@@ -3,11 +3,14 @@ import type { StorageClass } from "@aws-sdk/client-s3";
 import { mountRefusal } from "../errors.ts";
 import { queueOption } from "../../lib/s3-limits.ts";
 import { defaultOwnerOf, flagReader, type StoreOptions } from "../object-store/options.ts";
+import { type ServerKind, serverKinds } from "./server-kind.ts";
 
 export interface BucketOptions extends StoreOptions {
   /** Send requests unsigned. */
   readonly anonymous: boolean;
   readonly requesterPays: boolean;
+  /** The kind of a server whose name a proxy hides. */
+  readonly server: ServerKind | undefined;
   readonly sseKmsKeyId: string | undefined;
 }
 
@@ -29,6 +32,9 @@ export function bucketOptionsOf(
   const [anonymous, requesterPays] = [flag("anonymous", false), flag("requesterPays", false)];
   const { sseKmsKeyId, storageClass } = options;
   const sse = options["sse"] ?? (sseKmsKeyId === undefined ? undefined : "aws:kms");
+  const server = serverKinds.find((each) => each === options["server"]);
+  if (server !== options["server"])
+    throw refuse(`server is "${options["server"]}", expected ${serverKinds.join(" or ")}`);
   const error =
     credentialsError(options) ??
     queueError(options[queueOption]) ??
@@ -39,6 +45,7 @@ export function bucketOptionsOf(
   return {
     anonymous,
     requesterPays,
+    server,
     attributes: flag("attributes", true),
     sseKmsKeyId,
     owner: defaultOwnerOf(options, refuse),

@@ -4,9 +4,9 @@ import { maxHoleBytes } from "../holes.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
-import { Bucket } from "./bucket.ts";
 import { clientOf } from "./client.ts";
 import { bucketOptionsOf } from "./options.ts";
+import { SeaweedAwareBucket } from "./seaweedfs.ts";
 
 /** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openS3(
@@ -21,7 +21,10 @@ export async function openS3(
   const max = maxHoleBytes(options, mountRefusal(uri));
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
   const client = await clientOf(sdk, options, uri, bucketOptions);
-  const s3Bucket = new Bucket({ sdk, client, bucket, root: prefix, nowMs, warn }, bucketOptions);
+  const s3Bucket = new SeaweedAwareBucket(
+    { sdk, client, bucket, root: prefix, nowMs, warn },
+    bucketOptions,
+  );
   const store = withEncryption(s3Bucket, hiddenKey, options, mountRefusal(uri));
   if (readOnly !== true) s3Bucket.scheduleSweeps();
   return new ObjectFileSystem(uri, store, max);

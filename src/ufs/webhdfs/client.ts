@@ -3,7 +3,7 @@
  * WeirErrors.
  */
 import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
-import { codeOfStatus } from "../errors.ts";
+import { codeOfStatus, partialOutage } from "../errors.ts";
 import {
   discard,
   type HttpResponse,
@@ -37,6 +37,7 @@ export interface FileStatus {
 const codeOfException: Readonly<Record<string, ErrorCode>> = {
   FileNotFoundException: "NotFound",
   AccessControlException: "PermissionDenied",
+  AuthorizationException: "PermissionDenied",
   SecurityException: "PermissionDenied",
   InvalidToken: "PermissionDenied",
   FileAlreadyExistsException: "AlreadyExists",
@@ -49,6 +50,11 @@ const codeOfException: Readonly<Record<string, ErrorCode>> = {
   UnsupportedOperationException: "NotSupported",
   NSQuotaExceededException: "NoSpace",
   DSQuotaExceededException: "NoSpace",
+  QuotaByStorageTypeExceededException: "NoSpace",
+  MaxDirectoryItemsExceededException: "NoSpace",
+  ConnectException: "Unavailable",
+  SocketTimeoutException: "Unavailable",
+  EOFException: "Unavailable",
   StandbyException: "Unavailable",
   SafeModeException: "Unavailable",
   RetriableException: "Unavailable",
@@ -117,7 +123,10 @@ export class WebHdfs {
   ): Promise<HttpResponse> {
     const url = this.#urlOf(path, { op: "OPEN", ...range });
     const response = await this.#http.follow({ method: "GET", url, signal }, operation);
-    return requireSuccess(response, operation);
+    return requireSuccess(response, operation, "Unavailable").catch((thrown: unknown) => {
+      // One file's missing blocks must not make the whole mount unavailable.
+      throw hasCode(thrown, "Unavailable") ? partialOutage(thrown.message) : thrown;
+    });
   }
 
   /** Creates a file and its parents. The namenode redirects the upload to a datanode. */
@@ -130,10 +139,7 @@ export class WebHdfs {
   ): Promise<void> {
     const url = this.#urlOf(path, { op: "CREATE", overwrite: "true", permission: "600" });
     const response = await this.#http.sendWithRetries({ method: "PUT", url, signal }, operation);
-    // In response to CREATE, a plain IOException means that no datanode is available. Its HTTP
-    // status is 403, but it is not a permission error.
-    const codes = { ...codeOfException, IOException: "Unavailable" } as const;
-    discard(await requireSuccess(response, operation, codes));
+    discard(await requireSuccess(response, operation, "Unavailable"));
     const datanode = redirectOf(response, url);
     if (datanode === undefined) {
       throw new WeirError(
@@ -143,7 +149,7 @@ export class WebHdfs {
     }
     const headers = { "content-type": "application/octet-stream", "content-length": String(size) };
     const stored = await this.#http.upload({ url: datanode, headers, signal }, body, operation);
-    discard(await requireSuccess(stored, operation, codes));
+    discard(await requireSuccess(stored, operation, "Unavailable"));
   }
 
   async makeDirectory(path: string, operation: string, { isPrivate = false } = {}): Promise<void> {
@@ -196,7 +202,7 @@ export class WebHdfs {
     await this.#call("PUT", path, { op: "SETXATTR", ...xattr }, operation);
   }
 
-  /** Returns an extended attribute as text. @throws WeirError `PermissionDenied` if it is absent */
+  /** Returns an extended attribute as text. @throws WeirError `UfsRejected` if it is absent */
   async getXattr(path: string, name: string, operation: string): Promise<string | undefined> {
     const query = { op: "GETXATTRS", "xattr.name": name, encoding: "text" };
     const response = await this.#call("GET", path, query, operation);
@@ -226,17 +232,22 @@ export class WebHdfs {
   }
 }
 
-/** Returns a successful response. @throws WeirError converted from an error response */
+/**
+ * Returns a successful response. WebHDFS sends 403 for every IOException, so an unknown one is no
+ * denial, and gets `ioCode`. In a transfer, it usually means that no datanode is available.
+ * @throws WeirError converted from an error response
+ */
 async function requireSuccess(
   response: HttpResponse,
   operation: string,
-  codes = codeOfException,
+  ioCode: ErrorCode = "UfsRejected",
 ): Promise<HttpResponse> {
   const { status } = response;
   if (status < 400) return response;
   const refusal = await jsonOf(response, operation).catch(() => undefined);
   const { exception, message } = (refusal?.["RemoteException"] ?? {}) as Record<string, string>;
-  const code = codes[exception ?? ""] ?? codeOfStatus(status) ?? "ProtocolError";
+  const isIoFailure = status === 403 && exception !== undefined;
+  const code = codeOfException[exception ?? ""] ?? (isIoFailure ? ioCode : codeOfStatus(status)!);
   const detail = message?.split("\n")[0] ?? `the server returned ${status}`;
   const hint =
     status === 401 || exception === "InvalidToken"

@@ -13,6 +13,7 @@ import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { userInfo } from "node:os";
 import { WeirError } from "../../lib/errors.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import {
   isPrivateDirectory,
   isUnlinkedPath,
@@ -160,7 +161,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const place = this.#hdfsPathOf(path, operation);
     const value = await this.#hdfs
       .getXattr(place, intendedOwnerName, operation)
-      .catch(ignoreCodes("NotFound", "PermissionDenied", "NotSupported", "InvalidArgument"));
+      .catch(ignoreCodes("NotFound"))
+      .catch(ignoreRefusal);
     if (value === undefined) return undefined;
     const now = fingerprintIfAny(await this.#hdfs.status(place, operation));
     return now === fingerprint ? parseIntendedOwner(value) : undefined;
@@ -401,7 +403,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       const change = this.#hdfs.change(place, { op: "SETOWNER", owner, group }, operation);
       // Ignore a refusal. Only the HDFS superuser can change owners, and that must not fail a
       // write.
-      const isSet = await change.then(() => true, ignoreCodes("PermissionDenied"));
+      const isSet = await change.then(() => true, ignoreRefusal);
       if (isSet !== true && owner !== undefined && isNewFile) {
         await this.#hdfs
           .setXattr(place, intendedOwnerName, String(uid), operation)

@@ -9,6 +9,7 @@ const nameAt = (place: number) => `f${String(place).padStart(8, "0")}`;
 /** Generates keys on demand and counts them. */
 class HugeBucket implements Pick<ObjectStore, "list" | "hasPrefix"> {
   readonly options = { attributes: true, owner: { uid: 0, gid: 0 } };
+  readonly unsafeNames = () => undefined;
   keysGiven = 0;
   requests = 0;
 

@@ -184,7 +184,15 @@ describe("a bucket as UFS [needs: s3]", function () {
       assert.deepEqual(tap.takeChanges(), [`COPY ${at("more")}`, `DELETE ${at("once")}`]);
     });
 
-    it("a bulk delete is one listing and one request, with changed objects checked separately", async () => {
+    it("deletes no missing key, which would get a delete marker in a versioned bucket", async () => {
+      await put(ufs, "f", "x");
+      tap.takeChanges();
+      await ufs.delete("f", { of: "file" });
+      await ufs.deleteFiles([{ path: "f" }, { path: "never" }], {});
+      assert.deepEqual(tap.takeChanges(), [`DELETE ${at("f")}`]);
+    });
+
+    it("a bulk delete is three listings and one request, with changed objects checked separately", async () => {
       const paths = Array.from({ length: 12 }, (_, i) => `d/${String(i)}`);
       const files = await Promise.all(
         paths.map(async (path) => ({ path, fingerprint: await put(ufs, path, path) })),
@@ -194,7 +202,9 @@ describe("a bucket as UFS [needs: s3]", function () {
       await ufs.deleteFiles(files, {});
       const asked = tap.requests.map(({ method, path }) => `${method} ${path}`);
       const ofAll = [`GET /${bucket}/`, `POST /${bucket}/`];
+      const ofHidden = [`GET /${bucket}/`, `GET /${bucket}/`];
       assert.deepEqual(asked, [
+        ...ofHidden,
         ...ofAll,
         `HEAD ${at("d/3")}`,
         `HEAD ${at(".weir-tmp-former/d/3")}`,
@@ -211,7 +221,11 @@ describe("a bucket as UFS [needs: s3]", function () {
       tap.requests.length = 0;
       await ufs.deleteFiles(known, {});
       const steps = tap.requests.map(({ method, path }) => `${method} ${path}`);
-      assert.deepEqual(steps, [...ofAll, ...ofAll], "none is deleted long after the look at it");
+      assert.deepEqual(
+        steps,
+        [...ofHidden, ...ofAll, ...ofAll],
+        "none is deleted long after the look at it",
+      );
     });
 
     it("a resumed directory rename copies nothing twice and deletes only after copying everything", async () => {

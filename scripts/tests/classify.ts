@@ -19,6 +19,9 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/ufs/writeback-timing.",
   ],
   writeback: [
+    "ecosystem/stores/ceph-writeback.",
+    "ecosystem/stores/minio-writeback.",
+    "ecosystem/stores/minio-refusals.",
     "integration/ufs/conflicts.",
     "integration/ufs/refused-metadata.",
     "integration/ufs/sync.",

@@ -106,6 +106,11 @@ export const suites: readonly Suite[] = [
   { name: "monitoring", summary: "metrics, health checks and alerts, with a real Prometheus" },
   { name: "python", summary: "the Python package with fsspec, pandas, zarr and Dask" },
   { name: "s3-api", summary: "the AWS CLI, boto3, rclone, DuckDB and Delta Lake on the S3 API" },
+  {
+    name: "stores",
+    summary: "the UFS contract and ordinary use on every store, past its page sizes",
+    schedule: "rotating",
+  },
   { name: "azure", summary: "Azure Blob containers on Azurite" },
   { name: "gcs", summary: "Google Cloud Storage buckets on fake-gcs-server, built with Go" },
   { name: "hdfs", summary: "WebHDFS mounts on a real namenode and datanode" },

@@ -11,9 +11,11 @@ public class MiniHdfs {
     BasicConfigurator.configure();
     Logger.getRootLogger().setLevel(Level.WARN);
     HdfsConfiguration configuration = new HdfsConfiguration();
-    // Small listings have several pages, and small files several blocks.
-    configuration.setInt("dfs.ls.limit", 4);
-    configuration.setInt("dfs.blocksize", 4 << 20);
+    if (arguments[1].equals("small")) {
+      // Small listings have several pages, and small files several blocks.
+      configuration.setInt("dfs.ls.limit", 4);
+      configuration.setInt("dfs.blocksize", 4 << 20);
+    }
     // Otherwise closing a file often sleeps for 400 ms.
     configuration.setInt("dfs.client.block.write.locateFollowingBlock.initial.delay.ms", 10);
     configuration.setInt("dfs.client.block.write.locateFollowingBlock.retries", 12);

@@ -8,12 +8,24 @@ const jvmOptions = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx1g"];
 let classPath: string | undefined;
 
 /** Starts a cluster whose superuser is `hdfs`. The address is the namenode's HTTP `HOST:PORT`. */
-export function startHdfs(datanodes: number): Promise<AnnouncingServer> {
+export function startHdfs(
+  datanodes: number,
+  limits: "small" | "default" = "small",
+): Promise<AnnouncingServer> {
   classPath ??= resolveClassPath();
   const source = join(import.meta.dirname, "MiniHdfs.java");
   // The JAXB release that WebHDFS uses defines classes by reflection.
   const opens = "--add-opens=java.base/java.lang=ALL-UNNAMED";
-  const command = ["java", ...jvmOptions, opens, "-cp", classPath, source, String(datanodes)];
+  const command = [
+    "java",
+    ...jvmOptions,
+    opens,
+    "-cp",
+    classPath,
+    source,
+    String(datanodes),
+    limits,
+  ];
   return startServer(command, /WebHDFS: (\S+)\n/, { HADOOP_USER_NAME: "hdfs" });
 }
 

@@ -6,17 +6,16 @@ import { connect } from "../../../src/client/sdk.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { maxHints } from "../../../src/master/notifications/hints.ts";
 import { eventually } from "../../support/eventually.ts";
-import { freePorts } from "../../support/free-ports.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import type { ControlledProcess } from "../../support/local-cluster.ts";
-import { type AnnouncingServer, startServer } from "../../support/servers/announcing-server.ts";
+import { startMinio } from "../../support/servers/minio.ts";
+import { type OwnS3Server, testKeys } from "../../support/servers/s3-server.ts";
 import { keyOf, SyntheticBucket } from "../../support/servers/synthetic-bucket.ts";
 import { configOfUser } from "../../support/users.ts";
-import { runScript } from "../guide-shell.ts";
 import { Site, waitMs } from "./site.ts";
 
 const route = "/api/v1/notifications/s3";
-const [accessKey, secretKey] = ["weir-test-key", "weir-test-secret"];
+const { accessKey, secretKey } = testKeys;
 
 class WebhookSite extends Site {
   gateway!: TestGateway;
@@ -63,31 +62,23 @@ describe("Two clusters with a webhook from MinIO, and hourly polling [needs: fus
   this.timeout(240_000);
   const sites = { east: new WebhookSite(), west: new WebhookSite() };
   const { east, west } = sites;
-  let minio: AnnouncingServer;
+  let minio: OwnS3Server;
   let s3: S3;
   let options: Record<string, string>;
   const put = (Key: string, Body: string, Bucket = "shared") => s3.putObject({ Bucket, Key, Body });
   const remove = (Key: string) => s3.deleteObject({ Bucket: "shared", Key });
 
   before(async () => {
-    const prefix = runScript("conda.sh", "minio", "minio-server=2025.01.20.14.49.07");
     await Promise.all([east.start(), west.start()]);
-    const environment: Record<string, string> = {
-      MINIO_ROOT_USER: accessKey,
-      MINIO_ROOT_PASSWORD: secretKey,
-      MINIO_BROWSER: "off",
-      MINIO_UPDATE: "off",
-    };
+    const environment: Record<string, string> = {};
     for (const [name, { gateway, token }] of Object.entries(sites)) {
       environment[`MINIO_NOTIFY_WEBHOOK_ENABLE_${name}`] = "on";
       environment[`MINIO_NOTIFY_WEBHOOK_ENDPOINT_${name}`] = gateway.url + route;
       environment[`MINIO_NOTIFY_WEBHOOK_AUTH_TOKEN_${name}`] = token;
     }
     environment["MINIO_NOTIFY_WEBHOOK_QUEUE_DIR_east"] = join(east.cluster.directory, "events");
-    const [port] = await freePorts(1);
-    const command = [`${prefix}/bin/minio`, "server", "--address", `127.0.0.1:${port}`, "data"];
-    minio = await startServer(command, /API: (http:\S+)\s/, environment);
-    const endpoint = minio.address;
+    minio = await startMinio(environment);
+    const { endpoint } = minio;
     const credentials = { accessKeyId: accessKey, secretAccessKey: secretKey };
     s3 = new S3({ endpoint, credentials, region: "us-east-1", forcePathStyle: true });
     options = { endpoint, accessKey, secretKey };

@@ -15,6 +15,13 @@ export interface S3Server {
   readonly secretKey: string;
 }
 
+/** A server that a test has started, and must close. */
+export interface OwnS3Server extends S3Server {
+  close(): Promise<void>;
+}
+
+export const testKeys = { accessKey: "weir-test-key", secretKey: "weir-test-secret" };
+
 const script = join(import.meta.dirname, "../../../scripts/s3-server.sh");
 let started: Promise<S3Server> | undefined;
 
@@ -30,7 +37,7 @@ export function s3Server(below = tmpdir()): Promise<S3Server> {
 async function start(below: string): Promise<S3Server> {
   const running = process.env["WEIR_TEST_S3"];
   if (running !== undefined && running !== "") {
-    return { endpoint: running, accessKey: "weir-test-key", secretKey: "weir-test-secret" };
+    return { endpoint: running, ...testKeys };
   }
   const directory = mkdtempSync(join(below, "weir-s3-"));
   process.once("exit", () => {

@@ -1,0 +1,11 @@
+import { s3Server } from "../../support/servers/s3-server.ts";
+import { describeContract } from "./support/contract.ts";
+import { s3Store } from "./support/s3-store.ts";
+import { describeScenario, fullSizes } from "./support/scenario.ts";
+import { useStore } from "./support/store.ts";
+
+describe("Ceph [needs: fuse] [needs: s3]", () => {
+  const store = useStore(async () => s3Store(await s3Server()));
+  describeContract(store);
+  describeScenario(store, fullSizes);
+});

@@ -1,0 +1,34 @@
+import { randomUUID } from "node:crypto";
+import { startFakeGcs } from "../../support/servers/fake-gcs.ts";
+import { describeContract } from "./support/contract.ts";
+import { describeRefusals, objectStoreProbes } from "./support/probes.ts";
+import { describeScenario, fullSizes } from "./support/scenario.ts";
+import { type TestStore, useStore } from "./support/store.ts";
+
+async function start(): Promise<TestStore> {
+  const gcs = await startFakeGcs();
+  const origin = gcs.options.endpoint;
+  return {
+    async createBucket() {
+      const bucket = await gcs.createBucket(randomUUID());
+      return {
+        origin,
+        target: (endpoint = origin) => ({
+          uri: `gs://${bucket.name}`,
+          options: { ...gcs.options, endpoint },
+        }),
+        put: (key, content) => bucket.file(key).save(content, { resumable: false }),
+        get: async (key) => (await bucket.file(key).download({ validation: false }))[0],
+        keys: async () => (await bucket.getFiles())[0].map(({ name }) => name),
+      };
+    },
+    close: () => gcs.close(),
+  };
+}
+
+describe("fake-gcs-server [needs: fuse]", () => {
+  const store = useStore(start);
+  describeContract(store, { encodedNames: /[\r\n]/ });
+  describeRefusals(store, objectStoreProbes);
+  describeScenario(store, fullSizes);
+});

@@ -1,0 +1,11 @@
+import { startMinio } from "../../support/servers/minio.ts";
+import { describeContract } from "./support/contract.ts";
+import { s3Store } from "./support/s3-store.ts";
+import { describeScenario, fullSizes } from "./support/scenario.ts";
+import { useStore } from "./support/store.ts";
+
+describe("MinIO [needs: fuse]", () => {
+  const store = useStore(async () => s3Store(await startMinio()));
+  describeContract(store);
+  describeScenario(store, fullSizes);
+});

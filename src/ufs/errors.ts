@@ -3,6 +3,7 @@
  * resulting errors contain no credentials.
  */
 import { type ErrorCode, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
+import { proxyFailureIn, proxyRefusalCode } from "../lib/proxy/connection.ts";
 import { failureClassOf } from "../lib/ufs-failures.ts";
 import type { OperationControl } from "./types.ts";
 
@@ -78,7 +79,13 @@ export const connectionErrorCodes: ReadonlySet<unknown> = new Set([
   "UND_ERR_HEADERS_TIMEOUT",
   "UND_ERR_BODY_TIMEOUT",
   "UND_ERR_RES_CONTENT_LENGTH_MISMATCH",
+  proxyRefusalCode,
 ]);
+
+/** Returns whether a failed connection is worth another attempt at once. */
+export function isTransient({ code, cause }: WeirError): boolean {
+  return code === "Unavailable" && (cause as ServiceFailure | undefined)?.code !== proxyRefusalCode;
+}
 
 /** Explanations of TLS certificate errors, by code. */
 const certificateErrorCodes: Readonly<Record<string, string>> = {
@@ -120,6 +127,12 @@ export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal
   if (certificate !== undefined) return certificate;
   const { name, code, message, $metadata } = (thrown ?? {}) as ServiceFailure;
   const status = $metadata?.httpStatusCode;
+  // A credential provider reports a failed proxy as missing credentials.
+  const proxyFailure = status === undefined ? proxyFailureIn(thrown) : undefined;
+  if (proxyFailure !== undefined) {
+    const details = { cause: thrown, outcome: "unknown" } as const;
+    return new WeirError("Unavailable", `${operation}: ${proxyFailure}`, details);
+  }
   const isBare = status !== undefined && (name === "Unknown" || name === String(status));
   const meaning =
     (isBare ? codeOfBareStatus[status] : undefined) ??

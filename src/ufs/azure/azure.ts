@@ -1,6 +1,7 @@
 /** A UFS on an Azure Blob Storage container or prefix. */
 import { Agent } from "node:http";
 import { Agent as SecureAgent } from "node:https";
+import { withProxy } from "../../lib/proxy/agents.ts";
 import { mountRefusal } from "../errors.ts";
 import { maxHoleBytes } from "../holes.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
@@ -10,6 +11,7 @@ import { defaultOwnerOf, flagReader } from "../object-store/options.ts";
 import { maxSockets } from "../http/bulk-agents.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
 import { Container } from "./container.ts";
+import { defaultCredential, proxyOptions } from "./identity.ts";
 
 type Options = Readonly<Record<string, string>>;
 
@@ -34,6 +36,7 @@ export async function openAzure(
   const ca = await loadCaCertificates(options["caFile"], refuse);
   const pool = { keepAlive: true, maxSockets };
   const agent = url.protocol === "http:" ? new Agent(pool) : new SecureAgent({ ...pool, ca });
+  withProxy(agent, ca);
 
   // These packages are slow to load, so they are imported only when they are needed.
   const sdk = await import("@azure/storage-blob");
@@ -42,10 +45,10 @@ export async function openAzure(
       ? new sdk.StorageSharedKeyCredential(account, accountKey)
       : anonymous || sasToken !== undefined
         ? undefined
-        : new (await import("@azure/identity")).DefaultAzureCredential();
+        : await defaultCredential();
   // Disable the SDK's retries. requests.ts retries instead, so that each attempt first checks that
   // this worker may still write to the UFS.
-  const pipeline = { agent, retryOptions: { maxTries: 1 } };
+  const pipeline = { agent, proxyOptions, retryOptions: { maxTries: 1 } };
   const client = new sdk.ContainerClient(url.href, credential, pipeline);
   const blobs = new Container({ client, agent, root: prefix, warn }, { attributes, owner });
   const store = withEncryption(blobs, hiddenKey, options, refuse);

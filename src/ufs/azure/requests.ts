@@ -2,7 +2,7 @@
 import type { BlockBlobClient, ContainerClient } from "@azure/storage-blob";
 import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
-import { codeOfStatus, connectionError, refuseIfAborted } from "../errors.ts";
+import { codeOfStatus, connectionError, isTransient, refuseIfAborted } from "../errors.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { Retries } from "../resilience/retries.ts";
 
@@ -71,7 +71,7 @@ export async function request<T>(
     } catch (thrown) {
       const error = azureError(thrown, operation, abortSignal);
       const isThrottled = isRetryableStatus((thrown as SdkFailure).statusCode);
-      if (!isThrottled && error.code !== "Unavailable") throw error;
+      if (!isThrottled && !isTransient(error)) throw error;
       const errorType = isThrottled ? "THROTTLING" : "TRANSIENT";
       token = await retries.refreshRetryTokenForRetry(token, { errorType }).catch(() => {
         throw error;

@@ -11,6 +11,8 @@ import { createPrivateKey } from "node:crypto";
 import { addAbortListener } from "node:events";
 import { waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { agentFor } from "../../lib/proxy/agents.ts";
+import { proxyFailureIn } from "../../lib/proxy/connection.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { connectionErrorCodes, refuseIfAborted } from "../errors.ts";
 import { flagReader } from "../object-store/options.ts";
@@ -50,6 +52,7 @@ export async function authorizerFor(
   }
   // This package is slow to load, so it is imported only when it is needed.
   const { Storage } = await import("@google-cloud/storage");
+  await (agentsReplaced ??= replaceAgents());
   return authorizerOf(() => {
     // Objects belong to no project. Without an id, the SDK would run gcloud to find one.
     const { authClient } = new Storage({ projectId: "-" });
@@ -57,6 +60,21 @@ export async function authorizerFor(
     // Sign tokens locally, and for storage alone. Source: AIP-4111, "Self-signed JWT".
     return Object.assign(authClient.fromJSON(key), { scopes, useJWTAccessWithScope: true });
   });
+}
+
+let agentsReplaced: Promise<void> | undefined;
+
+/**
+ * Applies Weir's proxy rules to the SDK, whose own would send instance metadata to the proxy. No
+ * option reaches all of its HTTP clients: that of the token exchange is private.
+ */
+async function replaceAgents(): Promise<void> {
+  const { prototype } = (await import("gaxios")).Gaxios;
+  // oxlint-disable-next-line typescript/unbound-method -- It is called with its `this`.
+  const { request } = prototype;
+  prototype.request = function <T>(options = {}) {
+    return (request<T>).call(this, { ...options, agent: (url) => agentFor(url) });
+  };
 }
 
 function parseKey(json: string, refuse: Refuse) {
@@ -104,8 +122,10 @@ function authorizerOf(createClient: () => { getRequestHeaders(): Promise<Headers
 
 function signInError(thrown: unknown, operation: string): WeirError {
   const { code = "", status } = thrown as { code?: string; status?: number };
-  const failure = `${operation}: cannot sign in to Google (${status ?? (code || "no credentials")})`;
-  if (isRetryableStatus(status) || connectionErrorCodes.has(code)) {
+  const proxyFailure = status === undefined ? proxyFailureIn(thrown) : undefined;
+  const reason = proxyFailure ?? status ?? (code || "no credentials");
+  const failure = `${operation}: cannot sign in to Google (${reason})`;
+  if (proxyFailure !== undefined || isRetryableStatus(status) || connectionErrorCodes.has(code)) {
     return new WeirError("Unavailable", failure);
   }
   const hint =

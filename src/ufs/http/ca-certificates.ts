@@ -1,7 +1,7 @@
 /** Loads additional trusted CA certificates from the mount option `caFile`. */
 import { X509Certificate } from "node:crypto";
 import { createReadStream } from "node:fs";
-import { stat } from "node:fs/promises";
+import { readFile, stat } from "node:fs/promises";
 import { text as readText } from "node:stream/consumers";
 import { rootCertificates } from "node:tls";
 import type { WeirError } from "../../lib/errors.ts";
@@ -9,7 +9,7 @@ import type { WeirError } from "../../lib/errors.ts";
 const maxBytes = 1024 ** 2;
 
 /**
- * Returns Node's root certificates plus those in `caFile`, or undefined if no file is given.
+ * Returns the default CA certificates plus those in `caFile`, or undefined if no file is given.
  * @throws WeirError created by `refuse` if the file is unreadable or contains no certificate
  */
 export async function loadCaCertificates(
@@ -23,7 +23,7 @@ export async function loadCaCertificates(
     if (found.isFile() && found.size > 0 && found.size <= maxBytes) {
       const text = await readText(createReadStream(caFile, { end: maxBytes }));
       new X509Certificate(text);
-      return [...rootCertificates, text];
+      return [...rootCertificates, ...(await extraCertificates()), text];
     }
   } catch {
     // A Dataset's author can choose the path, and must not learn which files a worker has.
@@ -31,4 +31,12 @@ export async function loadCaCertificates(
   throw refuse(
     `the caFile "${caFile}" cannot be used, expected a readable PEM certificate file of at most 1 MiB on every worker`,
   );
+}
+
+/** Node ignores `NODE_EXTRA_CA_CERTS`, which may hold a proxy's CA, once it is given a list. */
+async function extraCertificates(): Promise<string[]> {
+  const file = process.env["NODE_EXTRA_CA_CERTS"];
+  // Node has already warned of an unreadable file.
+  const text = file && (await readFile(file, "utf8").catch(() => undefined));
+  return text ? [text] : [];
 }

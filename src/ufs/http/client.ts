@@ -9,7 +9,9 @@ import { finished } from "node:stream/promises";
 import { setTimeout as pause } from "node:timers/promises";
 import type { Dispatcher } from "undici";
 import { WeirError } from "../../lib/errors.ts";
-import { connectionError } from "../errors.ts";
+import { agentFor } from "../../lib/proxy/agents.ts";
+import { createDispatcher } from "../../lib/proxy/dispatcher.ts";
+import { connectionError, isTransient } from "../errors.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
 import { Retries } from "../resilience/retries.ts";
 
@@ -63,10 +65,10 @@ export class HttpClient {
     credentials?: Credentials,
     connections = 64,
   ): Promise<HttpClient> {
-    const { Agent } = await import("undici");
     const timeouts = { headersTimeout: idleTimeoutMs, bodyTimeout: idleTimeoutMs };
     const connect = { ca, timeout: idleTimeoutMs };
-    return new HttpClient(new Agent({ connections, connect, ...timeouts }), credentials, ca);
+    const agent = await createDispatcher({ connections, ...timeouts }, connect);
+    return new HttpClient(agent, credentials, ca);
   }
 
   close(): void {
@@ -121,7 +123,7 @@ export class HttpClient {
     operation: string,
   ): Promise<HttpResponse> {
     const send = url.protocol === "https:" ? secureRequest : plainRequest;
-    const request = send(url, { method: "PUT", headers, signal, ca: this.#ca, agent: false });
+    const request = send(url, { method: "PUT", headers, signal, agent: agentFor(url, this.#ca) });
     const expire = () =>
       request.destroy(new WeirError("Unavailable", `${operation}: the server did not respond`));
     request.on("finish", () => request.setTimeout(idleTimeoutMs, expire));
@@ -228,7 +230,7 @@ export async function readBody(
 /** Classifies a failure for `Retries`. Returns undefined if a retry would not help. */
 function retryableFailureOf(result: HttpResponse | WeirError) {
   if (result instanceof WeirError) {
-    if (result.code !== "Unavailable") return undefined;
+    if (!isTransient(result)) return undefined;
     const isTimeout = /TIMED?OUT$/.test(
       (result.cause as { code?: string } | undefined)?.code ?? "",
     );

@@ -1,11 +1,16 @@
 /** Creates an S3 client from mount options. */
+import http from "node:http";
 import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
+import { withProxy } from "../../lib/proxy/agents.ts";
+import { proxyTimeoutMs } from "../../lib/proxy/connection.ts";
+import { proxyChooserOf } from "../../lib/proxy/settings.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { bulkAgent, maxSockets, secureBulkAgent } from "../http/bulk-agents.ts";
 import { Retries } from "../resilience/retries.ts";
 import {
   encryptObjects,
   encryptPartsOnDemand,
+  omitExpectForProxy,
   payForRequests,
   recognizeMissingKeys,
   reloadRejectedCredentials,
@@ -55,7 +60,6 @@ export async function clientOf(
     throw refuse('the endpoint is not a URL such as "http://127.0.0.1:7480"');
   }
   const ca = await loadCaCertificates(caFile, refuse);
-  const agent = { keepAlive: true, maxSockets };
   const config: S3ClientConfig = {
     // The SDK requires a region. S3-compatible servers that have none accept "us-east-1".
     region: region ?? "us-east-1",
@@ -67,12 +71,7 @@ export async function clientOf(
     // support the optional ones.
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
-    requestHandler: {
-      connectionTimeout: connectionTimeoutMs,
-      socketTimeout: idleTimeoutMs,
-      httpAgent: bulkAgent(agent),
-      httpsAgent: secureBulkAgent(ca === undefined ? agent : { ...agent, ca }),
-    },
+    ...connectionsOf(ca),
   };
   const client = withoutVersionWarning(() => new sdk.S3Client(config));
   // Order matters: middleware that is added first wraps middleware that is added later.
@@ -82,12 +81,29 @@ export async function clientOf(
   sendMetadataAsUtf8(client);
   sendExpiresAsText(client);
   hashBodiesInSteps(client);
+  omitExpectForProxy(client);
   if (bucketOptions.sse !== undefined) {
     encryptObjects(client, bucketOptions);
     encryptPartsOnDemand(client, bucketOptions);
   }
   if (bucketOptions.requesterPays) payForRequests(client);
   return client;
+}
+
+/** Returns the client settings for its connections and those of its credential providers. */
+export function connectionsOf(ca: string[] | undefined) {
+  const hasProxy = proxyChooserOf() !== undefined;
+  // The SDK reads instance metadata with the global agent, which NODE_USE_ENV_PROXY would divert.
+  if (hasProxy) http.globalAgent = new http.Agent();
+  const pool = { keepAlive: true, maxSockets };
+  const requestHandler = {
+    connectionTimeout: connectionTimeoutMs + (hasProxy ? proxyTimeoutMs : 0),
+    socketTimeout: idleTimeoutMs,
+    httpAgent: withProxy(bulkAgent(pool), ca),
+    httpsAgent: withProxy(secureBulkAgent({ ...pool, ca }), ca),
+  };
+  // The providers for single sign-on do not inherit the client's handler.
+  return { requestHandler, clientConfig: { requestHandler } };
 }
 
 /** Returns the client settings for a key, anonymous access or the SDK's default credential chain. */

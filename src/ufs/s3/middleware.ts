@@ -11,6 +11,7 @@ import type { BucketOptions } from "./options.ts";
 import { decodeListed } from "./responses.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
+import { proxyChooserOf } from "../../lib/proxy/settings.ts";
 
 export const requestPayerHeader = "x-amz-request-payer";
 /** Minimum interval between credential reloads, which may run a program or call a token service. */
@@ -161,6 +162,21 @@ export function payForRequests(client: S3Client): void {
       return next(args);
     },
     { step: "build", name: "payForRequests" },
+  );
+}
+
+/** Removes `Expect: 100-continue` from requests that a proxy forwards; see `withProxy`. */
+export function omitExpectForProxy(client: S3Client): void {
+  const proxyFor = proxyChooserOf();
+  if (proxyFor === undefined) return;
+  client.middlewareStack.add(
+    (next) => (args) => {
+      const { protocol, headers } = args.request as HttpRequest & { readonly protocol: string };
+      const isForwarded = protocol === "http:" && proxyFor(new URL(`http://${headers["host"]}`));
+      if (isForwarded) delete headers["Expect"];
+      return next(args);
+    },
+    { step: "deserialize", name: "omitExpectForProxy" },
   );
 }
 

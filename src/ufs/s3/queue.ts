@@ -2,7 +2,7 @@
 import { queueOption } from "../../lib/s3-limits.ts";
 import { mountRefusal } from "../errors.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
-import { credentialsOf, withoutVersionWarning } from "./client.ts";
+import { connectionsOf, credentialsOf, withoutVersionWarning } from "./client.ts";
 import { bucketOptionsOf } from "./options.ts";
 
 export interface QueueMessage {
@@ -34,7 +34,7 @@ export async function openQueue(
     ...credentials,
     endpoint: origin,
     region: ownRegion ?? options["region"] ?? "us-east-1",
-    requestHandler: { httpsAgent: { keepAlive: true, ...(ca && { ca }) } },
+    ...connectionsOf(ca),
   };
   const client = withoutVersionWarning(() => new SQS(config));
   return {

@@ -6,6 +6,7 @@
 import type * as OpenId from "openid-client";
 import type { OidcConfig } from "../../../lib/config/oidc-config.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import { createFetch } from "../../../lib/proxy/dispatcher.ts";
 import { type Claims, claimOf } from "./mapping.ts";
 
 export type Grant = OpenId.TokenEndpointResponse & OpenId.TokenEndpointResponseHelpers;
@@ -18,6 +19,7 @@ const denials = ["invalid_grant", "access_denied", "expired_token", "interaction
 export class Provider {
   readonly #settings: OidcConfig;
   readonly #scope: string;
+  readonly #fetch = createFetch();
   #discovered: OpenId.Configuration | undefined;
 
   constructor(settings: OidcConfig) {
@@ -131,6 +133,7 @@ export class Provider {
     };
     // oxlint-disable-next-line typescript/no-deprecated -- The settings allow http only on loopback.
     const execute = issuer.startsWith("http:") ? [openId.allowInsecureRequests] : [];
-    return openId.discovery(new URL(issuer), clientId, undefined, authenticate, { execute });
+    const options = { execute, [openId.customFetch]: this.#fetch };
+    return openId.discovery(new URL(issuer), clientId, undefined, authenticate, options);
   }
 }

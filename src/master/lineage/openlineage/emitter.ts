@@ -9,6 +9,8 @@ import { backoffMs } from "../../../lib/backoff.ts";
 import { type Clock, sleepOn, timeoutSignal } from "../../../lib/clock.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import type { Logger } from "../../../lib/logger.ts";
+import { proxyFailureIn } from "../../../lib/proxy/connection.ts";
+import { createFetch } from "../../../lib/proxy/dispatcher.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { clusterOf, lineageOf } from "../../state/core/queries.ts";
 import { type EventType, type ObservedAttempt, runEventOf } from "./events.ts";
@@ -32,6 +34,7 @@ export interface OpenLineageOptions {
 export class OpenLineageEmitter {
   readonly #options: OpenLineageOptions;
   readonly #queue: Buffer[] = [];
+  readonly #fetch = createFetch();
   #queuedBytes = 0;
   /** Events dropped from the full queue since the last log message. */
   #dropped = 0;
@@ -87,11 +90,14 @@ export class OpenLineageEmitter {
   async #deliver(body: Buffer): Promise<string | undefined> {
     const { clock, leaderTerm } = this.#options;
     for (let requests = 1; ; requests++) {
-      const status = await this.#post(body).catch(() => undefined);
-      if (status !== undefined && status < 300) return undefined;
-      const isTransient = status === undefined || status >= 500 || status === 408 || status === 429;
+      const status = await this.#post(body).catch(
+        (thrown: unknown) => proxyFailureIn(thrown) ?? "no response",
+      );
+      const hasResponse = typeof status === "number";
+      if (hasResponse && status < 300) return undefined;
+      const isTransient = !hasResponse || status >= 500 || status === 408 || status === 429;
       if (!isTransient || requests === maxRequests || leaderTerm.signal.aborted) {
-        return status === undefined ? "no response" : `HTTP status ${status}`;
+        return hasResponse ? `HTTP status ${status}` : status;
       }
       const pauseMs = backoffMs(requests - 1, firstPauseMs, longestPauseMs);
       await sleepOn(clock, pauseMs, leaderTerm.signal);
@@ -100,7 +106,7 @@ export class OpenLineageEmitter {
 
   async #post(body: Buffer): Promise<number> {
     const { url, token } = this.#options.settings;
-    const response = await fetch(url, {
+    const response = await this.#fetch(url, {
       method: "POST",
       headers: {
         "content-type": "application/json",

@@ -1,7 +1,8 @@
 /**
  * Moves block files between tiers in the background. Above its high watermark, a tier demotes its
  * coldest block files; the last tier evicts them. Block files that are re-read or explicitly
- * requested are promoted, displacing colder ones.
+ * requested are promoted, displacing colder ones. A disk that is short of inodes sheds its coldest
+ * block files in the same way.
  *
  * Invariant: balancing uses at most a tenth of the process's time and half of the disks' time.
  */
@@ -10,13 +11,17 @@ import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
-import { chooseDemotions, type Watermarks } from "./eviction.ts";
+import { maxDataBytes, slotCount } from "../packs/pack.ts";
+import type { TierDirectory } from "../tiers/directory.ts";
+import { chooseDemotions, isMovable, type Watermarks } from "./eviction.ts";
 
 const roundIntervalMs = 250;
 /** Block files selected per search. */
 const batchSize = 1000;
 /** Backoff after a failed move. The disk may be full even though the quota is not. */
 const retryMs = 60_000;
+/** Inodes to keep free on a disk: about 5 % of those that its tier uses, within limits. */
+const spareInodes = { perBlockFile: 0.1, min: 16, max: 4096 };
 
 export interface BalancerOptions {
   readonly blockStore: BlockStore;
@@ -46,7 +51,10 @@ export class Balancer {
   /** Runs one round of demotions, followed by promotions. */
   async round(signal: AbortSignal): Promise<void> {
     const { blockStore, clock } = this.#options;
-    for (const tier of blockStore.tiers) await this.#trim(tier, signal);
+    for (const tier of blockStore.tiers) {
+      for (const directory of tier.directories) await this.#freeInodes(tier, directory, signal);
+      await this.#trim(tier, signal);
+    }
     for (const [blockFile, isAsked] of blockStore.uses.takePromotionCandidates()) {
       if (signal.aborted) return;
       // The block file may still be loading; retry in the next round.
@@ -62,7 +70,7 @@ export class Balancer {
   /** Demotes or evicts the coldest block files of a tier that is above its high watermark. */
   async #trim(tier: Tier, signal: AbortSignal): Promise<void> {
     const { blockStore, clock } = this.#options;
-    const { space, placement, tiers } = blockStore;
+    const { space, tiers } = blockStore;
     const { highBytes, lowBytes } = space.watermarksOf(tier);
     if (tier.usedBytes <= highBytes) return;
     // Go on toward the low watermark only as far as slower tiers have room. Evicting that much
@@ -73,28 +81,56 @@ export class Balancer {
     for (let startBytes = highBytes, isMore = true; isMore; startBytes = goalBytes) {
       const beganMs = clock.monotonicMs();
       const leavers = this.#leaversOf(tier, { highBytes: startBytes, lowBytes }, goalBytes);
-      isMore = leavers.length === batchSize;
-      // Sleep ten times as long as the search took, to limit its CPU use. The search is slow in a
-      // tier with many block files that cannot be moved.
-      await sleepOn(clock, 10 * (clock.monotonicMs() - beganMs), signal);
-      for (const blockFile of leavers) {
-        if (signal.aborted) return;
-        if (!(await this.#awaitMove(blockFile, placement.leave(blockFile)))) {
-          this.#retryLater(blockFile);
-          isMore = false;
-        }
-        // Yield to the event loop during mass evictions.
-        await ownLoopIteration();
-      }
+      isMore = (await this.#shed(leavers, beganMs, signal)) && leavers.length === batchSize;
     }
   }
 
-  #leaversOf(tier: Tier, watermarks: Watermarks, goalBytes: number): readonly BlockFile[] {
+  /** Demotes or evicts the coldest block files of a disk that is short of inodes. */
+  async #freeInodes(tier: Tier, directory: TierDirectory, signal: AbortSignal): Promise<void> {
+    const { blockStore, clock } = this.#options;
+    const { perBlockFile, min, max } = spareInodes;
+    const wanted = Math.min(max, Math.max(min, perBlockFile * blockStore.index.countIn(tier)));
+    let missing = await directory.missingInodes(wanted);
+    if (missing === 0) return;
+    const beganMs = clock.monotonicMs();
+    const leavers: BlockFile[] = [];
+    for (const each of this.#coldestFirst(tier)) {
+      if (each.directory !== directory || !isMovable(each) || !this.#mayMove(each)) continue;
+      // A data file and its sidecar, or a share of a pack.
+      missing -= each.record ? Math.max(1 / slotCount, each.bytes / maxDataBytes) : 2;
+      if (leavers.push(each) === batchSize || missing <= 0) break;
+    }
+    await this.#shed(leavers, beganMs, signal);
+  }
+
+  /** Demotes or evicts the result of a search that began at `beganMs`. Returns whether all left. */
+  async #shed(leavers: readonly BlockFile[], beganMs: number, signal: AbortSignal) {
+    const { blockStore, clock } = this.#options;
+    // Sleep ten times as long as the search took, to limit its CPU use. The search is slow in a
+    // tier with many block files that cannot be moved.
+    await sleepOn(clock, 10 * (clock.monotonicMs() - beganMs), signal);
+    let haveAllLeft = true;
+    for (const blockFile of leavers) {
+      if (signal.aborted) return false;
+      if (!(await this.#awaitMove(blockFile, blockStore.placement.leave(blockFile)))) {
+        this.#retryLater(blockFile);
+        haveAllLeft = false;
+      }
+      // Yield to the event loop during mass evictions.
+      await ownLoopIteration();
+    }
+    return haveAllLeft;
+  }
+
+  #coldestFirst(tier: Tier): Iterable<BlockFile> {
     const { index, space, tiers } = this.#options.blockStore;
-    const coldestFirst =
-      tier.place === tiers.length - 1
-        ? index.coldestFirst(tier, ["free"], (inode) => space.pinned.has(inode))
-        : space.demotable(tier);
+    return tier.place === tiers.length - 1
+      ? index.coldestFirst(tier, ["free"], (inode) => space.pinned.has(inode))
+      : space.demotable(tier);
+  }
+
+  #leaversOf(tier: Tier, watermarks: Watermarks, goalBytes: number): readonly BlockFile[] {
+    const coldestFirst = this.#coldestFirst(tier);
     const mayMove = (blockFile: BlockFile) => this.#mayMove(blockFile);
     const leavers: BlockFile[] = [];
     let left = tier.usedBytes;

@@ -24,7 +24,7 @@ import type { TierDirectory } from "../tiers/directory.ts";
 export const slotBytes = 64;
 export const slotCount = 512;
 export const indexBytes = slotBytes * slotCount;
-const maxDataBytes = 8 * 1024 ** 2;
+export const maxDataBytes = 8 * 1024 ** 2;
 const emptySlot = Buffer.alloc(slotBytes);
 
 export function isPackName(name: string): boolean {

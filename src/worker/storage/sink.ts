@@ -22,6 +22,7 @@ import type { TierFile } from "../../lib/os/guarded-file.ts";
 import type { BlockStore } from "./block-store.ts";
 import { areEqual, type BlockFile } from "./block-file.ts";
 import { syncData } from "./data-files.ts";
+import { isFullDisk } from "../integrity/disk-errors.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import { copyToOwnFile } from "./own-file.ts";
 import { WriteOut } from "./write-out.ts";
@@ -241,6 +242,7 @@ export class BlockFileWriters {
     } catch (error) {
       blockFile.writers -= 1;
       if (isNew) this.#blockStore.drop(blockFile);
+      if (isNew && isFullDisk(error)) blockFile.directory.noteError(error, "write");
       throw toWeirError(error, `Cannot write block file "${key}"`);
     }
   }
@@ -399,8 +401,8 @@ class StoreSink implements BlockFileSink, LentBlockFile {
       try {
         if (options.keep) {
           this.#check();
-          await this.#flush({ sync: false });
-          await this.#rollBack(this.#flushed);
+          // If the sidecar cannot be written, a retry must not find the data and take it for stored.
+          await this.#flush({ sync: false }).finally(() => this.#rollBack(this.#flushed));
         } else {
           await this.#rollBack(this.#opened);
         }

@@ -129,10 +129,12 @@ export class Capacity {
     const { bytes, dirty, isSecondCopy } = options;
     if (isSecondCopy === true) return tiers.find((tier) => this.fitsBelowWatermark(tier, bytes));
     const medium = this.pinned.get(inode);
-    const canHave = (tier: Tier) => this.make(tier, bytes, dirty);
+    // Even an empty file does not fit on a full disk, which may have no inode for it.
+    const bytesIn = (tier: Tier) => bytes || (tier.directoryFor()?.freeBytes === 0 ? 1 : 0);
+    const canHave = (tier: Tier) => this.make(tier, bytesIn(tier), dirty);
     return (
       tiers.find((tier) => tier.medium === medium && canHave(tier)) ??
-      tiers.find((tier) => this.fitsBelowWatermark(tier, bytes)) ??
+      tiers.find((tier) => this.fitsBelowWatermark(tier, bytesIn(tier))) ??
       tiers.find(canHave)
     );
   }

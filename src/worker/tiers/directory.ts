@@ -38,6 +38,8 @@ import { once } from "node:events";
 const maxReadErrors = 5;
 /** A disk is reported as full if its free space is below both this value and 1 % of its size. */
 const minFreeBytes = 64 * 1024 ** 2;
+/** A block file has a data file and a sidecar, which is replaced through a temporary file. */
+const minFreeInodes = 3;
 const hanging = "its disk does not answer";
 
 export class TierDirectory {
@@ -57,6 +59,8 @@ export class TierDirectory {
   writtenBytes = 0;
   /** Whether the file system was out of space or inodes when it was last measured. */
   isDiskFull = false;
+  /** Free inodes when last measured. Undefined after ENOSPC, which does not say what ran out. */
+  freeInodes: number | undefined = Infinity;
   /** Capacity for block files, as of the last statfs or ENOSPC. */
   #spaceBytes = Infinity;
   #device: number | undefined;
@@ -188,15 +192,30 @@ export class TierDirectory {
   /** Measures free space. On error, the previous value remains. */
   async look(): Promise<void> {
     try {
-      const { device, totalBytes, freeBytes, hasInodes } = await this.call(() => this.fileSystem());
+      const { device, totalBytes, freeBytes, freeInodes } = await this.call(() =>
+        this.fileSystem(),
+      );
       this.#device = device;
+      this.freeInodes = freeInodes;
+      const hasInodes = freeInodes >= minFreeInodes;
       // Report the disk as full only below 1 % free. Eviction keeps 5 % free by default, so a
       // healthy cache that uses its whole disk never reaches this threshold.
       this.isDiskFull = !hasInodes || freeBytes < Math.min(minFreeBytes, totalBytes / 100);
-      this.#spaceBytes = this.usedBytes + freeBytes;
+      this.#spaceBytes = this.usedBytes + (hasInodes ? freeBytes : 0);
     } catch (error) {
       this.noteError(error, "read");
     }
+  }
+
+  /** Returns by how many inodes the disk falls short of `wanted`. Measures only if it may. */
+  async missingInodes(wanted: number): Promise<number> {
+    // `look` would end the pause after an ENOSPC that statfs cannot explain, such as a disk quota.
+    this.freeInodes ??= await this.call(() => this.fileSystem()).then(
+      ({ freeInodes }) => freeInodes,
+      () => Infinity,
+    );
+    if (this.freeInodes < wanted) await this.look();
+    return this.failure === undefined ? Math.max(0, wanted - (this.freeInodes ?? wanted)) : 0;
   }
 
   /**
@@ -211,7 +230,10 @@ export class TierDirectory {
   /** Records an I/O error. A few read errors are tolerated, but a write error fails the disk. */
   noteError(error: unknown, operation: "read" | "write"): void {
     // After ENOSPC, treat the directory as full until free space is measured again.
-    if (isFullDisk(error)) this.#spaceBytes = this.usedBytes;
+    if (isFullDisk(error)) {
+      this.#spaceBytes = this.usedBytes;
+      this.freeInodes = undefined;
+    }
     if (!isDiskError(error)) return;
     if (operation === "read" && ++this.#readErrors < maxReadErrors) return;
     this.#failure ??= toWeirError(error, `Cannot ${operation} files of "${this.path}"`).message;
@@ -257,14 +279,15 @@ export class TierDirectory {
     device: number;
     totalBytes: number;
     freeBytes: number;
-    hasInodes: boolean;
+    freeInodes: number;
   }> {
     const [{ dev }, { blocks, bavail, bsize, files, ffree }] = await Promise.all([
       stat(this.path),
       statfs(this.path),
     ]);
-    const hasInodes = files === 0 || ffree > 0;
-    return { device: dev, totalBytes: blocks * bsize, freeBytes: bavail * bsize, hasInodes };
+    // Some file systems, such as Btrfs, have no limit and report zeros.
+    const freeInodes = files === 0 ? Infinity : ffree;
+    return { device: dev, totalBytes: blocks * bsize, freeBytes: bavail * bsize, freeInodes };
   }
 
   async close(): Promise<void> {
@@ -308,6 +331,8 @@ async function prepare(path: string, nonce: string): Promise<void> {
     await makeOwnDirectory(join(path, below));
   }
   if (!hasVersion) await writePrivate(join(path, "format"), `${formatVersion}\n`);
+  // On a full disk, the new nonce needs the inode and the space of the old one.
+  await rm(join(path, "nonce"), { force: true });
   await writePrivate(join(path, "nonce"), nonce);
 }
 

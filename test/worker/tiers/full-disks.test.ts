@@ -44,7 +44,7 @@ describe("disks of one tier", () => {
     for (const [directory, size] of of) {
       directory.fileSystem = () =>
         Promise.resolve({
-          hasInodes: true,
+          freeInodes: Infinity,
           device: size,
           totalBytes: size,
           freeBytes: size - directory.usedBytes,
@@ -71,7 +71,7 @@ describe("disks of one tier", () => {
     const setSize = (directory: TierDirectory, size: number) => {
       directory.fileSystem = () =>
         Promise.resolve({
-          hasInodes: true,
+          freeInodes: Infinity,
           device: size,
           totalBytes: size,
           freeBytes: size - directory.usedBytes,

@@ -21,7 +21,7 @@ new_request <- function(client, method, route, query = list()) {
   request <- httr2::request(paste0(client$endpoint, "/api/v1/", route)) |>
     httr2::req_method(method) |>
     httr2::req_url_query(!!!query) |>
-    httr2::req_options(followlocation = FALSE, cainfo = client$ca_file) |>
+    httr2::req_options(followlocation = FALSE, cainfo = client$ca_file, noproxy = "*") |>
     httr2::req_error(is_error = function(response) FALSE)
   token <- client$token()
   if (is.null(token)) request else httr2::req_auth_bearer_token(request, trimws(token))

@@ -11,6 +11,18 @@ image:
 # The DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
 
+# The forward proxy of masters and workers; see docs/operations/proxy.md.
+proxy:
+  # For https and for http servers, such as http://proxy.example.com:3128.
+  httpsProxy: ""
+  httpProxy: ""
+  # Names, domains and CIDR ranges to contact directly, besides .svc and clusterDomain.
+  noProxy: []
+  # Instead of URLs with credentials: a Secret with the keys HTTPS_PROXY, HTTP_PROXY or both.
+  existingSecret: ""
+  # A ConfigMap whose key ca.crt has the CA of a proxy that inspects TLS.
+  caConfigMap: ""
+
 # Any ids work, but keep them after the first install: the uid owns the files on the volumes.
 # They are ignored on OpenShift, which assigns its own.
 podSecurityContext:

@@ -8,9 +8,9 @@ import { proxyFailureIn } from "../../lib/proxy/connection.ts";
 /** Keeps the SDK from parsing the proxy variables. Weir's agents take this setting's place. */
 export const proxyOptions = { host: "http://unused.invalid", port: 80 };
 
-/** Returns the SDK's default credential chain, which would send instance metadata to the proxy. */
+/** Returns the SDK's default credential chain under Weir's proxy rules. */
 export async function defaultCredential(): Promise<TokenCredential> {
-  const { DefaultAzureCredential } = await import("@azure/identity");
+  const { DefaultAzureCredential, ManagedIdentityCredential } = await import("@azure/identity");
   const client = (await import("@azure/core-rest-pipeline")).createDefaultHttpClient();
   /** The SDK reports a failed request without its reason. */
   let proxyFailure: string | undefined;
@@ -28,10 +28,16 @@ export async function defaultCredential(): Promise<TokenCredential> {
       }
     },
   };
-  const chain = new DefaultAzureCredential({ httpClient, proxyOptions });
+  const options = { httpClient, proxyOptions };
+  const { AZURE_TOKEN_CREDENTIALS: only, AZURE_CLIENT_ID: clientId } = process.env;
+  // With this one value, the default chain drops its options.
+  const chain =
+    only?.trim().toLowerCase() === "managedidentitycredential"
+      ? new ManagedIdentityCredential({ ...options, ...(clientId && { clientId }) })
+      : new DefaultAzureCredential(options);
   return {
-    getToken: (scopes, options) =>
-      chain.getToken(scopes, options).catch((thrown: unknown) => {
+    getToken: (...request) =>
+      chain.getToken(...request).catch((thrown: unknown) => {
         if (proxyFailure === undefined) throw thrown;
         throw new WeirError("Unavailable", `Cannot sign in to Entra ID: ${proxyFailure}`);
       }),

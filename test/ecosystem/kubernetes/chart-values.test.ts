@@ -41,6 +41,28 @@ describe("the chart's values [needs: kubernetes]", function () {
     assert.equal((await render({})).text, text);
   });
 
+  it("give the proxy to masters and workers, and keep its credentials in a Secret", async () => {
+    const example = parse(codeBlocks("operations/proxy.md", "Kubernetes")[0]!) as Values;
+    const { pod, find } = await render(
+      mergeValues(example, { proxy: { existingSecret: "login", caConfigMap: "company" } }),
+    );
+    for (const { spec } of [pod("master"), pod("worker")]) {
+      const { env, envFrom } = spec!.containers[0]!;
+      assert.deepEqual(
+        env!.filter(({ name }) => /PROXY|CA_CERTS/.test(name)),
+        [
+          { name: "HTTPS_PROXY", value: "http://proxy.example.com:3128" },
+          { name: "NODE_EXTRA_CA_CERTS", value: "/etc/weir/proxy/ca.crt" },
+          { name: "NO_PROXY", value: ".corp.example.com,10.0.0.0/8,.svc,.cluster.local" },
+        ],
+      );
+      assert.deepEqual(envFrom, [{ secretRef: { name: "login" } }]);
+      assert.ok(spec!.volumes!.some(({ configMap }) => configMap?.name === "company"));
+    }
+    assert.doesNotMatch(JSON.stringify(find("Deployment", "gateway")), /proxy/i);
+    await assert.rejects(render({ proxy: { httpProxy: "http://a:b@c" } }), /proxy.existingSecret/);
+  });
+
   it("give valid objects with the guide's examples and the optional values", async () => {
     const examples = ["Installing", "Choosing the root UFS"].map(
       (heading) => parse(codeBlocks("operations/kubernetes.md", heading)[0]!) as Values,

@@ -9,12 +9,14 @@ import {
 import type { EventType } from "../../../../src/master/lineage/openlineage/events.ts";
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { eventually } from "../../../support/eventually.ts";
+import { useForwardProxy } from "../../../support/servers/forward-proxy.ts";
 import { World } from "../inputs/world.ts";
 import { assertValid, Endpoint } from "./endpoint.ts";
 
 describe("the OpenLineage emitter", () => {
   let world: World;
   let endpoint: Endpoint;
+  let settings: { url: string };
   let term: AbortController;
   let emit: (type: EventType) => void;
   const received = async (count: number) => {
@@ -25,7 +27,7 @@ describe("the OpenLineage emitter", () => {
   beforeEach(async () => {
     [world, endpoint, term] = [new World(), new Endpoint(), new AbortController()];
     const reader = world.machine.state;
-    const settings = { url: await endpoint.listen() };
+    settings = { url: await endpoint.listen() };
     const parts = { reader, leaderTerm: term, clock: systemClock, logger: silentLogger };
     const emitter = new OpenLineageEmitter({ settings, ...parts });
     const id = world.record([], "/out");
@@ -44,6 +46,16 @@ describe("the OpenLineage emitter", () => {
     assert.deepEqual(await received(4), types);
     endpoint.events.forEach(assertValid);
     assert.throws(() => assertValid({ ...endpoint.events[0], run: { runId: "7" } }), /uuid/);
+  });
+
+  describe("behind a proxy", () => {
+    const proxy = useForwardProxy();
+    it("sends its events through it", async () => {
+      settings.url = settings.url.replace("127.0.0.1", "lineage.invalid");
+      emit("START");
+      assert.deepEqual(await received(1), ["START"]);
+      assert.deepEqual(proxy.targets, [settings.url]);
+    });
   });
 
   it("repeats an event after an outage, but not one that was rejected", async () => {

@@ -73,7 +73,8 @@ podAntiAffinity:
 {{/* Ends with the list `env`, which the caller may continue. */}}
 {{- define "weir.environment" -}}
 {{- $own := get (first .).Values (last .) }}
-{{- with $own.envFrom -}}
+{{- $proxy := include "weir.proxy" . | fromYaml }}
+{{- with concat ($proxy.envFrom | default list) ($own.envFrom | default list) -}}
 envFrom:
   {{- toYaml . | nindent 2 }}
 {{ end -}}
@@ -82,7 +83,7 @@ env:
   - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
   - { name: HOME, value: /tmp }
   - { name: WEIR_CONFIG, value: /etc/weir/config/weir.yaml }
-  {{- with $own.env }}
+  {{- with concat ($proxy.env | default list) ($own.env | default list) }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end }}
@@ -98,6 +99,9 @@ env:
 - { name: tmp, mountPath: /tmp }
 {{- if include "weir.isScraped" . }}
 - { name: metrics, mountPath: /etc/weir/metrics, readOnly: true }
+{{- end }}
+{{- with (include "weir.proxy" . | fromYaml).volumeMounts }}
+{{ toYaml . }}
 {{- end }}
 {{- with (get (first .).Values (last .)).extraVolumeMounts }}
 {{ toYaml . }}
@@ -117,6 +121,9 @@ env:
 {{- if include "weir.isScraped" . }}
 - name: metrics
   secret: { secretName: {{ include "weir.name" (list $ "metrics") }}, defaultMode: 288 }
+{{- end }}
+{{- with (include "weir.proxy" . | fromYaml).volumes }}
+{{ toYaml . }}
 {{- end }}
 {{- with (get $.Values (last .)).extraVolumes }}
 {{ toYaml . }}

@@ -1,6 +1,6 @@
 {{- if .Values.operator.enabled }}
 {{- $operator := list . "operator" }}
-{{- $values := dict "image" (omit .Values.image "pullSecrets") "clusterDomain" .Values.clusterDomain }}
+{{- $values := dict "image" (omit .Values.image "pullSecrets") "clusterDomain" .Values.clusterDomain "proxy" .Values.proxy }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

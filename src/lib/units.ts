@@ -63,3 +63,10 @@ export function spanText(durationMs: number): string {
   const [unit, scale] = Object.entries(timeUnits).findLast(([, each]) => durationMs % each === 0)!;
   return `${durationMs / scale} ${unit}`;
 }
+
+/** Compares one clock with another, as in "2 min ahead of". A negative offset is "behind". */
+export function clockOffsetText(offsetMs: number): string {
+  const sizeMs = Math.abs(offsetMs);
+  const stepMs = sizeMs < 100_000 ? 1000 : 60_000;
+  return `${spanText(Math.round(sizeMs / stepMs) * stepMs)} ${offsetMs > 0 ? "ahead of" : "behind"}`;
+}

@@ -5,6 +5,7 @@
 import { type ErrorCode, toWeirError, WeirError, hasCode } from "../lib/errors.ts";
 import { proxyFailureIn, proxyRefusalCode } from "../lib/proxy/connection.ts";
 import { failureClassOf } from "../lib/ufs-failures.ts";
+import { clockHint } from "./object-store/clock.ts";
 import type { OperationControl } from "./types.ts";
 
 const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
@@ -43,6 +44,8 @@ const codeOfS3Name: Readonly<Record<string, ErrorCode>> = {
   InvalidBucketName: "InvalidArgument",
   MethodNotAllowed: "NotSupported",
   NotImplemented: "NotSupported",
+  // It has the status 403, but the credentials are fine, and work resumes once the clock is set.
+  RequestTimeTooSkewed: "Unavailable",
   RequestTimeout: "Unavailable",
   TimeoutError: "Unavailable",
   InternalError: "Unavailable",
@@ -116,6 +119,7 @@ interface ServiceFailure {
   readonly name?: unknown;
   readonly code?: unknown;
   readonly message?: unknown;
+  readonly $response?: { readonly headers?: { readonly date?: string } };
   readonly $metadata?: { readonly httpStatusCode?: number };
 }
 
@@ -125,7 +129,7 @@ export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal
   if (signal?.aborted === true) return cancellation(signal, operation);
   const certificate = certificateError(thrown, operation);
   if (certificate !== undefined) return certificate;
-  const { name, code, message, $metadata } = (thrown ?? {}) as ServiceFailure;
+  const { name, code, message, $metadata, $response } = (thrown ?? {}) as ServiceFailure;
   const status = $metadata?.httpStatusCode;
   // A credential provider reports a failed proxy as missing credentials.
   const proxyFailure = status === undefined ? proxyFailureIn(thrown) : undefined;
@@ -151,7 +155,8 @@ export function s3Error(thrown: unknown, operation: string, signal?: AbortSignal
   const silent = typeof message !== "string" || message === "" || message === "UnknownError";
   const detail = silent ? `the server returned ${meaning}` : message;
   const shownName = typeof name === "string" && !detail.includes(name) ? ` (${name})` : "";
-  return new WeirError(meaning, `${operation}: ${detail}${shownName}`, {
+  const hint = clockHint(status, $response?.headers?.date);
+  return new WeirError(meaning, `${operation}: ${detail}${shownName}${hint}`, {
     cause: thrown,
     outcome: "unknown",
   });

@@ -7,6 +7,7 @@ import { holesOption } from "./holes.ts";
 import { openHttp } from "./http/http.ts";
 import { LocalFileSystem } from "./local/local.ts";
 import { encryptHiddenOption } from "../lib/reserved-names.ts";
+import type { StoreClock } from "./object-store/clock.ts";
 import type { HiddenKey } from "./object-store/encrypting-store.ts";
 import { queueOption } from "../lib/s3-limits.ts";
 import { readOnlyView } from "./read-only.ts";
@@ -77,6 +78,8 @@ interface OpenOptions {
   readonly warn?: Warn;
   /** Encrypts hidden objects in a bucket, and authenticates objects' ACLs on local files. */
   readonly hiddenKey?: HiddenKey | undefined;
+  /** Receives the dates of an object store's responses. */
+  readonly storeClock?: StoreClock | undefined;
   /** Restricts which host directories a `file://` UFS may use. Default: no restriction. */
   readonly boundary?: HostBoundary | undefined;
   /** The disks on which a `file://` UFS must be. Those of other URIs are ignored. */
@@ -121,9 +124,21 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
     case "s3":
       return openS3({ bucket: authority, prefix }, options, Date.now, target.warn, target);
     case "az":
-      return openAzure({ container: authority, prefix }, options, target.warn, target.hiddenKey);
+      return openAzure(
+        { container: authority, prefix },
+        options,
+        target.warn,
+        target.hiddenKey,
+        target.storeClock,
+      );
     case "gs":
-      return openGcs({ bucket: authority, prefix }, options, target.warn, target.hiddenKey);
+      return openGcs(
+        { bucket: authority, prefix },
+        options,
+        target.warn,
+        target.hiddenKey,
+        target.storeClock,
+      );
     case "http":
     case "https":
       return openHttp(uri, new URL(checked(uri.replace(/\/*$/, "/"))), options);

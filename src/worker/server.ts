@@ -208,10 +208,11 @@ export async function startWorker(
       const options = { deadlineMs: mountTargetsDeadlineMs, idempotent: true };
       return masters.call(masterApi.mountTargets, {}, options);
     },
-    open: async (target, hiddenKey) =>
+    open: async (target, hiddenKey, storeClock) =>
       openUfs({
         ...target,
         hiddenKey,
+        storeClock,
         boundary: hostBoundaryOf(config),
         options: decryptedOptions(target, keyring?.known ?? []),
         warn: (message) => logger.warn({ uri: target.uri }, message),

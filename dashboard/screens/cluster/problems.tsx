@@ -28,7 +28,7 @@ const details = [
   {
     path: "/mounts",
     label: "View mounts",
-    kinds: ["unreachableUfs", "ufsAccessDenied", "failingQueue"],
+    kinds: ["unreachableUfs", "ufsAccessDenied", "failingQueue", "wrongUfsClock"],
   },
   { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },
   { path: "/writeback", label: "View conflicts", kinds: ["conflicts"] },

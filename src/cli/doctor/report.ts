@@ -49,6 +49,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   suspectWorker: "workers",
   natsDown: "nats",
   starvedWorker: "workers",
+  wrongUfsClock: "clocks",
   fullDisk: "disks",
   failingDisk: "disks",
   expiringCertificate: "certificates",

@@ -3,6 +3,7 @@
  * stored, so a problem disappears together with its cause.
  */
 import type { InodeId } from "../../lib/ids.ts";
+import { clockOffsetText } from "../../lib/units.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { Mount } from "../state/core/model.ts";
@@ -60,6 +61,7 @@ const finders: readonly Finder[] = [
   findWorkerDisks,
   findNatsOutages,
   findLostFiles,
+  findWrongUfsClocks,
   findDeniedUfs,
   findUnreachableUfs,
   findStuckWriteback,
@@ -213,6 +215,22 @@ async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {
       examples: [...examples.values()].slice(0, maxExamples),
     }),
   ];
+}
+
+function findWrongUfsClocks({ reader, ufsChecks }: ProblemSources): Problem[] {
+  return mountsOf(reader).flatMap((mount) => {
+    const found = ufsChecks.wrongClockOf(mount.id);
+    if (found === undefined) return [];
+    const ufs = found.layer === undefined ? "the UFS" : `layer "${found.layer}"`;
+    return newProblem({
+      kind: "wrongUfsClock",
+      mountId: mount.id,
+      message: `The clock of ${ufs} of ${mountLabel(reader, mount)} is ${clockOffsetText(found.offsetMs)} that of worker ${found.worker}`,
+      hint:
+        "Synchronize the clocks of the storage and of Weir's hosts with NTP. Until then, write-back " +
+        "can misjudge which of two changes came first, and the storage may refuse requests",
+    });
+  });
 }
 
 function findDeniedUfs({ reader, ufsChecks }: ProblemSources): Problem[] {

@@ -9,7 +9,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import type { MountId, WorkerId } from "../../lib/ids.ts";
 import { ufsTestTimeoutMs } from "../../rpc/protocol/problems.ts";
-import type { MountTarget } from "../../rpc/protocol/tasks.ts";
+import type { MountTarget, WrongClock } from "../../rpc/protocol/tasks.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 const healthyIntervalMs = 30_000;
@@ -32,6 +32,7 @@ interface WorkerTest {
   startedMs: number;
   running?: Promise<void> | undefined;
   failure?: UfsFailure | undefined;
+  wrongClock?: WrongClock | undefined;
 }
 
 interface MountTests {
@@ -56,6 +57,12 @@ export class UfsChecks {
 
   failuresOf(mount: MountId): UfsFailure[] {
     return this.#mounts.get(mount)?.tests.flatMap(({ failure }) => failure ?? []) ?? [];
+  }
+
+  /** Returns the offset of a mount's clock from that of the first worker that disagrees with it. */
+  wrongClockOf(mount: MountId): (WrongClock & { readonly worker: WorkerId }) | undefined {
+    const test = this.#mounts.get(mount)?.tests.find(({ wrongClock }) => wrongClock !== undefined);
+    return test && { ...test.wrongClock!, worker: test.worker };
   }
 
   /**
@@ -92,7 +99,7 @@ export class UfsChecks {
   /**
    * Selects the workers to test now. Workers whose last test failed are retested often. Of the
    * healthy workers, only the few that were tested longest ago are selected, once per
-   * `healthyIntervalMs`.
+   * `healthyIntervalMs`, and those that saw a wrong clock.
    */
   #due(tests: readonly WorkerTest[], healthyCount: number): WorkerTest[] {
     const nowMs = this.#options.clock.monotonicMs();
@@ -103,7 +110,8 @@ export class UfsChecks {
     const isRoundDue = passed.every(({ startedMs }) => nowMs - startedMs >= healthyIntervalMs);
     const isIdle = ({ running }: WorkerTest) => running === undefined;
     const oldest = passed.filter(isIdle).sort((a, b) => a.startedMs - b.startedMs);
-    return [...failed.filter(isIdle), ...oldest.slice(0, isRoundDue ? healthyCount : 0)];
+    const round = oldest.filter(({ wrongClock }, i) => i < healthyCount || wrongClock);
+    return [...failed.filter(isIdle), ...(isRoundDue ? round : [])];
   }
 
   async #run(mount: MountTarget, test: WorkerTest, urgent: boolean): Promise<void> {
@@ -123,6 +131,7 @@ export class UfsChecks {
       () => undefined,
     );
     test.running = undefined;
+    if (result?.kind === "listed" || result?.kind === "failed") test.wrongClock = result.wrongClock;
     if (result?.kind === "listed") test.failure = undefined;
     if (result?.kind !== "failed" || ["Busy", "Cancelled"].includes(result.code)) return;
     const isDenied = ["PermissionDenied", "NotPermitted"].includes(result.code);

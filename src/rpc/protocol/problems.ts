@@ -44,11 +44,12 @@ export const problemKinds = [
   "natsDown",
   "degradedMount",
   "failingQueue",
+  "wrongUfsClock",
 ] as const;
 
-/** Returns whether a problem only slows the cluster down. Clients list such warnings separately. */
+/** Returns whether the cluster works despite a problem. Clients list such warnings separately. */
 export function isWarning({ kind }: Problem): boolean {
-  return kind === "starvedMaster" || kind === "starvedWorker";
+  return kind === "starvedMaster" || kind === "starvedWorker" || kind === "wrongUfsClock";
 }
 
 /** A problem lists at most this many of the paths that it affects. */

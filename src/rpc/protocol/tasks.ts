@@ -446,6 +446,10 @@ const batchOutcome = struct({
 });
 export type BatchOutcome = Infer<typeof batchOutcome>;
 
+/** An object store whose clock is ahead of a worker's (positive) or behind it. */
+const wrongClock = struct({ layer: optional(text), offsetMs: signed });
+export type WrongClock = Infer<typeof wrongClock>;
+
 export const taskResult = union({
   listed: {
     taskId: unsigned(),
@@ -458,6 +462,7 @@ export const taskResult = union({
     /** In the first page from an object store: whether the directory has a marker. */
     hasMarker: appended(boolean),
     self: appended(ufsEntry),
+    wrongClock: appended(wrongClock),
   },
   ufsDone: {
     taskId: unsigned(),
@@ -532,6 +537,8 @@ export const taskResult = union({
      * operation in the `ending` field of its heartbeats until the call returns.
      */
     isStillRunning: appended(boolean),
+    /** Only for `listDirectory`. */
+    wrongClock: appended(wrongClock),
   },
   /** One outcome per object of `loadObjects`; absent if the task did not load that object. */
   objectsLoaded: { taskId: unsigned(), objects: list(optional(loadedObject)) },

@@ -1,10 +1,11 @@
 /** A UFS on an Azure Blob Storage container or prefix. */
 import { Agent } from "node:http";
 import { Agent as SecureAgent } from "node:https";
-import { withProxy } from "../../lib/proxy/agents.ts";
+import { onEachRequest, withProxy } from "../../lib/proxy/agents.ts";
 import { mountRefusal } from "../errors.ts";
 import { maxHoleBytes } from "../holes.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
+import type { StoreClock } from "../object-store/clock.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
 import { defaultOwnerOf, flagReader } from "../object-store/options.ts";
@@ -21,6 +22,7 @@ export async function openAzure(
   options: Options,
   warn: Warn = () => undefined,
   hiddenKey?: HiddenKey,
+  storeClock?: StoreClock,
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `az://${container}` : `az://${container}/${prefix}`;
   const refuse = mountRefusal(uri);
@@ -37,6 +39,10 @@ export async function openAzure(
   const pool = { keepAlive: true, maxSockets };
   const agent = url.protocol === "http:" ? new Agent(pool) : new SecureAgent({ ...pool, ca });
   withProxy(agent, ca);
+  onEachRequest(agent, (request) => {
+    const onResponse = storeClock?.measure();
+    request.once("response", ({ headers }) => request.destroyed || onResponse?.(headers));
+  });
 
   // These packages are slow to load, so they are imported only when they are needed.
   const sdk = await import("@azure/storage-blob");

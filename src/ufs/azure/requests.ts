@@ -4,6 +4,7 @@ import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { codeOfStatus, connectionError, isTransient, refuseIfAborted } from "../errors.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
+import { clockHint } from "../object-store/clock.ts";
 import { Retries } from "../resilience/retries.ts";
 
 /** Limits the wait for a response. The SDK has no timeout of its own. */
@@ -38,6 +39,7 @@ interface SdkFailure {
   readonly message?: string;
   readonly code?: string;
   readonly statusCode?: number;
+  readonly response?: { readonly headers?: { get(name: string): string | undefined } };
   readonly details?: { readonly errorCode?: string };
 }
 
@@ -96,7 +98,7 @@ export function ignoreServiceCodes(...codes: string[]): (thrown: unknown) => und
  */
 export function azureError(thrown: unknown, operation: string, signal?: AbortSignal): WeirError {
   if (thrown instanceof WeirError) return thrown;
-  const { name = "", message = "", code, statusCode } = thrown as SdkFailure;
+  const { name = "", message = "", code, statusCode, response } = thrown as SdkFailure;
   const [summary] = message.split("\n");
   if (/Authentication|CredentialUnavailable/.test(name) && signal?.aborted !== true) {
     const hint =
@@ -112,7 +114,10 @@ export function azureError(thrown: unknown, operation: string, signal?: AbortSig
   const serviceCode = serviceCodeOf(thrown as SdkFailure);
   const meaning = serviceCodes[serviceCode] ?? codeOfStatus(statusCode) ?? "ProtocolError";
   const detail = summary || `the server returned ${statusCode}`;
-  return new WeirError(meaning, `${operation}: ${detail} (${serviceCode})`, { outcome: "unknown" });
+  const hint = clockHint(statusCode, response?.headers?.get("date"));
+  return new WeirError(meaning, `${operation}: ${detail} (${serviceCode})${hint}`, {
+    outcome: "unknown",
+  });
 }
 
 function serviceCodeOf({ details, code }: SdkFailure): string {

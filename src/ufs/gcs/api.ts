@@ -8,6 +8,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { maxKeyBytes } from "../../lib/s3-limits.ts";
 import { codeOfStatus, refuseIfAborted, requirePermit } from "../errors.ts";
 import { type HttpClient, type HttpRequest, type HttpResponse, readBody } from "../http/client.ts";
+import { clockHint, type StoreClock } from "../object-store/clock.ts";
 import { withGrace } from "../object-store/parts.ts";
 import type { OperationControl } from "../types.ts";
 import type { Authorizer } from "./credentials.ts";
@@ -36,6 +37,7 @@ interface Connection {
   readonly origin: string;
   readonly bucket: string;
   readonly authorize: Authorizer;
+  readonly storeClock?: StoreClock | undefined;
 }
 
 export class JsonApi {
@@ -65,7 +67,7 @@ export class JsonApi {
    * @throws WeirError by the HTTP status, such as `Stale` for a failed precondition
    */
   async send(request: ApiRequest, call: Call): Promise<HttpResponse> {
-    const { http, origin, authorize } = this.#connection;
+    const { http, origin, authorize, storeClock } = this.#connection;
     const { operation, signal } = call;
     const url = new URL(origin + request.path);
     url.search = Object.entries(request.query)
@@ -77,9 +79,11 @@ export class JsonApi {
     const send = (more: Partial<HttpRequest>) =>
       http.sendWithRetries({ ...request, url, headers, ...more }, operation);
     const beforeAttempt = () => requirePermit(call, operation);
+    const onResponse = storeClock?.measure();
     const response = await (request.method === "GET"
       ? send({ signal })
       : withGrace(signal, ({ abortSignal }) => send({ signal: abortSignal, beforeAttempt })));
+    onResponse?.(response.headers);
     const { status } = response;
     if (status < 300 || status === request.acceptedStatus) return response;
     const body = await jsonOf<ErrorBody>(response, call).catch(() => null);
@@ -87,8 +91,9 @@ export class JsonApi {
     // Some rate limits have the status 403.
     const isLimited = /(rateLimit|quota)Exceeded$/i.test(body?.error?.errors?.[0]?.reason ?? "");
     const code = isLimited || status === 503 ? "Busy" : codeOfStatus(status);
+    const hint = clockHint(status, response.headers.date);
     // An earlier attempt may have been applied, whatever the status of the last one.
-    throw new WeirError(code ?? "ProtocolError", `${operation}: ${detail} (${status})`, {
+    throw new WeirError(code ?? "ProtocolError", `${operation}: ${detail} (${status})${hint}`, {
       outcome: "unknown",
     });
   }

@@ -4,6 +4,7 @@ import { maxHoleBytes } from "../holes.ts";
 import { maxSockets } from "../http/bulk-agents.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { HttpClient } from "../http/client.ts";
+import type { StoreClock } from "../object-store/clock.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
 import { defaultOwnerOf, flagReader } from "../object-store/options.ts";
@@ -18,6 +19,7 @@ export async function openGcs(
   options: Readonly<Record<string, string>>,
   warn: Warn = () => undefined,
   hiddenKey?: HiddenKey,
+  storeClock?: StoreClock,
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `gs://${bucket}` : `gs://${bucket}/${prefix}`;
   const refuse = mountRefusal(uri);
@@ -31,7 +33,7 @@ export async function openGcs(
   const authorize = await authorizerFor(origin, options, refuse);
   const ca = await loadCaCertificates(options["caFile"], refuse);
   const http = await HttpClient.create(ca, undefined, maxSockets);
-  const api = new JsonApi({ http, origin, bucket, authorize });
+  const api = new JsonApi({ http, origin, bucket, authorize, storeClock });
   const objects = new GcsBucket(api, prefix, { attributes, owner, updatesInPlace: true }, warn);
   const store = withEncryption(objects, hiddenKey, options, refuse);
   return new ObjectFileSystem(uri, store, maxHoleBytes(options, refuse));

@@ -9,6 +9,7 @@ import { hasCode } from "../../lib/errors.ts";
 import { httpStatusOf, isImpossibleKey, s3Error } from "../errors.ts";
 import type { BucketOptions } from "./options.ts";
 import { decodeListed } from "./responses.ts";
+import type { StoreClock } from "../object-store/clock.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
 import { proxyChooserOf } from "../../lib/proxy/settings.ts";
@@ -162,6 +163,19 @@ export function payForRequests(client: S3Client): void {
       return next(args);
     },
     { step: "build", name: "payForRequests" },
+  );
+}
+
+/** Shows `clock` each response, including errors. */
+export function measureClock(client: S3Client, clock: StoreClock): void {
+  client.middlewareStack.add(
+    (next) => async (args) => {
+      const onResponse = clock.measure();
+      const result = await next(args);
+      onResponse((result.response as Pick<HttpRequest, "headers">).headers);
+      return result;
+    },
+    { step: "deserialize", priority: "low", name: "measureClock" },
   );
 }
 

@@ -1,10 +1,12 @@
 /** A UFS on an S3 bucket or prefix. */
 import { mountRefusal } from "../errors.ts";
 import { maxHoleBytes } from "../holes.ts";
+import type { StoreClock } from "../object-store/clock.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
 import { clientOf } from "./client.ts";
+import { measureClock } from "./middleware.ts";
 import { bucketOptionsOf } from "./options.ts";
 import { SeaweedAwareBucket } from "./seaweedfs.ts";
 
@@ -14,7 +16,15 @@ export async function openS3(
   options: Readonly<Record<string, string>>,
   nowMs: () => number = Date.now,
   warn: Warn = () => undefined,
-  { readOnly, hiddenKey }: { readOnly?: boolean; hiddenKey?: HiddenKey | undefined } = {},
+  {
+    readOnly,
+    hiddenKey,
+    storeClock,
+  }: {
+    readOnly?: boolean;
+    hiddenKey?: HiddenKey | undefined;
+    storeClock?: StoreClock | undefined;
+  } = {},
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;
   const sdk = await import("@aws-sdk/client-s3");
@@ -25,6 +35,7 @@ export async function openS3(
     { sdk, client, bucket, root: prefix, nowMs, warn },
     bucketOptions,
   );
+  if (storeClock !== undefined) measureClock(client, storeClock);
   const store = withEncryption(s3Bucket, hiddenKey, options, mountRefusal(uri));
   if (readOnly !== true) s3Bucket.scheduleSweeps();
   return new ObjectFileSystem(uri, store, max);

@@ -39,7 +39,7 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
   readonly readFile: FileSources["readFile"];
   readonly holeBytesOf: FileSources["holeBytesOf"];
-  readonly mounts: Pick<UfsMounts, "use" | "useOnce">;
+  readonly mounts: Pick<UfsMounts, "use" | "useOnce" | "wrongClockOf">;
   /** Whether jobs may run here, and how many at once. */
   readonly jobs: boolean;
   readonly jobSlots: number;
@@ -75,8 +75,15 @@ export class TaskExecutor {
         { task: task.kind, taskId: task.taskId, err: error },
         "task failed",
       );
-      return { kind: "failed", taskId: task.taskId, code: error.code, message: error.message };
+      const { code, message } = error;
+      return { kind: "failed", taskId: task.taskId, code, message, ...this.#clockOf(task) };
     }
+  }
+
+  #clockOf(task: Task) {
+    if (task.kind !== "listDirectory") return undefined;
+    const wrongClock = this.#options.mounts.wrongClockOf(task.mount.id);
+    return wrongClock && { wrongClock };
   }
 
   async #execute(task: Task, attempt: Attempt): Promise<TaskResult> {
@@ -108,7 +115,7 @@ export class TaskExecutor {
                 return page;
               })
             : await list(mounts.use(task.mount));
-        return { kind: "listed", taskId, ...listed };
+        return { kind: "listed", taskId, ...listed, ...this.#clockOf(task) };
       }
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);

@@ -5,8 +5,9 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError, hasCode } from "../../lib/errors.ts";
 import { type MountId, rootMountId } from "../../lib/ids.ts";
-import type { MountTarget, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
+import type { MountTarget, UnhealthyMount, WrongClock } from "../../rpc/protocol/tasks.ts";
 import { defaultLimits, GuardedUfs, type GuardLimits } from "../../ufs/resilience/guarded.ts";
+import { StoreClock } from "../../ufs/object-store/clock.ts";
 import type { HiddenKey } from "../../ufs/object-store/encrypting-store.ts";
 import { TimedUfs, type UfsObserver } from "../../ufs/timed.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
@@ -21,7 +22,11 @@ export interface UfsMountsOptions {
     readonly mounts: readonly MountTarget[];
     readonly hiddenKey?: string | undefined;
   }>;
-  readonly open: (target: UfsTarget, hiddenKey: HiddenKey) => Promise<UnderFileSystem>;
+  readonly open: (
+    target: UfsTarget,
+    hiddenKey: HiddenKey,
+    storeClock: StoreClock,
+  ) => Promise<UnderFileSystem>;
   readonly clock: Clock;
   /** Concurrent reads and stats per local UFS. Each can block an I/O thread. */
   readonly localInFlight: number;
@@ -44,7 +49,11 @@ interface Mounted {
   /**
    * The timeout and circuit breaker wrappers: one for a plain mount, or one per layer of a union.
    */
-  readonly guards: readonly { readonly layer: string | undefined; readonly guard: GuardedUfs }[];
+  readonly guards: readonly {
+    readonly layer: string | undefined;
+    readonly guard: GuardedUfs;
+    readonly storeClock: StoreClock;
+  }[];
 }
 
 export class UfsMounts {
@@ -127,6 +136,14 @@ export class UfsMounts {
     return found;
   }
 
+  /** Returns the first of a mount's object stores whose clock differs from this worker's. */
+  wrongClockOf(id: MountId): WrongClock | undefined {
+    for (const { layer, storeClock } of this.#mounted.get(id)?.guards ?? []) {
+      if (storeClock.offsetMs !== undefined) return { layer, offsetMs: storeClock.offsetMs };
+    }
+    return undefined;
+  }
+
   async close(): Promise<void> {
     await Promise.allSettled([...this.#mounted.values()].map(({ ufs }) => ufs.close()));
   }
@@ -134,12 +151,12 @@ export class UfsMounts {
   #build(target: MountTarget, limits: Partial<GuardLimits> | undefined): Omit<Mounted, "key"> {
     const { uri, readOnly, layers, writeLayer, disks } = target;
     if (layers === undefined) {
-      const guard = this.#guard(target, limits);
-      return { ufs: guard, guards: [{ layer: undefined, guard }] };
+      const only = { layer: undefined, ...this.#guard(target, limits) };
+      return { ufs: only.guard, guards: [only] };
     }
     const guards = layers.map((layer) => ({
       layer: layer.name,
-      guard: this.#guard({ ...layer, disks, readOnly: readOnly || layer.readOnly }, limits),
+      ...this.#guard({ ...layer, disks, readOnly: readOnly || layer.readOnly }, limits),
     }));
     const ufs = new UnionFileSystem({
       uri,
@@ -149,19 +166,21 @@ export class UfsMounts {
     return { ufs, guards };
   }
 
-  #guard(target: UfsTarget, limits: Partial<GuardLimits> | undefined): GuardedUfs {
+  #guard(target: UfsTarget, limits: Partial<GuardLimits> | undefined) {
     const { open, clock, localInFlight, observe } = this.#options;
     const { uri, readOnly } = target;
     const inFlight = uri.startsWith("file:") ? localInFlight : remoteInFlight;
+    const storeClock = new StoreClock();
     const options = {
       uri,
       readOnly,
       clock,
-      open: () => open(target, () => this.#requireHiddenKey()),
+      open: () => open(target, () => this.#requireHiddenKey(), storeClock),
       onWritten: (bytes: number) => void (this.writtenBytes += bytes),
       limits: { ...defaultLimits, inFlight, ...limits },
     };
-    return observe === undefined ? new GuardedUfs(options) : new TimedUfs(options, observe);
+    const guard = observe === undefined ? new GuardedUfs(options) : new TimedUfs(options, observe);
+    return { guard, storeClock };
   }
 
   async #targets(): Promise<readonly MountTarget[]> {

@@ -142,7 +142,11 @@ class WorkerProcess {
     this.worker = worker;
     this.incarnation = incarnation;
     const executor = new TaskExecutor({
-      mounts: { use: () => world.mounted, useOnce: () => Promise.reject(new Error("not used")) },
+      mounts: {
+        use: () => world.mounted,
+        wrongClockOf: () => undefined,
+        useOnce: () => Promise.reject(new Error("not used")),
+      },
       readFile: (layout: FileLayout, _: AbortSignal, lost?: number) => bytesOf(world, layout, lost),
       holeBytesOf: async () => 0,
       jobs: false,

@@ -79,6 +79,7 @@ describe("a persist that completed but was never reported", () => {
     const executor = new TaskExecutor({
       mounts: {
         use: () => ufs,
+        wrongClockOf: () => undefined,
         useOnce: () => assert.fail("it is mounted"),
       },
       readFile: readFileOf,

@@ -24,6 +24,15 @@ x-healthcheck: &healthcheck
   # On a busy machine, `up` would otherwise give up on a service that is still starting.
   start_period: 3m
 
+# Taken from the shell or from .env, if set. See docs/operations/proxy.md.
+x-proxy: &proxy
+  HTTPS_PROXY:
+  HTTP_PROXY:
+  NO_PROXY:
+  https_proxy:
+  http_proxy:
+  no_proxy:
+
 services:
   # Creates the CA and the cluster secret once, issues all certificates, and exits.
   certs:
@@ -77,6 +86,7 @@ services:
   master-1: &master
     <<: *weir
     command: ["master", "--name", "master-1"]
+    environment: *proxy
     healthcheck:
       <<: *healthcheck
       test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19300/readyz"]
@@ -104,6 +114,7 @@ services:
     <<: *weir
     command: ["worker"]
     environment:
+      <<: *proxy
       WEIR_WORKER_HOST: worker-1
       # Each hanging UFS call occupies a thread.
       UV_THREADPOOL_SIZE: "32"
@@ -127,6 +138,7 @@ services:
   worker-2:
     <<: *worker
     environment:
+      <<: *proxy
       WEIR_WORKER_HOST: worker-2
       UV_THREADPOOL_SIZE: "32"
       MALLOC_MMAP_THRESHOLD_: "4194304"

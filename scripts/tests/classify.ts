@@ -44,6 +44,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/security/visibility.",
     "integration/namespace/users.",
   ],
+  components: ["lib/proxy/clients."],
   "large-data-set": ["integration/reads/large-data-set."],
   monitoring: ["integration/cluster/visible-faults.", "integration/monitoring/prometheus."],
   engines: ["integration/lineage/engine."],

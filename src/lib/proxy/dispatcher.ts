@@ -22,7 +22,10 @@ export async function createDispatcher(
     connect: (options, callback) => {
       const target = new URL(`${options.protocol}//${options.host}`);
       const proxy = proxyFor(target);
-      if (proxy === undefined) return connect(options, callback);
+      if (proxy === undefined) {
+        connect(options, callback);
+        return;
+      }
       connectThrough(proxy, target, connection.ca)
         .then((httpSocket) => {
           if (target.protocol === "http:") callback(null, httpSocket);
@@ -39,7 +42,7 @@ export function createFetch(): Fetch {
   return async (url, init) => {
     const { fetch } = await import("undici");
     const options: RequestInit = { ...init, dispatcher: await (dispatcher ??= createDispatcher()) };
-    return (await fetch(url, options)) as Response;
+    return fetch(url, options);
   };
 }
 

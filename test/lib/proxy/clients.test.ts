@@ -38,7 +38,10 @@ describe("behind a forward proxy [slow]", function () {
   const answer: RequestListener = (request, response) => {
     requests.push(request);
     request.resume().on("end", () => {
-      if (!/token|credentials/.test(request.url!)) return answerAsEmptyStore(request, response);
+      if (!/token|credentials/.test(request.url!)) {
+        answerAsEmptyStore(request, response);
+        return;
+      }
       response.writeHead(200, { "metadata-flavor": "Google", "content-type": "application/json" });
       response.end(JSON.stringify(token));
     });

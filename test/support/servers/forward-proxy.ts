@@ -32,7 +32,8 @@ export function useForwardProxy(): ForwardProxy {
       }).end();
       return;
     }
-    const { "proxy-authorization": _, ...headers } = from.headers;
+    const { headers } = from;
+    delete headers["proxy-authorization"];
     const onward = request({ host: "127.0.0.1", port, path, method: from.method, headers });
     onward.on("response", (answer) =>
       answer.pipe(to.writeHead(answer.statusCode!, answer.headers)),

@@ -13,7 +13,10 @@ describe("the clock of an object store", function () {
   let refuses = false;
   const server = createServer((request, response) => {
     response.setHeader("date", new Date(Date.now() + hours * hourMs).toUTCString());
-    if (!refuses) return answerAsEmptyStore(request, response);
+    if (!refuses) {
+      answerAsEmptyStore(request, response);
+      return;
+    }
     response.writeHead(403, { "content-type": "application/xml" });
     response.end("<Error><Code>RequestTimeTooSkewed</Code></Error>");
   });

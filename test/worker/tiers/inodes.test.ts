@@ -29,7 +29,8 @@ describe("a tier's disk without free inodes [needs: root]", function () {
     const balancer = new Balancer({ ...store, clock: systemClock, logger: silentLogger });
     for (let attempts = 1; ; attempts++) {
       try {
-        return await put(inode);
+        await put(inode);
+        return;
       } catch (error) {
         if (attempts === 50) throw error;
         await balancer.round(new AbortController().signal);

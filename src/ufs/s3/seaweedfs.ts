@@ -93,8 +93,9 @@ export class SeaweedAwareBucket extends Bucket {
     const directory = await super.head(below(key), operation);
     if (directory === undefined || markerOf(directory) !== undefined) return;
     requirePermit(control, operation);
-    // The server keeps a directory that is not empty.
-    await this.delete(below(key), operation, objectFingerprint(directory)).catch(ignoreRefusal);
+    // The server keeps a directory that is not empty. An empty fingerprint sends no condition,
+    // which a directory without a marker would fail.
+    await this.delete(below(key), operation, "").catch(ignoreRefusal);
   }
 }
 
@@ -109,7 +110,8 @@ function adapted(input: PutObjectCommandInput): PutObjectCommandInput {
   requireUnambiguous(Key);
   if (!Key.endsWith("/") || Metadata === undefined) return input;
   const encoded = new URLSearchParams(Metadata).toString();
-  return { ...input, ContentType: `${ContentType}; weir-metadata="${encoded}"` };
+  // The condition would also fail for a directory that has no marker yet.
+  return { ...input, IfNoneMatch: undefined, ContentType: `${ContentType}; weir-metadata="${encoded}"` };
 }
 
 /** Decodes the description of a directory. Returns undefined if it has no marker. */

@@ -37,6 +37,15 @@ describe("SeaweedFS's S3 gateway [needs: fuse]", () => {
     assert.equal(String(await bucket.get("secret")), "theirs");
   });
 
+  it("moves a directory's mode to a target that files have reached first", async () => {
+    const ufs = await openUfs({ ...(await store().createBucket()).target(), readOnly: false });
+    await ufs.mkdir("d", { mode: 0o700 });
+    await put(ufs, "e/f", "x");
+    await ufs.rename("d", "e", { of: "directory" });
+    assert.equal((await ufs.stat("e"))?.mode, 0o700);
+    await ufs.close();
+  });
+
   describeContract(store, { encodedNames: /\\/ });
   describeScenario(store, fullSizes);
 });

@@ -12,7 +12,7 @@ export async function startSeaweedFs(): Promise<OwnS3Server> {
     ...[`${prefix}/bin/weed`, "-logtostderr=true", "server", "-s3", "-dir=."],
     ...["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.peers=none", "-master.telemetry=false"],
     ...["-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"],
-    // Each bucket takes seven volumes.
+    // Each bucket takes a volume of its own.
     "-volume.max=100",
     ...["s3", "master", "volume", "filer"].flatMap((part, i) => [
       `-${part}.port=${ports[2 * i]}`,
@@ -20,10 +20,15 @@ export async function startSeaweedFs(): Promise<OwnS3Server> {
     ]),
   ];
   const server = await startServer(command, /S3 API Server .* port (\d+)\s/, {
+    // By default, the first write to a bucket waits for seven new volumes.
+    WEED_MASTER_VOLUME_GROWTH_COPY_1: "1",
     AWS_ACCESS_KEY_ID: testKeys.accessKey,
     AWS_SECRET_ACCESS_KEY: testKeys.secretKey,
   });
-  const hasVolumes = async () => (await fetch(`http://127.0.0.1:${ports[2]}/dir/assign`)).ok;
-  await eventually("SeaweedFS to accept writes", hasVolumes, 120_000);
+  // After its first volume, a new master creates no other for about 15 s.
+  for (const collection of ["first", "second"]) {
+    const url = `http://127.0.0.1:${ports[2]}/dir/assign?collection=${collection}`;
+    await eventually("SeaweedFS to create a volume", async () => (await fetch(url)).ok, 120_000);
+  }
   return { ...testKeys, endpoint: `http://127.0.0.1:${ports[0]}`, close: () => server.close() };
 }

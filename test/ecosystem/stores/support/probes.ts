@@ -19,13 +19,13 @@ const refusals = [
 const prefixOf = ({ query }: TappedRequest) => new URLSearchParams(query).get("prefix") ?? "";
 
 export const objectStoreProbes: Probes = {
-  "a directory without a name": (request) => prefixOf(request).endsWith("//"),
   "a lookup by listing": (request) => prefixOf(request).endsWith("d/a-1"),
   "a rename's checkpoint": ({ path }) => path.includes("-renames/"),
 };
 
 export const s3Probes: Probes = {
   ...objectStoreProbes,
+  "a directory without a name": (request) => prefixOf(request).endsWith("//"),
   "a directory on a later page": (request) => prefixOf(request).endsWith("d/a/"),
   "tags and ACLs": ({ query }) => /[?&](tagging|acl)\b/.test(query),
   "a batch delete": ({ query }) => /[?&]delete\b/.test(query),

@@ -333,8 +333,11 @@ export class Bucket extends ObjectStore {
     };
     let receipt: Receipt = {};
     const copied = await this.#run(operation, signal, async () => {
-      if (!this.canCopy(source, etag)) return reupload();
-      if (uploadedByParts || size > maxCopyBytes) {
+      // Ceph decodes the source of a part twice, and then copies another key or crashes.
+      const canCopyParts = !/[%?]/.test(source);
+      const needsParts = size > maxCopyBytes;
+      if (!this.canCopy(source, etag) || (needsParts && !canCopyParts)) return reupload();
+      if (needsParts || (uploadedByParts && canCopyParts)) {
         const onVersion = (versionId: string | undefined) => void (receipt = { versionId });
         const control = { guard, signal, permit, operation, onVersion };
         return this.#uploads.copy(to, from, { size, partBytes, properties, contentId, ...control });

@@ -111,7 +111,11 @@ function adapted(input: PutObjectCommandInput): PutObjectCommandInput {
   if (!Key.endsWith("/") || Metadata === undefined) return input;
   const encoded = new URLSearchParams(Metadata).toString();
   // The condition would also fail for a directory that has no marker yet.
-  return { ...input, IfNoneMatch: undefined, ContentType: `${ContentType}; weir-metadata="${encoded}"` };
+  return {
+    ...input,
+    IfNoneMatch: undefined,
+    ContentType: `${ContentType}; weir-metadata="${encoded}"`,
+  };
 }
 
 /** Decodes the description of a directory. Returns undefined if it has no marker. */

@@ -101,6 +101,17 @@ describe("a bucket as UFS [needs: s3]", function () {
     assert.equal(await ufs.stat("many"), undefined);
   });
 
+  it("renames a large file whose name looks like a part of a URL", async () => {
+    const ufs = await open();
+    const size = 16 * mebibyte + 1;
+    for (const name of ["a%20b", "a+b c", "a?b"]) {
+      const fingerprint = await ufs.write(name, large(size), { size });
+      await ufs.rename(name, "moved", { of: "file" });
+      assert.equal((await readWhole(ufs, "moved", { fingerprint, offset: size - 1 })).length, 1);
+      await ufs.delete("moved", { of: "file" });
+    }
+  });
+
   it("uploads large files in parts, reads ranges across them, and keeps the fingerprint through a rename", async () => {
     const ufs = await open();
     const size = 40 * mebibyte + 7;

@@ -1,6 +1,6 @@
 /** The caller's identity, for requests and client-side permission checks. */
 import type { SecurityConfig } from "../lib/config/config.ts";
-import { isMember } from "../rpc/inode-rules/access.ts";
+import { callerOfUser, isMember } from "../rpc/inode-rules/access.ts";
 import { type Actor, type Caller, uidOf } from "../rpc/protocol/namespace.ts";
 import { WeirError } from "../lib/errors.ts";
 import { signOnPrefix } from "../security/principal.ts";
@@ -19,10 +19,6 @@ export function defaultCaller(credentials: Credentials | undefined): Actor {
   const user = credentials?.user;
   if ((user ?? credentials)?.role === "admin") return "superuser";
   return user === undefined ? processCaller() : callerOfUser(user);
-}
-
-export function callerOfUser({ uid, gid, groups }: TokenUser): Caller {
-  return { uid, gid, groups };
 }
 
 /**
@@ -54,7 +50,7 @@ export function callerToMasters(
   security: SecurityConfig,
   user?: TokenUser,
 ): Actor | "unknown" {
-  if (user !== undefined && user.role !== "admin") return callerOfUser(user);
+  if (user !== undefined && user.role !== "admin") return callerOfUser(user, caller);
   if (caller === "superuser") return caller;
   const { groupMapping, squash, superusers, supergroup } = security;
   if (squash !== "none" || groupMapping !== "client") return "unknown";

@@ -4,18 +4,31 @@
  * Invariants
  * 1. The subdirectory appears as the root inode, and no request can reach above it.
  * 2. A remapped caller has only the mapped user's permissions, and that user owns its new files.
- * 3. A mount with a user's token maps every caller to that user.
+ * 3. A mount with a user's token maps every caller to that user. See also squash.ts.
  */
-import type { AttributeChanges, FileHandle, FileSystem } from "../client/file-system.ts";
-import { callerOfUser, processCaller } from "../client/caller.ts";
+import type {
+  AttributeChanges,
+  CreateOptions,
+  FileHandle,
+  FileSystem,
+  NodeOptions,
+} from "../client/file-system.ts";
+import { processCaller } from "../client/caller.ts";
 import type { Config } from "../lib/config/config.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
 import { readAcls } from "../client/metadata/acls.ts";
-import { isMember, mayAccess } from "../rpc/inode-rules/access.ts";
+import { callerOfUser, isMember, mayAccess } from "../rpc/inode-rules/access.ts";
 import type { Actor, Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { DerivedFiles } from "../client/derived-files.ts";
 import { SavedState } from "./saved-state.ts";
+import {
+  type Owner,
+  setIdBits,
+  squashedCaller,
+  squashedChanges,
+  squashedStatus,
+} from "./squash.ts";
 import { fromText } from "../client/path-names.ts";
 import { loadCredentials, tokenFileOf } from "../security/tls/credentials.ts";
 
@@ -26,12 +39,14 @@ export interface View {
   readonly uid: number | undefined;
   readonly gid: number | undefined;
   /** The identity that root is squashed to. */
-  readonly rootAs: Pick<Caller, "uid" | "gid"> | undefined;
+  readonly rootAs: Owner | undefined;
   /**
    * If the mount authenticates with a token, the user that the token belongs to. All calls then run
    * as this user, and `uid` and `gid` change only the displayed owner.
    */
   readonly user?: Caller;
+  /** Whether every local user stands in for `user`. */
+  readonly allSquash?: boolean;
 }
 
 /**
@@ -46,16 +61,16 @@ export async function viewOf(
   state = new SavedState(),
 ): Promise<FileSystem> {
   const { fuse, security } = config;
-  const { uid, gid, subdirectory, rootSquash } = fuse;
+  const { uid, gid, subdirectory, rootSquash, allSquash } = fuse;
   requireOwnIds(self, { uid, gid });
   const user = tokenUserOf(config);
-  if (user === undefined && fuse.allSquash) {
+  if (user === undefined && allSquash) {
     throw new WeirError(
       "InvalidArgument",
       "Cannot mount with all_squash: it needs a user's token. Hint: add the option token_file=FILE",
     );
   }
-  if (user !== undefined && fuse.allowOther && !fuse.allSquash) {
+  if (user !== undefined && fuse.allowOther && !allSquash) {
     throw new WeirError(
       "InvalidArgument",
       "Cannot mount with allow_other and a token: every local user would act as the token's user. " +
@@ -73,7 +88,8 @@ export async function viewOf(
     // files. The kernel checks permissions against the displayed owner and would otherwise deny
     // access.
     const shownUid = uid ?? (self.uid === 0 || self.uid === user.uid ? undefined : self.uid);
-    return new MountView(files, { root, uid: shownUid, gid, rootAs: undefined, user }).as(user);
+    const view = { root, uid: shownUid, gid, rootAs: undefined, user, allSquash };
+    return new MountView(files, view).as(user);
   }
   const { anonymousUid, anonymousGid } = security;
   const rootAs = rootSquash ? { uid: anonymousUid, gid: anonymousGid } : undefined;
@@ -114,12 +130,19 @@ async function rootOf(files: FileSystem, path: string): Promise<InodeId> {
 export class MountView extends DerivedFiles {
   readonly #view: View;
   /** If set, overrides the owner of new inodes. */
-  readonly #owner: Pick<Caller, "uid" | "gid"> | undefined;
+  readonly #owner: Owner | undefined;
+  /** With `all_squash`, the local user who makes the calls. */
+  readonly #local: Owner | undefined;
 
-  constructor(below: FileSystem, view: View, owner?: Pick<Caller, "uid" | "gid">) {
+  constructor(
+    below: FileSystem,
+    view: View,
+    { owner, local }: { owner?: Owner | undefined; local?: Owner | undefined } = {},
+  ) {
     super(below);
     this.#view = view;
     this.#owner = owner;
+    this.#local = local;
   }
 
   /** The mounted directory. */
@@ -128,21 +151,36 @@ export class MountView extends DerivedFiles {
   }
 
   as(caller: Actor): MountView {
-    const { user } = this.#view;
-    if (user !== undefined) return new MountView(this.below.as(user), this.#view, user);
+    const { user, allSquash } = this.#view;
+    if (user !== undefined) {
+      const local = allSquash === true && caller !== "superuser" ? caller : undefined;
+      const below = this.below.as(local === undefined ? user : squashedCaller(user, local));
+      return new MountView(below, this.#view, { owner: user, local });
+    }
     if (caller === "superuser") return new MountView(this.below.as(caller), this.#view);
     const mapped = this.#mapCaller(caller);
     const owner = mapped === caller ? undefined : mapped;
-    return new MountView(this.below.as(mapped), this.#view, owner);
+    return new MountView(this.below.as(mapped), this.#view, { owner });
+  }
+
+  /** Returns this view's `status` as a local user sees it under `all_squash`. */
+  shownTo(local: Owner, status: FileStatus): FileStatus {
+    const { user, uid, gid } = this.#view;
+    // The `uid` and `gid` mount options take precedence.
+    const replaced = {
+      uid: uid === undefined ? user!.uid : undefined,
+      gid: gid === undefined ? user!.gid : undefined,
+    };
+    return squashedStatus(status, { user: replaced, local });
   }
 
   /**
-   * Implements access(2) for the token's user. Uses the file's real owner, even if the `uid` or
+   * Implements access(2) under `all_squash`. Uses the file's real owner, even if the `uid` or
    * `gid` mount option displays another.
    * @throws WeirError `PermissionDenied`
    */
-  async checkAccess(inode: InodeId, requested: number): Promise<void> {
-    const user = this.#view.user!;
+  async checkAccess(local: Owner, inode: InodeId, requested: number): Promise<void> {
+    const user = squashedCaller(this.#view.user!, local);
     const status = await this.below.getStatus(this.inward(inode));
     const acl = status.hasAcl === true ? (await readAcls(this.below, status)).access : undefined;
     if (mayAccess(user.uid === 0 ? "superuser" : user, status, requested, acl)) return;
@@ -155,15 +193,29 @@ export class MountView extends DerivedFiles {
     return status;
   }
 
+  override create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
+    return super.create(parent, name, this.#withAllowedMode(options));
+  }
+
+  override makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
+    return super.makeNode(parent, name, this.#withAllowedMode(options));
+  }
+
   override async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     // With the `uid` or `gid` mount option, every file already appears to have that owner. Ignore a
     // chown to that id, so that the real owner stays unchanged.
     const { uid, gid } = this.#view;
-    const left = {
+    let left: AttributeChanges = {
       ...changes,
       uid: changes.uid === uid ? undefined : changes.uid,
       gid: changes.gid === gid ? undefined : changes.gid,
     };
+    const concernsIds =
+      (left.uid ?? left.gid) !== undefined || ((left.mode ?? 0) & setIdBits) !== 0;
+    if (this.#local !== undefined && concernsIds) {
+      const status = await this.below.getStatus(this.inward(inode));
+      left = squashedChanges(left, status, { user: this.#view.user!, local: this.#local });
+    }
     const isChange = Object.values(left).some((each) => each !== undefined);
     return isChange ? super.setAttributes(inode, left) : this.getStatus(inode);
   }
@@ -217,6 +269,10 @@ export class MountView extends DerivedFiles {
       sync: () => handle.sync(),
       close: () => handle.close(),
     };
+  }
+
+  #withAllowedMode<T extends { readonly mode: number }>(options: T): T {
+    return this.#local === undefined ? options : { ...options, mode: options.mode & ~setIdBits };
   }
 
   #mapCaller(caller: Caller): Caller {

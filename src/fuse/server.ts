@@ -117,8 +117,8 @@ export async function startFuse(
       .catch(() => undefined)
       .then(onGone);
   };
-  const access = config.fuse.allSquash && shown instanceof MountView ? shown : undefined;
-  const mounting = { operationsBy, activity, onLost, logger, start, access };
+  const squashed = config.fuse.allSquash && shown instanceof MountView ? shown : undefined;
+  const mounting = { operationsBy, activity, onLost, logger, start, squashed };
   const { transport, operations, connection } = await mount(config, mounting);
   start.metrics?.collect("weir_fuse_open_files", () => operations.openHandles);
   options.set({ ...config.fuse, transport });
@@ -185,14 +185,14 @@ async function mount(
   config: Config,
   parts: {
     readonly start: StartOptions;
-    readonly access: MountView | undefined;
+    readonly squashed: MountView | undefined;
     readonly operationsBy: (transport: Transport) => PosixOperations;
     readonly activity: Activity;
     readonly onLost: () => void;
     readonly logger: Logger;
   },
 ): Promise<{ transport: Transport; operations: PosixOperations; connection?: KernelConnection }> {
-  const { operationsBy, activity, onLost, logger, start, access } = parts;
+  const { operationsBy, activity, onLost, logger, start, squashed } = parts;
   const { transport: configured, ...options } = config.fuse;
   let reason = configured === "native" ? "selected by fuse.transport" : kernelUnavailableReason();
   if (reason === undefined) {
@@ -201,7 +201,7 @@ async function mount(
       const connection = await mountKernel(operations, {
         ...options,
         ...start,
-        access,
+        squashed,
         activity,
         clock: systemClock,
         logger,

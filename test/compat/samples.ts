@@ -265,7 +265,7 @@ export const payloads = {
         acknowledgedBelow: 2,
         atomic: true,
         commands: Object.values(commands).slice(0, 17),
-        caller: { uid: 1, gid: 2, groups: [3] },
+        caller: { uid: 1, gid: 2, groups: [3], writesOwnFiles: true },
       },
       {
         session: 0,

@@ -11,12 +11,12 @@ import type { UserRole } from "../../src/security/principal.ts";
  */
 export async function configOfUser(
   { config }: { readonly config: Config },
-  { uid, role = "user" }: { uid: number; role?: UserRole },
+  { uid, role = "user", groups = [] }: { uid: number; role?: UserRole; groups?: number[] },
 ): Promise<Config> {
   const admin = await WeirClient.connect({ config, logger: silentLogger, name: "admin" });
   try {
     const name = `${role}-${uid}`;
-    const user = { name, role, uid, gid: uid, groups: [] };
+    const user = { name, role, uid, gid: uid, groups };
     await admin.users.add(user).catch(undefinedOn("AlreadyExists"));
     const { token } = await admin.users.createToken(name);
     return { ...config, security: { ...config.security, token } };

@@ -54,7 +54,7 @@ export interface KernelConnection {
 }
 
 export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "transport"> {
-  readonly access?: ServiceOptions["access"];
+  readonly squashed?: ServiceOptions["squashed"];
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -108,7 +108,7 @@ export async function mountKernel(
     activity.passedFiles++;
   };
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
-  const service = new Service({ ...parts, access: options.access });
+  const service = new Service({ ...parts, squashed: options.squashed });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
   let onGone = () =>
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));

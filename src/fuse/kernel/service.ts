@@ -9,6 +9,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { MountView } from "../mount-view.ts";
 import type { PosixOperations } from "../operations.ts";
 import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
@@ -51,6 +52,7 @@ import type {
   WriteBody,
 } from "./protocol/requests.ts";
 import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
+import { ShownOwners } from "./shown-owners.ts";
 import { OpenRetries } from "./open-retries.ts";
 import { appends, openFlag, outHeader, syncsData } from "./protocol/structures.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
@@ -88,8 +90,8 @@ const uncached: Lifetimes = { nameMs: 0, attributesMs: 0 };
 export interface ServiceOptions {
   readonly state?: SavedState;
   readonly operations: PosixOperations;
-  /** Answers access(2) on a mount whose permissions the kernel does not check. */
-  readonly access?: { checkAccess(inode: InodeId, requested: number): Promise<void> } | undefined;
+  /** The view of a mount with `all_squash`, whose permissions the kernel does not check. */
+  readonly squashed?: Pick<MountView, "checkAccess" | "shownTo"> | undefined;
   readonly buffers: Buffers;
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
@@ -105,7 +107,8 @@ export interface ServiceOptions {
 export class Service {
   readonly saved: SavedHandles;
   readonly #own: PosixOperations;
-  readonly #access: ServiceOptions["access"];
+  readonly #squashed: ServiceOptions["squashed"];
+  readonly #owners: ShownOwners | undefined;
   readonly #buffers: Buffers;
   readonly #clock: Clock;
   readonly #lifetimes: Lifetimes;
@@ -138,7 +141,9 @@ export class Service {
     this.saved = new SavedHandles(operations, state);
     this.#directories = new OpenDirectories(operations, state);
     this.#own = operations;
-    this.#access = options.access;
+    this.#squashed = options.squashed;
+    const isOpen = (handle: number) => operations.stateOf(handle) !== undefined;
+    this.#owners = options.squashed && new ShownOwners(isOpen, clock);
     this.#onPassed = onPassed;
     this.#buffers = buffers;
     this.#clock = clock;
@@ -153,11 +158,16 @@ export class Service {
     this.#passthrough = passthrough;
     const generationOf = passthrough && ((inode: InodeId) => passthrough.generationOf(inode));
     this.#cachedAttributes = new CachedAttributes(operations, lifetimes.attributesMs, clock, state);
-    const fileMsOf = (status: FileStatus) => this.#cachedAttributes.grant(status);
+    const fileMsOf = (status: FileStatus) => {
+      const grantedMs = this.#cachedAttributes.grant(status);
+      return this.#owners?.areMixed === true ? 0 : grantedMs;
+    };
     this.#cachedNames = new CachedNames(lifetimes.nameMs, clock, state);
     this.#pathChecks = new PathChecks(operations.files, lifetimes.nameMs, clock);
     const nameMsOf = (status: FileStatus) => this.#cachedNames.grant(status);
-    this.#lifetimes = { ...lifetimes, generationOf, fileMsOf, nameMsOf };
+    // No lookup precedes a stat of the root or of ".", so a cached owner could be another caller's.
+    const attributesMs = this.#owners === undefined ? lifetimes.attributesMs : 0;
+    this.#lifetimes = { ...lifetimes, attributesMs, generationOf, fileMsOf, nameMsOf };
     const onLocked = async (handle: number, status: FileStatus) => {
       passthrough?.onLocked(handle, status);
       if (passthrough?.has(handle) === true) return;
@@ -211,7 +221,7 @@ export class Service {
         return this.#order.write(range, () => this.#write(node, body));
       }
       case "getattr":
-        return this.#attributes(await this.#statusOf(node, body.handle));
+        return this.#attributes(header, await this.#statusOf(node, body.handle));
       case "lookup":
         return this.#lookup(header, body.name);
       case "open":
@@ -240,7 +250,7 @@ export class Service {
         return this.#openDirectory(header);
       case "readdir":
       case "readdirplus":
-        return this.#readDirectory(node, body);
+        return this.#readDirectory(header, body);
       case "releasedir":
         this.#directories.close(body.handle);
         return done;
@@ -248,23 +258,27 @@ export class Service {
         await this.#asCaller(header).files.syncDirectory(node);
         return done;
       case "access":
-        await this.#checkAccess(node, body.mask);
+        await this.#checkAccess(header, body.mask);
         return done;
       case "mkdir": {
         const place = { parent: node, name: body.name };
-        return this.#entry(await this.#asCaller(header).mkdir(place, body.mode, body.umask));
+        return this.#entry(
+          header,
+          await this.#asCaller(header).mkdir(place, body.mode, body.umask),
+        );
       }
       case "mknod":
         return this.#entry(
+          header,
           await this.#asCaller(header).makeNode({ parent: node, name: body.name }, body),
         );
       case "symlink": {
         const place = { parent: node, name: body.name };
-        return this.#entry(await this.#asCaller(header).symlink(place, body.target));
+        return this.#entry(header, await this.#asCaller(header).symlink(place, body.target));
       }
       case "link": {
         const place = { parent: node, name: body.name };
-        return this.#entry(await this.#asCaller(header).link(body.inode, place));
+        return this.#entry(header, await this.#asCaller(header).link(body.inode, place));
       }
       case "readlink": {
         const target = this.#own.readlink(await this.#own.files.getStatus(node));
@@ -406,9 +420,8 @@ export class Service {
     const inode = this.#dropper.inodeAt(pid, name);
     if (inode !== undefined) {
       const { generationOf } = this.#lifetimes;
-      return {
-        reply: entryReply(await this.#own.files.getStatus(inode), { ...uncached, generationOf }),
-      };
+      const status = this.#shown(header, await this.#own.files.getStatus(inode));
+      return { reply: entryReply(status, { ...uncached, generationOf }) };
     }
     const place = { parent: node, name };
     // The open that follows a retry's lookup does not check the name again.
@@ -416,12 +429,14 @@ export class Service {
     try {
       const status = await this.#pathChecks.lookup(this.#asCaller(header).files, place, { fresh });
       const isRetry = fresh && status.kind === "file" && this.#openRetries.found(pid, status.inode);
-      if (!isRetry) return this.#entry(status);
+      if (!isRetry) return this.#entry(header, status);
       this.#passthrough?.retireBackedNode(status.inode);
       this.#cachedNames.grant(status);
       this.#cachedNames.found(status.inode, status.movedIndex ?? 0, pid);
       // If the retry has ended unseen, a later open must not pass for it without a lookup.
-      return { reply: entryReply(status, { ...this.#lifetimes, nameMsOf: () => 0 }) };
+      return {
+        reply: entryReply(this.#shown(header, status), { ...this.#lifetimes, nameMsOf: () => 0 }),
+      };
     } catch (error) {
       this.#openRetries.end(pid);
       const ms = hasCode(error, "NotFound") ? this.#cachedAttributes.grantAbsence(place) : 0;
@@ -560,7 +575,7 @@ export class Service {
     const opened = { handle, flags: this.#openFlags(handle, body.flags) };
     this.#save(header, handle, body.flags);
     return {
-      reply: createReply(this.#own.opened(handle), this.#lifetimes, opened),
+      reply: createReply(this.#shown(header, this.#own.opened(handle)), this.#lifetimes, opened),
       onLost: () => this.#abandon(handle),
     };
   }
@@ -571,6 +586,7 @@ export class Service {
     // a handle for it. The kernel never learned of that handle, so it is closed below.
     const orphan = header.unique < 0 ? this.saved.openedBy(request) : undefined;
     const { inode, version } = this.#own.opened(handle);
+    if ((flags & accessMode) !== 0) this.#owners?.claim(header, inode, handle);
     this.saved.opened(handle, {
       request,
       flags,
@@ -634,7 +650,9 @@ export class Service {
       status = await (changes.mode === undefined ? change : this.#pathChecks.changing(change));
     }
     if (body.killsSetId && (await this.#privileges.drop(node))) status = undefined;
-    return this.#attributes(status ?? (await this.#statusOf(node, handle)));
+    // `cp -a` opens no directory. It sets the times, and then the ACL.
+    if (changes.mtime !== undefined) this.#owners?.claim(header, node);
+    return this.#attributes(header, status ?? (await this.#statusOf(node, handle)));
   }
 
   #changesOf({ mode, uid, gid, atime, mtime }: SetattrBody): AttributeChanges {
@@ -660,22 +678,24 @@ export class Service {
     return value === undefined ? { ...done, errno: errnoOf.NoData } : sized(value, size);
   }
 
-  async #checkAccess(node: InodeId, requested: number): Promise<void> {
-    if (!isControlFile(node)) await this.#access?.checkAccess(node, requested);
+  async #checkAccess(header: Header, requested: number): Promise<void> {
+    const { node } = header;
+    if (!isControlFile(node)) await this.#squashed?.checkAccess(header, node, requested);
   }
 
   async #openDirectory(header: Header): Promise<KernelResponse> {
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.files.getStatus(header.node).catch(undefinedOn("NotFound"));
-    if (status !== undefined) await this.#checkAccess(header.node, permission.read);
+    if (status !== undefined) await this.#checkAccess(header, permission.read);
     const handle = this.#directories.open(header.node, this.#asCaller(header), status);
     return { reply: openReply(handle, 0), onLost: () => this.#directories.close(handle) };
   }
 
   async #readDirectory(
-    node: InodeId,
+    header: Header,
     { kind, handle, offset, size }: ReadBody,
   ): Promise<KernelResponse> {
+    const { node } = header;
     const stream = this.#directories.streamOf(handle);
     const reply = new DirectoryReply(size, kind === "readdirplus" ? this.#lifetimes : undefined);
     const own = { inode: node, kind: "directory" } as const;
@@ -691,7 +711,7 @@ export class Service {
       if (entry === undefined) break;
       // Omit attributes that may be stale, since they would overwrite newer ones in the kernel's
       // cache.
-      const attributes = entry.isDated === true ? undefined : entry.status;
+      const attributes = entry.isDated === true ? undefined : this.#shown(header, entry.status);
       if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;
       position++;
     }
@@ -711,14 +731,18 @@ export class Service {
     }
   }
 
-  #attributes(status: FileStatus): KernelResponse {
+  #attributes(header: Header, status: FileStatus): KernelResponse {
     this.#directories.note(status);
-    return { reply: attrReply(status, this.#lifetimes) };
+    return { reply: attrReply(this.#shown(header, status), this.#lifetimes) };
   }
 
-  #entry(status: FileStatus): KernelResponse {
+  #entry(header: Header, status: FileStatus): KernelResponse {
     this.#directories.note(status);
-    return { reply: entryReply(status, this.#lifetimes) };
+    return { reply: entryReply(this.#shown(header, status), this.#lifetimes) };
+  }
+
+  #shown(header: Header, status: FileStatus): FileStatus {
+    return this.#squashed?.shownTo(this.#owners!.ownerFor(header, status), status) ?? status;
   }
 
   #asCaller(header: Header): PosixOperations {

@@ -10,6 +10,7 @@
  * 3. An S3 access key allows only the calls that both its user and a gateway may make.
  */
 import { WeirError } from "../../lib/errors.ts";
+import { callerOfUser } from "../../rpc/inode-rules/access.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { isAccessKey, ordinaryUserOf, type Principal } from "../../security/principal.ts";
@@ -59,7 +60,7 @@ function withCaller<Q>(identities: Identities, principal: Principal, request: Q)
   const fields = request as { caller?: Actor; isUntrusted?: boolean };
   const user = ordinaryUserOf(principal);
   if (user !== undefined) {
-    fields.caller = { uid: user.uid, gid: user.gid, groups: user.groups };
+    fields.caller = callerOfUser(user, fields.caller);
     fields.isUntrusted = true;
   } else if (typeof fields.caller === "object") {
     return identities.identified(request, fields.caller);

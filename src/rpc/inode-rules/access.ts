@@ -32,6 +32,12 @@ export function isMember(caller: Caller, gid: number): boolean {
   return caller.gid === gid || caller.groups.includes(gid);
 }
 
+/** Returns the identity of a token's user. Of the `claimed` one, only `writesOwnFiles` counts. */
+export function callerOfUser({ uid, gid, groups }: Caller, claimed?: Actor): Caller {
+  const writesOwnFiles = typeof claimed === "object" && claimed.writesOwnFiles === true;
+  return writesOwnFiles ? { uid, gid, groups, writesOwnFiles } : { uid, gid, groups };
+}
+
 /** Whether the caller is the owner or the superuser, and so may change mode, times and ACLs. */
 export function isOwner(caller: Actor, inode: Pick<AccessAttributes, "uid">): boolean {
   return caller === "superuser" || caller.uid === inode.uid;
@@ -51,9 +57,11 @@ export function mayAccess(
     const executes = (requested & permission.execute) !== 0 && inode.kind !== "directory";
     return !executes || (inode.mode & anyExecute) !== 0;
   }
-  if (acl !== undefined) return grants(caller, inode, requested, acl);
+  const mayWrite = caller.writesOwnFiles === true && caller.uid === inode.uid;
+  const needed = mayWrite ? requested & ~permission.write : requested;
+  if (acl !== undefined) return grants(caller, inode, needed, acl);
   const shift = caller.uid === inode.uid ? 6 : isMember(caller, inode.gid) ? 3 : 0;
-  return ((inode.mode >> shift) & requested) === requested;
+  return ((inode.mode >> shift) & needed) === needed;
 }
 
 /**

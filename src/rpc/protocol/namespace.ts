@@ -53,12 +53,21 @@ export type WriteType = Infer<typeof writeType>;
  */
 export const persistence = word("none", "pending", "persisted");
 
-/** The user and groups of the process that makes a call. */
-export const caller = struct({
+export const userIds = {
   uid: unsigned(),
   gid: unsigned(),
   /** Supplementary groups, at most `maxGroups`. */
   groups: list(unsigned()),
+};
+
+/** The user and groups of the process that makes a call. */
+export const caller = struct({
+  ...userIds,
+  /**
+   * Grants write permission on the caller's own files and directories, whatever their mode. Anyone
+   * may ask for this, because an owner can chmod.
+   */
+  writesOwnFiles: appended(boolean),
 });
 export type Caller = Infer<typeof caller>;
 

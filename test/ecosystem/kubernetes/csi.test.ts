@@ -90,7 +90,8 @@ describe("the CSI driver [needs: kubernetes]", function () {
     await start("second", claim);
     assert.deepEqual(await mountPods(), [shared]);
     await team.shell("second", "cp /data/hello.txt /data/copy.txt");
-    assert.equal(await team.shell("writer", "stat --format=%u:%g /data/copy.txt"), "1000:1000\n");
+    assert.equal(await team.shell("writer", "stat --format=%u /data/copy.txt"), "4321\n");
+    assert.match(await cluster.weir("fs", "stat", "--json", "/reports/copy.txt"), /"uid": ?1000,/);
     assert.equal(await cluster.weir("fs", "cat", "/reports/copy.txt"), "hello\n");
     await cluster.shell("weir fs mkdir --mode 700 /reports/private");
     await assert.rejects(team.shell("second", "ls /data/private"), /Permission denied/);

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import type { V1PersistentVolume, V1PersistentVolumeClaim } from "@kubernetes/client-node";
 import { parse } from "yaml";
+import { diskTools } from "../../support/disk-tools.ts";
 import { codeBlocks } from "../../support/page-commands.ts";
 import { kubectl, run, until } from "./support/cluster.ts";
 import { driverName } from "./support/driver.ts";
@@ -77,11 +78,17 @@ describe("A StorageClass [needs: kubernetes]", function () {
     await bob.shell("scratch", "echo bob > /data/own; chmod -R a+rwX /data");
     await ann.shell("scratch", "test ! -e /data/own; echo ann > /data/own");
     assert.equal(await ann.kubectl("get", "secrets", "--output=name"), "");
-    const ids = await ann.shell("scratch", "stat --printf=%u:%u /data/own");
+    const status = await cluster.weir("fs", "stat", "--json", `/volumes/${annsVolume}/data/own`);
+    const { uid, gid } = JSON.parse(status) as { uid: number; gid: number };
+    const ids = `${uid}:${gid}`;
     const read = (name: string) =>
       cluster.weir("fs", "cat", "--as", ids, `/volumes/${name}/data/own`);
     assert.equal(await read(annsVolume), "ann\n");
     await assert.rejects(read(bobsVolume), /permission|may not/i);
+  });
+
+  it("runs cp -a, install, sed -i and tar x with an arbitrary uid", async () => {
+    assert.equal(await ann.shell("scratch", `mkdir /data/tools; cd /data/tools; ${diskTools}`), "");
   });
 
   it("enforces the claim's size", async () => {

@@ -15,9 +15,11 @@ import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import { loadCredentials } from "../../../src/security/tls/credentials.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { diskTools } from "../../support/disk-tools.ts";
 import { configOfUser } from "../../support/users.ts";
 
 const uid = 15_001;
+const sharedGid = 15_002;
 const content = randomBytes(3 * 1024 ** 2);
 
 describe("a volume's mount [needs: fuse] [needs: root]", function () {
@@ -75,7 +77,8 @@ describe("a volume's mount [needs: fuse] [needs: root]", function () {
     await admin.writeFile("/volume/private", Buffer.from("secret"), { mode: 0o600 });
     await admin.setAttributes("/volume/private", { uid: 2001 });
     await admin.writeFile("/volume/public", content, { mode: 0o644 });
-    await fs.writeFile(join(home, "token"), (await configOfUser(cluster, { uid })).security.token!);
+    const { security } = await configOfUser(cluster, { uid, groups: [sharedGid] });
+    await fs.writeFile(join(home, "token"), security.token!);
     const options = `all_squash,subdir=/volume,token_file=${join(home, "token")}`;
     mount = cluster.process("fuse", "fuse", ["--mount", join(home, "volume"), "-o", options]);
     mount.start();
@@ -99,11 +102,86 @@ describe("a volume's mount [needs: fuse] [needs: root]", function () {
     assert.deepEqual([status.uid, status.mode], [uid, 0o400]);
   });
 
+  for (const as of [4321, 0]) {
+    it(`runs cp -a, install, sed -i and tar x as uid ${as}`, async () => {
+      assert.equal(await shell(as, `mkdir tools${as}; cd tools${as}; ${diskTools}`), "");
+      for (const name of ["copy", "copy/file", "tool", "unpacked/sealed/file"]) {
+        const status = await admin.stat(`/volume/tools${as}/${name}`);
+        assert.deepEqual([status.uid, status.gid], [uid, uid], name);
+      }
+    });
+  }
+
+  it("passes git's ownership check for each uid in turn, also at the volume's root", async () => {
+    const git = 'env -i PATH="$PATH" GIT_CONFIG_NOSYSTEM=1 git -c user.name=A -c user.email=a@b';
+    await shell(2001, `${git} init -q --template=`);
+    for (const as of [0, 2002]) {
+      await shell(as, `echo ${as} >tracked; ${git} add tracked; ${git} commit -qm ${as}`);
+    }
+    await shell(0, `${git} clone -q --template= . clone`);
+    assert.equal(await shell(2003, `${git} -C clone log --format=%s`), "2002\n0\n");
+    await admin.setAttributes("/volume/clone", { uid: uid + 5 });
+    await eventually("git to distrust another Weir user's repository", async () =>
+      (await shell(2003, `${git} -C clone log 2>&1 || true`)).includes("dubious ownership"),
+    );
+  });
+
+  it("copies modes while another uid examines the same files", async () => {
+    await shell(2001, "mkdir -p watched/from; echo one >watched/from/f");
+    const watch = `perl -e 'stat "watched/to/f", stat "watched/to" until -e "watched/done"'`;
+    const copy = `cd watched; trap 'touch done' EXIT
+      for i in $(seq 10); do cp -aT from to; install from/f to/f; done`;
+    await Promise.all([shell(2002, watch), shell(2001, copy)]);
+  });
+
+  it("stores no local owner, and only groups of the token's user", async () => {
+    for (const [as, ids, gid] of [
+      [0, "0:0", uid],
+      [0, "999:999", uid],
+      [2001, "2001:0", uid],
+      [sharedGid, `:${sharedGid}`, uid],
+      [2001, `:${sharedGid}`, sharedGid],
+      [2001, ":2001", uid],
+    ] as const) {
+      await shell(as, `touch given; chown ${ids} given`);
+      const status = await admin.stat("/volume/given");
+      assert.deepEqual([status.uid, status.gid], [uid, gid], `uid ${as}: chown ${ids}`);
+    }
+  });
+
+  it("makes no setuid or setgid file, and never shows one as the caller's", async () => {
+    await shell(
+      0,
+      `umask 022; install -o 0 -m 6755 /dev/null installed
+      perl -MFcntl -e 'sysopen F, "created", O_CREAT | O_WRONLY, 06755 or die'`,
+    );
+    for (const name of ["installed", "created"]) {
+      assert.equal((await admin.stat(`/volume/${name}`)).mode, 0o755, name);
+    }
+    await assert.rejects(shell(0, "mknod device c 1 3"), /not permitted/);
+    await admin.writeFile("/volume/program", Buffer.from("program"));
+    await admin.setAttributes("/volume/program", { uid, gid: uid, mode: 0o6755 });
+    assert.equal(await shell(0, "stat -c '%u:%g %a' program"), `${uid}:${uid} 6755\n`);
+  });
+
+  it("lets only root write to the user's read-only files and directories", async () => {
+    await shell(2001, "mkdir sealed; echo one >sealed/f; chmod -R a-w sealed");
+    for (const each of [
+      "test -w sealed/f",
+      "echo two >sealed/f",
+      "mkdir sealed/d",
+      "rm -f sealed/f",
+    ]) {
+      await assert.rejects(shell(2001, each), each);
+      await shell(0, each);
+    }
+  });
+
   it("denies root and a file's local owner what the token may not do", async () => {
     const forbidden = [
       ...["cat private", "test -r private", "chmod 644 private", "ls closed", "cd closed"],
       ...["cat closed/file", "echo >>public", "test -w public", "truncate -s 0 public"],
-      ...["touch public", "chown 2001 ."],
+      ...["touch public", "chown 2001 public", "chgrp 2001 private", "touch closed/new"],
     ];
     for (const as of [0, 2001]) {
       await shell(as, "ls -l; cat public >/dev/null");
@@ -136,7 +214,8 @@ describe("a volume's mount [needs: fuse] [needs: root]", function () {
     await admin.setAttributes("/volume/team", { gid: 77, mode: 0o2777 });
     const script = `umask 022; mkdir mine team/d; touch team/f; chmod 2755 mine team/f
       stat -c '%g %a' mine team/d team/f`;
-    assert.equal(await shell(2001, script), `${uid} 2755\n77 2755\n77 755\n`);
+    assert.equal(await shell(2001, script), "2001 2755\n77 2755\n77 755\n");
+    assert.equal((await admin.stat("/volume/mine")).gid, uid);
   });
 
   it("reads the tier of a worker in another mount namespace, also after its replacement", async () => {

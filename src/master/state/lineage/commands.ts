@@ -73,7 +73,7 @@ function ownerOf({ caller }: Context, { uid, gid }: CommandOf<"recordLineage">):
   if (caller.uid === 0 || caller.gid === 0) {
     refuse("NotPermitted", "only an admin may record a job with uid 0 or gid 0");
   }
-  return { ...caller, isAdmin: false };
+  return { uid: caller.uid, gid: caller.gid, groups: caller.groups, isAdmin: false };
 }
 
 /**

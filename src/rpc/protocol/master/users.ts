@@ -11,7 +11,7 @@ import {
   word,
 } from "../../../lib/codec/schema.ts";
 import { method } from "../../tcp/method.ts";
-import { caller } from "../namespace.ts";
+import { userIds } from "../namespace.ts";
 import { userFields, userInfo } from "../users.ts";
 import { nothing, optionalCaller } from "./fields.ts";
 
@@ -26,7 +26,7 @@ export const userMethods = {
       role: text,
       expiresAtMs: appended(unsigned()),
       tokenId: appended(text),
-      user: appended(caller),
+      user: appended(struct(userIds)),
     }),
   ),
   /** Lets a follower have the leader renew a token from single sign-on, if that is due. */

@@ -81,6 +81,14 @@ describe("a provisioned volume", function () {
     await assert.rejects(bob.tenant.list("/volumes").next(), denied);
   });
 
+  it("does not inherit the group of a setgid directory", async () => {
+    await admin.mkdir("/setgid");
+    await admin.setAttributes("/setgid", { gid: 77, mode: 0o2755 });
+    const { path, file, uid } = await provision("/setgid");
+    assert.equal((await admin.stat(`${path}/data`)).mode, 0o755);
+    assert.equal((await admin.stat(file)).gid, uid);
+  });
+
   it("is refused a directory in which users could replace it", async () => {
     await admin.mkdir("/open", { mode: 0o777 });
     await admin.mkdir("/owned");

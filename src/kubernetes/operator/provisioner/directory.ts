@@ -97,6 +97,10 @@ export async function createDirectory(client: WeirClient, volume: VolumeDirector
   await prepareParent(client, parent);
   await ensureChild(client, await client.stat(parent), name, { uid, gid: uid, mode: 0o700 });
   const directory = await requireDirectory(client, volume);
+  // kubelet makes a root volume setgid, which would give the servers' group all files of the volume.
+  if (directory.gid !== uid) {
+    await client.inodes.setAttributes(directory.inode, { gid: uid, mode: 0o700 });
+  }
   await ensureChild(client, directory, contentName, { uid, gid: uid, mode: 0o755 });
 }
 

@@ -1,11 +1,11 @@
 # A Weir cluster that survives the loss of any one server: three masters, two workers with their
 # NATS servers, and two gateways. See docs/operations/compose.md.
 #
-#   docker compose up -d --build               Start the cluster.
+#   docker compose up --build --wait           Start the cluster.
 #   docker compose exec cli weir status        Show its status, or run any other command as admin.
 #   docker compose logs cli                    Show the link that signs you in to the dashboard.
-#   docker compose --profile fuse up -d        Also mount Weir at ./shared/weir on the host.
-#   docker compose --profile dask up -d        Also share that mount with a Dask container.
+#   docker compose --profile fuse up --wait    Also mount Weir at ./shared/weir on the host.
+#   docker compose --profile dask up --wait    Also share that mount with a Dask container.
 #   docker compose --profile dask down         Persist dirty data and stop, keeping the volumes.
 
 x-weir: &weir
@@ -34,7 +34,8 @@ x-proxy: &proxy
   no_proxy:
 
 services:
-  # Creates the CA and the cluster secret once, issues all certificates, and exits.
+  # Creates the CA and the cluster secret once, issues all certificates, gives the workers their
+  # disks, and exits.
   certs:
     <<: *weir
     # Only this service builds the image, because concurrent builds of one tag can collide.
@@ -42,7 +43,8 @@ services:
       context: .
       network: host
       args:
-        BASE: ${WEIR_BASE:-node:26-bookworm-slim}
+        # Without WEIR_BASE, this names an unset variable, so the Dockerfile's default applies.
+        - &base ${WEIR_BASE:+BASE=}${WEIR_BASE:-WEIR_BASE}
     restart: "no"
     user: root
     network_mode: none
@@ -57,6 +59,7 @@ services:
         done
         weir cert issue gateway --dir ca --out gateway --host gateway-1 gateway-2 localhost 127.0.0.1
         chown -R weir gateway
+        chown weir /tiers/*
     volumes:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - ca:/certs/ca
@@ -68,6 +71,8 @@ services:
       - certs-mount:/certs/mount
       - certs-gateway:/certs/gateway
       - certs-admin:/certs/admin
+      - worker-1:/tiers/disk-1
+      - worker-2:/tiers/disk-2
 
   cli:
     <<: *weir
@@ -116,6 +121,10 @@ services:
     environment:
       <<: *proxy
       WEIR_WORKER_HOST: worker-1
+      # Each worker has its own paths, because `fuse` mounts the tiers of both.
+      WEIR_WORKER_TIERS: >-
+        [{"medium": "MEM", "directories": ["/tiers/memory-1"], "quotaBytes": "${WEIR_MEMORY_QUOTA:-256MiB}"},
+         {"medium": "SSD", "directories": ["/tiers/disk-1"], "quotaBytes": "${WEIR_DISK_QUOTA:-10GiB}"}]
       # Each hanging UFS call occupies a thread.
       UV_THREADPOOL_SIZE: "32"
       # Return large buffers to the operating system, but reuse those of single messages.
@@ -124,8 +133,6 @@ services:
     healthcheck:
       <<: *healthcheck
       test: ["CMD", "curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:19310/readyz"]
-    # A memory tier uses at most half of its file system.
-    shm_size: 640m
     # Covers worker.shutdownTimeoutMs, plus time to move remaining dirty data to disk.
     stop_grace_period: 3m
     # Services stop in reverse order, so write-back still has the masters.
@@ -133,20 +140,25 @@ services:
     volumes:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-worker-1:/etc/weir/certs:ro
-      - worker-1:/var/lib/weir/blocks
+      - memory-1:/tiers/memory-1
+      - worker-1:/tiers/disk-1
       - root:/var/lib/weir/root
   worker-2:
     <<: *worker
     environment:
       <<: *proxy
       WEIR_WORKER_HOST: worker-2
+      WEIR_WORKER_TIERS: >-
+        [{"medium": "MEM", "directories": ["/tiers/memory-2"], "quotaBytes": "${WEIR_MEMORY_QUOTA:-256MiB}"},
+         {"medium": "SSD", "directories": ["/tiers/disk-2"], "quotaBytes": "${WEIR_DISK_QUOTA:-10GiB}"}]
       UV_THREADPOOL_SIZE: "32"
       MALLOC_MMAP_THRESHOLD_: "4194304"
       MALLOC_TRIM_THRESHOLD_: "16777216"
     volumes:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-worker-2:/etc/weir/certs:ro
-      - worker-2:/var/lib/weir/blocks
+      - memory-2:/tiers/memory-2
+      - worker-2:/tiers/disk-2
       - root:/var/lib/weir/root
 
   gateway-1: &gateway
@@ -196,6 +208,11 @@ services:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-mount:/etc/weir/certs:ro
       - ${WEIR_SHARED_DIR:-./shared}:/mnt:rshared
+      # Short-circuit I/O needs the tiers at the same paths as in the workers.
+      - memory-1:/tiers/memory-1
+      - worker-1:/tiers/disk-1
+      - memory-2:/tiers/memory-2
+      - worker-2:/tiers/disk-2
 
   dask:
     profiles: [dask]
@@ -203,8 +220,7 @@ services:
       context: deploy/compose
       dockerfile: dask.Dockerfile
       network: host
-      args:
-        BASE: ${WEIR_BASE:-debian:bookworm-slim}
+      args: [*base]
     init: true
     restart: unless-stopped
     # The owner of Weir's root directory. Unlike root, it cannot write below an absent mount.
@@ -232,5 +248,9 @@ volumes:
   master-3:
   worker-1:
   worker-2:
+  # Unlike a container's /dev/shm, these can be shared. They take only the memory that is in use.
+  memory-1: &memory
+    driver_opts: { type: tmpfs, device: tmpfs, o: "uid=10001,gid=10001,mode=0700,nosuid,nodev" }
+  memory-2: *memory
   # The root UFS, shared by all workers. In production, set master.rootUri to a bucket instead.
   root:

@@ -6,6 +6,4 @@ masters:
 worker:
   port: 29999
   nats: { port: 4222 }
-  tiers:
-    - { medium: MEM, directories: [/dev/shm/weir], quotaBytes: 256MiB }
-    - { medium: SSD, directories: [/var/lib/weir/blocks], quotaBytes: 10GiB }
+  # compose.yaml sets each worker's tiers.

@@ -1,13 +1,17 @@
-/** Runs compose.yaml with all profiles. The tests share one cluster and build on each other. */
+/**
+ * Runs the commands of the Compose page in a copy of the files that Git tracks, and injects faults.
+ * The tests share one cluster and build on each other.
+ */
 import assert from "node:assert/strict";
-import { chmod, mkdtemp, readdir, readFile, rm } from "node:fs/promises";
+import { mkdir, mkdtemp, readdir, readFile, rm, symlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { Agent, fetch } from "undici";
 import { freePorts } from "../../support/free-ports.ts";
+import { followSection } from "../../support/page-commands.ts";
 import { runScript } from "../guide-shell.ts";
 import { natsServerPid } from "../nats-server-pid.ts";
-import { docker, example, image, run, shell, statusIn, until } from "./docker.ts";
+import { docker, image, run, shell, statusIn, until } from "./docker.ts";
 
 const project = "weir-compose-test";
 const portVariables = ["HTTP_PORT", "HTTP_PORT_2", "S3_API_PORT", "S3_API_PORT_2"];
@@ -15,10 +19,13 @@ const portVariables = ["HTTP_PORT", "HTTP_PORT_2", "S3_API_PORT", "S3_API_PORT_2
 describe("compose.yaml [needs: docker] [needs: fuse]", function () {
   this.timeout(600_000);
   this.bail(true);
+  let directory: string;
   let shared: string;
   let ports: readonly number[];
-  let compose: (...args: string[]) => Promise<string>;
+  let inClone: (script: string) => Promise<string>;
 
+  const compose = (...args: string[]) => inClone(`docker compose --profile dask ${args.join(" ")}`);
+  const follow = (heading: string) => followSection("operations/compose.md", heading, inClone);
   const idOf = (service: string) =>
     docker(
       ...["ps", "-aq", "--filter", `label=com.docker.compose.project=${project}`],
@@ -76,25 +83,27 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
     );
   }
 
-  before(async function () {
-    this.timeout(1_800_000);
-    shared = await mkdtemp(join(tmpdir(), "weir-compose-"));
-    await chmod(shared, 0o755);
-    await run(["mount", "--bind", "--make-shared", shared, shared]);
+  before(async () => {
+    directory = await mkdtemp(join(tmpdir(), "weir-compose-"));
+    const [clone, plugins] = [join(directory, "clone"), join(directory, "cli-plugins")];
+    shared = join(clone, "shared");
+    await Promise.all([mkdir(clone), mkdir(plugins)]);
+    const copy = 'git -c safe.directory="$PWD" ls-files -z | tar -c --null -T - | tar -x -C "$0"';
+    await run(["bash", "-o", "pipefail", "-c", copy, clone]);
+    const prefix = runScript("conda.sh", "compose", "docker-compose=5.5.1");
+    await symlink(`${prefix}/bin/docker-compose`, join(plugins, "docker-compose"));
     ports = await freePorts(portVariables.length);
+    // These only keep the test apart from a cluster that the user may be running.
     const environment = {
       ...Object.fromEntries(portVariables.map((name, i) => [`WEIR_${name}`, String(ports[i])])),
       WEIR_IMAGE: image,
-      WEIR_SHARED_DIR: shared,
+      COMPOSE_PROJECT_NAME: project,
+      DOCKER_CONFIG: directory,
     };
-    const program = `${runScript("conda.sh", "compose", "docker-compose=5.5.1")}/bin/docker-compose`;
-    compose = (...args) => run([program, "-p", project, "--profile", "dask", ...args], environment);
+    // The test runs as root, on a machine that may lack sudo.
+    const preamble = 'exec </dev/null; cd "$0"; sudo() { "$@"; }';
+    inClone = (script) => run(["bash", "-ec", `${preamble}\n${script}`, clone], environment);
     await compose("down", "--volumes", "--timeout", "0");
-    await compose("up", "-d", "--build").catch(async (error: unknown) => {
-      process.stderr.write(await compose("logs", "--tail=15"));
-      throw error;
-    });
-    await untilHealthy();
   });
 
   afterEach(async function () {
@@ -104,8 +113,30 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
 
   after(async () => {
     await compose("down", "--volumes", "--timeout", "0");
-    await run(["umount", "--lazy", shared]);
-    await rm(shared, { recursive: true });
+    await inClone("for path in shared/weir shared; do while umount --lazy $path; do :; done; done");
+    await rm(directory, { recursive: true });
+  });
+
+  it("starts as the page says, and shows the sign-in link", async () => {
+    assert.match(await follow(""), /#token=/);
+  }).timeout(1_800_000);
+
+  it("mounts on the host as the page says", () => follow("Mounting on the host"));
+
+  it("gives the mount short-circuit I/O", async () => {
+    const networkMib = async () => {
+      const counters = await on("fuse", "cat /sys/class/net/eth0/statistics/[rt]x_bytes");
+      return counters.split("\n").reduce((sum, bytes) => sum + Number(bytes) / 2 ** 20, 0);
+    };
+    // A second replica would go through the network.
+    await on(
+      "cli",
+      "weir fs mkdir /single; weir policy set /single --write-replicas 1; head -c 32M /dev/urandom | weir fs put - /single/in",
+    );
+    const before = await networkMib();
+    await inClone("cd shared/weir/single; dd if=in of=out bs=1M conv=fsync; cmp in out");
+    const used = (await networkMib()) - before;
+    assert.ok(used < 4, `Copying 32 MiB took ${used} MiB of network traffic`);
   });
 
   it("gives each service only its own credentials", async () => {
@@ -132,10 +163,18 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
   });
 
   it("shares the mount with Dask and the host", async () => {
-    const code = example("compose", "python");
-    assert.equal(await docker("exec", await idOf("dask"), "python3", "-c", code), "499500");
+    await follow("Sharing the mount with other containers");
+    await untilHealthy();
     assert.match(await on("cli", "weir fs cat /numbers/1.csv"), /^n\n250\n/);
     assert.match(await readFile(join(shared, "weir/numbers/1.csv"), "utf8"), /^n\n250\n/);
+  });
+
+  it("rotates the cluster secret as the page says", async () => {
+    const secret = () => on("worker-1", "cat /etc/weir/certs/secret");
+    const old = await secret();
+    await follow("Rotating the cluster secret");
+    assert.ok(!(await secret()).includes(old));
+    await writeAndRead("rotated");
   });
 
   it("elects another leader when the leader is killed", async () => {
@@ -172,7 +211,7 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
       echo input | weir fs put - /input
       weir run --in /input --out /output -- cp '{in}' '{out}'`,
     );
-    await compose("down");
+    await follow("Stopping");
     assert.deepEqual(await readdir(join(shared, "weir")), []);
     const withUfs = ["run", "--rm", "--network=none", `--volume=${project}_root:/ufs`];
     assert.equal(await docker(...withUfs, "--entrypoint=cat", image, "/ufs/output"), "input");

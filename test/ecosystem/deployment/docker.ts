@@ -1,9 +1,9 @@
 /** Commands on the engine that `scripts/docker-engine.sh run` provides. */
 import { execFile } from "node:child_process";
-import { readFileSync } from "node:fs";
 import { promisify } from "node:util";
 import type { Cluster } from "../../../src/api/schemas/cluster.ts";
 import { eventually } from "../../support/eventually.ts";
+import { pageBlocks } from "../../support/page-commands.ts";
 
 export const image = "weir:deployment-test";
 
@@ -40,6 +40,5 @@ export async function statusIn(container: string): Promise<Cluster> {
 
 /** Returns the first code block of a language in a page of docs/operations. */
 export function example(page: string, language: string): string {
-  const text = readFileSync(`docs/operations/${page}.md`, "utf8");
-  return text.split(`\`\`\`${language}\n`)[1]!.split("```")[0]!;
+  return pageBlocks(`operations/${page}.md`).find((block) => block.language === language)!.code;
 }

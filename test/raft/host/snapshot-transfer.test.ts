@@ -13,6 +13,7 @@ import { SnapshotReceiver } from "../../../src/raft/host/snapshot-transfer/recei
 import { SnapshotSender } from "../../../src/raft/host/snapshot-transfer/sender.ts";
 import type { Transport } from "../../../src/raft/host/network/transport.ts";
 import { zeroIndex } from "../../../src/raft/types.ts";
+import { eventually } from "../../support/eventually.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 import { wire, type WireFault } from "../support/wire.ts";
 
@@ -119,6 +120,10 @@ class Transfers {
     else await this.#givenUp(over);
   }
 
+  spooled(): Promise<Buffer> {
+    return readFile(this.#spoolPath).catch(() => Buffer.alloc(0));
+  }
+
   async stopReceiver(): Promise<void> {
     await this.#receiver.stop();
   }
@@ -145,7 +150,7 @@ class Transfers {
   }
 
   async #rot(at: number): Promise<void> {
-    const bytes = await readFile(this.#spoolPath).catch(() => Buffer.alloc(0));
+    const bytes = await this.spooled();
     if (bytes.length === 0) return;
     bytes[at % bytes.length] = bytes[at % bytes.length]! ^ 4;
     // It may be gone meanwhile.
@@ -303,6 +308,8 @@ describe("a snapshot's transfer", function () {
         const transfers = new Transfers(directory);
         try {
           await transfers.run({ ...clean, fault: { kind: "cut", way: "there", afterBytes: 300 } });
+          // The sender can notice the cut before the receiver has written anything.
+          await eventually("the spool file", async () => (await transfers.spooled()).length > 0);
           await transfers.run({ ...clean, rotsAt });
           assert.equal(transfers.appliedIndex, 0);
           await transfers.run(clean);

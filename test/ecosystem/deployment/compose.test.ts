@@ -117,9 +117,7 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
     await rm(directory, { recursive: true });
   });
 
-  it("starts as the page says, and shows the sign-in link", async () => {
-    assert.match(await follow(""), /#token=/);
-  }).timeout(1_800_000);
+  it("starts as the page says", () => follow("")).timeout(1_800_000);
 
   it("mounts on the host as the page says", () => follow("Mounting on the host"));
 

@@ -383,8 +383,20 @@ describe("A Dataset [needs: kubernetes]", function () {
     await assert.rejects(patch({ immutable: false }), /only on a Dataset with readOnly/);
   });
 
+  it("stops being shared when the administrator withdraws that right", async () => {
+    await weir.apply(allowing(namespace, { allowShared: false }));
+    await reports(/^NotPermitted: .*allowShared/);
+    await until("a private mount", async () => {
+      await assert.rejects(weir.weir("fs", "ls", "--as=7:7", path), /may not read/);
+      return true;
+    });
+    await patch({ shared: false });
+    await reports(/^Bound/);
+  });
+
   it("also works in the cluster's namespace", async () => {
-    await home.apply(secret, dataset.replace(/clusterNamespace.*/, "readOnly: true"));
+    await home.apply(secret.replace("YOUR_SECRET_KEY", "ROTATED_KEY"));
+    await home.apply(dataset.replace(/clusterNamespace.*/, "readOnly: true"));
     await reports(/^Bound/, "Ready", home);
     assert.equal((await home.get<Dataset>("dataset/photos")).status?.owner, "20000:20000");
   });

@@ -55,7 +55,10 @@ export async function ensurePreload(
   const last = status.preload?.revision === revision ? status.preload : undefined;
   if (last?.finished === true) {
     if (last.workers === fingerprint && restate(pass)) return;
-    if (!areSettled(workers) || Date.now() < last.notBeforeMs) return awaitWorkers(pass);
+    if (!areSettled(workers) || Date.now() < last.notBeforeMs) {
+      awaitWorkers(pass);
+      return;
+    }
   }
   const known = await unfinishedJob(pass, client);
   if (last === undefined && known?.state === "running") await client.treeOps.cancel(known.id);
@@ -64,11 +67,13 @@ export async function ensurePreload(
     status.conditions = status.conditions?.filter(({ type }) => type !== "Preloaded") ?? [];
     return;
   }
-  if (last !== undefined && known !== undefined) return await follow(pass, known, fingerprint);
-  // Masters forget finished jobs. Repeating one is cheap, because it skips cached files.
-  const job = await startLoad(pass, client);
-  const fresh = { job: job.id, revision, finished: false, workers: fingerprint };
-  status.preload = { interruptions: 0, notBeforeMs: 0, ...last, ...fresh };
+  let job = last && known;
+  if (job === undefined) {
+    // Masters forget finished jobs. Repeating one is cheap, because it skips cached files.
+    job = await startLoad(pass, client);
+    const fresh = { job: job.id, revision, finished: false, workers: fingerprint };
+    status.preload = { interruptions: 0, notBeforeMs: 0, ...last, ...fresh };
+  }
   await follow(pass, job, fingerprint);
 }
 
@@ -101,7 +106,8 @@ async function follow(pass: DatasetPass, job: TreeOpInfo, fingerprint: string): 
   if (state.finished && state.workers !== fingerprint) {
     // Back off, because the load itself may be what makes the workers restart.
     state.notBeforeMs = Date.now() + backoffMs(state.interruptions++, refreshMs, maxPauseMs);
-    return awaitWorkers(pass);
+    awaitWorkers(pass);
+    return;
   }
   if (state.finished) state.interruptions = 0;
   await report(pass, job);

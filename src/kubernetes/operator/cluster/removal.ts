@@ -1,5 +1,5 @@
 /** Shuts down a deleted WeirCluster in an order that keeps its data. */
-import { listDatasets } from "../dataset/resource.ts";
+import { listDatasets } from "../dataset/lookup.ts";
 import { asAdmin } from "./actions.ts";
 import { listOwned, removeObject } from "./objects.ts";
 import { observeWeir, selectorOf } from "./observe.ts";

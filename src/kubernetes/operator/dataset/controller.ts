@@ -13,19 +13,12 @@ import { pollMs, runController } from "../controller.ts";
 import type { OperatorContext } from "../resource.ts";
 import { labelNodes, measureCache } from "./cache.ts";
 import { identityOf, pathOf } from "./identity.ts";
+import { listDatasets, readPolicy } from "./lookup.ts";
 import { ensureMount, findMount, readOptions, reportWriteback, requireHealthy } from "./mount.ts";
 import { accessOf, type DatasetPolicy, refusalOf, requireAllowed } from "./policy.ts";
 import { ensurePin, ensurePreload } from "./preload.ts";
 import { isActive, isInstalled, release } from "./release.ts";
-import {
-  type DatasetPass,
-  datasetPlural,
-  listDatasets,
-  readPolicy,
-  refreshMs,
-  type Settings,
-  warn,
-} from "./resource.ts";
+import { type DatasetPass, datasetPlural, refreshMs, type Settings, warn } from "./resource.ts";
 import { runSweep } from "./sweep.ts";
 import { ensureToken, ensureUser } from "./token.ts";
 import {

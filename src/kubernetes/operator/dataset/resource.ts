@@ -1,12 +1,8 @@
-/** The Dataset resource, which the chart's crds/dataset.yaml defines, and how it is read. */
+/** The Dataset resource, which the chart's crds/dataset.yaml defines, and its error reports. */
 import { WeirError } from "../../../lib/errors.ts";
 import type { Pin } from "../../../rpc/protocol/path-policy.ts";
 import { hasStatus, kubernetesError } from "../../client.ts";
-import { type ClusterName, readClusterConfig } from "../admin.ts";
-import { listResources } from "../controller.ts";
-import { isWatched, type OperatorContext, type Pass, type Resource } from "../resource.ts";
-import { identityOf } from "./identity.ts";
-import { type DatasetPolicy, datasetPolicyOf } from "./policy.ts";
+import type { Pass, Resource } from "../resource.ts";
 
 export interface Owner {
   readonly uid: number;
@@ -62,21 +58,6 @@ export const refreshMs = 15_000;
 
 export interface Settings {
   readonly hasLocality: boolean;
-}
-
-/** Lists the Datasets, in any namespace, whose cluster is in a watched namespace. */
-export async function listDatasets(context: OperatorContext): Promise<Dataset[]> {
-  const everywhere = { ...context, namespaces: [] };
-  const all = await listResources<DatasetSpec, DatasetStatus>(everywhere, datasetPlural);
-  return all.filter((each) => isWatched(context, identityOf(each).cluster.namespace));
-}
-
-/** @throws WeirError `NotFound` if the cluster is not installed */
-export async function readPolicy(
-  context: OperatorContext,
-  cluster: ClusterName,
-): Promise<DatasetPolicy> {
-  return datasetPolicyOf(await readClusterConfig(context, cluster));
 }
 
 /** Sets a condition to false, and records a warning if its reason is new. */

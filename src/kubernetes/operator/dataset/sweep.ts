@@ -10,11 +10,12 @@ import { withAdmin } from "../admin.ts";
 import { runTasks, type Task } from "../controller.ts";
 import { finalizer, isWatched, type OperatorContext, weirApi } from "../resource.ts";
 import { type Identity, identityOf, volumeNameOf } from "./identity.ts";
+import { readPolicy } from "./lookup.ts";
 import { findMount } from "./mount.ts";
 import { refusalOf } from "./policy.ts";
 import { cancelLoads, ensurePin } from "./preload.ts";
 import { isInstalled, release } from "./release.ts";
-import { type Dataset, datasetPlural, readPolicy, refreshMs, type Settings } from "./resource.ts";
+import { type Dataset, datasetPlural, refreshMs, type Settings } from "./resource.ts";
 import { revokeTokens } from "./token.ts";
 import { type DatasetRecord, datasetLabel, findVolume, recordOf, removeClaim } from "./volume.ts";
 

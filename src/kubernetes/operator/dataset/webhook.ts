@@ -14,7 +14,7 @@ import { createAuthority, issueCertificate } from "../../../security/tls/authori
 import { dayMs } from "../../../security/tls/certificates.ts";
 import type { OperatorContext } from "../resource.ts";
 import { affinityFor, nodeLabelOf } from "./locality.ts";
-import { listDatasets } from "./resource.ts";
+import { listDatasets } from "./lookup.ts";
 
 const port = 9443;
 const refreshMs = 5000;

@@ -57,6 +57,14 @@ describe("native dependencies on arm64", () => {
     );
   }).timeout(120_000);
 
+  // The arm64 package of msgpackr-extract 3.0.4 has binaries only for musl.
+  it("fall back to JavaScript in msgpackr if its addon does not load", () => {
+    const script = `process.dlopen = () => { throw new Error("no binary"); };
+      const { pack, unpack, isNativeAccelerationEnabled } = require("msgpackr");
+      isNativeAccelerationEnabled + " " + unpack(pack("ü".repeat(100)))`;
+    assert.equal(output(process.execPath, "-p", script), `false ${"ü".repeat(100)}`);
+  });
+
   it("get fuse-native from setup.sh, which compiles a missing binary [needs: fuse]", () =>
     withTempDir(async (directory) => {
       const filter = (path: string) => !/\/(prebuilds|build)$/.test(path);

@@ -25,6 +25,8 @@ export class Site {
     this.#cluster = await LocalCluster.start({
       directory: this.directory,
       masters: 1,
+      // Restore the default, which test clusters shorten.
+      overrides: { master: { workerSuspectMs: undefined } },
       beside: (cluster) => [(this.#fuse = cluster.process("fuse", "fuse", []))],
       startTimeoutMs: 180_000,
     });

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import http from "node:http";
 import type { FileStatus } from "../../../src/ufs/webhdfs/client.ts";
 import { startHdfs } from "../hdfs/mini-hdfs.ts";
 import { describeContract } from "./support/contract.ts";
@@ -39,7 +41,10 @@ async function createDirectory(origin: string): Promise<TestBucket> {
       const op = "CREATE&overwrite=true&noredirect=true";
       const response = await call(key, op, { method: "PUT" });
       const { Location } = (await response.json()) as { Location: string };
-      assert.ok((await fetch(Location, { method: "PUT", body: Buffer.from(content) })).ok);
+      // `fetch` rejects the "100 Continue" that a datanode sends unasked.
+      const upload = http.request(Location, { method: "PUT" }).end(content);
+      const [stored] = (await once(upload, "response")) as [http.IncomingMessage];
+      assert.equal(stored.resume().statusCode, 201);
     },
     get: async (key) => Buffer.from(await (await call(key, "OPEN")).arrayBuffer()),
     keys: () => keysBelow(""),

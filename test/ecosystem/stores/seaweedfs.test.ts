@@ -47,5 +47,6 @@ describe("SeaweedFS's S3 gateway [needs: fuse]", () => {
   });
 
   describeContract(store, { encodedNames: /\\/ });
-  describeScenario(store, fullSizes);
+  // The server's cleanup of empty folders also deletes a file of that name; see docs/limits.md.
+  describeScenario(store, { ...fullSizes, nameReuseDelayMs: 30_000 });
 });

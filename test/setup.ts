@@ -11,3 +11,6 @@ if (seed !== undefined) fc.configureGlobal({ ...fc.readConfigureGlobal(), seed: 
 
 // Otherwise the output of a command would depend on how long it takes.
 process.env["WEIR_PROGRESS"] = "0";
+
+// The SDK's notice about Node 20 would fill the log: it is printed once by every test process.
+process.env["AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED"] = "true";

@@ -10,12 +10,16 @@ import {
   type Read,
   type ReadCase,
   readCases,
+  wholeFiles,
 } from "../../support/read-costs/cases.ts";
 import { s3ClientOf, s3KeyOf } from "../../support/s3-api.ts";
 import { type BucketCounts, contentOf, keyOf } from "../../support/servers/synthetic-bucket.ts";
 import { CountedCluster } from "./counted-cluster.ts";
 
-const { headers, ranges, sample, flat, epoch, scan, oversized } = readCases;
+const { headers, ranges, flat, scan, oversized } = readCases;
+// Fewer files than in the benchmark, for CI's time. Fixed costs then weigh more in each limit.
+const sample = wholeFiles(readCases.sample.set, 300);
+const epoch = wholeFiles({ ...readCases.epoch.set, files: 1500 });
 /** Long enough that concurrent misses overlap. */
 const latencyMs = 10;
 

@@ -4,8 +4,8 @@
  * Invariants
  * 1. A caller can do only what the token's user could do, at most after a chmod of its own file.
  * 2. No file becomes setuid or setgid. It would run as the token's user, whom the caller never chose.
- * 3. A file that has those bits keeps its real owner in the kernel. A container runtime can drop
- *    `nosuid` from its bind mount, and the file would then run as whoever looked at it last.
+ * 3. The kernel never sees a file's setuid or setgid bit, its capabilities (kernel/service.ts) or a
+ *    device's number. A container runtime drops `nosuid` and `nodev` from a read-only bind mount.
  */
 import type { AttributeChanges } from "../client/file-system.ts";
 import { isMember, setGroupId, setUserId } from "../rpc/inode-rules/access.ts";
@@ -20,14 +20,19 @@ export function squashedCaller(user: Caller, local: Owner): Caller {
   return local.uid === 0 ? { ...user, writesOwnFiles: true } : user;
 }
 
-/** Replaces the ids of the token's user with the local user's. An undefined id matches no file. */
+/**
+ * Replaces the ids of the token's user with the local user's, and hides the file's privileges. An
+ * undefined id matches no file.
+ */
 export function squashedStatus(
   status: FileStatus,
   { user, local }: { user: Pick<AttributeChanges, "uid" | "gid">; local: Owner },
 ): FileStatus {
-  if (status.kind === "file" && (status.mode & setIdBits) !== 0) return status;
+  const mode = status.kind === "directory" ? status.mode : status.mode & ~setIdBits;
   const uid = status.uid === user.uid ? local.uid : status.uid;
-  return { ...status, uid, gid: status.gid === user.gid ? local.gid : status.gid };
+  const gid = status.gid === user.gid ? local.gid : status.gid;
+  // The kernel opens a device without asking the mount, but no driver can have the number 0.
+  return { ...status, mode, uid, gid, rdev: 0 };
 }
 
 /**

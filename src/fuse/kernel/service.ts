@@ -307,7 +307,8 @@ export class Service {
       case "getxattr":
         return this.#getXattr(header, body);
       case "listxattr": {
-        const names = await this.#asCaller(header).files.listXattrs(node);
+        const stored = await this.#asCaller(header).files.listXattrs(node);
+        const names = stored.filter((name) => !this.#hidesXattr(name));
         return sized(Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1"), body.size);
       }
       case "removexattr":
@@ -668,7 +669,13 @@ export class Service {
     };
   }
 
+  /** See invariant 3 of squash.ts. */
+  #hidesXattr(name: string): boolean {
+    return this.#squashed !== undefined && name === capabilities;
+  }
+
   async #getXattr(header: Header, { name, size }: GetxattrBody): Promise<KernelResponse> {
+    if (this.#hidesXattr(name)) return { ...done, errno: errnoOf.NoData };
     // The kernel itself reads capabilities and ACLs during writes and permission checks. Few files
     // have them, so use the cached status to answer without a request where possible.
     const isForKernel = name === capabilities || name.startsWith(accessLists);

@@ -149,7 +149,7 @@ describe("a volume's mount [needs: fuse] [needs: root]", function () {
     }
   });
 
-  it("makes no setuid or setgid file, and never shows one as the caller's", async () => {
+  it("makes no setuid or setgid file, and no device node", async () => {
     await shell(
       0,
       `umask 022; install -o 0 -m 6755 /dev/null installed
@@ -159,9 +159,28 @@ describe("a volume's mount [needs: fuse] [needs: root]", function () {
       assert.equal((await admin.stat(`/volume/${name}`)).mode, 0o755, name);
     }
     await assert.rejects(shell(0, "mknod device c 1 3"), /not permitted/);
-    await admin.writeFile("/volume/program", Buffer.from("program"));
-    await admin.setAttributes("/volume/program", { uid, gid: uid, mode: 0o6755 });
-    assert.equal(await shell(0, "stat -c '%u:%g %a' program"), `${uid}:${uid} 6755\n`);
+  });
+
+  it("grants no privileges through a bind mount that has lost nosuid and nodev", async () => {
+    await admin.mkdir("/volume/planted", { mode: 0o755 });
+    const inodeOf = async (path: string) => (await admin.stat(`/volume/planted${path}`)).inode;
+    await admin.writeFile("/volume/planted/id", await fs.readFile("/usr/bin/id"));
+    await admin.setAttributes("/volume/planted/id", { uid: 0, gid: 0, mode: 0o6755 });
+    await admin.writeFile("/volume/planted/cat", await fs.readFile("/bin/cat"), { mode: 0o755 });
+    // cap_setuid=ep, as a struct vfs_cap_data.
+    const value = Buffer.from("0100000280".padEnd(40, "0"), "hex");
+    const name = "security.capability";
+    await admin.inodes.update(await inodeOf("/cat"), { kind: "setXattr", name, value, how: "set" });
+    const zero = { kind: "charDevice", rdev: 2 ** 32 + 5, uid: 0, gid: 0, mode: 0o666 } as const;
+    await admin.inodes.makeNode(await inodeOf(""), "zero", zero);
+    // A container runtime remounts a read-only volume in this way.
+    const script = `unshare --mount sh -ec '
+      mount --bind planted ../inside; mount -o remount,bind,ro,suid,dev ../inside; cd ../inside
+      pod="setpriv --reuid 2001 --regid 2001 --clear-groups"
+      $pod ./id -u; $pod ./id -g; $pod ./cat /proc/self/status | grep CapEff
+      $pod head -c 1 zero | wc -c'`;
+    assert.equal(await shell(0, script), "2001\n2001\nCapEff:\t0000000000000000\n0\n");
+    await shell(0, "cp --preserve=xattr planted/cat copied");
   });
 
   it("lets only root write to the user's read-only files and directories", async () => {

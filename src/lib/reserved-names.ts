@@ -112,7 +112,7 @@ export function isLogPath(path: string): boolean {
 /** Directories in a mount's UFS root that only the workers' user may enter. */
 export const privateDirectories = [unlinkedDirectory, stagingDirectory, logsDirectory];
 
-/** Directory in a bucket's root for the checkpoints of directory renames. */
+/** Directory in a bucket's root for the records of directory renames and removals. */
 export const renamesDirectory = `${temporaryPrefix}renames`;
 
 /** Directory in a bucket's root for the records of objects' previous fingerprints. */

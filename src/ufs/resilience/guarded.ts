@@ -324,7 +324,7 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   symlink(path: string, target: string, control: LinkOptions = {}): Promise<void> {
-    return this.#change(cannot(this, "make symbolic link", path), control, (ufs, signal) =>
+    return this.#objectChange(cannot(this, "make symbolic link", path), control, (ufs, signal) =>
       ufs.symlink(path, target, { ...control, signal }),
     );
   }
@@ -334,10 +334,13 @@ export class GuardedUfs implements UnderFileSystem {
     attributes: UfsAttributes,
     control: Conditional = {},
   ): Promise<string | undefined> {
-    const operation = cannot(this, "change attributes of", path);
-    const run = (ufs: UnderFileSystem, signal: AbortSignal) =>
-      ufs.setAttributes(path, attributes, { ...control, signal });
-    // S3 changes attributes by copying the whole object, which can outlast any fixed timeout.
+    return this.#objectChange(cannot(this, "change attributes of", path), control, (ufs, signal) =>
+      ufs.setAttributes(path, attributes, { ...control, signal }),
+    );
+  }
+
+  /** In S3, copying an object or waiting for its name can outlast any fixed timeout. */
+  #objectChange<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
     return this.uri.startsWith("s3:")
       ? this.#longChange(operation, control, run)
       : this.#change(operation, control, run);

@@ -206,7 +206,11 @@ export class Bucket extends ObjectStore {
     const { size, properties, signal, permit, aside, contentId } = options;
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
     const look = () => this.#checkedEtag(key, { signal }, operation);
-    const check = () => this.#checkedEtag(key, options, operation);
+    const check = async () => {
+      const found = await this.#checkedEtag(key, options, operation);
+      if (found === undefined) await this.waitForName?.(key, options, operation);
+      return found;
+    };
     let versionId: string | undefined;
     const target = {
       sdk,
@@ -296,6 +300,9 @@ export class Bucket extends ObjectStore {
     );
   }
 
+  /** Waits until the server would keep a new object at `key`. */
+  protected waitForName?(key: string, control: OperationControl, operation: string): Promise<void>;
+
   /** Returns false for an object that must be downloaded and uploaded to be copied. */
   protected canCopy(_source: string, _etag: string): boolean {
     return true;
@@ -309,6 +316,7 @@ export class Bucket extends ObjectStore {
     given?: ObjectProperties,
     options: CopyOptions = {},
   ): Promise<string | undefined> {
+    if (target !== source) await this.waitForName?.(target, options, operation);
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
     const properties = { ...own, Metadata: withMtime(head, own.Metadata, options.copyMtime) };
     const size = head.ContentLength ?? 0;

@@ -7,6 +7,8 @@
  * would otherwise be outside its directory, or even outside the mount.
  */
 import type { PutObjectCommandInput } from "@aws-sdk/client-s3";
+import pMap from "p-map";
+import { sleep } from "../../lib/clock.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { unknownType } from "../../lib/content-types.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -14,10 +16,13 @@ import { escapePrefix } from "../../lib/escaped-names.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { httpStatusOf, requirePermit } from "../errors.ts";
 import { below } from "../object-store/keys.ts";
+import { untimed } from "../object-store/parts.ts";
 import { type Head, objectFingerprint } from "../object-store/responses.ts";
 import { pageLimit } from "../object-store/store.ts";
-import type { OperationControl, ReadOptions } from "../types.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
+import type { OperationControl, ReadOptions, WriteOptions } from "../types.ts";
 import { Bucket } from "./bucket.ts";
+import { RemovedDirectories } from "./removed-directories.ts";
 
 const backslash = /\\/;
 const ambiguousKey = /\\|(^|\/)(\/|\.\.?(\/|$))/;
@@ -25,8 +30,11 @@ const ambiguousKey = /\\|(^|\/)(\/|\.\.?(\/|$))/;
 const metadataParameter = /; weir-metadata="([^"]*)"$/;
 
 export class SeaweedAwareBucket extends Bucket {
+  readonly #removed: RemovedDirectories;
+
   constructor(...[connection, options]: ConstructorParameters<typeof Bucket>) {
     super(connection, options);
+    this.#removed = new RemovedDirectories(connection, this);
     connection.client.middlewareStack.add(
       (next) => (args) =>
         next(
@@ -79,6 +87,28 @@ export class SeaweedAwareBucket extends Bucket {
   protected override canCopy(source: string, etag: string): boolean {
     // The condition of a copy never matches the ETag of a multipart upload.
     return !this.#isSeaweed || !(source.endsWith("/") || etag.includes("-"));
+  }
+
+  protected override async waitForName(
+    key: string,
+    control: OperationControl & Pick<WriteOptions, "aside">,
+    operation: string,
+  ) {
+    if (!this.#isSeaweed || key.endsWith("/")) return;
+    const delayMs = await this.#removed.delayMs(key, operation);
+    if (delayMs > 0) await untimed(control, sleep(delayMs, control.signal));
+    requirePermit(control, operation);
+  }
+
+  override async delete(key: string, operation: string, fingerprint?: string) {
+    if (this.#isSeaweed && key.endsWith("/")) await this.#removed.record(key, operation);
+    return super.delete(key, operation, fingerprint);
+  }
+
+  override async deleteMany(...[objects, control, operation]: Parameters<Bucket["deleteMany"]>) {
+    const markers = this.#isSeaweed ? objects.filter(({ key }) => key.endsWith("/")) : [];
+    await pMap(markers, ({ key }) => this.#removed.record(key, operation), requestConcurrency);
+    return super.deleteMany(objects, control, operation);
   }
 
   override async pruneDirectories(key: string, control: OperationControl, operation: string) {

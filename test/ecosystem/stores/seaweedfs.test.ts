@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
-import { put, readWhole } from "../../contract/ufs.ts";
+import { put, readWhole, removeTree } from "../../contract/ufs.ts";
+import { eventually } from "../../support/eventually.ts";
+import { S3Tap } from "../../support/servers/s3-tap.ts";
 import { startSeaweedFs } from "../../support/servers/seaweedfs.ts";
 import { describeContract } from "./support/contract.ts";
 import { s3Store } from "./support/s3-store.ts";
@@ -46,7 +48,52 @@ describe("SeaweedFS's S3 gateway [needs: fuse]", () => {
     await ufs.close();
   });
 
+  it("keeps files that another worker gives the names of removed directories", async () => {
+    const bucket = await store().createBucket();
+    const open = () => openUfs({ ...bucket.target(), readOnly: false });
+    const [remover, writer, fresh] = await Promise.all([open(), open(), open()]);
+    for (const path of ["written", "linked", "renamed", "tree", "tree/sub"]) {
+      await writer.mkdir(path);
+      await put(writer, `${path}/f`, "old");
+    }
+    for (const path of ["unmarked/f", "source", "witness/f"]) await put(writer, path, "x");
+    for (const path of ["written", "linked", "renamed", "unmarked"])
+      await removeTree(remover, path);
+    await remover.rename("tree", "moved", { of: "directory" });
+    await Promise.all([
+      ...["written", "unmarked", "tree/sub"].map((path) => put(writer, path, "new")),
+      writer.rename("source", "renamed", { of: "file" }),
+      fresh.symlink("linked", "target"),
+    ]);
+    // The server cleans up in order, so this directory goes last.
+    await remover.delete("witness/f", { of: "file" });
+    const isCleaned = async () =>
+      (await remover.list("", { limit: 99 })).entries.every(({ name }) => name !== "witness");
+    await eventually("the cleanup of empty folders", isCleaned, 60_000, 500);
+    const keys = (await bucket.keys()).filter((key) => !/^(\.|moved)/.test(key));
+    assert.deepEqual(keys.sort(), ["linked", "renamed", "tree/sub", "unmarked", "written"]);
+    await Promise.all([remover, writer, fresh].map((ufs) => ufs.close()));
+  }).timeout(120_000);
+
+  it("looks for no record of a name until there are removed directories", async () => {
+    const bucket = await store().createBucket();
+    const tap = await S3Tap.start(bucket.origin);
+    const ufs = await openUfs({ ...bucket.target(tap.endpoint), readOnly: false });
+    const lookups = () =>
+      tap.requests.filter(({ method, path }) => method === "HEAD" && path.includes("/removed-"));
+    try {
+      await ufs.mkdir("d");
+      await put(ufs, "f", "x");
+      assert.equal(lookups().length, 0);
+      await removeTree(ufs, "d");
+      await ufs.mkdir("d");
+      for (const path of ["f", "d/new"]) await put(ufs, path, "y");
+      assert.equal(lookups().length, 1);
+    } finally {
+      await Promise.all([ufs.close(), tap.close()]);
+    }
+  });
+
   describeContract(store, { encodedNames: /\\/ });
-  // The server's cleanup of empty folders also deletes a file of that name; see docs/limits.md.
-  describeScenario(store, { ...fullSizes, nameReuseDelayMs: 30_000 });
+  describeScenario(store, fullSizes);
 });

@@ -3,8 +3,11 @@ import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import pMap from "p-map";
-import { sleep } from "../../../../src/lib/clock.ts";
-import { temporaryPrefix, unlinkedDirectory } from "../../../../src/lib/reserved-names.ts";
+import {
+  renamesDirectory,
+  temporaryPrefix,
+  unlinkedDirectory,
+} from "../../../../src/lib/reserved-names.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { describeInterference } from "./interference.ts";
 import { Site, waitMs } from "./site.ts";
@@ -14,8 +17,6 @@ export interface Sizes {
   /** Files in the largest directory that Weir writes, renames and removes. */
   readonly writtenFiles: number;
   readonly largeFileBytes: number;
-  /** For a store that loses a file which takes the name of a removed directory any sooner. */
-  readonly nameReuseDelayMs?: number;
 }
 
 const mebibyte = 1024 ** 2;
@@ -106,13 +107,7 @@ function describeTree(site: Site, store: () => TestStore, sizes: Sizes): void {
     await site.sh("diff -r -x 'f*[02-9]' local mnt/m >&2");
   });
 
-  it("has a directory replaced by a file", async () => {
-    const { nameReuseDelayMs } = sizes;
-    if (nameReuseDelayMs === undefined) return apply("cd moved; rm -r src; echo 2 >src");
-    await apply("rm -r moved/src");
-    await sleep(nameReuseDelayMs);
-    await apply("echo 2 >moved/src");
-  });
+  it("has a directory replaced by a file", () => apply("cd moved; rm -r src; echo 2 >src"));
 
   it("has a file replaced by a directory", async () => {
     const script = "cd moved; rm notes; mkdir notes; echo 1 >notes/1";
@@ -131,8 +126,10 @@ function describeTree(site: Site, store: () => TestStore, sizes: Sizes): void {
     await apply("rm -r moved");
     // Where a rename is cheap, deleted files are retained for a grace period.
     const isRetained = (key: string) => bucket.mkdir && key.startsWith(unlinkedDirectory);
+    // On SeaweedFS, removed directories leave records for the sweep.
+    const isRecord = (key: string) => key.startsWith(`${renamesDirectory}/removed`);
     await eventually("the store to be empty", async () => {
-      const left = (await bucket.keys()).filter((key) => !isRetained(key));
+      const left = (await bucket.keys()).filter((key) => !isRetained(key) && !isRecord(key));
       assert.deepEqual(left, []);
       return true;
     });

@@ -341,8 +341,10 @@ export class Bucket extends ObjectStore {
     };
     let receipt: Receipt = {};
     const copied = await this.#run(operation, signal, async () => {
-      // Ceph decodes the source of a part twice, and then copies another key or crashes.
-      const canCopyParts = !/[%?]/.test(source);
+      // Ceph decodes the source of a part twice, and then copies another key or crashes. It does
+      // not always name itself.
+      const kind = this.serverKind();
+      const canCopyParts = kind === "aws" || kind === "minio" || !/[%?]/.test(source);
       const needsParts = size > maxCopyBytes;
       if (!this.canCopy(source, etag) || (needsParts && !canCopyParts)) return reupload();
       if (needsParts || (uploadedByParts && canCopyParts)) {

@@ -2,7 +2,7 @@
 import type { S3Client } from "@aws-sdk/client-s3";
 
 export const serverKinds = ["minio", "seaweedfs"] as const;
-export type ServerKind = (typeof serverKinds)[number] | "other";
+export type ServerKind = (typeof serverKinds)[number] | "aws" | "other";
 
 interface RawResponse {
   readonly statusCode: number;
@@ -20,6 +20,7 @@ export function watchServerKind(
       const result = await next(args);
       const { statusCode, headers } = result.response as RawResponse;
       // An error may come from a proxy.
+      if (headers["server"] === "AmazonS3") kind ??= "aws";
       kind ??=
         serverKinds.find((each) => headers["server"]?.toLowerCase().startsWith(each)) ??
         (statusCode < 300 ? "other" : undefined);

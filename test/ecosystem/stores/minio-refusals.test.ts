@@ -61,6 +61,14 @@ describe("Refusals by MinIO", () => {
       }
     });
 
+    it("copies in parts from a name that only Ceph misreads, and so keeps the ETag", async () => {
+      const size = 16 * 1024 ** 2 + 1;
+      const fingerprint = await ufs.write("hour=00%3A00", chunksOf(Buffer.alloc(size)), { size });
+      await ufs.rename("hour=00%3A00", "moved", { of: "file" });
+      assert.equal((await ufs.stat("moved"))?.fingerprint, fingerprint);
+      assert.equal(tap.requests.filter(({ query }) => query.includes("partNumber")).length, 4);
+    });
+
     it("keeps its conditions after a 501 that had another cause", async () => {
       tap.beforeCall = async ({ method }) =>
         method !== "PUT" || { status: 501, code: "NotImplemented" };

@@ -1,9 +1,18 @@
 /** Answers that the test servers cannot be made to give. */
 import assert from "node:assert/strict";
+import { isRefusal } from "../../src/lib/ufs-failures.ts";
+import { statusError } from "../../src/ufs/errors.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
 import { readWhole } from "../contract/ufs.ts";
 import { S3Tap } from "../support/servers/s3-tap.ts";
+
+describe("a 4xx status that asks for another attempt", () => {
+  it("is no refusal", () => {
+    const isRefused = (status: number) => isRefusal(statusError(status, "Cannot read"));
+    assert.deepEqual([400, 408, 409, 421, 423, 425, 429, 499].filter(isRefused), [400]);
+  });
+});
 
 describe("a 403 that is no denial", () => {
   let tap: S3Tap;
@@ -26,6 +35,13 @@ describe("a 403 that is no denial", () => {
     await open(tap.endpoint.replace("http", "webhdfs"));
     await assert.rejects(readWhole(ufs, "f"), { code: "Unavailable" });
     await assert.rejects(ufs.list("", { limit: 1 }), { code: "UfsRejected" });
+  });
+
+  it("is an outage if an HDFS router cannot reach a namenode", async () => {
+    tap.beforeCall = async () =>
+      json(403, { RemoteException: { exception: "NoNamenodesAvailableException" } });
+    await open(tap.endpoint.replace("http", "webhdfs"));
+    await assert.rejects(ufs.list("", { limit: 1 }), { code: "Unavailable" });
   });
 
   it("is throttling if Google Cloud Storage reports a rate limit", async () => {

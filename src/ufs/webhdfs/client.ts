@@ -58,6 +58,11 @@ const codeOfException: Readonly<Record<string, ErrorCode>> = {
   StandbyException: "Unavailable",
   SafeModeException: "Unavailable",
   RetriableException: "Unavailable",
+  ObserverRetryOnActiveException: "Unavailable",
+  NoNamenodesAvailableException: "Unavailable",
+  ConnectTimeoutException: "Unavailable",
+  NoRouteToHostException: "Unavailable",
+  SocketException: "Unavailable",
   LeaseExpiredException: "Busy",
 };
 

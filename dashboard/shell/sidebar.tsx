@@ -9,6 +9,7 @@ import { useUser } from "../lib/session.ts";
 import { endSession } from "../lib/sign-on.ts";
 import { useStore } from "../lib/store.ts";
 import { theme, toggleTheme } from "../lib/theme.ts";
+import { isSlowdown } from "../lib/warnings.ts";
 import { type Screen, sections } from "./screens.ts";
 
 export function Sidebar({ onSkip }: { onSkip: () => void }) {
@@ -53,10 +54,13 @@ function HealthBadge() {
   if (cluster.data?.hasQuorum === false) return <Badge tone="warn">Not responding</Badge>;
   if (problems.data === undefined) return null;
   const count = problems.data.problems.length;
+  const { warnings } = problems.data;
   const isSlow =
-    problems.data.warnings.length > 0 ||
+    warnings.some(isSlowdown) ||
     cluster.data?.masters.some((each) => each.isSlow === true || each.role === "unresponsive");
   if (count === 0 && isSlow) return <Badge tone="warn">Slow</Badge>;
+  if (count === 0 && warnings.length > 0)
+    return <Badge tone="warn">{plural(warnings.length, "warning")}</Badge>;
   if (count === 0) return <Badge tone="good">Healthy</Badge>;
   return <Badge tone="warn">{plural(count, "problem")}</Badge>;
 }

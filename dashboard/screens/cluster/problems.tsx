@@ -3,6 +3,7 @@ import type { ClusterProblem } from "../../../src/api/schemas/cluster.ts";
 import { Loaded, Notice } from "../../components/status.tsx";
 import { useHealth } from "../../lib/health.ts";
 import { href } from "../../lib/router.ts";
+import { isSlowdown } from "../../lib/warnings.ts";
 import { Name } from "../../components/names.tsx";
 
 /** Problems that make data unavailable now. The others are warnings. */
@@ -50,7 +51,7 @@ export function Problems() {
             {problems.length === 0 && !resource.error && (
               <Notice
                 tone={warnings.length === 0 ? "good" : "info"}
-                title={`No problems found${warnings.length === 0 ? "" : ", but the cluster may be slow"}`}
+                title={`No problems found${warnings.some(isSlowdown) ? ", but the cluster may be slow" : ""}`}
               />
             )}
           </>

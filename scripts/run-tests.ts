@@ -177,7 +177,9 @@ async function runJob({ name, suite, groups }: Job, environment?: NodeJS.Process
     print(`  ✗ ${name} ran fewer than its ${expected} tests\n`);
     tally = { ...tally, failed: 1 };
   }
-  if (values.record && tally.failed === 0) recordDurations(spentMs);
+  if (values.record && tally.failed === 0) {
+    recordDurations(spentMs, suite.sharesProcesses ? 1000 : 0);
+  }
   total = addTally(total, tally);
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
   process.stdout.write(`== ${name}: ${totalsLine(tally)} in ${seconds} s\n`);

@@ -12,13 +12,15 @@ export function readDurations(): Map<string, number> {
   return new Map(Object.entries(JSON.parse(readFileSync(file, "utf8")) as Record<string, number>));
 }
 
-/** Adds or replaces durations, given in milliseconds, and drops those of removed files. */
-export function recordDurations(spentMs: ReadonlyMap<string, number>): void {
+/**
+ * Adds or replaces durations, and drops those of removed files.
+ * @param minMs durations below this are not worth recording
+ */
+export function recordDurations(spentMs: ReadonlyMap<string, number>, minMs: number): void {
   const durations = readDurations();
   for (const [name, ms] of spentMs) {
-    // Hundreds of files take no time worth recording.
-    if (ms < 1000) durations.delete(name);
-    else durations.set(name, Math.round(ms / 1000));
+    if (ms < minMs) durations.delete(name);
+    else durations.set(name, Math.max(1, Math.round(ms / 1000)));
   }
   const entries = [...durations]
     .filter(([name]) => !name.endsWith(".ts") || existsSync(name.split(": ")[1]!))

@@ -7,7 +7,7 @@
  * path that spells out `.ts`.
  */
 import { readdirSync, statSync } from "node:fs";
-import { mkdir, readFile, rename, writeFile } from "node:fs/promises";
+import { mkdir, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { dirname, join, resolve } from "node:path";
 import { pathToFileURL } from "node:url";
 import { transform } from "esbuild";
@@ -24,6 +24,14 @@ const dynamicImport = /(\bimport\(\s*["`]\.[^"`\n]*)\.ts\b/g;
  */
 export async function precompile(): Promise<void> {
   const changedMs = (file: string) => statSync(file, { throwIfNoEntry: false })?.ctimeMs ?? 0;
+  // The output contains absolute paths, so that of a copied or moved checkout is useless.
+  const marker = compiledFileOf("scripts/tests/precompile.ts");
+  if (
+    changedMs(marker) > 0 &&
+    !(await readFile(marker)).includes(JSON.stringify(import.meta.filename))
+  ) {
+    await rm("dist/tests", { recursive: true });
+  }
   const ownMs = changedMs(import.meta.filename);
   const stale = folders
     .flatMap((folder) =>
@@ -38,6 +46,7 @@ async function compile(source: string): Promise<void> {
   const path = resolve(source);
   const { code } = await transform(await readFile(path), {
     loader: "ts",
+    charset: "utf8",
     target: "node20.19",
     sourcefile: path,
     sourcemap: "inline",

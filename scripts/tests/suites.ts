@@ -54,7 +54,7 @@ export const suites: readonly Suite[] = [
     schedule: "required",
   },
   { name: "counts", summary: "limits on requests, bytes and log entries", schedule: "required" },
-  { name: "mount", summary: "FUSE and weir start", schedule: "required" },
+  { name: "mount", summary: "FUSE mounts, with both transports", schedule: "required" },
   { name: "access", summary: "permissions, users and tokens", schedule: "required" },
   {
     name: "components",

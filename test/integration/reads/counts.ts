@@ -40,10 +40,18 @@ function assertCached(counts: BucketCounts): void {
   assert.equal(counts.get, 0, `fetched again: ${JSON.stringify(counts)}`);
 }
 
-/** Declares all tests for a mount that reads directly from its workers' tiers, or over NATS. */
-export function describeCounts({ shortCircuit }: { shortCircuit: boolean }): void {
+interface Mount {
+  readonly shortCircuit: boolean;
+}
+
+function overridesOf({ shortCircuit }: Mount) {
   // On a slow machine, the default interval would end during a pass and change the counts.
-  const overrides = { client: { shortCircuit }, master: { syncIntervalMs: 3_600_000 } };
+  return { client: { shortCircuit }, master: { syncIntervalMs: 3_600_000 } };
+}
+
+/** Declares the tests that every CI run has. */
+export function describeCounts(mount: Mount): void {
+  const overrides = overridesOf(mount);
 
   describe("of a bucket", function () {
     this.timeout(600_000);
@@ -60,6 +68,26 @@ export function describeCounts({ shortCircuit }: { shortCircuit: boolean }): voi
 
     it("immutable: a cached epoch costs no UFS request and no log entry", () =>
       world.assertFreeEpoch(1000));
+  });
+}
+
+/** Declares the tests that read gigabytes. */
+export function describeBulkCounts(mount: Mount): void {
+  const overrides = overridesOf(mount);
+
+  describe("of a bucket", function () {
+    this.timeout(600_000);
+    const world = new CountedCluster({ latencyMs, overrides });
+
+    it("scan: fetches at most 1.05 bytes per byte with 8 GETs at once, and nothing again", async () => {
+      const name = await world.attach(scan.set);
+      // A reader with fewer GETs in flight would get no further than this.
+      world.bucket.holdUntilConcurrent({ fromOffset: 128 * 2 ** 20, count: 8 });
+      const counts = await world.read(name, scan);
+      assertBytes(counts, scan, 1.05);
+      assert.ok(counts.maxInFlight >= 8, JSON.stringify(counts));
+      assertCached(await world.read(name, scan));
+    });
   });
 
   describe("with a small cache", function () {
@@ -100,16 +128,6 @@ function describeLargeFiles(world: CountedCluster): void {
     const reads = ranges.reads.slice(0, 8).map((read) => ({ ...read, length: 4 * 2 ** 20 }));
     const pieces = { ...ranges, reads };
     assertBytes(await world.read(await world.attach(pieces.set), pieces), pieces, 2.5);
-  });
-
-  it("scan: fetches at most 1.05 bytes per byte with 8 GETs at once, and nothing again", async () => {
-    const name = await world.attach(scan.set);
-    // A reader with fewer GETs in flight would get no further than this.
-    world.bucket.holdUntilConcurrent({ fromOffset: 128 * 2 ** 20, count: 8 });
-    const counts = await world.read(name, scan);
-    assertBytes(counts, scan, 1.05);
-    assert.ok(counts.maxInFlight >= 8, JSON.stringify(counts));
-    assertCached(await world.read(name, scan));
   });
 
   describe("through the S3 API", () => {

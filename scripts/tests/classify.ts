@@ -59,12 +59,19 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
   scenarios: ["scenarios/"],
 };
 
+/** These rotate, because `mount` would otherwise not fit in CI's time. */
+const longMountFiles = [
+  "test/integration/fuse/data-sets.test.ts",
+  "test/integration/fuse/outages.test.ts",
+];
+
 const suitesByTags = [
   "engines",
   "browser",
   "mount",
   "api",
   "writeback",
+  "stores",
   "components",
   "properties",
   "unit",
@@ -94,6 +101,7 @@ export function suiteOf({ file, title }: { file: string; title: string }): strin
   if (needs.includes("slurm") || needs.includes("dask")) return "engines";
   if (needs.includes("browser")) return "browser";
   if (needs.includes("fuse")) return "mount";
+  if (needs.includes("s3") && file.startsWith("test/ufs/")) return "stores";
   const text = texts.get(file) ?? readFileSync(file, "utf8");
   texts.set(file, text);
   if (file.startsWith("test/gateway/") && startsGateway.test(text)) return "api";
@@ -104,6 +112,7 @@ export function suiteOf({ file, title }: { file: string; title: string }): strin
 }
 
 function subjectOf(file: string): string | undefined {
+  if (longMountFiles.includes(file)) return "cluster";
   if (file.endsWith(".sim.test.ts")) return "simulation";
   for (const [suite, prefixes] of Object.entries(subjects)) {
     if (prefixes.some((prefix) => file.startsWith(`test/${prefix}`))) return suite;

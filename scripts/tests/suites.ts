@@ -58,7 +58,7 @@ export const suites: readonly Suite[] = [
   { name: "access", summary: "permissions, users and tokens", schedule: "required" },
   {
     name: "components",
-    summary: "single components with a real NATS or S3 server, or as root",
+    summary: "single components with a real NATS server, or as root",
     schedule: "required",
     sharesProcesses: true,
   },

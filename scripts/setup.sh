@@ -270,7 +270,7 @@ if [ "$want_fuse" = yes ]; then
     complain "Missing: /dev/fuse. Hint:  sudo modprobe fuse  (in a container: --device /dev/fuse --cap-add SYS_ADMIN), or start without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"
     failed=yes
   elif [ ! -r /dev/fuse ] || [ ! -w /dev/fuse ]; then
-    complain "Not accessible: /dev/fuse is $(stat -c '%A, owner %U' /dev/fuse). Cure until the next boot:  sudo chmod 666 /dev/fuse  For good:  echo 'KERNEL==\"fuse\", MODE=\"0666\"' | sudo tee /etc/udev/rules.d/99-fuse.rules  Or go without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"
+    complain "Not accessible: /dev/fuse is $(stat -c '%A, owner %U' /dev/fuse). Fix until the next boot:  sudo chmod 666 /dev/fuse  For good:  echo 'KERNEL==\"fuse\", MODE=\"0666\"' | sudo tee /etc/udev/rules.d/99-fuse.rules  Or go without a mount: --no-fuse (tests: WEIR_TEST_WITHOUT=fuse)"
     failed=yes
   fi
 fi

@@ -9,7 +9,7 @@ import { type IncomingHttpHeaders, STATUS_CODES } from "node:http";
 import type { Socket } from "node:net";
 import { bareHostOf, type ForwardProxy, portOf } from "./settings.ts";
 
-/** The code of a proxy failure that an immediate retry would not cure. */
+/** The code of a proxy failure that an immediate retry would not fix. */
 export const proxyRefusalCode = "ERR_PROXY_REFUSED";
 /** Below the timeouts of UFS calls, whose errors would not name the proxy. */
 export const proxyTimeoutMs = 4500;

@@ -7,10 +7,9 @@
 import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { withoutSetId } from "../../rpc/inode-rules/access.ts";
+import { capabilitiesXattr } from "../../rpc/inode-rules/xattr.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
-
-export const capabilities = "security.capability";
 
 interface Writer {
   /**
@@ -66,7 +65,7 @@ export class Privileges {
 
   /** Records that an extended attribute was set through this mount. */
   onSet(name: string): void {
-    if (name === capabilities) this.#sets++;
+    if (name === capabilitiesXattr) this.#sets++;
   }
 
   closed(handle: number): void {
@@ -86,8 +85,8 @@ export class Privileges {
     if (hasXattrs !== true) return;
     try {
       // Reading first avoids a journal write if the attribute is absent.
-      await this.#own.files.getXattr(inode, capabilities);
-      await this.#own.removeXattr(inode, capabilities);
+      await this.#own.files.getXattr(inode, capabilitiesXattr);
+      await this.#own.removeXattr(inode, capabilitiesXattr);
     } catch (error) {
       if (!hasCode(error, "NoData")) throw error;
     }

@@ -25,7 +25,8 @@ import { OpenDirectories } from "./open-directories.ts";
 import { PageCache, type Use } from "./caching/page-cache.ts";
 import { Passthrough, type PassthroughOptions } from "./passthrough.ts";
 import type { PageDropper } from "./caching/page-dropper.ts";
-import { capabilities, Privileges } from "./privileges.ts";
+import { capabilitiesXattr } from "../../rpc/inode-rules/xattr.ts";
+import { Privileges } from "./privileges.ts";
 import {
   absenceReply,
   attrReply,
@@ -671,14 +672,14 @@ export class Service {
 
   /** See invariant 3 of squash.ts. */
   #hidesXattr(name: string): boolean {
-    return this.#squashed !== undefined && name === capabilities;
+    return this.#squashed !== undefined && name === capabilitiesXattr;
   }
 
   async #getXattr(header: Header, { name, size }: GetxattrBody): Promise<KernelResponse> {
     if (this.#hidesXattr(name)) return { ...done, errno: errnoOf.NoData };
     // The kernel itself reads capabilities and ACLs during writes and permission checks. Few files
     // have them, so use the cached status to answer without a request where possible.
-    const isForKernel = name === capabilities || name.startsWith(accessLists);
+    const isForKernel = name === capabilitiesXattr || name.startsWith(accessLists);
     if (!isForKernel)
       return sized(await this.#asCaller(header).files.getXattr(header.node, name), size);
     const value = await this.#pathChecks.xattr(await this.#own.files.getStatus(header.node), name);

@@ -13,6 +13,9 @@ export interface Xattr {
 export const digestXattr = "user.s3.digest";
 export const partsXattr = "user.s3.parts";
 
+/** The privileges with which a program runs; see capabilities(7). */
+export const capabilitiesXattr = "security.capability";
+
 /** The Linux limits for one name, including its namespace, and one value. */
 export const maxXattrNameBytes = 255;
 export const maxXattrValueBytes = 65_536;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { capabilities, Privileges } from "../../../src/fuse/kernel/privileges.ts";
+import { Privileges } from "../../../src/fuse/kernel/privileges.ts";
+import { capabilitiesXattr } from "../../../src/rpc/inode-rules/xattr.ts";
 import type { PosixOperations } from "../../../src/fuse/operations.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { statusOfFile } from "../status.ts";
@@ -29,7 +30,7 @@ describe("Privilege removal on write", () => {
     mode = 0o4755;
     await privileges.beforeWrite(handle, true);
     assert.deepEqual([mode, removals], [0o755, 1]);
-    privileges.onSet(capabilities);
+    privileges.onSet(capabilitiesXattr);
     await privileges.beforeWrite(handle, false);
     assert.equal(removals, 2);
   });
@@ -37,7 +38,7 @@ describe("Privilege removal on write", () => {
   it("clears capabilities that were set during an earlier removal", async () => {
     const first = privileges.beforeWrite(handle, false);
     await nextTurn();
-    privileges.onSet(capabilities);
+    privileges.onSet(capabilitiesXattr);
     await first;
     await privileges.beforeWrite(handle, false);
     assert.equal(removals, 2);

@@ -6,6 +6,7 @@ import type { SessionId } from "../../../lib/ids.ts";
 import type { Failure } from "../../../rpc/protocol/command-result.ts";
 import type { CommandOf, ResultOf, StatusResult } from "../../../rpc/protocol/commands.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
+import { capabilitiesXattr } from "../../../rpc/inode-rules/xattr.ts";
 import {
   holdInode,
   requireHolders,
@@ -29,7 +30,7 @@ import { beginDraft, contentToKeep, noteCommit, requireOverwritable } from "../w
 import { replaceLimit } from "./extent-rows.ts";
 import { bytesOf, validationErrorOf, reachOf } from "./extents.ts";
 import { holeIn, punchRange, requirePunchable } from "./holes.ts";
-import { plainXattrNames } from "../access/xattrs.ts";
+import { plainXattrNames, putXattr } from "../access/xattrs.ts";
 import { readingKey, retainedKey } from "../core/keys.ts";
 import { endLease, grantLease, requireFile, requireNoOtherLease } from "./leases.ts";
 import { type Inode, readings } from "../core/model.ts";
@@ -128,7 +129,7 @@ export function commit(context: Context, command: CommandOf<"commit">): StatusRe
   if (command.sealOnly === true) return statusResult(context, inode.id);
   if (extents.length > 0 || size !== inode.size) {
     const { isWhole } = changeContent(context, inode, { added: extents, size, unreferencedBytes });
-    dropSetId(context, inode);
+    dropPrivileges(context, inode);
     preserveReportedTime(context, inode);
     if (!isWhole) return recordPartialCommit(context, inode.id, command.baseVersion);
   }
@@ -181,8 +182,14 @@ function recordPartialCommit(context: Context, id: Inode["id"], baseVersion: num
   return { ok: false, code: "Busy", detail };
 }
 
-/** Clears setuid and setgid, so that modified content cannot run with the owner's privileges. */
-export function dropSetId(context: Context, inode: Inode): void {
+/**
+ * Clears setuid, setgid and file capabilities, so that modified content cannot run with privileges.
+ * The superuser keeps them, because `cp -a` sets them before the close that commits its writes.
+ */
+export function dropPrivileges(context: Context, inode: Inode): void {
+  if (inode.xattrCount !== undefined && context.caller !== "superuser") {
+    patchInode(context, inode.id, putXattr(context, inode, capabilitiesXattr, undefined));
+  }
   const mode = modeAfterWrite(context, inode);
   if (mode === inode.mode) return;
   const changed = patchInode(context, inode.id, { mode });
@@ -235,7 +242,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
   if (isReplaced) patchInode(context, inode.id, { pendingRestore: undefined });
   if (isDraft) beginDraft(context, inode.id, previous ?? previousOf(inode));
   if (previous !== undefined) noteOverwrite(context, inode.id);
-  dropSetId(context, inode);
+  dropPrivileges(context, inode);
   if (inode.lease === undefined) persistByWriteType(context, inode.id);
   return statusResult(context, inode.id);
 }
@@ -248,7 +255,7 @@ export function punch(context: Context, command: CommandOf<"punch">): StatusResu
   requirePunchable(context, inode, range);
   const { isWhole } = punchRange(context, inode, range);
   const isChanged = inodeOf(context.state, inode.id)!.version !== inode.version;
-  if (isChanged) dropSetId(context, inode);
+  if (isChanged) dropPrivileges(context, inode);
   if (!isWhole) {
     const detail = `it removes more than ${replaceLimit} extents and was partly applied; retry to continue`;
     return { ok: false, code: "Busy", detail };

@@ -9,7 +9,7 @@ import { plausibleTime, requireTime } from "../namespace/times.ts";
 import { leasedStatusOf } from "../policies/path-policies.ts";
 import { persistByWriteType } from "../writeback/queue.ts";
 import { requireActiveHolders, requireHolders, setHolders } from "./block-files.ts";
-import { dropSetId } from "./commands.ts";
+import { dropPrivileges } from "./commands.ts";
 import { changeContent } from "./content.ts";
 import { requireValidName } from "../namespace/links.ts";
 
@@ -75,5 +75,5 @@ function addContent(context: Context, file: Inode, { content, reserved }: Create
   const { writeId } = reserved;
   const extent = { fileOffset: 0, length: size, writeId, blockIndex: 0, offset: 0 };
   changeContent(context, file, { added: [extent], size });
-  dropSetId(context, file);
+  dropPrivileges(context, file);
 }

@@ -60,6 +60,23 @@ function listFor(machine: Machine, inode: InodeId, mask = 7): Acl {
 }
 
 describe("extended attributes", () => {
+  it("no longer grant capabilities once a user has changed the content, through any client", () => {
+    const machine = Machine.make();
+    const session = machine.openSession();
+    const holders = [machine.worker("one")];
+    const { inode } = machine.write("/f", 100, { holders, session, mode: 0o777 });
+    machine.done(set(inode, "security.selinux"));
+    for (const command of [
+      { kind: "punch", inode, from: 0, to: 10 },
+      { kind: "truncate", inode, size: 50 },
+    ] as const) {
+      machine.done(set(inode, "security.capability"));
+      assert.ok(machine.runAs(stranger, command, session).ok);
+      assert.equal(valueOf(machine, inode, "security.capability"), undefined);
+    }
+    assert.equal(valueOf(machine, inode, "security.selinux"), "value");
+  });
+
   it("are set, replaced and removed, and change the ctime alone", () => {
     const machine = Machine.make();
     const { inode, ctime, ...before } = machine.create("/f");

@@ -16,7 +16,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     # The scripts install Debian packages. The tests need root, FUSE and network namespaces.
     container:
       image: node:20-bookworm

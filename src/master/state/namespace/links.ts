@@ -82,12 +82,13 @@ export function requireUnreserved(name: string): void {
 }
 
 /**
- * Returns the directory entry `name`. If there is none, fails with `NotFound`, or with `Stale` if
- * the name may still exist in the UFS.
+ * Returns the directory entry `name`. If there is none, fails with `NotFound` or `NameTooLong`, as a
+ * lookup does, or with `Stale` if the name may still exist in the UFS.
  */
 export function requireEdge(context: Context, parent: Inode, name: string): Edge {
   const found = edgeOf(context.state, parent.id, name);
   if (found !== undefined) return found;
+  if (name.length > maxNameBytes) requireValidName(name);
   requireKnown(context, parent, name);
   return refuse("NotFound", `"${name}" does not exist`);
 }

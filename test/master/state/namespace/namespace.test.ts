@@ -41,6 +41,9 @@ describe("create", () => {
     }
     machine.create(`/${"n".repeat(255)}`);
     machine.refused("NameTooLong", createCommand(rootInodeId, "n".repeat(256)));
+    const tooLong = { parent: rootInodeId, name: "n".repeat(256) };
+    machine.refused("NameTooLong", { kind: "unlink", ...tooLong, held: false });
+    machine.refused("NameTooLong", { kind: "rmdir", ...tooLong });
   });
 
   it("rejects names reserved in the UFS", () => {

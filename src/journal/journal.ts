@@ -231,7 +231,9 @@ class FileJournal implements Journal {
     // start a new segment, so that the current one can be deleted to free space.
     const isAll = index === this.#lastIndex && this.diskFull;
     await this.#enqueue([{ type: "base", index, term }], isAll ? "toFree" : undefined);
-    assert(this.#baseIndex >= index, "segments are deleted before their compaction is written");
+    // A reset that was queued meanwhile may have lowered the base.
+    const isWritten = this.#baseIndex >= Math.min(index, this.#state.baseIndex);
+    assert(isWritten, "segments are deleted before their compaction is written");
     this.#segments.removeSegmentsThrough(index);
   }
 

@@ -304,6 +304,21 @@ describe("journal recovery", function () {
       await whole.close();
     }));
 
+  it("accepts a reset to a lower index while a compaction is being written", () =>
+    withDirectory(async (directory) => {
+      const journal = await directory.open({ segmentBytes: 4096 });
+      await journal.initialize(identity);
+      await journal.append({ entries: entriesOf(1, 6, 1) });
+      await Promise.all([
+        journal.compact(5 as Index, 1 as Term),
+        journal.reset(3 as Index, 1 as Term),
+      ]);
+      await journal.close();
+      const reopened = await directory.open({ segmentBytes: 4096 });
+      await reopened.close();
+      assert.deepEqual([reopened.state.baseIndex, reopened.state.entries], [3, []]);
+    }));
+
   it("R17: never has a gap after its base after a kill during appends, compactions or resets [slow]", () => {
     const step = fc.oneof(
       {

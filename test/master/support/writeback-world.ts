@@ -28,6 +28,8 @@ import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
 import { TaskExecutor } from "../../../src/worker/tasks/executor.ts";
 import { WorkerTasks } from "../../../src/worker/tasks/task-table.ts";
+import { ObjectFileSystem } from "../../../src/ufs/object-store/file-system.ts";
+import { MemoryBucket } from "../../support/fakes/memory-bucket.ts";
 import { MemoryUfs } from "../../support/fakes/memory-ufs.ts";
 import {
   blockSizeBytes,
@@ -268,7 +270,9 @@ export class World {
   readonly steps = new Steps();
   /** The UFS that receives writes. */
   readonly ufs = new MemoryUfs();
-  /** The mounted file system: `ufs`, or a union that contains it. */
+  /** Takes the place of `ufs` with the option `isBucket`. */
+  readonly bucket = new MemoryBucket(() => this.clock.wallMs());
+  /** The mounted file system: `ufs`, a union that contains it, or `bucket`. */
   readonly mounted: UnderFileSystem = this.ufs;
   readonly layers: readonly MemoryUfs[] = [this.ufs];
   /** Root inode of the mount. */
@@ -293,7 +297,11 @@ export class World {
 
   constructor(
     random: Random,
-    { isUnion = false, real }: { isUnion?: boolean; real?: UnderFileSystem } = {},
+    {
+      isUnion = false,
+      isBucket = false,
+      real,
+    }: { isUnion?: boolean; isBucket?: boolean; real?: UnderFileSystem } = {},
   ) {
     this.#random = random;
     this.machine.isChecked = false;
@@ -305,7 +313,11 @@ export class World {
       this.top = this.#mountUnion();
     }
     if (real !== undefined) this.mounted = real;
-    for (const ufs of this.layers) {
+    if (isBucket) {
+      this.mounted = new ObjectFileSystem("s3://bucket", this.bucket, Infinity);
+      this.mountAsBucket();
+    }
+    for (const ufs of [...this.layers, this.bucket]) {
       ufs.beforeStep = () => this.#storeStep("it could not be reached");
       ufs.inFlight = () =>
         new Promise((land) => {

@@ -264,14 +264,16 @@ async function shownTree(world: World): Promise<Map<string, string>> {
   return tree;
 }
 
-/** Returns the union's content, reading each file by its recorded metadata. */
-async function unionTree({ machine, mounted, top }: World): Promise<Map<string, string>> {
+/** Returns the content of a union or bucket, reading each file by its recorded metadata. */
+async function mountedTree({ machine, mounted, top }: World): Promise<Map<string, string>> {
   const tree = new Map<string, string>();
   const walk = async (directory: InodeId | undefined, path: string) => {
     const { entries, last } = await mounted.list(path, { limit: 100 });
     assert.ok(last);
-    for (const { name, kind, mode, target, size } of entries) {
+    for (const entry of entries) {
+      const { name, attributesPending } = entry;
       const below = path === "" ? name : `${path}/${name}`;
+      const { kind, mode, target, size } = attributesPending ? (await mounted.stat(below))! : entry;
       const child = directory === undefined ? undefined : machine.child(directory, name);
       if (kind === "file") {
         const fingerprint =
@@ -378,10 +380,10 @@ function reapGarbage({ machine }: World): void {
 
 async function check(
   seed: number,
-  { links = false, refused, isUnion = false }: Partial<Conditions> = {},
+  { links = false, refused, isUnion = false, isBucket = false }: Partial<Conditions> = {},
 ): Promise<void> {
   const random = seededRandom(seed);
-  const world = new World(random, { isUnion });
+  const world = new World(random, { isUnion, isBucket });
   world.ufs.refused = refused;
   try {
     const client = new Client(world, random, links);
@@ -391,10 +393,10 @@ async function check(
     await settleRefused(world);
     await world.settle();
     const shown = await shownTree(world);
-    const stored = isUnion ? await unionTree(world) : storedTree(world.ufs, false);
+    const stored = isUnion || isBucket ? await mountedTree(world) : storedTree(world.ufs, false);
     const inOrder = (tree: Map<string, string>) => [...tree].sort(([a], [b]) => (a < b ? -1 : 1));
     assert.deepEqual(inOrder(stored), inOrder(shown));
-    if (!isUnion && refused === undefined) needReadable(world, client.read);
+    if (!isUnion && !isBucket && refused === undefined) needReadable(world, client.read);
     // Objects that were moved aside belong to files that stay readable until reaped.
     const session = world.session;
     world.machine.done({ kind: "closeSession", session });
@@ -426,10 +428,10 @@ function needNoStrayBases({ machine }: World): void {
 }
 
 /** Another program writes the same few names all the time, and the namespace never learns of it. */
-async function checkWithOutsider(seed: number): Promise<number> {
+async function checkWithOutsider(seed: number, isBucket = false): Promise<number> {
   const random = seededRandom(seed);
-  const world = new World(random);
-  const { ufs, machine } = world;
+  const world = new World(random, { isBucket });
+  const { ufs, bucket, machine } = world;
   const theirs = new Set<string>();
   try {
     const client = new Client(world, random, true);
@@ -439,16 +441,16 @@ async function checkWithOutsider(seed: number): Promise<number> {
       const path = Array.from({ length: 1 + random.below(3) }, () => names[random.below(2)]).join(
         "/",
       );
-      const before = ufs.nodes.get(path)?.content.toString() ?? "";
-      if (!ufs.writeFromOutside(path, `outside ${round}`)) continue;
+      const before = (isBucket ? bucket.objects : ufs.nodes).get(path)?.content.toString() ?? "";
+      if (!(isBucket ? bucket : ufs).writeFromOutside(path, `outside ${round}`)) continue;
       theirs.delete(before);
       theirs.add(`outside ${round}`);
     }
     client.closeAll();
     await world.settle();
-    const visible = [...storedTree(ufs, false).keys()].map((path) =>
-      ufs.nodes.get(path)!.content.toString(),
-    );
+    const visible = [...(isBucket ? bucket.objects : ufs.nodes)]
+      .filter(([path]) => !isHidden(path))
+      .map(([, { content }]) => content.toString());
     assert.deepEqual(
       [...theirs].filter((each) => !visible.includes(each)),
       [],
@@ -484,6 +486,8 @@ interface Conditions {
   readonly refused: string;
   /** Whether data policies migrate files between two layers. */
   readonly isUnion: boolean;
+  /** Whether the UFS is a simulated bucket. */
+  readonly isBucket: boolean;
 }
 
 describe("write-back operations under faults", () => {
@@ -499,6 +503,20 @@ describe("write-back operations under faults", () => {
     this.timeout(300_000);
     let conflicts = 0;
     for (let seed = first; seed < first + seeds; seed++) conflicts += await checkWithOutsider(seed);
+    assert.ok(conflicts > 0);
+  });
+
+  it("make a bucket converge to the namespace [slow]", async function () {
+    this.timeout(300_000);
+    for (let seed = first; seed < first + seeds / 3; seed++)
+      await check(seed, { isBucket: true, links: seed % 2 === 0 });
+  });
+
+  it("finish without destroying external writes to a bucket [slow]", async function () {
+    this.timeout(300_000);
+    let conflicts = 0;
+    for (let seed = first; seed < first + seeds / 3; seed++)
+      conflicts += await checkWithOutsider(seed, true);
     assert.ok(conflicts > 0);
   });
 

@@ -21,7 +21,7 @@ import type { AttributeChanges, CreateOptions, FileHandle } from "../file-system
 import type { InodeUpdate } from "../metadata/inode-updates.ts";
 import type { InodeClient } from "../inode-client.ts";
 import type { Effects, Overlay } from "./overlay.ts";
-import { withAttributes } from "./predictions.ts";
+import { asChmod, withAttributes } from "./predictions.ts";
 import type { CommitQueue } from "./queue.ts";
 
 /** A file is buffered for at most this long, and is then committed even if it is still open. */
@@ -111,7 +111,10 @@ export class BufferedFile {
     return true;
   }
 
-  setXattr({ name, value: bytes, how }: Extract<InodeUpdate, { kind: "setXattr" }>): boolean {
+  setXattr(change: Extract<InodeUpdate, { kind: "setXattr" }>): boolean {
+    const chmod = asChmod(this.status, change);
+    if (chmod !== undefined) return this.setAttributes(chmod);
+    const { name, value: bytes, how } = change;
     const isPlain =
       namespaceOf(name) === "user" && name.length <= maxXattrNameBytes && !name.includes("\0");
     if (!isPlain || bytes.length > maxBufferedXattrBytes || !this.#acceptsChanges) return false;

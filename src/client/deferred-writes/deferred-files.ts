@@ -195,18 +195,19 @@ export class DeferredFiles extends OverlaidFiles {
   override async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     const file = this.#ownFile(inode);
     if (file?.setAttributes(changes) === true) return file.status;
-    if (this.pending.queue.isFull) await this.pending.queue.wait();
-    // If the inode is a directory, queue the creation of its buffered files first. Creating them
-    // later could be denied by the new mode, or would overwrite the new mtime.
-    this.pending.queueOpenFiles([inode]);
-    const queued = this.#enqueue(this.#queuePlanner?.setAttributes(inode, changes));
+    const queued = await this.#enqueueChange(inode, (planner) =>
+      planner.setAttributes(inode, changes),
+    );
     return queued ?? this.#direct([inode], () => this.client.setAttributes(inode, changes));
   }
 
   override async update(inode: InodeId, change: InodeUpdate): Promise<FileStatus> {
     const file = this.#ownFile(inode);
     if (change.kind === "setXattr" && file?.setXattr(change) === true) return file.status;
-    return this.#direct([inode], () => this.client.update(inode, change));
+    const local =
+      this.#planner?.unchangedBy(inode, change) ??
+      (await this.#enqueueChange(inode, (planner) => planner.update(inode, change)));
+    return local ?? this.#direct([inode], () => this.client.update(inode, change));
   }
 
   override makeNode(parent: InodeId, name: string, options: NodeOptions): Promise<FileStatus> {
@@ -264,6 +265,18 @@ export class DeferredFiles extends OverlaidFiles {
     this.pending.overlay.add(plan);
     this.pending.queue.push({ client: this.client, operation: plan.operation, effects: plan });
     return plan.statuses[0];
+  }
+
+  /** Queues a change of an inode's attributes, if it can be deferred. */
+  async #enqueueChange(
+    inode: InodeId,
+    plan: (planner: Planner) => Plan | undefined,
+  ): Promise<FileStatus | undefined> {
+    if (this.pending.queue.isFull) await this.pending.queue.wait();
+    // If the inode is a directory, queue the creation of its buffered files first. Creating them
+    // later could be denied by the new mode, or would overwrite the new mtime.
+    this.pending.queueOpenFiles([inode]);
+    return this.#enqueue(this.#queuePlanner && plan(this.#queuePlanner));
   }
 
   /**

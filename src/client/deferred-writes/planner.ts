@@ -10,7 +10,8 @@
  *    send the change to the masters and wait for the result.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import { isDeniedBySticky, permission } from "../../rpc/inode-rules/access.ts";
+import { isDeniedBySticky, isOwner, permission } from "../../rpc/inode-rules/access.ts";
+import { namespaceOf } from "../../rpc/inode-rules/xattr.ts";
 import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Operation } from "../commit/operations.ts";
@@ -18,10 +19,12 @@ import type { AttributeChanges, RenameOptions } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
 import type { DirectoryLeases } from "../directory-leases/directory-leases.ts";
 import { pageSize } from "../directory-leases/page-loader.ts";
+import type { InodeUpdate } from "../metadata/inode-updates.ts";
 import type { PathPlace } from "../path-names.ts";
 import type { Effects } from "./overlay.ts";
 import type { PendingChanges } from "./pending-changes.ts";
 import {
+  asChmod,
   isPlainName,
   may,
   mayCreate,
@@ -189,6 +192,24 @@ export class Planner {
       seenAt,
     } as const;
     return { operation, statuses: [status], names: [] };
+  }
+
+  update(inode: InodeId, change: InodeUpdate): Plan | undefined {
+    const status = this.#status(inode);
+    const chmod = status && asChmod(status, change);
+    return chmod && this.setAttributes(inode, chmod);
+  }
+
+  /**
+   * Returns a directory's status if the update would succeed and change nothing. `cp -a` removes the
+   * default ACL of every directory, though few have one.
+   */
+  unchangedBy(inode: InodeId, change: InodeUpdate): FileStatus | undefined {
+    if (change.kind !== "removeXattr" || namespaceOf(change.name) !== "acl") return undefined;
+    const status = this.#directory(inode);
+    return status && status.hasXattrs !== true && isOwner(this.#caller, status)
+      ? status
+      : undefined;
   }
 
   #status(inode: InodeId): FileStatus | undefined {

@@ -9,9 +9,16 @@ import { markNameBytes, markPrefix, temporaryPrefix } from "../../lib/reserved-n
 import { partOf } from "../../lib/s3-limits.ts";
 import { chmodMode, isMember, isOwner, mayAccess } from "../../rpc/inode-rules/access.ts";
 import { setGroupId, setUserId } from "../../rpc/inode-rules/access.ts";
+import {
+  accessAclName,
+  decodeAcl,
+  isEquivalentToMode,
+  modeOfAcl,
+} from "../../rpc/inode-rules/acl.ts";
 import { type Actor, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { AttributeChanges, Ownership } from "../file-system.ts";
+import type { InodeUpdate } from "../metadata/inode-updates.ts";
 
 const setIdBits = setUserId | setGroupId;
 const reservedPrefixes = [temporaryPrefix, markPrefix, escapePrefix];
@@ -111,4 +118,14 @@ export function withAttributes(
   if (!mayChown) return undefined;
   const newMode = changes.mode === undefined ? mode : chmodMode(caller, mode & 0o7777, gid);
   return { ...status, mode: newMode, uid, gid, atime, mtime, ctime: now };
+}
+
+/** Returns the chmod that equals an update, if that sets an ACL which only restates a mode. */
+export function asChmod(status: FileStatus, change: InodeUpdate): AttributeChanges | undefined {
+  if (change.kind !== "setXattr" || change.name !== accessAclName) return undefined;
+  // Unlike a chmod, the update would remove an existing ACL, and cannot replace a missing one.
+  if (status.hasAcl === true || change.how === "replace") return undefined;
+  const decoded = decodeAcl(change.value);
+  if ("fault" in decoded || !isEquivalentToMode(decoded.acl)) return undefined;
+  return { mode: modeOfAcl(decoded.acl, status.mode) };
 }

@@ -4,6 +4,12 @@ import fc from "fast-check";
 import type { FileHandle, FileSystem } from "../../../src/client/file-system.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
+import {
+  accessAclName,
+  aclOfMode,
+  defaultAclName,
+  encodeAcl,
+} from "../../../src/rpc/inode-rules/acl.ts";
 import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 
 const users = [0, 1000, 1001].map((id) => ({ uid: id, gid: id, groups: [50] }));
@@ -17,6 +23,7 @@ export const fileCall = fc.record({
     ...(["put", "put", "put", "create", "create", "write", "write", "read", "flush"] as const),
     ...(["sync", "close", "truncate", "mkdir", "unlink", "unlink", "rmdir", "rename"] as const),
     ...(["rename", "link", "chmod", "chown", "utimens", "setXattr", "list", "cat"] as const),
+    ...(["setAcl", "removeAcl"] as const),
   ),
   user: fc.constantFrom(0, 0, 1, 1, 1, 2),
   path,
@@ -119,6 +126,18 @@ export class CallRunner {
           how: isEven ? "set" : "create",
         });
         return digest(await files.getXattr(await inode(), "user.x"));
+      case "setAcl": {
+        const mask = byte % 4 === 3 ? [{ tag: "mask", permissions: 7 } as const] : [];
+        const value = encodeAcl(aclOfMode(mode).toSpliced(2, 0, ...mask));
+        const how = byte % 8 === 1 ? "replace" : "set";
+        return comparable(
+          await files.update(await inode(), { kind: "setXattr", name: accessAclName, value, how }),
+        );
+      }
+      case "removeAcl": {
+        const name = isEven ? defaultAclName : accessAclName;
+        return comparable(await files.update(await inode(), { kind: "removeXattr", name }));
+      }
       case "list": {
         const entries = [];
         for await (const each of files.list(parent)) entries.push(each.name);

@@ -22,6 +22,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "ecosystem/stores/ceph-writeback.",
     "ecosystem/stores/minio-writeback.",
     "ecosystem/stores/minio-refusals.",
+    "ecosystem/stores/minio-requests.",
     "integration/ufs/conflicts.",
     "integration/ufs/refused-metadata.",
     "integration/ufs/sync.",

@@ -320,6 +320,14 @@ export interface CreateOptions extends OperationControl {
   readonly onProgress?: (() => void) | undefined;
 }
 
+export interface MkdirOptions extends OperationControl {
+  /**
+   * Null makes an object store fail with `Conflict` if the directory has a marker. It may then overlook
+   * a file of the same name.
+   */
+  readonly expected?: Expected;
+}
+
 export interface LinkOptions extends Conditional {
   readonly attributes?: UfsAttributes | undefined;
 }
@@ -458,7 +466,7 @@ export interface UnderFileSystem {
    * missing and the target exists. Returns whether the replaced file was retained.
    */
   rename(from: string, to: string, options: Move & OperationControl): Promise<{ aside: boolean }>;
-  mkdir(path: string, attributes?: DirectoryAttributes, control?: OperationControl): Promise<void>;
+  mkdir(path: string, attributes?: DirectoryAttributes, control?: MkdirOptions): Promise<void>;
   symlink(path: string, target: string, control?: LinkOptions): Promise<void>;
   /** Sets attributes. Returns the new fingerprint, or undefined if attributes do not affect it. */
   setAttributes(

@@ -62,6 +62,8 @@ class EncryptingStore extends ObjectStore {
   override deleteMany: ObjectStore["deleteMany"] = (...all) => this.#inner.deleteMany(...all);
   toError: ObjectStore["toError"] = (...all) => this.#inner.toError(...all);
   checkWritable = (operation: string) => this.#inner.checkWritable(operation);
+  override enforces: ObjectStore["enforces"] = (condition) => this.#inner.enforces(condition);
+  override mayHaveDirectories = () => this.#inner.mayHaveDirectories();
   override unsafeNames = () => this.#inner.unsafeNames();
   override learnNames = async (path: string, operation: string) =>
     this.#inner.learnNames?.(path, operation);

@@ -12,7 +12,7 @@ import { Readable } from "node:stream";
 import pMap from "p-map";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
-import { requireExpected } from "../conditions.ts";
+import { conflictError, requireExpected } from "../conditions.ts";
 import { refuseIfAborted, requireComplete, requirePermit } from "../errors.ts";
 import { requireHolesWithinLimit } from "../holes.ts";
 import {
@@ -32,6 +32,7 @@ import {
   type FileToRemove,
   type LinkOptions,
   type ListOptions,
+  type MkdirOptions,
   type Move,
   type FoundProperties,
   type PropertyTarget,
@@ -69,7 +70,7 @@ import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fi
 import { fromPortable, type ObjectProperties, toPortable, userMetadataOf } from "./properties.ts";
 import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
-import { objectFingerprint, type ObjectHead } from "./responses.ts";
+import { type Head, objectFingerprint, type ObjectHead } from "./responses.ts";
 import { statKey } from "./stat.ts";
 import type { ObjectStore } from "./store.ts";
 import { sweepPrefix } from "./sweep.ts";
@@ -118,8 +119,8 @@ export class ObjectFileSystem implements UnderFileSystem {
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {
     const operation = cannot(this, "stat", path);
     const { key } = await this.#locate(path, operation);
-    const properties = await this.#propertiesAt(key, operation);
-    return properties && toPortable(properties);
+    const head = await this.#store.head(key, operation);
+    return head && toPortable(await this.#store.properties.of({ key, head }, operation));
   }
 
   async clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {
@@ -141,13 +142,23 @@ export class ObjectFileSystem implements UnderFileSystem {
     return writeClientProperties(this.#store, target, change, options, operation);
   }
 
-  async #propertiesAt(
-    key: string,
-    operation: string,
-    signal?: AbortSignal,
-  ): Promise<ObjectProperties | undefined> {
+  /** Returns the object that an upload replaces, if the upload inherits any of its properties. */
+  async #inheritedBy(key: string, upload: WriteOptions, operation: string) {
+    const { expected, properties, clientProperties, signal } = upload;
+    const setsAll = clientProperties?.headers !== undefined && this.#store.options.attributes;
+    if (expected === null || properties !== undefined || setsAll) return undefined;
     const head = await this.#store.head(key, operation, signal);
-    return head && this.#store.properties.of({ key, head }, operation);
+    requireExpected(expected, head && objectFingerprint(head), operation);
+    return head;
+  }
+
+  /** @throws WeirError `Conflict` if a directory at `key` leaves no room for an object there */
+  async #requireNoDirectory(key: string, operation: string): Promise<void> {
+    const store = this.#store;
+    if ((await store.enforces("ifNoneMatch")) || !store.mayHaveDirectories()) return;
+    // The listing may be the first response, which identifies the server.
+    if ((await store.hasBelow(key, operation)) && store.mayHaveDirectories())
+      throw conflictError(operation);
   }
 
   /**
@@ -157,15 +168,15 @@ export class ObjectFileSystem implements UnderFileSystem {
    */
   async #propertiesFor(
     key: string,
+    head: Head | undefined,
     options: WriteOptions,
     operation: string,
   ): Promise<ObjectProperties> {
     const { attributes, storageClass } = this.#store.options;
     const change = options.clientProperties;
-    let replaced = options.properties && fromPortable(options.properties);
-    if (change?.headers === undefined || !attributes) {
-      replaced ??= await this.#propertiesAt(key, operation, options.signal);
-    }
+    const replaced = options.properties
+      ? fromPortable(options.properties)
+      : head && (await this.#store.properties.of({ key, head }, operation));
     const old = withChange(replaced ?? {}, change);
     // With the mount option attributes=false, keep the mode and owner stored on the old object,
     // because other mounts of the bucket may use them.
@@ -282,8 +293,11 @@ export class ObjectFileSystem implements UnderFileSystem {
       const hidden = await this.#locate(options.retainAt, operation);
       if (found !== undefined) await retain(found, hidden.key);
     }
-    const properties = await this.#propertiesFor(key, options, operation);
-    return this.#store.put(key, source, { ...options, properties }, operation);
+    if (options.expected === null) await this.#requireNoDirectory(key, operation);
+    const head = await this.#inheritedBy(key, options, operation);
+    const properties = await this.#propertiesFor(key, head, options, operation);
+    const isCompared = head !== undefined && options.isExpectedTime === undefined;
+    return this.#store.put(key, source, { ...options, properties, isCompared }, operation);
   }
 
   async forgetReplaced(path: string, fingerprint: string): Promise<void> {
@@ -390,7 +404,7 @@ export class ObjectFileSystem implements UnderFileSystem {
   async mkdir(
     path: string,
     attributes?: DirectoryAttributes,
-    control: OperationControl = {},
+    control: MkdirOptions = {},
   ): Promise<void> {
     const operation = cannot(this, "make directory", path);
     rejectExchangePath(path, operation);
@@ -400,6 +414,13 @@ export class ObjectFileSystem implements UnderFileSystem {
         "InvalidArgument",
         `${operation}: this escaped name refers to an object, so it cannot name a directory`,
       );
+    const isNew = control.expected === null && attributes?.hasMarker !== false;
+    if (isNew && (await this.#store.enforces("ifNoneMatch"))) {
+      await this.#store.requireListable?.(key, operation);
+      const marker = { size: 0, properties: { Metadata: toMetadata(attributes ?? {}) } };
+      await this.#store.put(below(key), Readable.from([]), { ...control, ...marker }, operation);
+      return;
+    }
     if ((await this.#store.head(key, operation)) !== undefined) {
       throw new WeirError("AlreadyExists", `${operation}: the path exists and is not a directory`);
     }
@@ -412,10 +433,11 @@ export class ObjectFileSystem implements UnderFileSystem {
   async #putMarker(
     key: string,
     attributes: UfsAttributes,
-    control: OperationControl,
+    control: Conditional,
     operation: string,
   ): Promise<void> {
     const head = await this.#store.head(key, operation);
+    if (control.expected === null && head !== undefined) throw conflictError(operation);
     requirePermit(control, operation);
     if (head === undefined) await this.#store.putEmpty(key, toMetadata(attributes), operation);
     else await setObjectAttributes(this.#store, { key, head }, attributes, control, operation);
@@ -448,6 +470,14 @@ export class ObjectFileSystem implements UnderFileSystem {
       return;
     }
     if (!this.#store.options.attributes && attributes.hasMarker !== true) return;
+    if (attributes.hasMarker === true && !isObject) {
+      const head = await this.#store.head(below(key), operation);
+      if (head !== undefined) {
+        const marker = { key: below(key), head };
+        await setObjectAttributes(this.#store, marker, attributes, control, operation);
+        return;
+      }
+    }
     if (path === "" || (!isObject && (await this.#store.hasBelow(key, operation)))) {
       await this.#putMarker(below(key), attributes, control, operation);
       return;

@@ -37,7 +37,11 @@ export interface PutOptions
   extends Conditional,
     Pick<WriteOptions, "size" | "aside" | "contentId"> {
   readonly properties: ObjectProperties;
+  /** The caller has just seen an object that meets the precondition. */
+  readonly isCompared?: boolean;
 }
+
+export type PutCondition = "ifNoneMatch" | "ifMatch";
 
 export type CopyOptions = Conditional & Pick<Move, "copyMtime">;
 
@@ -96,6 +100,16 @@ export abstract class ObjectStore {
    */
   unsafeNames(): RegExp | undefined {
     return undefined;
+  }
+
+  /** Returns whether a probe has shown that uploads of one request obey a condition. Never rejects. */
+  enforces(_condition: PutCondition): Promise<boolean> {
+    return Promise.resolve(false);
+  }
+
+  /** Returns whether prefixes may be real directories, which cannot share a name with an object. */
+  mayHaveDirectories(): boolean {
+    return false;
   }
 
   /** Identifies the server, if `unsafeNames` depends on that and matters for this UFS path. */

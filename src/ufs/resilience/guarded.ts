@@ -26,6 +26,7 @@ import type {
   LinkOptions,
   ListOptions,
   LocalDisk,
+  MkdirOptions,
   Move,
   NewFile,
   OperationControl,
@@ -317,7 +318,7 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  mkdir(path: string, attributes?: UfsAttributes, control: OperationControl = {}): Promise<void> {
+  mkdir(path: string, attributes?: UfsAttributes, control: MkdirOptions = {}): Promise<void> {
     return this.#change(cannot(this, "make directory", path), control, (ufs, signal) =>
       ufs.mkdir(path, attributes, { ...control, signal }),
     );

@@ -6,7 +6,7 @@ import type { Readable } from "node:stream";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import { ignoreRefusal } from "../../lib/ufs-failures.ts";
+import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
 import {
   httpStatusOf,
@@ -37,12 +37,14 @@ import {
   type KeyRange,
   ObjectStore,
   pageLimit,
+  type PutCondition,
   type PutOptions,
 } from "../object-store/store.ts";
 import type { Receipt } from "../object-store/own-writes.ts";
 import { noteTime, type Written } from "../object-store/time-notes.ts";
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
-import { Fence, type Guard } from "./fence.ts";
+import { ConditionProbe } from "./condition-probe.ts";
+import { type Assumed, Fence, type Guard } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
 import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
@@ -70,6 +72,7 @@ export class Bucket extends ObjectStore {
   readonly #client: S3Client;
   readonly #name: string;
   readonly #nowMs: () => number;
+  readonly #probe: ConditionProbe;
   readonly #fence = new Fence();
   /**
    * Sends conditional copy requests, and remembers whether the server supports them. It is separate
@@ -84,11 +87,15 @@ export class Bucket extends ObjectStore {
 
   constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
     super();
+    const isMinio = () => this.serverKind() === "minio";
     this.options = bucketOptions;
-    this.properties = new BucketProperties(options, (key) => this.#retimed.add(key));
+    this.properties = new BucketProperties({ ...options, isMinio }, (key) =>
+      this.#retimed.add(key),
+    );
     this.root = options.root;
     this.serverKind = watchServerKind(options.client, bucketOptions.server);
     this.#minioVersions = new MinioVersions(options);
+    this.#probe = new ConditionProbe(options);
     this.#sdk = options.sdk;
     this.#client = options.client;
     this.#name = options.bucket;
@@ -106,6 +113,11 @@ export class Bucket extends ObjectStore {
       const hint = "check that the server supports the given storageClass, sse and sseKmsKeyId";
       throw new WeirError("InvalidArgument", `${error.message}; ${hint}`, { cause: thrown });
     }
+  }
+
+  override async enforces(condition: PutCondition): Promise<boolean> {
+    // A condition on one key says nothing about a directory of that name.
+    return (await this.#probe.enforces(condition)) && !this.mayHaveDirectories();
   }
 
   override async listsEmptyPrefixes(operation: string): Promise<boolean> {
@@ -229,6 +241,7 @@ export class Bucket extends ObjectStore {
       contentId,
       memory: this.memory,
       fence: this.#fence,
+      assumed: await this.#assumedBy(options),
       uploads: this.#uploads,
     };
     void this.#uploads.sweepOnce();
@@ -264,13 +277,27 @@ export class Bucket extends ObjectStore {
     { expected, isExpectedTime, signal }: Conditional,
     operation: string,
   ): Promise<string | undefined> {
-    const head = await this.head(key, operation, signal);
+    const head = await this.head(key, operation, signal).catch((thrown: unknown) => {
+      // An unreadable object is in the way of a new one like any other.
+      if (expected !== null || !isRefusal(thrown)) throw thrown;
+      return this.describe(key, operation);
+    });
     requireExpected(expected, head && objectFingerprint(head), operation);
     if (head === undefined) return undefined;
     if (!hasTime(head, isExpectedTime)) throw conflictError(operation);
     const waitMs = overwriteDelayMs(head, this.#nowMs());
     if (waitMs > 0) await sleep(waitMs, signal);
     return fingerprintOf(head.ETag ?? "");
+  }
+
+  /** Returns the state that an upload may assume, because the server would reject any other. */
+  async #assumedBy({ size, expected, isCompared }: PutOptions): Promise<Assumed | undefined> {
+    if (size > smallestPartBytes) return undefined;
+    if (expected === null)
+      return (await this.enforces("ifNoneMatch")) ? { etag: undefined } : undefined;
+    // MinIO ignores If-Match for a missing object, so the object must have been seen.
+    const etag = isCompared === true ? conditionOf(expected) : undefined;
+    return etag !== undefined && (await this.enforces("ifMatch")) ? { etag } : undefined;
   }
 
   #copyGuard(
@@ -290,7 +317,10 @@ export class Bucket extends ObjectStore {
       if (now !== undefined && objectFingerprint(now) === objectFingerprint(head)) return etag;
       throw new WeirError("Stale", `${operation}: "${source}" has changed`);
     };
-    return (send) => this.#copyFence.put({ ...options, look, operation }, send);
+    // All markers have the same ETag, so comparing one with `head` again would show nothing.
+    const isMarker = source === target && source.endsWith("/") && head.ContentLength === 0;
+    const assumed = isMarker ? { etag: fingerprintOf(head.ETag ?? "") } : undefined;
+    return (send) => this.#copyFence.put({ ...options, look, assumed, operation }, send);
   }
 
   async putEmpty(key: string, metadata: Record<string, string>, operation: string): Promise<void> {

@@ -1,7 +1,7 @@
 /**
- * Keeps uploads from overwriting changes made outside Weir, using If-Match and If-None-Match. The
- * object's ETag is also checked just before each request. On servers that ignore these headers,
- * that check is the only protection.
+ * Keeps uploads from overwriting changes made outside Weir, using If-Match and If-None-Match. Some
+ * servers ignore these headers (condition-probe.ts), so by default the object's ETag is also
+ * compared just before the request.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { requirePermit, s3Error, httpStatusOf } from "../errors.ts";
@@ -10,6 +10,11 @@ import type { OperationControl } from "../types.ts";
 export interface Condition {
   readonly IfMatch?: string;
   readonly IfNoneMatch?: string;
+}
+
+/** The ETag to require without a comparison beforehand; undefined for a missing object. */
+export interface Assumed {
+  readonly etag: string | undefined;
 }
 
 /** Wraps a request that creates an object: calls `send` with the precondition headers to use. */
@@ -37,11 +42,14 @@ export class Fence {
   async put<T>(
     options: OperationControl & {
       readonly look: () => Promise<string | undefined>;
+      readonly assumed?: Assumed | undefined;
       readonly operation: string;
     },
     send: (condition: Condition) => Promise<T>,
   ): Promise<T> {
-    let seen = await options.look();
+    // A server that has rejected the first format no longer behaves as it did in the probe.
+    const assumed = this.#form === 0 ? options.assumed : undefined;
+    let seen = assumed === undefined ? await options.look() : assumed.etag;
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       requirePermit(options, options.operation);
       const form = this.#form;

@@ -48,16 +48,20 @@ export interface PropertiesOptions {
   readonly warn: Warn;
 }
 
+interface ServerTraits {
+  readonly isMinio: () => boolean;
+}
+
 /** Reads the properties of one bucket's objects. */
 export class BucketProperties {
-  readonly #options: PropertiesOptions;
+  readonly #options: PropertiesOptions & ServerTraits;
   readonly #onRetimed: (key: string) => void;
   readonly #warned = new Set<string>();
   /** False once the bucket has said that ACLs are disabled, which is the default on AWS. */
   #hasAcls = true;
 
   /** `onRetimed` is called for each object that is written without its mtime. */
-  constructor(options: PropertiesOptions, onRetimed: (key: string) => void) {
+  constructor(options: PropertiesOptions & ServerTraits, onRetimed: (key: string) => void) {
     this.#onRetimed = onRetimed;
     this.#options = options;
     options.client.middlewareStack.add(
@@ -76,9 +80,12 @@ export class BucketProperties {
   async of({ key, head }: ObjectHead, operation: string): Promise<ObjectProperties> {
     const { sdk, client, bucket } = this.#options;
     const object = { Bucket: bucket, Key: key };
+    // MinIO has no ACLs, and shows the number of tags even to those who may not read them.
+    const isMinio = this.#options.isMinio();
+    const isUntagged = isMinio && !head.TagCount && head.lacksMetadata !== true;
     const [tags, acl] = await Promise.all([
-      this.tagsOf(key, operation),
-      this.#hasAcls
+      isUntagged ? {} : this.tagsOf(key, operation),
+      this.#hasAcls && !isMinio
         ? client
             .send(new sdk.GetObjectAclCommand(object))
             .catch(this.#warnIfRejected("Cannot read the ACL", key, operation))

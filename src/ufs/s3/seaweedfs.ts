@@ -48,6 +48,10 @@ export class SeaweedAwareBucket extends Bucket {
     return this.serverKind() === "seaweedfs";
   }
 
+  override mayHaveDirectories(): boolean {
+    return this.#isSeaweed || this.serverKind() === undefined;
+  }
+
   override unsafeNames(): RegExp | undefined {
     return this.#isSeaweed ? backslash : undefined;
   }

@@ -13,7 +13,7 @@ import {
 } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
-import type { Condition, Fence } from "./fence.ts";
+import type { Assumed, Condition, Fence } from "./fence.ts";
 import type { Sdk } from "./middleware.ts";
 import { completing, type MultipartUploads, type OpenUpload } from "./multipart.ts";
 
@@ -29,6 +29,7 @@ export interface Upload extends PartOptions {
   readonly contentId: string | undefined;
   readonly permit: (() => void) | undefined;
   readonly fence: Fence;
+  readonly assumed: Assumed | undefined;
   readonly uploads: MultipartUploads;
   /** Returns the key's current ETag, or undefined if there is no object. */
   readonly look: () => Promise<string | undefined>;

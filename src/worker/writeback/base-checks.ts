@@ -58,6 +58,13 @@ export class BaseChecks {
     throw new WeirError("Unavailable", `Cannot use ${this.#ufs.uri}: there is no such directory`);
   }
 
+  /** Like `look`, but takes one request for a directory of a bucket that has a marker. */
+  async lookAtDirectory(path: string): Promise<Seen | undefined> {
+    const ufs = this.#ufs;
+    const stat = isObjectStoreUri(ufs.uri) ? await ufs.stat(path, "marked") : undefined;
+    return stat?.hasMarker === true ? { ...stat, path } : this.look(path);
+  }
+
   /** Like `look`, for a caller that uses the rights or the mtime. See `requireMetadata`. */
   async examine(path: string): Promise<Seen | undefined> {
     const seen = await this.look(path);

@@ -1,6 +1,7 @@
 /**
- * Executes write-back operations on a UFS. Each operation compares the UFS object with the version
- * that the leader expects (the base version), then changes it with a conditional request.
+ * Executes write-back operations on a UFS. Each changes only the version that the leader expects
+ * (the base version), with a conditional request. Common operations on a bucket send that request
+ * at once (act-first.ts). The others, and any whose condition fails, examine the object first.
  *
  * Invariant: an object written outside Weir is never moved, deleted or replaced with other bytes.
  * Actions on Weir's own hidden files have no base version and are unconditional.
@@ -31,6 +32,7 @@ import {
   type UnderFileSystem,
 } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { mayActFirst } from "./act-first.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
@@ -87,12 +89,12 @@ export class WritebackExecutor {
    * @throws WeirError from the UFS or from reading the file
    */
   async perform(action: UfsAction, parents: readonly Rights[] = []): Promise<Outcome> {
-    for (let round = 1; ; round++) {
+    for (let round = mayActFirst(this.#ufs, action) ? 0 : 1; ; round++) {
       this.#attempt.signal.throwIfAborted();
       this.#attempt.permit?.();
       try {
         await restoreParents(this.#ufs, action, parents, this.#attempt);
-        return await this.#perform(withExplicitAcls(action));
+        return await this.#perform(withExplicitAcls(action), round === 0);
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
         if (
@@ -125,11 +127,11 @@ export class WritebackExecutor {
     return (await this.#checks.blockedParent(path)) ?? (isTaken ? path : undefined);
   }
 
-  async #perform(action: UfsAction): Promise<Outcome> {
+  async #perform(action: UfsAction, actsFirst: boolean): Promise<Outcome> {
     const [ufs, attempt] = [this.#ufs, this.#attempt];
     switch (action.kind) {
       case "persist": {
-        const outcome = await this.#withRetained(action, await this.#persist(action));
+        const outcome = await this.#withRetained(action, await this.#persist(action, actsFirst));
         const lacksTags = outcome.obstacle === undefined && (await this.#lacksTags(action));
         return lacksTags ? { ...outcome, lacksTags } : outcome;
       }
@@ -146,8 +148,10 @@ export class WritebackExecutor {
         return action.of === "directory" ? this.#renameDirectory(action) : this.#renameFile(action);
       case "mkdir": {
         const { mode, uid, gid, acls, hasMarker } = action;
-        if (await this.#checks.isOthersDirectory(action.path, action)) return occupied(action.path);
-        await ufs.mkdir(action.path, { mode, uid, gid, acls, hasMarker }, attempt);
+        if (!actsFirst && (await this.#checks.isOthersDirectory(action.path, action)))
+          return occupied(action.path);
+        const control = { ...attempt, ...(actsFirst && { expected: null }) };
+        await ufs.mkdir(action.path, { mode, uid, gid, acls, hasMarker }, control);
         return { rights: await this.#checks.storedRights(action.path, action) };
       }
       case "symlink": {
@@ -252,10 +256,10 @@ export class WritebackExecutor {
     }
   }
 
-  async #persist(action: ActionOf<"persist">): Promise<Outcome> {
+  async #persist(action: ActionOf<"persist">, actsFirst: boolean): Promise<Outcome> {
     const { layout, path } = action;
     const source = layout.ufs;
-    const direct = await this.#upload(action, layout);
+    const direct = await this.#upload(action, layout, { actsFirst });
     if (!("readError" in direct)) return direct;
     if (source === undefined || !(await this.#checks.isGone(source))) throw direct.readError;
     for (const copy of action.replicas ?? []) {
@@ -268,7 +272,7 @@ export class WritebackExecutor {
     // The upload needs the file's unmodified ranges, but the UFS object that held them is gone. Try
     // reading them from the workers' caches.
     const lost = action.salvage === true ? source.writeId : undefined;
-    const cached = await this.#upload(action, { ...layout, ufs: undefined }, lost);
+    const cached = await this.#upload(action, { ...layout, ufs: undefined }, { lost });
     if (!("readError" in cached)) return cached;
     if (lost !== undefined || !hasCode(cached.readError, "Unavailable", "Corrupt"))
       throw cached.readError;
@@ -279,7 +283,7 @@ export class WritebackExecutor {
   async #upload(
     action: ActionOf<"persist">,
     layout: FileLayout,
-    lost?: WriteId,
+    { lost, actsFirst }: { lost?: WriteId | undefined; actsFirst?: boolean } = {},
   ): Promise<Outcome | { readonly readError: unknown }> {
     const { path, base, mode, uid, gid, mtime, acls, properties, isConditional } = action;
     const { readFile, holeBytesOf } = this.#files;
@@ -299,7 +303,8 @@ export class WritebackExecutor {
         (await this.#checks.hasRights(seen, action)) && this.#checks.hasBytes(seen, size, bytes);
       let expected: Expected | false;
       let isExpectedTime: TimeTest | undefined;
-      if (isConditional === true) {
+      if (actsFirst === true) expected = base?.object?.fingerprint ?? null;
+      else if (isConditional === true) {
         const seen = await this.#checks.examineTarget(path, base, size);
         expected = await this.#checks.exactly(seen, base?.object);
         // An earlier attempt may have succeeded. Equal bytes alone could be a competitor's.
@@ -558,7 +563,7 @@ export class WritebackExecutor {
    */
   async #setAttributes(action: ActionOf<"setAttributes">): Promise<Outcome> {
     const { path, base, mode, uid, gid, acls } = action;
-    const seen = await this.#checks.look(path);
+    const seen = await (base ? this.#checks.look(path) : this.#checks.lookAtDirectory(path));
     if (seen === undefined) return skipped;
     // A mount without attributes has nothing to change, so an unreadable object need not fail.
     if (seen.lacksMetadata && seen.hasDefaultRights === true && isObjectStoreUri(this.#ufs.uri))
@@ -583,10 +588,11 @@ export class WritebackExecutor {
     const changed = isBase ? outsideRights(seen, action.baseRights, action) : undefined;
     if (changed !== undefined) return otherRights(path, changed);
     const options = { ...this.#attempt, expected: base && seen.fingerprint };
+    const hasMarker = (isObjectStoreUri(this.#ufs.uri) && seen.hasMarker) || undefined;
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined
         ? await this.#separate(seen, { mode, uid, gid, mtime, acls })
-        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls }, options);
+        : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls, hasMarker }, options);
     // A mount without attributes changes nothing, and returns no fingerprint.
     const isIgnored = fingerprint === undefined && mayHaveBucket(this.#ufs);
     const now = {

@@ -179,7 +179,8 @@ describe("Write-back with a crash at any step", function () {
       const meet = async (isDone: boolean, request: Parameters<typeof tap.afterCall>[0]) => {
         const call = request.copiedFrom === undefined ? request.method : "COPY";
         const paths = [request.path.slice(bucket.length + 2)];
-        if (isChange(request)) await gate.meet({ worker, isDone, call, paths });
+        const isProbe = /\.weir-tmp-[0-9a-f]{16}$/.test(request.path);
+        if (isChange(request) && !isProbe) await gate.meet({ worker, isDone, call, paths });
       };
       tap.beforeCall = (request) => meet(false, request).then(() => true);
       tap.afterCall = (request) => meet(true, request);

@@ -429,10 +429,20 @@ for (const [title, open] of Object.entries(stores)) {
     });
 
     it("keeps a file and a directory that have the same name", async () => {
+      // In a bucket, only a repeated attempt would notice the other kind of entry.
+      if (open === bucket) {
+        world.execute = (_, run) => {
+          const once = run();
+          world.realWork = Promise.all([world.realWork, once]);
+          return once;
+        };
+      }
       mkdir("d");
       const files = { "d~/x": write("d/x"), "f~": write("f") };
       for (const path of ["d", "f/x"]) await outside(path);
-      await expect({ ...files, d: "theirs", "f/x": "theirs" }, ["copy", "copy"]);
+      const both = { "d/x": files["d~/x"], "%S3%d%": "theirs", "%S3%f%": files["f~"] };
+      if (open === bucket) await expect({ ...both, "f/x": "theirs" }, []);
+      else await expect({ ...files, d: "theirs", "f/x": "theirs" }, ["copy", "copy"]);
     });
 
     it("keeps new files whose directory was replaced with a file", async () => {

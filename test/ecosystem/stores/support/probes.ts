@@ -28,6 +28,7 @@ export const s3Probes: Probes = {
   "a directory without a name": (request) => prefixOf(request).endsWith("//"),
   "a directory on a later page": (request) => prefixOf(request).endsWith("d/a/"),
   "tags and ACLs": ({ query }) => /[?&](tagging|acl)\b/.test(query),
+  "a test of conditions": ({ path }) => /\.weir-tmp-[0-9a-f]{16}$/.test(path),
   "a batch delete": ({ query }) => /[?&]delete\b/.test(query),
   "a listing of previous versions": (request) => prefixOf(request).includes("-old-"),
   "the record of an upload": ({ path, query }) => /-uploads(\/|%2F)/.test(path + query),
@@ -48,6 +49,8 @@ export async function exercise(ufs: UnderFileSystem): Promise<void> {
   assert.deepEqual(names, ["#1", "#2", "a", "a-1", "a-2", "a-3"]);
   assert.equal((await ufs.stat("d/a-1", "unknown"))?.size, 3);
   assert.equal(await ufs.stat("d/none"), undefined);
+  const clientProperties = { headers: undefined, tags: { color: "red" } };
+  await ufs.write("d/tagged", chunksOf("x"), { size: 1, expected: null, clientProperties });
   await ufs.setAttributes("d/a-1", { mode: 0o600 });
   await ufs.rename("d/a-1", "d/a-2", { of: "file" });
   await ufs.rename("d", "e", { of: "directory" });

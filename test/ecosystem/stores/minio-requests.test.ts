@@ -1,0 +1,113 @@
+/** The requests that write-back sends for common operations. */
+import assert from "node:assert/strict";
+import type { ObjectVersion } from "../../../src/rpc/protocol/conflicts.ts";
+import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
+import { chunksOf } from "../../contract/ufs.ts";
+import { startMinio } from "../../support/servers/minio.ts";
+import { S3Tap } from "../../support/servers/s3-tap.ts";
+import { s3Store } from "./support/s3-store.ts";
+import { type TestBucket, useStore } from "./support/store.ts";
+
+const rights = { mode: 0o750, uid: 7, gid: 7 };
+const mtime = { sec: 5, nsec: 5 };
+const sources = { readFile: () => chunksOf("ours"), holeBytesOf: async () => 0 };
+const attempt = { signal: new AbortController().signal };
+
+function upload(path: string, object?: ObjectVersion): UfsAction {
+  const layout = { status: { size: 4 }, segments: [] } as unknown as FileLayout;
+  const base = { object, target: undefined, uploads: [] };
+  return { kind: "persist", path, layout, ...rights, mtime, base };
+}
+
+const mkdir = (path: string) => ({ kind: "mkdir", path, ...rights }) as const;
+
+describe("Requests of write-back to MinIO", function () {
+  this.timeout(60_000);
+  const store = useStore(async () => s3Store(await startMinio()));
+  let bucket: TestBucket;
+  let tap: S3Tap;
+  let ufs: UnderFileSystem;
+  beforeEach(async () => {
+    bucket = await store().createBucket();
+    tap = await S3Tap.start(bucket.origin);
+    ufs = await openUfs({ ...bucket.target(tap.endpoint), readOnly: false });
+  });
+  afterEach(() => Promise.all([ufs.close(), tap.close()]));
+
+  const perform = (action: UfsAction) =>
+    new WritebackExecutor(ufs, sources, attempt).perform(action);
+  /** Returns the methods sent since the last call, without the search for abandoned uploads. */
+  const takeMethods = () =>
+    tap.requests
+      .splice(0)
+      .flatMap(({ method, query }) => (query.includes("-uploads") ? [] : method))
+      .join(" ");
+  async function methodsOf(action: UfsAction): Promise<string> {
+    takeMethods();
+    await perform(action);
+    return takeMethods();
+  }
+
+  async function assertSparesOthers(): Promise<void> {
+    await bucket.put("taken", "theirs");
+    await ufs.mkdir("private", { mode: 0o700, uid: 8, gid: 8 });
+    await bucket.put("prefix/f", "theirs");
+    const exclusive = { ...mkdir("prefix"), isExclusive: true };
+    for (const action of [upload("taken"), mkdir("private"), exclusive])
+      assert.equal((await perform(action)).obstacle?.reason, "occupied");
+    assert.equal(String(await bucket.get("taken")), "theirs");
+    assert.equal((await ufs.stat("private"))?.uid, 8);
+  }
+
+  it("stores a new file or directory with one request, after one probe", async () => {
+    await perform(mkdir("first"));
+    assert.equal(await methodsOf(mkdir("d")), "PUT");
+    assert.equal(await methodsOf(upload("d/f")), "PUT");
+    assert.deepEqual(await bucket.keys(), ["d/", "d/f", "first/"]);
+    await assertSparesOthers();
+  });
+
+  for (const status of [200, 403, 412, 501]) {
+    it(`compares once beforehand if each request of the probe gets ${status}`, async () => {
+      tap.beforeCall = async ({ path }) =>
+        !/\.weir-tmp-[0-9a-f]{16}$/.test(path) || {
+          status,
+          code: "",
+          body: "",
+          headers: { server: "MinIO", etag: '"abc"' },
+        };
+      await perform(upload("first"));
+      assert.equal(await methodsOf(upload("f")), "HEAD PUT");
+      await assertSparesOthers();
+      assert.ok(!tap.takeChanges().some((change) => change.endsWith("/taken")));
+    });
+  }
+
+  it("reports a conflict with an object that it may not read", async () => {
+    await bucket.put("f", "theirs");
+    tap.beforeCall = async ({ method }) => method !== "HEAD" || { status: 403, code: "" };
+    assert.equal((await perform(upload("f"))).obstacle?.reason, "occupied");
+  });
+
+  it("changes a directory's attributes with three requests", async () => {
+    await perform(mkdir("d"));
+    const change = { kind: "setAttributes", path: "d", ...rights, mode: 0o700, mtime } as const;
+    assert.equal(await methodsOf({ ...change, base: undefined }), "HEAD HEAD PUT");
+    const stat = await ufs.stat("d");
+    assert.deepEqual([stat?.mode, stat?.mtime], [0o700, mtime]);
+  });
+
+  it("keeps the tags of an object that it overwrites and renames", async () => {
+    const clientProperties = { headers: undefined, tags: { color: "red" } };
+    await ufs.write("f", chunksOf("1"), { size: 1, clientProperties });
+    await ufs.write("f", chunksOf("2"), { size: 1 });
+    await ufs.rename("f", "g", { of: "file" });
+    assert.deepEqual((await ufs.clientPropertiesOf!("g", "file"))?.properties.tags, {
+      color: "red",
+    });
+  });
+});

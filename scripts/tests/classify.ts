@@ -32,6 +32,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/reads/counts/",
     "integration/fuse/leased-reads.",
     "integration/fuse/small-writes.",
+    "integration/fuse/workday-counts.",
     "integration/ufs/writeback-batches.",
   ],
   access: [

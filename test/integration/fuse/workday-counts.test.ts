@@ -1,0 +1,149 @@
+/**
+ * Limits the requests and log entries that real programs cause on a mounted MinIO bucket, up to the
+ * end of write-back. `WEIR_TEST_VERBOSE=1` prints each test's counts by kind of request.
+ */
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { mkdir, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { assertCosts, CountedMount, type Limits } from "../support/counted-mount.ts";
+
+/** Per file or directory, or per call for `stat`. */
+const limits = {
+  copy: {
+    bucket: 6, // Target: 1.3
+  },
+  archive: {
+    bucket: 9, // Target: 1.5
+
+    log: 5, // Target: 1.4
+
+    fuse: 28, // Target: 10
+  },
+  deferredArchive: {
+    log: 5, // Target: 0.2
+  },
+  git: {
+    bucket: 40, // Target: 2
+  },
+  rsync: {
+    bucket: 40, // Target: 2
+  },
+  remove: {
+    bucket: 3, // Target: 0.2
+  },
+  walk: {
+    bucket: 0.6, // Target: 0.05
+  },
+  stat: {
+    fuse: 12, // Target: 0.05
+  },
+} satisfies Record<string, Limits>;
+
+/** With the bucket's directory above it, this puts a copied tree at depth 8. */
+const deep = "team/project/env/lib/python3/site-packages";
+
+/** Writes ten files in each directory, about as many as a Python package has. */
+async function writeTree(path: string, [fanOut = 0, ...below]: readonly number[]): Promise<void> {
+  await mkdir(path);
+  for (let i = 0; i < 10; i++) await writeFile(join(path, `${i}.py`), randomBytes(256 << (i % 6)));
+  for (let i = 0; i < fanOut; i++) await writeTree(join(path, `d${i}`), below);
+}
+
+describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", function () {
+  this.timeout(600_000);
+  const site = new CountedMount();
+  /** 275 names, and a part with 66 of them. */
+  let tree: string;
+  let part: string;
+  const namesIn = async (path: string) => Number(await site.sh(`find ${path} | wc -l`));
+  const storedFiles = async () => (await site.bucket.keys()).filter((key) => !key.endsWith("/"));
+
+  /** Guards against low counts that come from work left undone. */
+  async function assertStored(): Promise<void> {
+    const files = (await site.sh("find . -type f -printf '%P\\n'")).split("\n").slice(0, -1);
+    assert.deepEqual((await storedFiles()).sort(), files.sort());
+    assert.deepEqual(await site.client.writeback.conflicts(), []);
+  }
+
+  async function assertCopy(command: string, source: string, parent: string, limit: Limits) {
+    await site.sh(`mkdir -p ${parent}`);
+    const costs = await site.costsOf(() => site.sh(`${command} ${source}/ "$PWD/${parent}/copy"`));
+    assertCosts(costs, await namesIn(source), limit);
+    await assertStored();
+  }
+
+  before(async () => {
+    await site.start();
+    tree = join(site.directory, "tree");
+    part = join(tree, "d0");
+    await writeTree(tree, [4, 5]);
+  });
+  after(() => site.close());
+
+  it("stay within the limit for cp -r", async () => {
+    await site.enterNewBucket();
+    await assertCopy("cp -r", tree, ".", limits.copy);
+  });
+
+  it("stay within the limits for cp -a at depth 8", async () => {
+    await site.enterNewBucket();
+    await assertCopy("cp -a", tree, deep, limits.archive);
+  });
+
+  it("stay within the limit for cp -a with defer_commits", async () => {
+    await site.enterNewBucket("defer_commits");
+    await assertCopy("cp -a", tree, deep, limits.deferredArchive);
+  });
+
+  it("stay within the limit for git add and commit [needs: programs]", async () => {
+    await site.enterNewBucket();
+    await site.sh(`cp -r ${part} work`);
+    const costs = await site.costsOf(() =>
+      site.sh("cd work; git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a"),
+    );
+    assertCosts(costs, await namesIn("work/.git"), limits.git);
+    await assertStored();
+  });
+
+  it("stay within the limit for rsync -a [needs: programs]", async () => {
+    await site.enterNewBucket();
+    await assertCopy("rsync -a", part, ".", limits.rsync);
+  });
+
+  it("stay within the limit for rm -rf of a listed tree", async () => {
+    await site.enterNewBucket();
+    await site.sh(`cp -r ${tree} copy`);
+    await site.settle();
+    const names = await namesIn("copy");
+    assertCosts(await site.costsOf(() => site.sh("rm -rf copy")), names, limits.remove);
+    assert.deepEqual(await site.bucket.keys(), []);
+  });
+
+  it("stay within the limit for a walk after the sync interval", async () => {
+    const syncIntervalMs = 15_000;
+    const path = await site.enterNewBucket();
+    await site.sh(`cp -r ${tree} copy`);
+    // The wait is counted too, so that a refresh ahead of expiry cannot hide requests.
+    const costs = await site.costsOf(async () => {
+      await site.bucket.put("copy/d3/d4/outside", "new");
+      await site.client.policies.set(path, { syncIntervalMs });
+      await sleep(syncIntervalMs + 1000);
+      assert.match(await site.sh("find copy -printf '%f %s\\n'"), /^outside 3$/m);
+      await site.client.policies.clear(path);
+    });
+    assertCosts(costs, await namesIn(tree), limits.walk);
+  });
+
+  it("stay within the limit for a repeated stat", async () => {
+    const calls = 5000;
+    await site.enterNewBucket();
+    await site.sh(`mkdir -p ${deep}/copy; echo text > ${deep}/copy/file`);
+    const script = `yes "$PWD/${deep}/copy/file" | head -n ${calls} | xargs stat -c %s`;
+    const costs = await site.costsOf(async () => {
+      assert.equal(await site.sh(script), "5\n".repeat(calls));
+    });
+    assertCosts(costs, calls, limits.stat);
+  });
+});

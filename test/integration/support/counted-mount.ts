@@ -1,0 +1,183 @@
+/** A cluster with FUSE mounts over MinIO, which counts the requests that a program causes. */
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { mkdtemp, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { promisify } from "node:util";
+import { WeirClient } from "../../../src/client/client.ts";
+import { mountedAt } from "../../../src/fuse/mount-point.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
+import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
+import { s3Store } from "../../ecosystem/stores/support/s3-store.ts";
+import type { TestBucket, TestStore } from "../../ecosystem/stores/support/store.ts";
+import { eventually } from "../../support/eventually.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { startMinio } from "../../support/servers/minio.ts";
+import { S3Tap, type TappedRequest } from "../../support/servers/s3-tap.ts";
+
+/** Bucket requests, log entries, FUSE requests, and calls to the master. */
+const layers = ["bucket", "log", "fuse", "master"] as const;
+type Layer = (typeof layers)[number];
+/** Counts by layer and kind of request. */
+export type Costs = Record<Layer, Map<string, number>>;
+export type Limits = Partial<Record<Layer, number>>;
+
+const waitMs = 300_000;
+/** The calls of timers, and those with which this file waits for write-back. */
+const periodicCalls = /heartbeat|pinned|keepSession|confirmFeed|pollRelay|traffic|^writeback/i;
+
+export class CountedMount {
+  directory!: string;
+  client!: WeirClient;
+  /** The bucket in which scripts run. */
+  bucket!: TestBucket;
+  #cluster!: LocalCluster;
+  #store!: TestStore;
+  #tap!: S3Tap;
+  readonly #mounts = new Map<string, ControlledProcess>();
+  #mountPoint = "";
+  #bucketCount = 0;
+
+  async start(): Promise<void> {
+    this.directory = await mkdtemp(join(tmpdir(), "weir-counted-"));
+    const minio = await startMinio();
+    this.#store = s3Store(minio);
+    this.#tap = await S3Tap.start(minio.endpoint);
+    this.#cluster = await LocalCluster.start({
+      directory: this.directory,
+      masters: 1,
+      // On a slow machine, the default sync interval would end during a program and add requests.
+      overrides: { master: { workerSuspectMs: undefined, syncIntervalMs: 3_600_000 } },
+      startTimeoutMs: waitMs,
+    });
+    this.client = await WeirClient.connect({ config: this.#cluster.config, logger, name: "test" });
+  }
+
+  async close(): Promise<void> {
+    await this.client?.close();
+    for (const [point, mount] of this.#mounts) {
+      await mount.kill();
+      if ((await mountedAt(point)) !== undefined) await unmount(point, { lazy: true });
+    }
+    try {
+      await this.#cluster?.close();
+    } finally {
+      await this.#tap?.close();
+      await this.#store?.close();
+      await rm(this.directory, { recursive: true, force: true });
+    }
+  }
+
+  /** Makes later scripts run in an empty bucket, under this mount option. Returns its Weir path. */
+  async enterNewBucket(option = "defaults"): Promise<string> {
+    this.bucket = await this.#store.createBucket();
+    const path = `/${++this.#bucketCount}`;
+    const { uri, options } = this.bucket.target(this.#tap.endpoint);
+    await this.client.mounts.add(path, uri, { options });
+    this.#mountPoint = join(this.directory, option);
+    if (!this.#mounts.has(this.#mountPoint)) {
+      const mount = this.#cluster.process(option, "fuse", [
+        "--mount",
+        this.#mountPoint,
+        "-o",
+        option,
+      ]);
+      this.#mounts.set(this.#mountPoint, mount);
+      mount.start();
+      await mount.ready(waitMs);
+    }
+    await eventually("the bucket to appear", () => this.sh("pwd"), waitMs);
+    return path;
+  }
+
+  /** Runs a script in the bucket's directory, and returns its output. */
+  async sh(script: string): Promise<string> {
+    // `cwd` would block this process, and so the proxy, until the mount has resolved the path.
+    const words = ["-ec", `cd ${this.#mountPoint}/${this.#bucketCount}; ${script}`];
+    const env = { ...process.env, GIT_CONFIG_GLOBAL: "/dev/null" };
+    return (await promisify(execFile)("sh", words, { env })).stdout;
+  }
+
+  /** Waits until write-back has ended and the bucket receives no more requests. */
+  async settle(): Promise<void> {
+    await this.sh("sync .");
+    let seen = -1;
+    const isSettled = async () => {
+      const before = seen;
+      seen = (await this.client.writeback.count()) === 0 ? this.#tap.requests.length : -1;
+      return seen >= 0 && seen === before;
+    };
+    await eventually("write-back", isSettled, waitMs, 500);
+  }
+
+  /** Returns the costs of `work`, including its write-back. */
+  async costsOf(work: () => Promise<unknown>): Promise<Costs> {
+    const before = await this.#settledTotals();
+    await work();
+    const costs = await this.#settledTotals();
+    for (const layer of layers) {
+      for (const [kind, count] of before[layer])
+        costs[layer].set(kind, costs[layer].get(kind)! - count);
+    }
+    return costs;
+  }
+
+  async #settledTotals(): Promise<Costs> {
+    await this.settle();
+    const { appliedIndex } = await this.client.masters.call(
+      masterApi.getStatus,
+      { inode: rootInodeId, consistency: "linearizable" },
+      { deadlineMs: waitMs, idempotent: true },
+    );
+    const bucket = new Map<string, number>();
+    for (const kind of this.#tap.requests.map(kindOf))
+      bucket.set(kind, (bucket.get(kind) ?? 0) + 1);
+    const stats = await readFile(join(this.#mountPoint, ".weir/stats"), "utf8");
+    const { metricsUrl } = await this.#cluster.masters[0]!.ready();
+    const metrics = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
+    const calls = countsIn(
+      metrics,
+      /^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm,
+    );
+    return {
+      bucket,
+      log: new Map([["entries", appliedIndex]]),
+      fuse: new Map(countsIn(stats, /"operation":"(\w+)","count":(\d+)/g)),
+      master: new Map(calls.filter(([method]) => !periodicCalls.test(method))),
+    };
+  }
+}
+
+/** Asserts that the costs, divided by `units`, are within the limits and were measured at all. */
+export function assertCosts(costs: Costs, units: number, limits: Limits): void {
+  const totalOf = (layer: Layer) => [...costs[layer].values()].reduce((a, b) => a + b, 0) / units;
+  const lines = layers.map((layer) => {
+    const kinds = [...costs[layer]].filter(([, count]) => count > 0).sort((a, b) => b[1] - a[1]);
+    const counts = kinds.map((each) => each.join(" ")).join(", ");
+    return `${layer}: ${totalOf(layer).toFixed(3)} for each of ${units} (${counts})\n`;
+  });
+  if (process.env["WEIR_TEST_VERBOSE"] === "1") process.stdout.write(lines.join(""));
+  for (const [layer, limit] of Object.entries(limits) as [Layer, number][]) {
+    const total = totalOf(layer);
+    assert.ok(
+      total > 0 && total <= limit,
+      `${layer}: expected at most ${limit}\n${lines.join("")}`,
+    );
+  }
+}
+
+function countsIn(text: string, pattern: RegExp): [string, number][] {
+  return [...text.matchAll(pattern)].map(([, kind, count]) => [kind!, Number(count)]);
+}
+
+/** Returns a name such as `LIST`, `GET?tagging`, or `PUT/` for a directory marker. */
+function kindOf({ method, path, query, copiedFrom }: TappedRequest): string {
+  const parameters = new URLSearchParams(query);
+  if (parameters.has("list-type")) return parameters.has("delimiter") ? "LIST" : "LIST-recursive";
+  const resource = [...parameters].find(([, value]) => value === "")?.[0];
+  if (resource !== undefined) return `${method}?${resource}`;
+  return (copiedFrom === undefined ? method : "COPY") + (path.endsWith("/") ? "/" : "");
+}

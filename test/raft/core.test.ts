@@ -506,6 +506,45 @@ describe("raft core", () => {
       for (const id of cluster.ids) assert.equal(cluster.core(id).appliedIndex, 2);
     });
 
+    describe("during a stream of entries", () => {
+      let cluster: CoreCluster;
+      const commit = () => {
+        cluster.core("n1").propose(Buffer.from("a"));
+        cluster.settle();
+      };
+      const lagOf = (id: string) => cluster.core("n1").commitIndex - cluster.core(id).appliedIndex;
+
+      beforeEach(() => {
+        cluster = new CoreCluster(3);
+        cluster.elect("n1");
+        for (let i = 0; i < 5; i++) {
+          commit();
+          cluster.tick(1);
+        }
+      });
+
+      it("commits with four messages, and announces the last entry within two ticks", () => {
+        const log = (cluster.log = []);
+        for (let i = 0; i < 10; i++) commit();
+        assert.deepEqual([log.length, lagOf("n2")], [40, 1]);
+        cluster.tick(2);
+        assert.equal(lagOf("n2"), 0);
+      });
+
+      it("delays no read of a follower", () => {
+        commit();
+        cluster.drop = ({ kind, from }) => kind === "appendReply" && from === "n2";
+        commit();
+        cluster.core("n2").step({ kind: "read", id: 1 });
+        cluster.drop = ({ kind, from }) => kind === "heartbeatReply" && from === "n2";
+        cluster.settle();
+        assert.equal(lagOf("n2"), 1);
+        receive(cluster.core("n1"), ack("n2", 1, cluster.core("n1").commitIndex));
+        cluster.settle();
+        assert.equal(lagOf("n2"), 0);
+      });
+    });
+
     it("bounds the bytes that are in flight to a follower, not only the appends", () => {
       const core = leadingCore({
         voters,

@@ -19,6 +19,9 @@ type Heartbeat = Extract<Message, { kind: "heartbeat" }>;
 type CommitNotice = Extract<Message, { kind: "commitNotice" }>;
 type HeartbeatReply = Extract<Message, { kind: "heartbeatReply" }>;
 
+/** After entries in this many consecutive ticks, the leader expects another one soon. */
+const streamTicks = 5;
+
 // Message handling on followers
 
 /** Handles AppendEntries. A successful reply is sent only once the entries are durable. */
@@ -179,11 +182,15 @@ function sendHeartbeat(state: State, progress: Progress): void {
 
 /**
  * Sends a new commit index ahead of the next heartbeat, because follower reads wait for it. Notices
- * are frequent, so they get no reply.
+ * get no reply. During a stream of entries, the next append carries the index instead, which saves
+ * every follower one of three wake-ups per entry. The last notice is then up to two ticks late.
  */
 function sendCommitNotice(state: State, progress: Progress): void {
   const commit = commitFor(state, progress);
   if (commit <= progress.commitSent) return;
+  const isAwaited =
+    Math.max(progress.readIndex, state.configurations.activeIndex) > progress.commitSent;
+  if (progress.busyTicks >= streamTicks && !isAwaited) return;
   progress.commitSent = commit;
   state.sendNow(progress.id, { kind: "commitNotice", commit });
 }

@@ -494,7 +494,9 @@ export class World {
     if (holders.length === 0) return;
     const extents = extentsOver(writeId, 0, size);
     const commit = { inode, writeId, size, extents, holders, wanted: 2, release: true };
-    machine.done(commitCommand(commit), session);
+    // The masters refuse holders that have left or been lost meanwhile. The write is then abandoned.
+    const result = machine.run(commitCommand(commit), session);
+    if (!result.ok && result.code !== "Stale") throw new Error(`commit: ${result.detail}`);
   }
 
   remove(): void {

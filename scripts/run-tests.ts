@@ -178,7 +178,7 @@ async function runJob({ name, suite, groups }: Job, environment?: NodeJS.Process
     tally = { ...tally, failed: 1 };
   }
   if (values.record && tally.failed === 0) {
-    recordDurations(spentMs, suite.sharesProcesses ? 1000 : 0);
+    recordDurations(spentMs, (suite.estimatedSeconds ?? Infinity) < 1 ? 1000 : 0);
   }
   total = addTally(total, tally);
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);

@@ -52,7 +52,7 @@ export async function groupsOf(
         count: met.length,
         needs: [...new Set(met.flat())],
         excludedCount: needsByTest.length - met.length,
-        seconds: durations.get(name) ?? (suite.sharesProcesses ? 0.25 : 60),
+        seconds: durations.get(name) ?? suite.estimatedSeconds ?? 60,
       };
     });
   });

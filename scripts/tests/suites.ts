@@ -17,6 +17,8 @@ export interface Suite {
   readonly needs?: readonly Need[];
   /** Run several files in each process, because starting one takes longer than a file's tests. */
   readonly sharesProcesses?: boolean;
+  /** The duration of a file that has no recorded one. Default: a minute. */
+  readonly estimatedSeconds?: number;
   /** Run after the other suites, one file at a time, because each file can occupy the machine. */
   readonly runsAlone?: boolean;
   /** For a suite that runs alone: a command that sets up for all files; see `withEnvironment`. */
@@ -33,6 +35,7 @@ export const suites: readonly Suite[] = [
     summary: "tests that need no server and no mount",
     schedule: "default",
     sharesProcesses: true,
+    estimatedSeconds: 0.25,
   },
   {
     name: "check",
@@ -61,6 +64,7 @@ export const suites: readonly Suite[] = [
     summary: "single components with a real NATS server, or as root",
     schedule: "required",
     sharesProcesses: true,
+    estimatedSeconds: 0.25,
   },
   {
     name: "scenarios",
@@ -95,6 +99,7 @@ export const suites: readonly Suite[] = [
     summary: "long property and model tests, and the other unit tests tagged [slow]",
     schedule: "rotating",
     sharesProcesses: true,
+    estimatedSeconds: 6,
   },
   {
     name: "scale-out",

@@ -419,6 +419,7 @@ export class WeirClient {
       writeType,
       writeReplicas,
       append,
+      keepsContent: append && !exclusive,
       durable: options.durable,
       ...this.#paths.owner,
     };

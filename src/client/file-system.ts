@@ -147,6 +147,11 @@ export interface CreateOptions extends Ownership {
   readonly durable?: boolean | undefined;
   /** Fail with `AlreadyExists` when the name is taken; otherwise the existing file is opened. */
   readonly exclusive: boolean;
+  /**
+   * The caller would append to an existing file or overwrite a part of it. The name is then checked
+   * in the UFS, even if it was missing there within the sync interval.
+   */
+  readonly keepsContent?: boolean | undefined;
   readonly writeType?: WriteType | undefined;
   readonly writeReplicas?: number | undefined;
   readonly append?: boolean | undefined;

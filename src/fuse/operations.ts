@@ -209,6 +209,8 @@ export class PosixOperations {
       mode: mode & permissionMask,
       ...this.#owner,
       exclusive: true,
+      // The libfuse binding does not pass the flags of the open.
+      keepsContent: true,
       followsTruncation: true,
     });
     return this.#enter(handle);
@@ -228,6 +230,7 @@ export class PosixOperations {
       gid: this.#owner.gid,
       append,
       exclusive: true,
+      keepsContent: (flags & (flagBits.exclusive | flagBits.truncate)) === 0,
       followsTruncation: true,
     };
     for (let attempt = 1; ; attempt++) {

@@ -243,11 +243,12 @@ export class DeferredFiles extends OverlaidFiles {
    */
   async #createDeferred<T>(
     place: PathPlace,
-    attributes: NewAttributes,
+    attributes: NewAttributes & Pick<CreateOptions, "keepsContent">,
     accept: (reserved: ReservedInode, effects: Effects) => T,
   ): Promise<T | undefined> {
     const { commits } = this.client;
-    if (this.#planner === undefined || !(await this.#planner.prepareName(place))) return undefined;
+    if (this.#planner === undefined || !(await this.#planner.prepareName(place, attributes)))
+      return undefined;
     const reserved = await commits.reserve().catch(undefinedOn("QuotaExceeded", "SessionExpired"));
     if (reserved === undefined) return undefined;
     const effects = this.#planner.create(place, reserved.inode, attributes);

@@ -15,7 +15,7 @@ import { namespaceOf } from "../../rpc/inode-rules/xattr.ts";
 import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Operation } from "../commit/operations.ts";
-import type { AttributeChanges, RenameOptions } from "../file-system.ts";
+import type { AttributeChanges, CreateOptions, RenameOptions } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
 import type { DirectoryLeases } from "../directory-leases/directory-leases.ts";
 import { pageSize } from "../directory-leases/page-loader.ts";
@@ -75,16 +75,19 @@ export class Planner {
   }
 
   /**
-   * Calls `prepare` on the parent directory and, if necessary, checks that a new name does not
-   * already exist in the UFS. Returns whether a deferred create or rename may use the name.
+   * Calls `prepare` on the parent directory and returns whether a deferred create or rename may use
+   * the name. Only with `keepsContent` (see `CreateOptions`) is the leased listing not enough.
    */
-  async prepareName(place: PathPlace): Promise<boolean> {
+  async prepareName(
+    place: PathPlace,
+    { keepsContent }: Pick<CreateOptions, "keepsContent"> = {},
+  ): Promise<boolean> {
     const { parent, name } = place;
     await this.prepare(parent);
     if (!this.#mayName(place) || this.child(place) === undefined) return false;
     const isKnown =
       this.#pending.overlay.child(place) !== undefined || this.child(place) !== "absent";
-    if (isKnown || !this.#leases.table.needsUfsCheck(parent)) return true;
+    if (isKnown || keepsContent !== true || !this.#leases.table.needsUfsCheck(parent)) return true;
     // On an error, do not defer. The masters then repeat the check and report any error.
     return this.#client.commits.isNameFree(parent, name).catch(() => false);
   }

@@ -156,7 +156,7 @@ export class LeaseTable {
     return this.#leases.get(directory)?.terms;
   }
 
-  /** Returns whether a new name in the directory must first be checked against the UFS. */
+  /** Returns whether a create with `keepsContent` must first check its name in the UFS. */
   needsUfsCheck(directory: InodeId): boolean {
     const nowMs = this.#nowMs();
     return (this.#leases.get(directory)?.createsUntilMs ?? nowMs) <= nowMs;

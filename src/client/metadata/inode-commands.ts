@@ -26,7 +26,9 @@ import type { Done } from "../../rpc/protocol/command-result.ts";
 /** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
 const maxRenames = 8;
 
-export interface NewInode extends NodeOptions, Pick<CommandOf<"create">, "partOf" | "joins"> {
+export interface NewInode
+  extends NodeOptions,
+    Pick<CommandOf<"create">, "partOf" | "joins" | "keepsContent"> {
   /** Fail with `AlreadyExists` when the name is taken. */
   readonly exclusive: boolean;
   /** Also acquire the write lease. */
@@ -96,7 +98,7 @@ export abstract class InodeCommands extends InodeMetadata {
   }> {
     const { kind: fileKind, mode, uid, gid, umask, target, rdev, lease, exclusive } = options;
     const own = fileKind === "file" ? this.#ownWriteType : undefined;
-    const { writeType = own, unnamed, partOf, joins } = options;
+    const { writeType = own, unnamed, partOf, joins, keepsContent } = options;
     const draft = (lease && unnamed !== true) || undefined;
     const byDefault = options.writeType === undefined && own !== undefined ? true : undefined;
     const wantsLease = this.leases?.wantsNewDirectories === true;
@@ -120,6 +122,7 @@ export abstract class InodeCommands extends InodeMetadata {
         unnamed,
         partOf,
         joins,
+        keepsContent,
         ...(fileKind === "directory" && wantsLease && { leaseDirectory: true }),
       },
       `Cannot create "${name}" in directory ${parent}`,

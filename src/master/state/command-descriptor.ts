@@ -25,7 +25,9 @@ export interface AttributeChange {
 
 /** The checks for changes made outside Weir that a command can ask for (revalidation.ts). */
 export interface UfsChecks {
-  name(link: Link, options?: { readonly opensExisting: boolean }): void;
+  name(link: Link): void;
+  /** Like `name`, unless Weir has compared the name with the UFS within the sync interval. */
+  expiredName(link: Link): void;
   file(inode: InodeId): void;
   directory(inode: InodeId | undefined): void;
   /** Like `file`, unless the file has just been checked when it was opened. */

@@ -154,10 +154,12 @@ const clientTable: Table<ClientCommand["kind"]> = {
   create: describe(createOrJoin, writers, entry, "quota", "noScan", {
     writes: ({ parent, name, lease, exclusive }, reader) =>
       lease && !exclusive ? edgeOf(reader, parent, name)?.child : undefined,
-    revalidates(check, command) {
+    revalidates(check, command, reader) {
       // The name that an unnamed file will get is checked by `NameObserver`.
       if ((command.reserved ?? command.unnamed) !== undefined) return;
-      check.name(command, { opensExisting: !command.exclusive });
+      const exists = edgeOf(reader, command.parent, command.name) !== undefined;
+      if (exists ? !command.exclusive : command.keepsContent === true) check.name(command);
+      else check.expiredName(command);
     },
     updatesLeases: leaseCreated,
   }),
@@ -171,14 +173,16 @@ const clientTable: Table<ClientCommand["kind"]> = {
     claims: reservationClaims,
   }),
   putMarker: describe(putMarker, writers, entry, "quota", "noScan", createsName),
-  link: describe(link, writers, inodeAndEntry, "quota", "noScan", createsName),
+  link: describe(link, writers, inodeAndEntry, "quota", "noScan", {
+    revalidates: (check, command) => check.expiredName(command),
+  }),
   unlink: describe(unlinkAndPrune, writers, entry, "noQuota", "noScan"),
   unlinkConditionally: describe(unlinkConditionally, writers, pruned, "noQuota", "noScan"),
   rmdir: describe(rmdirAndPrune, writers, listedEntry, "noQuota", "noScan"),
   deleteTree: describe(deleteTree, writers, removedEntry, "noQuota", "noScan"),
   rename: describe(rename, writers, renamed, "quota", "noScan", {
     revalidates(check, command, reader) {
-      for (const each of renamed(command)) check.name(each);
+      for (const each of renamed(command)) check.expiredName(each);
       check.directory(edgeOf(reader, command.sourceParent, command.sourceName)?.child);
     },
     claims: overflowingClaims,

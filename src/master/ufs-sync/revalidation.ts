@@ -1,7 +1,7 @@
 /**
- * Checks a name against the UFS just before it is created or its file is modified, to notice
- * changes made outside Weir. An append then continues from the latest content, and O_EXCL fails if
- * the file already exists in the UFS.
+ * Checks a name against the UFS just before its file is modified, so that an append continues from
+ * the latest content. Changes that keep no content, such as an exclusive create or a rename, trust
+ * what Weir has learned within the sync interval.
  *
  * This is best effort. If the UFS or all workers are unavailable, the change goes ahead. Write-back
  * still does not overwrite an outside change, because it uses conditional writes.
@@ -20,6 +20,7 @@ import { edgeOf, primaryLinkOf, inodeOf, linksOf, mountOf } from "../state/core/
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
+import { isFreshSince } from "./freshness.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { descriptorOf } from "../state/command-table.ts";
 import type { UfsChecks } from "../state/command-descriptor.ts";
@@ -78,7 +79,8 @@ export class Revalidation {
     const names: NameToCheck[] = [];
     const { reader, clock } = this.#options;
     const check: UfsChecks = {
-      name: (link, options) => this.#add(names, link, options),
+      name: (link) => this.#add(names, link),
+      expiredName: (link) => this.#add(names, link, { trustsFresh: true }),
       file: (inode) => this.#addFile(names, inode),
       directory: (inode) => this.#addDirectory(names, inode),
       append: (inode) => {
@@ -100,11 +102,11 @@ export class Revalidation {
 
   /**
    * Checks the UFS for a name that a client wants to create locally and commit later. This is the
-   * check that an ordinary create gets before it is proposed.
+   * check that a create with `keepsContent` gets before it is proposed.
    */
   async checkNew(link: Link, signal: AbortSignal): Promise<void> {
     const names: NameToCheck[] = [];
-    this.#add(names, link, { opensExisting: false });
+    this.#add(names, link);
     for (const name of names) await this.check(name, signal);
   }
 
@@ -172,13 +174,14 @@ export class Revalidation {
       names.push({ ...link, keepsMissing: inodeOf(reader, inode)?.nlink === 1 });
   }
 
-  #add(names: NameToCheck[], { parent, name }: Link, { opensExisting = true } = {}): void {
-    const { reader, config, clusterTimeMs } = this.#options;
+  #add(names: NameToCheck[], { parent, name }: Link, { trustsFresh = false } = {}): void {
+    const { reader, loader, config, clusterTimeMs } = this.#options;
     const directory = inodeOf(reader, parent);
     if (directory?.kind !== "directory") return;
     const sinceMs = freshSinceMs(reader, directory, config.syncIntervalMs, clusterTimeMs());
     const isOwn = directory.createdAtMs !== undefined && directory.createdAtMs >= sinceMs;
-    if ((isOwn && !opensExisting) || !isValidName(name)) return;
+    if (!isValidName(name)) return;
+    if (trustsFresh && isFreshSince(directory, { name, sinceMs }, loader.freshness)) return;
     const edge = edgeOf(reader, parent, name);
     // A name that is not in the metastore needs no check in two cases. If its directory is not
     // loaded, the directory loader queries the UFS anyway. If the name has a tombstone, write-back

@@ -119,6 +119,8 @@ export const clientCommands = {
      * `joinParts`. Fails with `Busy` while another request has that file.
      */
     joins: appended(unsigned()),
+    /** The caller would keep the bytes of an existing file, so the leader looks for one in the UFS. */
+    keepsContent: appended(boolean),
   }),
   /**
    * Links a temporary file (created with `unnamed`) into `parent`. If a file has that name, the new

@@ -83,7 +83,7 @@ export const leaseGrant = struct({
    */
   freshForMs: optional(unsigned()),
   /**
-   * For how long names may be created without checking whether they already exist in the UFS.
+   * For how long even a create with `keepsContent` need not check its name in the UFS.
    * Absent if there is no limit.
    */
   createsForMs: optional(unsigned()),

@@ -49,6 +49,8 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
   const untilStored = (name: string, text: string) =>
     eventually(`"${text}" in ${name}`, async () => (await stored())[name] === text || undefined);
 
+  const checkAlways = () => client.policies.set(inWeir(), { syncIntervalMs: 0 });
+
   before(async () => {
     directory = await fs.mkdtemp(join(tmpdir(), "weir-timing-"));
     const overrides = { master: { writebackDelayMs: 600_000 } };
@@ -185,7 +187,8 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         assert.deepEqual(await stored(), { f: "theirs+mine", added: "theirs+mine", gone: "+mine" });
       });
 
-      it("sees an outside name before it creates one", async () => {
+      it("sees an outside name before it creates one, with a sync interval of 0", async () => {
+        await checkAlways();
         const makers = {
           file: (path: string) => fs.writeFile(path, "mine", { flag: "wx" }),
           directory: (path: string) => fs.mkdir(path),
@@ -198,6 +201,12 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         }
         await fs.mkdir(inUfs("outside"));
         await run("mkdir -p outside");
+      });
+
+      it("sees an outside file before it overwrites a part of it", async () => {
+        await fs.writeFile(inUfs("added"), "theirs");
+        await run("printf TH 1<>added");
+        await untilStored("added", "THeirs");
       });
 
       it("overwrites the name, not the partial file, after waiting for a writer that dies", async () => {
@@ -379,14 +388,28 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
     assert.equal(await size(), 22);
   });
 
-  it("revalidates a rename target, but not a new name in a directory that Weir created", async () => {
+  it("trusts a fresh listing for new names, and keeps both sides of a collision", async () => {
+    const names = ["exclusive", "truncated", "renamed"];
+    for (const name of names) await fs.writeFile(inUfs(name), "theirs");
+    await fs.writeFile(join(directory, "kernel", inWeir("exclusive")), "old", { flag: "wx" });
+    await client.writeFile(inWeir("truncated"), Buffer.from("old"));
+    await client.rename(inWeir("f"), inWeir("renamed"), { noReplace: true });
+    for (const name of names) {
+      await untilStored(`${name}.conflict`, "old");
+      assert.equal((await stored())[name], "theirs");
+    }
+  });
+
+  it("revalidates a rename target after the sync interval", async () => {
+    await checkAlways();
+    const parent = (await client.stat(inWeir())).inode;
     await fs.writeFile(inUfs("g"), "theirs");
-    const renamed = client.rename(inWeir("f"), inWeir("g"), { noReplace: true });
+    const renamed = client.inodes.rename(
+      { parent, name: "f" },
+      { parent, name: "g" },
+      { noReplace: true },
+    );
     await assert.rejects(renamed, { code: "AlreadyExists" });
-    await client.mkdir(inWeir("own"));
-    await stored();
-    await fs.mkdir(inUfs("own/unseen"));
-    await client.mkdir(inWeir("own/unseen"));
   });
 
   /** Makes the client's next command of this kind time out. */

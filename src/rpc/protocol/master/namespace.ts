@@ -242,7 +242,7 @@ export const namespaceMethods = {
     struct({ blockFiles: list(blockFileId) }),
     struct({ areReserved: boolean }),
   ),
-  /** Returns whether a name is free, checking the UFS whenever an exclusive `create` would. */
+  /** Returns whether a name is free, checking the UFS as a `create` with `keepsContent` would. */
   checkName: method(
     "checkName",
     struct({ parent: inode, name, caller: optionalCaller }),

@@ -66,6 +66,10 @@ export class TimedUfs extends GuardedUfs {
     return this.#timed("deleteFiles", () => super.deleteFiles(...args));
   }
 
+  override deleteDirectories(...args: Arguments<"deleteDirectories">) {
+    return this.#timed("deleteDirectories", () => super.deleteDirectories(...args));
+  }
+
   override rename(...args: Arguments<"rename">) {
     return this.#timed("rename", () => super.rename(...args));
   }

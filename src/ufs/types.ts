@@ -210,6 +210,12 @@ export type FileToRemove = { readonly path: string } & Omit<
   "of"
 >;
 
+export interface DirectoryToRemove {
+  readonly path: string;
+  /** Weir knew no marker, so one that exists now belongs to another program. */
+  readonly keepsMarker?: boolean | undefined;
+}
+
 /** The result of deleting one file. */
 export interface FileDeleteResult {
   /** Whether the file is now retained at the requested hidden path. */
@@ -461,6 +467,14 @@ export interface UnderFileSystem {
     files: readonly FileToRemove[],
     control: OperationControl,
   ): Promise<readonly FileDeleteResult[]>;
+  /**
+   * Deletes several empty directories, none below another, more cheaply than calling `delete` for
+   * each. Returns the paths that are now gone. The others need `delete`, which reports any refusal.
+   */
+  deleteDirectories?(
+    directories: readonly DirectoryToRemove[],
+    control: OperationControl,
+  ): Promise<readonly string[]>;
   /**
    * Renames a file or directory tree, replacing a file at the target. Succeeds if the source is
    * missing and the target exists. Returns whether the replaced file was retained.

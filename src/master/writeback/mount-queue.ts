@@ -79,11 +79,11 @@ export class MountQueue {
    */
   readonly #order = new PathOrder<WritebackOpId>();
   /**
-   * Operations that can start now, in four queues: ordinary first attempts, file deletions to
+   * Operations that can start now, in four queues: ordinary first attempts, deletions to
    * batch, small operations to batch, and retries.
    */
   readonly #ready = new SortedIds<WritebackOpId>();
-  readonly #readyFiles = new SortedIds<WritebackOpId>();
+  readonly #readyDeletes = new SortedIds<WritebackOpId>();
   readonly #readySmall = new SortedIds<WritebackOpId>();
   readonly #retries = new Set<WritebackOpId>();
   /** Operations that failed permanently or keep failing. */
@@ -113,6 +113,12 @@ export class MountQueue {
 
   get startedInBatches(): Iterable<PendingWriteback> {
     return this.#startedInBatches;
+  }
+
+  /** The number of deletions that are ready for a batch, and the oldest one. */
+  get readyDeletes(): { readonly count: number; readonly oldest: WritebackOpId | undefined } {
+    const [oldest] = this.#readyDeletes;
+    return { count: this.#readyDeletes.size, oldest };
   }
 
   /** Number of operations that may be loaded from the metastore next. Zero if memory is low. */
@@ -245,19 +251,19 @@ export class MountQueue {
   }
 
   /**
-   * Starts a batch of up to `max` ready file deletions. Skips those in `barred`, and those with an
+   * Starts a batch of up to `max` ready deletions. Skips those in `barred`, and those with an
    * id of `heldFrom` or higher, which are being postponed.
    */
-  startFiles(
+  startDeletes(
     now: number,
     max: number,
     barred: ReadonlySet<WritebackOpId>,
     heldFrom = Infinity,
   ): PendingWriteback[] {
-    return this.#startFrom(this.#readyFiles, now, max, barred, heldFrom);
+    return this.#startFrom(this.#readyDeletes, now, max, barred, heldFrom);
   }
 
-  /** Like `startFiles`, but starts a batch of small operations, such as uploads of small files. */
+  /** Like `startDeletes`, but starts a batch of small operations, such as uploads of small files. */
   startSmall(
     now: number,
     max: number,
@@ -345,7 +351,7 @@ export class MountQueue {
   #running(): number {
     // Check only a few waiting operations, because this method is called on every enqueue.
     this.#takeFree(checksPerCount);
-    const files = this.#startedInBatches.size + this.#readyFiles.size + this.#readySmall.size;
+    const files = this.#startedInBatches.size + this.#readyDeletes.size + this.#readySmall.size;
     return this.#started.size + this.#ready.size + Math.ceil(files / batchedPerOp);
   }
 
@@ -385,7 +391,7 @@ export class MountQueue {
   }
 
   #readyOf({ op, isBatchable, attempts }: PendingWriteback): ReadyIds {
-    if (isBatchable) return isFileDelete(op) ? this.#readyFiles : this.#readySmall;
+    if (isBatchable) return op.action.kind === "delete" ? this.#readyDeletes : this.#readySmall;
     return attempts > 0 ? this.#retries : this.#ready;
   }
 
@@ -431,7 +437,7 @@ function hasSpareHeap(): boolean {
   return usedBytes < 0.75 * limitBytes;
 }
 
-function isFileDelete({ action }: WritebackOp): boolean {
+export function isFileDelete({ action }: WritebackOp): boolean {
   return action.kind === "delete" && action.of === "file";
 }
 

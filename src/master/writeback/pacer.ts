@@ -86,6 +86,11 @@ export class WritebackPacer {
     else if (this.#held.length >= maxHeldOps) this.#release();
   }
 
+  /** Returns whether an operation may wait for others to join its batch. */
+  mayHold(id: WritebackOpId): boolean {
+    return this.isInBurst && id > this.#awaitedId && this.#options.mayDelay();
+  }
+
   /** Stops delaying the operations queued so far. Returns those that were waiting to start. */
   hurry(): readonly WritebackOpId[] {
     const held = this.#held;

@@ -21,15 +21,14 @@ import { untilSearched } from "./lost-uploads.ts";
 import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
-import { MountQueue, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
+import { isObjectStore } from "../state/mounts/object-stores.ts";
+import { deletesPerTask, DeleteWindow } from "./delete-window.ts";
+import { isFileDelete, MountQueue, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
 
 /** Maximum operations in flight per mount. */
 const inFlightPerMount = 64;
-/**
- * Files per delete task, and concurrent delete tasks per mount. Deleting a file can remove up to
- * four S3 keys, so a task needs at most two DeleteObjects requests of 1,000 keys each.
- */
-const filesPerDeleteTask = 320;
+/** Concurrent delete tasks per mount. */
 const removalsPerMount = 4;
 /** Concurrent batches of small operations per mount. */
 const batchesPerMount = 8;
@@ -47,6 +46,8 @@ const stuckPerCheck = 500;
  * have the file open, in which case the object is kept at a hidden path for them.
  */
 const deleteDelayMs = 2000;
+/** Interval for rechecking deletes that wait for a larger batch. */
+const heldDeletesPauseMs = 100;
 const reloadDelayMs = 1000;
 
 /** The current leader's progress on an operation. */
@@ -68,6 +69,8 @@ interface MountState extends MountProgress {
   late: WritebackOpId[] | undefined;
   /** Number of batch delete tasks in flight. */
   removals: number;
+  /** Only for a bucket, where a batch saves requests. */
+  readonly deletes: DeleteWindow | undefined;
   /** Number of batches of small operations in flight. */
   batches: number;
   /** When to check next whether later changes have made any failing operations obsolete. */
@@ -280,6 +283,9 @@ export class WritebackQueue {
         late: undefined,
         isUfsUnreachable: false,
         removals: 0,
+        deletes: isObjectStore(mountOf(this.#options.reader, mount))
+          ? new DeleteWindow()
+          : undefined,
         batches: 0,
         lookMs: 0,
         endedMs: this.#options.clock.monotonicMs(),
@@ -290,13 +296,15 @@ export class WritebackQueue {
     return queue;
   }
 
-  #add({ writeback }: MountState, op: WritebackOp): void {
+  #add({ writeback, deletes }: MountState, op: WritebackOp): void {
     if (writeback.get(op.id) !== undefined) return;
     const { pacer, reader } = this.#options;
     const isBusy =
       pacer !== undefined &&
       (pacer.isInBurst || (mountOf(reader, op.mountId)?.pendingOps ?? 0) > inFlightPerMount);
-    writeback.put(op, this.#notBeforeMs(op), isBusy && isSmall(reader, op));
+    const dueMs = this.#notBeforeMs(op);
+    if (op.action.kind === "delete") deletes?.expect(dueMs);
+    writeback.put(op, dueMs, isBusy && isSmall(reader, op));
   }
 
   #notBeforeMs({ action, queuedMs, mountId, isConditional }: WritebackOp): number {
@@ -345,54 +353,67 @@ export class WritebackQueue {
     const barred = ending ?? new Set();
     for (const pending of writeback.startReady(now, max, barred))
       void this.#attempts.execute(pending);
-    if (ending !== undefined) {
-      this.#startFiles(queue, now, barred);
-      this.#startSmall(queue, now, barred);
-    }
-    return writeback.pausedUntilMs;
+    if (ending === undefined) return writeback.pausedUntilMs;
+    const deletesMs = this.#startDeletes(queue, now, barred);
+    this.#startSmall(queue, now, barred);
+    return Math.min(deletesMs, writeback.pausedUntilMs);
   }
 
   #startSmall(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
-    const { writeback } = queue;
     const heldFrom = this.#options.pacer?.heldFrom ?? Infinity;
     while (queue.batches < batchesPerMount) {
-      const batch = writeback.startSmall(now, opsPerBatch, barred, heldFrom);
+      const batch = queue.writeback.startSmall(now, opsPerBatch, barred, heldFrom);
       if (batch.length === 0) return;
-      if (queue.isUfsUnreachable) {
-        for (const pending of batch) writeback.separate(pending);
-        this.#planRound();
-        continue;
-      }
-      for (const pending of batch) pending.beganMs = now;
-      queue.batches++;
-      void this.#attempts.executeSmall(queue, batch).finally(() => {
-        queue.batches--;
-        this.#planRound();
-      });
+      this.#runSmall(queue, batch, now, "batches");
     }
   }
 
-  #startFiles(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
+  #runSmall(
+    queue: MountState,
+    batch: readonly PendingWriteback[],
+    now: number,
+    counter: "batches" | "removals",
+  ): void {
+    if (queue.isUfsUnreachable) {
+      for (const pending of batch) queue.writeback.separate(pending);
+      this.#planRound();
+      return;
+    }
+    for (const pending of batch) pending.beganMs = now;
+    queue[counter]++;
+    void this.#attempts.executeSmall(queue, batch).finally(() => {
+      queue[counter]--;
+      this.#planRound();
+    });
+  }
+
+  /** Starts batches of deletes. Returns when to check again on those that wait for a larger one. */
+  #startDeletes(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): number {
     const { writeback } = queue;
+    const { pacer } = this.#options;
     while (queue.removals < removalsPerMount) {
-      const started = writeback.startFiles(
-        now,
-        filesPerDeleteTask,
-        barred,
-        this.#options.pacer?.heldFrom,
-      );
-      if (started.length === 0) return;
+      const { count, oldest } = writeback.readyDeletes;
+      const mayWait = oldest !== undefined && pacer?.mayHold(oldest) === true;
+      if (queue.deletes?.holds(now, mayWait ? count : 0, queue.removals > 0) === true)
+        return now + heldDeletesPauseMs;
+      const started = writeback.startDeletes(now, deletesPerTask, barred, pacer?.heldFrom);
+      if (started.length === 0) break;
+      const directories = started.filter(({ op }) => !isFileDelete(op));
+      for (const batch of batchesOf(directories, opsPerBatch))
+        this.#runSmall(queue, batch, now, "removals");
       // Do not batch the deletion of a file that is still open. Its object may first have to be
       // copied to a hidden path for the readers, which is slow.
-      const isHeld = ({ op }: PendingWriteback) => isStillRead(this.#options, op);
+      const isHeld = ({ op }: PendingWriteback) =>
+        isFileDelete(op) && isStillRead(this.#options, op);
       for (const pending of started.filter(isHeld)) writeback.separate(pending);
-      const files = started.filter(({ isBatchable }) => isBatchable);
+      const files = started.filter(({ op, isBatchable }) => isBatchable && isFileDelete(op));
       queue.removals++;
       void this.#attempts.removeFiles(queue, files).finally(() => {
         queue.removals--;
         this.#planRound();
       });
     }
+    return Infinity;
   }
 
   /**

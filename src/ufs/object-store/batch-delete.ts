@@ -9,8 +9,8 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { deleteResultOf, requireNoBatchError } from "../batch-delete.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
-import { compareKeys, noteKey, replacedKey } from "./keys.ts";
+import type { DirectoryToRemove, FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
+import { below, compareKeys, noteKey, replacedKey } from "./keys.ts";
 import { removeObject } from "./removal.ts";
 import {
   hasTime,
@@ -18,7 +18,10 @@ import {
   type ListedObject,
   objectMatchesFingerprint,
 } from "./responses.ts";
-import { type ObjectStore, pageLimit } from "./store.ts";
+import { type KeyRange, type ObjectStore, pageLimit } from "./store.ts";
+
+/** Room in a listing for the keys between the directories of a batch. */
+const directoryPageKeys = 200;
 
 export interface ObjectToRemove {
   readonly key: string;
@@ -67,27 +70,43 @@ async function removeListed(
   const removed = new Set<ObjectToRemove>();
   // For a single object, listings are no cheaper than HEAD requests.
   if (objects.length < 2) return removed;
-  const hidden = await findHidden(store, objects, control, operation);
-  const hiddenOf = ({ key, aside }: ObjectToRemove) =>
-    [replacedKey(key), noteKey(store.root, key), aside?.key].flatMap((each) =>
-      each !== undefined && hidden.has(each) ? { key: each } : [],
+  const hiddenKeysOf = ({ key, aside }: ObjectToRemove) => [noteKey(store.root, key), aside?.key];
+  const find = (keys: readonly (string | undefined)[]) =>
+    findKeys(
+      store,
+      keys.filter((key) => key !== undefined),
+      control,
+      operation,
+    );
+  /** Listed hidden keys that have not been deleted. */
+  const found = new Set<string>();
+  // Notes and retained copies share a prefix that only Weir uses, so one listing usually settles it.
+  for await (const page of find(objects.flatMap(hiddenKeysOf)))
+    for (const { key } of page) found.add(key);
+  const takeHidden = (object: ObjectToRemove) =>
+    [replacedKey(object.key), ...hiddenKeysOf(object)].flatMap((key) =>
+      key !== undefined && found.delete(key) ? { key } : [],
     );
   const byKey = new Map(objects.map((object) => [object.key, object]));
-  for await (const page of findKeys(store, [...byKey.keys()], control, operation)) {
+  // A previous version is in its object's directory, and so in the same listing.
+  for await (const page of find(objects.flatMap(({ key }) => [key, replacedKey(key)]))) {
     const expected = page.flatMap((listed) => {
-      const object = byKey.get(listed.key)!;
-      return isExpected(listed, object) ? object : [];
+      const object = byKey.get(listed.key);
+      if (object === undefined) found.add(listed.key);
+      return object !== undefined && isExpected(listed, object) ? object : [];
     });
     // An object takes up to four keys of a request.
-    for (const batch of batchesOf(expected, pageLimit / 4)) {
-      const keys = batch.flatMap((object) => [object, ...hiddenOf(object)]);
-      const refusals = await store.deleteMany(keys, control, operation);
+    for (const batch of batchesOf(expected, found.size > 0 ? pageLimit / 4 : pageLimit)) {
+      const groups = batch.map((object) => [object, ...takeHidden(object)]);
+      const refusals = await store.deleteMany(groups.flat(), control, operation);
       const refused = new Set(refusals.map(({ key }) => key));
-      for (const object of batch) {
-        if (![object, ...hiddenOf(object)].some(({ key }) => refused.has(key))) removed.add(object);
+      for (const [i, object] of batch.entries()) {
+        if (!groups[i]!.some(({ key }) => refused.has(key))) removed.add(object);
       }
     }
   }
+  // These previous versions were on a later page than their objects.
+  if (found.size > 0) await store.deleteMany([...removed].flatMap(takeHidden), control, operation);
   return removed;
 }
 
@@ -99,32 +118,43 @@ function isExpected(listed: ListedObject, { fingerprint, isExpectedTime }: Objec
   );
 }
 
-/** Returns the keys of the previous versions, notes and retained copies that the objects have. */
-async function findHidden(
+/**
+ * Deletes the markers of the directories in which a listing shows nothing else. Returns the keys of
+ * the directories that are now gone. The others need `removeEmpty`.
+ */
+export async function removeDirectories(
   store: ObjectStore,
-  objects: readonly ObjectToRemove[],
+  directories: readonly (Pick<DirectoryToRemove, "keepsMarker"> & { readonly key: string })[],
   control: OperationControl,
   operation: string,
 ): Promise<ReadonlySet<string>> {
-  // Each group shares a prefix that only Weir uses, so one empty listing usually settles it.
-  const groups = new Map<string, string[]>();
-  const add = (group: string, key: string | undefined) => {
-    if (key === undefined) return;
-    if (!groups.has(group)) groups.set(group, []);
-    groups.get(group)!.push(key);
-  };
-  for (const { key, aside } of objects) {
-    add(key.slice(0, key.lastIndexOf("/") + 1), replacedKey(key));
-    add("notes", noteKey(store.root, key));
-    add("retained", aside?.key);
+  const gone = new Set<string>();
+  let left = directories.toSorted((a, b) => compareKeys(a.key, b.key));
+  while (left.length > 0 && store.hasBatchDelete && !store.mayHaveDirectories()) {
+    const { key: first } = left[0]!;
+    const prefix = left.map(({ key }) => below(key)).reduce(commonPrefix);
+    const range = rangeFrom(first, prefix, directoryPageKeys + 2 * left.length);
+    const page = await store.list(range, operation, control.signal).catch(ignoreRefusal);
+    if (page === undefined) break;
+    // "0" follows "/".
+    const isCovered = ({ key }: { key: string }) =>
+      page.token === undefined || compareKeys(page.lastKey, `${key}0`) >= 0;
+    const markers: { key: string; fingerprint: string }[] = [];
+    for (const { key, keepsMarker } of left.filter(isCovered)) {
+      // In MinIO, an object with the directory's name hides its contents.
+      const [only, other] = page.keys.filter((each) => `${each.key}/`.startsWith(below(key)));
+      if (only !== undefined) {
+        if (other !== undefined || only.key !== below(key) || only.size > 0 || keepsMarker)
+          continue;
+        markers.push({ key: only.key, fingerprint: listedFingerprint(only) });
+      }
+      gone.add(key);
+    }
+    for (const { key } of await store.deleteMany(markers, control, operation))
+      gone.delete(key.slice(0, -1));
+    left = left.slice(1).filter((each) => !isCovered(each));
   }
-  const found = new Set<string>();
-  const find = async (keys: readonly string[]) => {
-    for await (const page of findKeys(store, keys, control, operation))
-      for (const { key } of page) found.add(key);
-  };
-  await pMap(groups.values(), find, requestConcurrency);
-  return found;
+  return gone;
 }
 
 /** Yields the objects at `keys`, page by page. Ends early if the store refuses the listing. */
@@ -134,14 +164,12 @@ async function* findKeys(
   { signal }: OperationControl,
   operation: string,
 ): AsyncIterable<readonly ListedObject[]> {
+  if (keys.length === 0) return;
   const sorted = keys.toSorted(compareKeys);
   const prefix = commonPrefix(sorted[0]!, sorted.at(-1)!);
   const wanted = new Set(keys);
   for (let next = 0; next < sorted.length; ) {
-    const before = keyBefore(sorted[next]!);
-    // MinIO rejects a start that is outside the prefix.
-    const startAfter = before.startsWith(prefix) ? before : undefined;
-    const range = { prefix, startAfter, limit: 2 * (sorted.length - next) };
+    const range = rangeFrom(sorted[next]!, prefix, 2 * (sorted.length - next));
     const page = await store.list(range, operation, signal).catch(ignoreRefusal);
     if (page === undefined) return;
     yield page.keys.filter(({ key }) => wanted.delete(key));
@@ -150,6 +178,12 @@ async function* findKeys(
     do next++;
     while (next < sorted.length && compareKeys(sorted[next]!, page.lastKey) <= 0);
   }
+}
+
+function rangeFrom(key: string, prefix: string, limit: number): KeyRange {
+  const before = keyBefore(key);
+  // MinIO rejects a start that is outside the prefix.
+  return { prefix, startAfter: before.startsWith(prefix) ? before : undefined, limit };
 }
 
 function commonPrefix(first: string, last: string): string {

@@ -28,6 +28,7 @@ import { requestConcurrency } from "../resilience/retries.ts";
 import {
   type Conditional,
   type DirectoryAttributes,
+  type DirectoryToRemove,
   type FileDeleteResult,
   type FileToRemove,
   type LinkOptions,
@@ -53,7 +54,7 @@ import {
   type UfsTimestamp,
 } from "../types.ts";
 import { setObjectAttributes } from "./attributes.ts";
-import { type ObjectToRemove, removeObjects } from "./batch-delete.ts";
+import { type ObjectToRemove, removeDirectories, removeObjects } from "./batch-delete.ts";
 import {
   below,
   fromMetadata,
@@ -342,6 +343,21 @@ export class ObjectFileSystem implements UnderFileSystem {
     return found.map((each) =>
       each instanceof WeirError ? { aside: false, error: each } : results[index++]!,
     );
+  }
+
+  async deleteDirectories(
+    directories: readonly DirectoryToRemove[],
+    control: OperationControl,
+  ): Promise<readonly string[]> {
+    const operation = cannot(this, "delete directories under", "");
+    const locate = ({ path, keepsMarker }: DirectoryToRemove) =>
+      this.#target(path, operation).then(
+        ({ key }) => [{ key, path, keepsMarker }],
+        () => [],
+      );
+    const located = (await pMap(directories, locate, requestConcurrency)).flat();
+    const gone = await removeDirectories(this.#store, located, control, operation);
+    return located.flatMap(({ key, path }) => (gone.has(key) ? path : []));
   }
 
   async #objectOf({

@@ -20,6 +20,7 @@ import { CircuitBreaker } from "./circuit-breaker.ts";
 import type {
   Conditional,
   CreateOptions,
+  DirectoryToRemove,
   FileDeleteResult,
   FileToRemove,
   FoundProperties,
@@ -308,6 +309,19 @@ export class GuardedUfs implements UnderFileSystem {
     const operation = cannot(this, "delete the batch starting with", files[0]?.path ?? "");
     return this.#longChange(operation, control, (ufs, signal) =>
       ufs.deleteFiles(files, { ...control, signal }),
+    );
+  }
+
+  deleteDirectories(
+    directories: readonly DirectoryToRemove[],
+    control: OperationControl,
+  ): Promise<readonly string[]> {
+    const operation = cannot(this, "delete the batch starting with", directories[0]?.path ?? "");
+    return this.#longChange(
+      operation,
+      control,
+      async (ufs, signal) =>
+        (await ufs.deleteDirectories?.(directories, { ...control, signal })) ?? [],
     );
   }
 

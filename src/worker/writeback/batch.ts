@@ -1,13 +1,14 @@
 /**
  * Executes a batch of small, independent write-back operations. New files in a local UFS are
- * created with one bulk call. All other operations, and files for which that call fails, are
- * executed individually.
+ * created with one bulk call, and directories in a bucket are deleted with one. All other
+ * operations, and those for which that call fails, are executed individually.
  *
  * Invariant: a batch ends only after all its operations have ended. If one leaves a UFS call
  * running, the whole task fails, so that the leader waits for that call before any retry.
  */
 import pMap from "p-map";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { batchConcurrency, type BatchOutcome, type UfsAction } from "../../rpc/protocol/tasks.ts";
 import type { NewFile, UnderFileSystem } from "../../ufs/types.ts";
 import type { Attempt } from "../tasks/task-table.ts";
@@ -25,7 +26,9 @@ export async function performBatch(
   sources: FileSources,
   attempt: Attempt,
 ): Promise<BatchOutcome[]> {
-  const created = await createNewFiles(actions, ufs, sources, attempt);
+  const done = isObjectStoreUri(ufs.uri)
+    ? await deleteDirectories(actions, ufs, attempt)
+    : await createNewFiles(actions, ufs, sources, attempt);
   let hang: WeirError | undefined;
   let timeout: BatchOutcome | undefined;
   const executor = new WritebackExecutor(ufs, sources, {
@@ -52,13 +55,22 @@ export async function performBatch(
       if (hasCode(thrown, "DeadlineExceeded")) timeout = outcome;
       return outcome;
     });
-  const outcomes = await pMap(
-    actions,
-    (each) => created.get(each) ?? timeout ?? perform(each),
-    limit,
-  );
+  const outcomes = await pMap(actions, (each) => done.get(each) ?? timeout ?? perform(each), limit);
   if (hang !== undefined) throw hang;
   return outcomes;
+}
+
+/** Deletes the batch's directories with one call. Returns results only for those that are gone. */
+async function deleteDirectories(
+  actions: readonly UfsAction[],
+  ufs: UnderFileSystem,
+  attempt: Attempt,
+): Promise<Map<UfsAction, BatchOutcome>> {
+  const deletes = actions.flatMap((each) =>
+    each.kind === "delete" && each.of === "emptyDirectory" ? each : [],
+  );
+  const gone = new Set(deletes.length > 0 ? await ufs.deleteDirectories?.(deletes, attempt) : []);
+  return new Map(deletes.filter(({ path }) => gone.has(path)).map((each) => [each, {}]));
 }
 
 /**

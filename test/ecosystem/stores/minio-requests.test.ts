@@ -101,6 +101,37 @@ describe("Requests of write-back to MinIO", function () {
     assert.deepEqual([stat?.mode, stat?.mtime], [0o700, mtime]);
   });
 
+  it("deletes the files of many directories, and their previous versions, with three requests", async () => {
+    const files = [];
+    for (const path of ["a/#f", "a/g", "b/f", "c/d/f"]) {
+      const keeps = await ufs.write(path, chunksOf("1"), { size: 1 });
+      files.push({ path, fingerprint: await ufs.write(path, chunksOf("2"), { size: 1, keeps }) });
+    }
+    takeMethods();
+    await ufs.deleteFiles(files, {});
+    assert.equal(takeMethods(), "GET GET POST");
+    assert.deepEqual(await bucket.keys(), []);
+  });
+
+  it("deletes empty directories with two requests, and keeps the markers of others", async () => {
+    const paths = ["a", "a-1", "b/c", "full", "theirs"];
+    for (const path of paths) await ufs.mkdir(path);
+    await bucket.put("full/f", "x");
+    const all = [...paths, "unmarked"].map((path) => ({ path, keepsMarker: path > "t" }));
+    takeMethods();
+    assert.deepEqual(await ufs.deleteDirectories!(all, {}), ["a", "a-1", "b/c", "unmarked"]);
+    assert.equal(takeMethods(), "GET POST");
+    assert.deepEqual(await bucket.keys(), ["full/", "full/f", "theirs/"]);
+  });
+
+  it("does not take a directory for empty because its marker ends a page", async () => {
+    for (const path of ["a", "c", "d"]) await ufs.mkdir(path);
+    const between = Array.from({ length: 204 }, (_, i) => `b/${i}`);
+    for (const key of [...between, "c/f"]) await bucket.put(key, "x");
+    const all = ["a", "c", "d"].map((path) => ({ path }));
+    assert.deepEqual(await ufs.deleteDirectories!(all, {}), ["a", "d"]);
+  });
+
   it("keeps the tags of an object that it overwrites and renames", async () => {
     const clientProperties = { headers: undefined, tags: { color: "red" } };
     await ufs.write("f", chunksOf("1"), { size: 1, clientProperties });

@@ -203,7 +203,7 @@ describe("a bucket as UFS [needs: s3]", function () {
       assert.deepEqual(tap.takeChanges(), [`DELETE ${at("f")}`]);
     });
 
-    it("a bulk delete is three listings and one request, with changed objects checked separately", async () => {
+    it("a bulk delete is two listings and one request, with changed objects checked separately", async () => {
       const paths = Array.from({ length: 12 }, (_, i) => `d/${String(i)}`);
       const files = await Promise.all(
         paths.map(async (path) => ({ path, fingerprint: await put(ufs, path, path) })),
@@ -213,7 +213,7 @@ describe("a bucket as UFS [needs: s3]", function () {
       await ufs.deleteFiles(files, {});
       const asked = tap.requests.map(({ method, path }) => `${method} ${path}`);
       const ofAll = [`GET /${bucket}/`, `POST /${bucket}/`];
-      const ofHidden = [`GET /${bucket}/`, `GET /${bucket}/`];
+      const ofHidden = [`GET /${bucket}/`];
       assert.deepEqual(asked, [
         ...ofHidden,
         ...ofAll,
@@ -227,7 +227,7 @@ describe("a bucket as UFS [needs: s3]", function () {
         path,
         fingerprint: await put(ufs, path, path),
       }));
-      for (const path of ["e/1", "e/2", "e/3", "e/4"]) await put(ufs, path, "of others");
+      for (let i = 1; i < 9; i++) await put(ufs, `e/${i}`, "of others");
       const known = await Promise.all(apart);
       tap.requests.length = 0;
       await ufs.deleteFiles(known, {});

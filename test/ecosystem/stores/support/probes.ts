@@ -30,7 +30,8 @@ export const s3Probes: Probes = {
   "tags and ACLs": ({ query }) => /[?&](tagging|acl)\b/.test(query),
   "a test of conditions": ({ path }) => /\.weir-tmp-[0-9a-f]{16}$/.test(path),
   "a batch delete": ({ query }) => /[?&]delete\b/.test(query),
-  "a listing of previous versions": (request) => prefixOf(request).includes("-old-"),
+  "a listing of notes": (request) =>
+    /-former\/.*start-after=./.test(prefixOf(request) + request.query),
   "the record of an upload": ({ path, query }) => /-uploads(\/|%2F)/.test(path + query),
   "a multipart write test": ({ path, method }) => path.endsWith("-probe") && method === "POST",
 };

@@ -246,7 +246,7 @@ export class TableRows {
       this.#report("writeback", `operation ${op.id}`, "is conditional", "a reserved name");
     }
     if (action.inode !== undefined) known.add(facts.op(op.id, action.inode));
-    if (action.kind === "rename" && action.replaces !== undefined) {
+    if ("replaces" in action && action.replaces !== undefined) {
       known.add(facts.op(op.id, action.replaces));
     }
     if (isMove(op)) known.add(facts.queuedMove(ufsMoveKey(op.mountId, op.id)));

@@ -358,7 +358,7 @@ export class Layouts {
     const pending = this.#pendingRenames(file);
     const path = ufsPathOf(this.#reader, file);
     if (path !== undefined || file.removeOp === undefined) {
-      return path === undefined ? undefined : pathInUfs(path, pending);
+      return path === undefined ? file.leftAt : pathInUfs(path, pending);
     }
     // The file is unlinked, but the deletion has not been written back yet.
     const removal = this.#reader.read(writebackOp, writebackOpKey(file.mountId, file.removeOp));

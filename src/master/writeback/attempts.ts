@@ -30,6 +30,7 @@ import {
   type WritebackWork,
   attemptOf,
   done,
+  isUnchanged,
   knownDirectoriesOf,
   laterVersion,
   workOf,
@@ -186,6 +187,7 @@ export class WritebackAttempts {
       }
       const attempt = attemptOf(op, work);
       if (attempt.length > 0) await this.#options.propose(attempt, leaderTerm.signal);
+      if (!isUnchanged(reader, op)) return;
       // The best placed worker may lack the disk, so retries go to each worker in turn.
       const rotates = pending.attempts > 0 && mount.disks !== undefined;
       const live = rotates ? workersOf(reader).filter(({ state }) => state === "live") : [];

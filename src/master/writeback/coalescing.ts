@@ -1,6 +1,6 @@
 /**
  * Delays the write-back of files that change often. Files are uploaded whole, so a burst of appends
- * would otherwise cause one full upload per append. The first change is uploaded at once. Later
+ * would otherwise cause one full upload per append. The first change is not delayed here. Later
  * changes wait until the file has been unchanged for `delayMs`, and only the latest version is
  * uploaded.
  *
@@ -27,6 +27,7 @@ const maxRememberedFiles = 20_000;
 /** A series of closely spaced changes to one file. Times are monotonic. */
 interface Burst {
   changedMs: number;
+  version: number;
   /** The file version that is in the UFS. `dirtyMs` is the time of the first change after it. */
   persistedVersion: number;
   dirtyMs: number;
@@ -94,16 +95,21 @@ export class WritebackDelay {
     }
   }
 
-  #changed(op: WritebackOp, { inode, path }: { inode: InodeId; path: string }): void {
+  #changed(
+    op: WritebackOp,
+    { inode, path, version }: { inode: InodeId; path: string; version: number },
+  ): void {
     const { reader, clock, delayMs } = this.#options;
     const nowMs = clock.monotonicMs();
     this.#end(inode);
     const last = this.#bursts.get(inode);
+    // The upload was only moved to another name.
+    if (last?.version === version) return;
     const persistedVersion = inodeOf(reader, inode)?.persistedVersion ?? 0;
     // Measure how long the file has been dirty from its first change after the last completed
     // upload. An upload that is still running does not count, because it may be cancelled.
     const dirtyMs = last?.persistedVersion === persistedVersion ? last.dirtyMs : nowMs;
-    this.#bursts.set(inode, { changedMs: nowMs, persistedVersion, dirtyMs });
+    this.#bursts.set(inode, { changedMs: nowMs, version, persistedVersion, dirtyMs });
     const isInBurst = last !== undefined && nowMs - last.changedMs < delayMs;
     const isOverdue = nowMs - dirtyMs >= maxDelayFactor * delayMs;
     if (!isInBurst || isOverdue || this.#delays.size >= maxDelayedFiles) return;

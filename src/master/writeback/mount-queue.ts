@@ -239,15 +239,22 @@ export class MountQueue {
 
   /**
    * Starts ready operations, oldest first, until `max` are in flight. Skips the operations in
-   * `barred`.
+   * `barred`, and mergeable ones with an id of `heldFrom` or higher.
    */
-  startReady(now: number, max: number, barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
+  startReady(
+    now: number,
+    max: number,
+    barred: ReadonlySet<WritebackOpId>,
+    heldFrom = Infinity,
+  ): PendingWriteback[] {
     if (this.#isBlocked) this.#detachAttributeChanges();
     let retrySlots = Math.ceil(max / 2);
     for (const { attempts } of this.#started) if (attempts > 0) retrySlots--;
     retrySlots = Math.min(retrySlots, max - this.#started.size);
     const retries = this.#startFrom(this.#retries, now, retrySlots, barred);
-    return [...retries, ...this.#startFrom(this.#ready, now, max - this.#started.size, barred)];
+    const has = (id: WritebackOpId) =>
+      barred.has(id) || (id >= heldFrom && this.#pending.get(id)!.op.mergeable !== undefined);
+    return [...retries, ...this.#startFrom(this.#ready, now, max - this.#started.size, { has })];
   }
 
   /**
@@ -277,7 +284,7 @@ export class MountQueue {
     ready: ReadyIds,
     now: number,
     max: number,
-    barred: ReadonlySet<WritebackOpId>,
+    barred: Pick<ReadonlySet<WritebackOpId>, "has">,
     heldFrom = Infinity,
   ): PendingWriteback[] {
     this.#takeFree();
@@ -456,7 +463,7 @@ function contentPathOf({ action }: WritebackOp): readonly string[] {
 
 export function pathsOf(op: WritebackOp): readonly string[] {
   const { action } = op;
-  if (action.kind === "persist" && action.reads !== undefined) return [action.path, action.reads];
-  if (action.kind !== "rename") return [action.path];
+  const reads = action.kind === "persist" && action.reads !== undefined ? [action.reads] : [];
+  if (action.kind !== "rename") return [action.path, ...reads, ...(op.formerPaths ?? [])];
   return [action.from, ...(remainingPathsOf(op) ?? [action.to])];
 }

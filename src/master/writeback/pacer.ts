@@ -4,8 +4,10 @@
  * commands of a batch then wait to share a log entry with a client's command. None of this state is
  * replicated.
  *
+ * A mergeable operation also waits outside a burst, because a chmod or rename often follows.
+ *
  * Invariants
- * 1. An operation's start is delayed by at most `maxHoldMs`. Once an operation is older than
+ * 1. An operation's start is delayed by at most `maxHoldMs + mergeWindowMs`. Once it is older than
  *    `maxDelayMs`, its Raft commands are delayed only if it shares a batch with other operations,
  *    so delays do not accumulate along a chain of dependent operations.
  * 2. All delays end when the burst pauses, or when a caller waits for write-back.
@@ -18,6 +20,8 @@ const burstOps = 6;
 const burstGapMs = 1000;
 const minQuietMs = 250;
 const maxHoldMs = 2000;
+/** How long a mergeable operation waits for further changes. */
+const mergeWindowMs = 1000;
 const maxDelayMs = 5000;
 /**
  * A batch of n operations may delay its Raft commands by n - 1 times this value, even if the batch
@@ -50,7 +54,9 @@ export class WritebackPacer {
   #lastId = 0;
   /** Operations up to this id must not be delayed, because a caller is waiting for them. */
   #awaitedId = 0;
-  #held: WritebackOpId[] = [];
+  /** Delayed operations in id order, each with the earliest time of its start. */
+  #held: { readonly id: WritebackOpId; readonly dueMs: number }[] = [];
+  #lastDueMs = -Infinity;
   #cancelTimer: (() => void) | undefined;
   readonly #commits = new Set<() => void>();
 
@@ -67,11 +73,11 @@ export class WritebackPacer {
    * higher must not start yet.
    */
   get heldFrom(): number {
-    return this.#held[0] ?? Infinity;
+    return this.#held[0]?.id ?? Infinity;
   }
 
   /** Records a newly queued operation. Ids must increase. */
-  queued(id: WritebackOpId): void {
+  queued(id: WritebackOpId, isMergeable = false): void {
     const nowMs = this.#options.clock.monotonicMs();
     const gapMs = nowMs - this.#lastMs;
     this.#count = gapMs < burstGapMs ? this.#count + 1 : 1;
@@ -80,8 +86,9 @@ export class WritebackPacer {
       : minQuietMs;
     this.#lastMs = nowMs;
     this.#lastId = id;
-    if (!this.isInBurst) return;
-    this.#held.push(id);
+    if (!this.isInBurst && !isMergeable && this.#held.length === 0) return;
+    if (isMergeable) this.#lastDueMs = nowMs + mergeWindowMs;
+    this.#held.push({ id, dueMs: isMergeable ? this.#lastDueMs : nowMs });
     if (this.#held.length === 1) this.#holdUntil(nowMs + maxHoldMs);
     else if (this.#held.length >= maxHeldOps) this.#release();
   }
@@ -93,7 +100,7 @@ export class WritebackPacer {
 
   /** Stops delaying the operations queued so far. Returns those that were waiting to start. */
   hurry(): readonly WritebackOpId[] {
-    const held = this.#held;
+    const held = this.#held.map(({ id }) => id);
     this.#awaitedId = this.#lastId;
     if (held.length > 0) this.#release();
     this.commitNow();
@@ -130,14 +137,20 @@ export class WritebackPacer {
 
   #holdUntil(latestMs: number): void {
     const { clock, mayDelay } = this.#options;
-    const waitMs = Math.min(this.#lastMs + this.#quietMs, latestMs) - clock.monotonicMs();
-    if (waitMs <= 0 || !mayDelay()) this.#release();
+    const nowMs = clock.monotonicMs();
+    const pauseMs = Math.max(this.#lastMs + this.#quietMs, this.#lastDueMs);
+    const waitMs = Math.min(pauseMs, latestMs) - nowMs;
+    if (!mayDelay()) this.#release();
+    else if (waitMs <= 0) this.#release(nowMs);
     else this.#cancelTimer = clock.after(waitMs, () => this.#holdUntil(latestMs));
   }
 
-  #release(): void {
+  /** Releases the operations before the first one that is not due at `nowMs`. By default, all. */
+  #release(nowMs = Infinity): void {
     this.#cancelTimer?.();
-    this.#held = [];
+    const index = this.#held.findIndex(({ dueMs }) => dueMs > nowMs);
+    this.#held = index < 0 ? [] : this.#held.slice(index);
+    if (index >= 0) this.#holdUntil(nowMs + maxHoldMs);
     this.#options.onRelease();
   }
 }

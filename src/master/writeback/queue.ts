@@ -10,7 +10,7 @@ import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
-import { mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
+import { fileRemovedBy, mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
 import {
   type AttemptOptions,
   type MountProgress,
@@ -230,9 +230,11 @@ export class WritebackQueue {
   }
 
   #queued(mount: MountId, id: WritebackOpId): void {
-    this.#options.pacer?.queued(id);
     const queue = this.#queueOf(mount);
     const op = this.#options.reader.read(writebackOp, writebackOpKey(mount, id));
+    this.#options.pacer?.queued(id, op?.mergeable !== undefined);
+    // Its client waits, and so for the creation of its directory too.
+    if (op?.isConditional === true) this.#options.pacer?.hurry();
     if (op !== undefined) this.#cancelSuperseded(queue, op);
     if (queue.late === undefined) this.#append(queue, op);
     else queue.late.push(id);
@@ -252,8 +254,11 @@ export class WritebackQueue {
   #changed(mount: MountId, id: WritebackOpId): void {
     const { writeback } = this.#queueOf(mount);
     const op = this.#options.reader.read(writebackOp, writebackOpKey(mount, id));
-    if (op !== undefined && writeback.get(id) !== undefined)
-      writeback.put(op, this.#notBeforeMs(op));
+    const former = writeback.get(id);
+    if (op !== undefined && former !== undefined) {
+      const staysBatched = former.isBatchable && isSmall(this.#options.reader, op);
+      writeback.put(op, this.#notBeforeMs(op), staysBatched);
+    }
     this.#planRound();
   }
 
@@ -307,11 +312,10 @@ export class WritebackQueue {
     writeback.put(op, dueMs, isBusy && isSmall(reader, op));
   }
 
-  #notBeforeMs({ action, queuedMs, mountId, isConditional }: WritebackOp): number {
+  #notBeforeMs(op: WritebackOp): number {
+    const { queuedMs, mountId, isConditional } = op;
     const { reader, clock, clusterTimeMs } = this.#options;
-    const takesObject =
-      (action.kind === "delete" && action.inode !== undefined) ||
-      (action.kind === "rename" && action.replaces !== undefined);
+    const takesObject = fileRemovedBy(op) !== undefined;
     if (!takesObject || queuedMs === undefined || isConditional === true) return 0;
     // A local UFS needs no delay. It always moves a deleted file to a hidden path, where clients
     // that have it open can still read it.
@@ -351,7 +355,7 @@ export class WritebackQueue {
     const max =
       ending === undefined ? 0 : isUfsUnreachable ? inFlightUnreachable : inFlightPerMount;
     const barred = ending ?? new Set();
-    for (const pending of writeback.startReady(now, max, barred))
+    for (const pending of writeback.startReady(now, max, barred, this.#options.pacer?.heldFrom))
       void this.#attempts.execute(pending);
     if (ending === undefined) return writeback.pausedUntilMs;
     const deletesMs = this.#startDeletes(queue, now, barred);

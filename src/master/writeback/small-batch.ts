@@ -19,6 +19,7 @@ import type { PendingWriteback } from "./mount-queue.ts";
 import {
   attemptOf,
   done,
+  isUnchanged,
   knownDirectoriesOf,
   laterVersion,
   workOf,
@@ -102,7 +103,8 @@ export async function executeBatch(
     fail([...obsolete, ...prepared.map(({ pending }) => pending)], thrown, options);
     return;
   }
-  await Promise.all(byWorker(prepared).map((share) => run(share, options)));
+  const current = prepared.filter(({ pending }) => isUnchanged(options.reader, pending.op));
+  await Promise.all(byWorker(current).map((share) => run(share, options)));
 }
 
 /**

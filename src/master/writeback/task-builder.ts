@@ -19,7 +19,7 @@ import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
-import { clusterOf, inodeOf } from "../state/core/queries.ts";
+import { clusterOf, fileRemovedBy, inodeOf, writebackOpOf } from "../state/core/queries.ts";
 import { asidePathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
@@ -128,7 +128,7 @@ export async function workOf(
       });
     }
     case "mkdir": {
-      const { path, mode, uid, gid, hasMarker, acls, isExclusive } = action;
+      const { path, mode, uid, gid, mtime, hasMarker, acls, isExclusive } = action;
       return anywhere({
         kind: "mkdir",
         path,
@@ -137,6 +137,7 @@ export async function workOf(
         gid,
         hasMarker,
         ...(acls && { acls }),
+        ...(mtime && { mtime }),
         ...(isExclusive && { isExclusive }),
       });
     }
@@ -307,14 +308,27 @@ export function laterVersion(
 /**
  * Returns the command, if any, to commit before an upload starts. It records the upload's size and
  * mtime, so that a retry recognizes an object left by this attempt as Weir's own and not a
- * conflict.
+ * conflict. Any other operation needs the command only to end merging.
  */
-export function attemptOf({ id: op }: WritebackOp, { action }: WritebackWork): Command[] {
-  if (action.kind !== "persist" || action.isConditional === true) return [];
+export function attemptOf(
+  { id: op, mergeable, revision }: WritebackOp,
+  { action }: WritebackWork,
+): Command[] {
+  if (action.kind !== "persist") return mergeable ? [{ kind: "ufsAttempt", op, revision }] : [];
+  if (action.isConditional === true) return [];
   const { size, version } = action.layout.status;
   const upload = { size, mtime: action.mtime, op, version, uid: action.uid };
   if (isDeepStrictEqual(action.base?.uploads.at(-1), upload)) return [];
-  return [{ kind: "ufsAttempt", ...upload }];
+  return [{ kind: "ufsAttempt", ...upload, revision }];
+}
+
+/**
+ * Returns whether the task built for `op` may be sent, once its attempt is committed. If not, a
+ * change was merged meanwhile, and the queue has already dropped or reloaded the operation.
+ */
+export function isUnchanged(reader: StateReader, { id, revision }: WritebackOp): boolean {
+  const now = writebackOpOf(reader, id);
+  return now !== undefined && now.revision === revision;
 }
 
 /** Returns the command that ends an operation. */
@@ -355,11 +369,13 @@ function asideOf(
   return { path: asidePathOf(reader, file.id), must: file.holds > 0 || isRead };
 }
 
-/** Like `asideOf`, if the operation destroys the object of a file that a job's output replaced. */
+/** Like `asideOf`, if the operation destroys the object of a file that an upload replaces. */
 function predecessorAsideOf(context: TaskContext, op: WritebackOp) {
-  const { inode } = baseOf(context.reader, targetNameOf(op));
+  const named = fileRemovedBy(op);
+  const inode = named ?? baseOf(context.reader, targetNameOf(op)).inode;
   const old = inode && inodeOf(context.reader, inode);
-  if (old?.heir === undefined || op.isConditional === true) return undefined;
+  if (old === undefined || (named ?? old.heir ?? old.leftAt) === undefined) return undefined;
+  if (op.isConditional === true) return undefined;
   const aside = asideOf(context, old)!;
   return aside.must ? aside : undefined;
 }

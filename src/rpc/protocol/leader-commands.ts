@@ -302,12 +302,14 @@ export const leaderCommands = {
   expireMount: { mount: mountId },
   /**
    * Records the size and mtime of an upload before it starts, so that a retry can recognize the
-   * object as Weir's own rather than as an external change.
+   * object as Weir's own rather than as an external change. Also ends the merging of changes into
+   * an operation of any kind. `revision` is the operation's when its task was built.
    */
   ufsAttempt: {
     op: unsigned<WritebackOpId>(),
-    size: unsigned(),
-    mtime: timestamp,
+    size: appended(unsigned()),
+    mtime: appended(timestamp),
+    revision: appended(unsigned()),
     version: appended(unsigned()),
     uid: appended(unsigned()),
   },

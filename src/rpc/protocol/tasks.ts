@@ -186,6 +186,7 @@ export const ufsAction = union({
     hasMarker: appended(boolean),
     /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
     isExclusive: appended(boolean),
+    mtime: appended(timestamp),
   },
   symlink: {
     path: name,

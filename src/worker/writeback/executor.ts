@@ -147,11 +147,11 @@ export class WritebackExecutor {
       case "rename":
         return action.of === "directory" ? this.#renameDirectory(action) : this.#renameFile(action);
       case "mkdir": {
-        const { mode, uid, gid, acls, hasMarker } = action;
+        const { mode, uid, gid, mtime, acls, hasMarker } = action;
         if (!actsFirst && (await this.#checks.isOthersDirectory(action.path, action)))
           return occupied(action.path);
         const control = { ...attempt, ...(actsFirst && { expected: null }) };
-        await ufs.mkdir(action.path, { mode, uid, gid, acls, hasMarker }, control);
+        await ufs.mkdir(action.path, { mode, uid, gid, mtime, acls, hasMarker }, control);
         return { rights: await this.#checks.storedRights(action.path, action) };
       }
       case "symlink": {

@@ -117,7 +117,7 @@ function checkWriteback(
     if (inode.removeOp !== undefined) {
       assert.equal(inode.nlink, 0, "the object of a file with a name is removed");
       const action = ops.get(inode.removeOp)?.action;
-      const removed = action?.kind === "rename" ? action.replaces : undefined;
+      const removed = action && "replaces" in action ? action.replaces : undefined;
       const taken = action?.kind === "delete" ? action.inode : removed;
       assert.equal(taken, inode.id, "nothing removes the object of a file without a name");
     }

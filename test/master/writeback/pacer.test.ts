@@ -3,12 +3,12 @@ import type { WritebackOpId } from "../../../src/lib/ids.ts";
 import { WritebackPacer } from "../../../src/master/writeback/pacer.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
 
-function afterOps(count: number, { gapMs = 0, mayDelay = true } = {}) {
+function afterOps(count: number, { gapMs = 0, mayDelay = true, isMergeable = false } = {}) {
   const clock = new ManualClock();
   const pacer = new WritebackPacer({ clock, mayDelay: () => mayDelay, onRelease: () => undefined });
   for (let id = 1; id <= count; id++) {
     clock.advance(gapMs);
-    pacer.queued(id as WritebackOpId);
+    pacer.queued(id as WritebackOpId, isMergeable);
   }
   return { clock, pacer };
 }
@@ -31,6 +31,15 @@ describe("WritebackPacer", () => {
     clock.advance(250);
     assert.equal(pacer.heldFrom, Infinity);
     assert.equal(afterOps(30, { gapMs: 100 }).pacer.heldFrom, 26);
+  });
+
+  it("holds a mergeable operation for 1 s, also alone or when a batch is released", () => {
+    const { clock, pacer } = afterOps(1, { isMergeable: true });
+    clock.advance(999);
+    assert.equal(pacer.heldFrom, 1);
+    clock.advance(1);
+    assert.equal(pacer.heldFrom, Infinity);
+    assert.equal(afterOps(30, { gapMs: 100, isMergeable: true }).pacer.heldFrom, 12);
   });
 
   it("does not mistake the gaps of a slow client for pauses", () => {

@@ -63,6 +63,27 @@ class Client {
     this.#world.write(this.#directory(), this.#name());
   }
 
+  /** Saves a file as git, rsync and editors do. Write-back may go on at each `yield`. */
+  *save(): Generator<void> {
+    const { machine, session } = this.#world;
+    const [parent, name] = [this.#directory(), "tmp"];
+    this.#world.write(parent, name);
+    const inode = machine.child(parent, name);
+    if (inode === undefined) return;
+    yield;
+    this.#chmod(inode);
+    yield;
+    const to = { parent: this.#directory(), name: this.#name() };
+    if (this.#links && this.#random.below(2) === 0) {
+      machine.run({ kind: "link", inode, ...to }, session);
+      yield;
+      machine.run({ kind: "unlink", parent, name, held: false }, session);
+      return;
+    }
+    const from = { sourceParent: parent, sourceName: name, noReplace: false };
+    machine.run({ kind: "rename", ...from, targetParent: to.parent, targetName: to.name }, session);
+  }
+
   /** Attempts one namespace change, ignoring rejections. */
   act(): void {
     const { machine, session } = this.#world;
@@ -331,6 +352,18 @@ async function live(world: World, random: Random, client: Client, rounds = 1500)
   }
 }
 
+/** Interleaves the steps of saving files with the start of their uploads. */
+async function saveFiles(world: World, random: Random, client: Client, count: number) {
+  for (let left = count; left > 0; left--) {
+    const steps = client.save();
+    while (steps.next().done !== true) await live(world, random, client, random.below(3));
+    client.act();
+    if (random.below(3) > 0) continue;
+    await world.settle();
+    world.isCalm = false;
+  }
+}
+
 /** Persists files so that they can migrate, then changes them during migration. */
 async function liveInLayers(world: World, random: Random, client: Client): Promise<void> {
   for (let run = 0; run < 6; run++) {
@@ -388,6 +421,7 @@ async function check(
   try {
     const client = new Client(world, random, links);
     if (links && refused === undefined) await outliveTrees(world, random, client);
+    if (isBucket) await saveFiles(world, random, client, 20);
     await (isUnion ? liveInLayers : live)(world, random, client);
     client.closeAll();
     await settleRefused(world);
@@ -436,6 +470,7 @@ async function checkWithOutsider(seed: number, isBucket = false): Promise<number
   try {
     const client = new Client(world, random, true);
     for (let round = 0; round < 12; round++) {
+      if (isBucket) await saveFiles(world, random, client, 2);
       for (let left = 4; left > 0; left--) client.act();
       await live(world, random, client, 100);
       const path = Array.from({ length: 1 + random.below(3) }, () => names[random.below(2)]).join(

@@ -97,7 +97,12 @@ export class MemoryUfs implements UnderFileSystem {
   async write(
     path: string,
     source: AsyncIterable<Uint8Array>,
-    options: { size: number; attributes?: UfsAttributes; keeps?: string | undefined } & Conditional,
+    options: {
+      size: number;
+      attributes?: UfsAttributes;
+      keeps?: string | undefined;
+      retainAt?: string | undefined;
+    } & Conditional,
   ): Promise<string> {
     componentsOf(path, "Cannot write");
     rejectExchangePath(path, "Cannot write");
@@ -116,6 +121,7 @@ export class MemoryUfs implements UnderFileSystem {
       if (present !== undefined && present.stat.fingerprint === options.keeps) {
         this.nodes.set(replacedPath(path), present);
       }
+      if (options.retainAt !== undefined) this.#keep(path, { path: options.retainAt, must: true });
       return this.#put(path, "file", { mode: 0o644, ...options.attributes }, content);
     });
   }

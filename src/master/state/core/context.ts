@@ -312,6 +312,7 @@ export function patchInternal(
       | "cleared"
       | "extentCount"
       | "removeOp"
+      | "leftAt"
       | "attributesOp"
       | "properties"
       | "baseRights"

@@ -530,6 +530,8 @@ export const inode = struct({
   contentHash: appended(struct({ version: unsigned(), hash: text })),
   /** For an unlinked file, the job output at whose path its UFS object stays until overwritten. */
   heir: appended(unsigned<InodeId>()),
+  /** For a replaced file, the path of its object if the upload that was to overwrite it did not run. */
+  leftAt: appended(name),
   /** Its `trashedFile` row, while any of its names is in the trash (trash/items.ts). */
   trashedFile: appended(unsigned()),
   /** The directory of its spare link, which `nlink` includes (trash/spare-links.ts). */
@@ -785,6 +787,8 @@ export const writebackOpAction = union({
     reads: appended(name),
     /** The file's original UFS object is gone, so upload zeros for the unavailable ranges. */
     salvage: appended(boolean),
+    /** The file that this one was renamed over, if the upload stands for that rename too. */
+    replaces: appended(inodeId),
   },
   delete: {
     path: name,
@@ -827,6 +831,7 @@ export const writebackOpAction = union({
     hasMarker: appended(boolean),
     /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
     isExclusive: appended(boolean),
+    mtime: appended(timestamp),
   },
   symlink: { path: name, inode: inodeId, target: name },
   /** Moves or copies a file version between union layers for a data policy. */
@@ -912,6 +917,19 @@ export const writebackOp = struct({
    * `isOutdated`, a conflict has moved its directory, and the operation is dropped.
    */
   isConditional: appended(boolean),
+  /** Set while later changes may be merged into the operation (writeback/merging.ts). */
+  mergeable: appended(
+    struct({
+      /** How many uploads of the file were withdrawn before this one. */
+      requeues: unsigned(),
+      /** The upload of the file's second link. */
+      linkUpload: optional(unsigned<WritebackOpId>()),
+    }),
+  ),
+  /** Counts merged attribute changes. A task that was built for an earlier revision must not run. */
+  revision: appended(unsigned()),
+  /** The paths of the operations that this one stands for. They only order it. */
+  formerPaths: appended(list(name)),
   /**
    * Set on a delete whose client had just compared the name with the UFS. Another object there was
    * written after the request, which is no conflict.

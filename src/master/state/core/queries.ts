@@ -708,6 +708,12 @@ export function persistOpOf(reader: PointReader, inode: Inode): WritebackOp | un
   return reader.read(writebackOp, writebackOpKey(inode.mountId, inode.persistOp));
 }
 
+/** Returns the unlinked file whose object the operation deletes or overwrites, if it names one. */
+export function fileRemovedBy({ action }: WritebackOp): InodeId | undefined {
+  if (action.kind === "delete") return action.inode;
+  return action.kind === "rename" || action.kind === "persist" ? action.replaces : undefined;
+}
+
 /** Returns the error of the inode's failed write-back, if any. */
 export function writebackErrorOf(reader: PointReader, inode: Inode): string | undefined {
   return persistOpOf(reader, inode)?.failed?.error;

@@ -83,6 +83,7 @@ import {
   queueHardLink,
 } from "../writeback/queue.ts";
 import { failedLinkWrite } from "../writeback/hard-links.ts";
+import { requeueUploads, withdrawUploads } from "../writeback/merging.ts";
 import { timesOf } from "./times.ts";
 import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 import { useReservedId } from "../sessions/reservations.ts";
@@ -436,6 +437,7 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
     moveLink(context, source, { from, to, isShown: true });
     return result(source.id);
   }
+  if (renameBeforeUpload(context, source, { from, to, target })) return result(source.id);
   preserveRights(context, source, targetParent);
   source = inodeOf(context.state, source.id)!;
   if (target?.kind === "directory") dropDirectory(context, target, to);
@@ -467,6 +469,22 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
   moveLink(context, source, { from, to, isShown: true });
   if (unwritten !== undefined) queueHardLink(context, inodeOf(context.state, source.id)!, to);
   return result(source.id);
+}
+
+/** Renames a new file and its upload. Returns false if the UFS needs a rename of its own. */
+function renameBeforeUpload(
+  context: Context,
+  { id, nlink }: Inode,
+  { from, to, target }: { from: Link; to: Link; target: Inode | undefined },
+): boolean {
+  const isOverwrite = target?.kind === "file" && target.nlink === 1 && nlink === 1;
+  if (target !== undefined && !isOverwrite) return false;
+  const withdrawn = withdrawUploads(context, id);
+  if (withdrawn === undefined) return false;
+  if (target !== undefined) forgetFileLink(context, target, to);
+  moveLink(context, inodeOf(context.state, id)!, { from, to, isShown: true });
+  requeueUploads(context, id, withdrawn, { left: from, replaced: target });
+  return true;
 }
 
 function requireReplaceable(context: Context, source: Inode, target: Inode, name: string): void {

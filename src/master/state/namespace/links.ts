@@ -42,6 +42,7 @@ import {
   dequeueOp,
 } from "../writeback/queue.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
+import { requeueUploads, withdrawUploads } from "../writeback/merging.ts";
 import { moveLeaseNode } from "../directory-leases/tree.ts";
 import { lastQuotasOf } from "../quotas/quotas.ts";
 import { endRetention } from "../retention/charges.ts";
@@ -277,6 +278,12 @@ export function exchangeLinks(
  * several hard links, its object has the file's content and is renamed to the next link instead.
  */
 export function dropFileLink(context: Context, child: Inode, link: Link): void {
+  const withdrawn = withdrawUploads(context, child.id);
+  if (withdrawn !== undefined) {
+    forgetFileLink(context, inodeOf(context.state, child.id)!, link);
+    requeueUploads(context, child.id, withdrawn, { left: link });
+    return;
+  }
   if (ufsMayHold(child)) {
     const isPrimary = isPrimaryLink(context.state, child, link);
     const successor = isPrimary ? linksOf(context.state, child.id)[1] : undefined;

@@ -102,6 +102,7 @@ function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, 
   patchInode(context, file.id, {
     writeType: mustPersist ? "ASYNC_THROUGH" : file.writeType,
     oldObject: isOverwritten ? oldObjectOf(context, old) : undefined,
+    hasOtherObjects: (isOverwritten && ufsMayHold(old)) || undefined,
   });
   if (isOverwritten) forgetFileLink(context, old, link);
   else dropFileLink(context, old, link);

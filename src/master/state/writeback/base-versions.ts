@@ -27,6 +27,7 @@ import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
 import { conflict, type Link, type WritebackOp } from "../core/model.ts";
 import { edgeOf, writebackOpOf, inodeOf } from "../core/queries.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
+import { seal } from "./merging.ts";
 
 const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] };
 /** Placeholder parent id for the unique temporary names that RENAME_EXCHANGE uses in the UFS. */
@@ -133,10 +134,14 @@ export function releaseName(context: Context, link: Link): void {
  */
 export function ufsAttempt(
   context: Context,
-  { op: id, size, mtime, version, uid }: CommandOf<"ufsAttempt">,
+  { op: id, size, mtime, version, uid, revision }: CommandOf<"ufsAttempt">,
 ): void {
   const op = writebackOpOf(context.state, id);
-  if (op?.action.kind !== "persist") refuse("NotFound", `no upload ${id} is queued`);
+  if (op === undefined) refuse("NotFound", `no operation ${id} is queued`);
+  // An outdated attempt does not run. It seals too, so that the next one cannot be outdated.
+  seal(context, op);
+  if (op.action.kind !== "persist" || op.revision !== revision) return;
+  if (size === undefined || mtime === undefined) return;
   const link = targetNameOf(op);
   const base = baseOf(context.state, link);
   const uploads = [...base.uploads, { size, mtime, op: id, version, uid }];

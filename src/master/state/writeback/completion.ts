@@ -19,7 +19,14 @@ import { type Context, patchInode, patchInternal, refuse } from "../core/context
 import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { continueRevert, keepRenameTargets, restoreFromUfs } from "./old-objects.ts";
-import { inodeOf, linksOf, mountOf, ufsOwnerOf, writebackOpOf } from "../core/queries.ts";
+import {
+  fileRemovedBy,
+  inodeOf,
+  linksOf,
+  mountOf,
+  ufsOwnerOf,
+  writebackOpOf,
+} from "../core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { migrationEnded } from "../tree-ops/progress.ts";
 import {
@@ -81,13 +88,11 @@ function finish(
 
 /** Records that an object was moved aside for a file that the operation does not name (see `heir`). */
 function predecessorMoved(context: Context, op: WritebackOp, done: Outcome): void {
-  const { action, isConditional } = op;
-  const named =
-    action.kind === "rename" ? action.replaces : action.kind === "delete" && action.inode;
   const { inode } = baseOf(context.state, targetNameOf(op));
-  if (named || isConditional === true || inode === undefined) return;
+  if (fileRemovedBy(op) || op.isConditional === true || inode === undefined) return;
   const old = inodeOf(context.state, inode);
-  if (old === undefined || old.heir !== undefined) objectRemoved(context, op, inode, done);
+  if (old === undefined || (old.heir ?? old.leftAt) !== undefined)
+    objectRemoved(context, op, inode, done);
 }
 
 export function filesRemoved(context: Context, { files }: CommandOf<"filesRemoved">): void {
@@ -272,9 +277,9 @@ function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
     if (action.inode !== undefined) objectRemoved(context, op, action.inode, done);
     return;
   }
-  if (action.kind === "rename" && action.replaces !== undefined) {
-    objectRemoved(context, op, action.replaces, done);
-  }
+  const replaced = fileRemovedBy(op);
+  const hasRun = action.kind === "rename" || done.fingerprint !== undefined;
+  if (replaced !== undefined && hasRun) objectRemoved(context, op, replaced, done);
   const inode = inodeOf(context.state, action.inode);
   if (inode === undefined) return;
   const { fingerprint } = done;
@@ -384,5 +389,5 @@ function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: 
     return;
   }
   const removeOp = node.removeOp === op.id ? undefined : node.removeOp;
-  patchInternal(context, inode, { removeOp, aside: aside ?? node.aside });
+  patchInternal(context, inode, { removeOp, leftAt: undefined, aside: aside ?? node.aside });
 }

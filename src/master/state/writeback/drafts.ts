@@ -160,6 +160,7 @@ export function prepareReplacement(context: Context, source: Inode, target: Inod
       patchInode(context, id, {
         draft: { ...draft, kind: "overwrite", previous: undefined },
         oldObject: oldObjectOf(context, target),
+        hasOtherObjects: true,
       });
       return true;
     }

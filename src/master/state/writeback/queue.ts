@@ -1,7 +1,7 @@
 /**
  * The replicated write-back queue, which workers execute. Operations record their paths at the time
  * of queuing. Operations that touch the same path of a mount run in id order. See completion.ts for
- * how they end.
+ * how they end, and merging.ts for how several become one.
  *
  * Invariants
  * 1. Removing a name that the UFS may hold also queues its UFS removal and adds a tombstone, which
@@ -35,6 +35,14 @@ import {
   type WritebackOpAction,
 } from "../core/model.ts";
 import { isUnfinished } from "./superseded.ts";
+import {
+  isFirstUpload,
+  mergeableOn,
+  mergeAttributes,
+  sealBefore,
+  type Withdrawn,
+  withdrawUploads,
+} from "./merging.ts";
 import { enterNames, leaveNames } from "./pending-names.ts";
 import {
   aclsFieldOf,
@@ -69,7 +77,7 @@ export function isWritable(context: Context, mountId: MountId): boolean {
   return mount !== undefined && !mount.readOnly;
 }
 
-interface Queued {
+interface Queued extends Pick<WritebackOp, "mergeable" | "formerPaths"> {
   readonly mountId: MountId;
   readonly action: WritebackOpAction;
   readonly directories: readonly InodeId[];
@@ -100,7 +108,10 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     queuedAt: isLater(wallTime, changedAt) ? changedAt : wallTime,
     arrival,
     isConditional,
+    mergeable: request.mergeable,
+    formerPaths: request.formerPaths,
   };
+  sealBefore(context, op);
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op));
   if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
@@ -302,7 +313,10 @@ export function queueCreate(context: Context, node: Inode): void {
           ...aclsFieldOf(context.state, node),
         }
       : { kind: "symlink", path, inode, target: node.target! };
-  const op = queue(context, { mountId: node.mountId, action, directories: [link.parent] });
+  const { mountId } = node;
+  const isNew = !ufsMayHold(node) && node.baseRights === undefined && hasMarker !== false;
+  const mergeable = isNew ? mergeableOn(context, mountId) : undefined;
+  const op = queue(context, { mountId, action, directories: [link.parent], mergeable });
   patchInode(context, node.id, { persistence: "pending", persistOp: op, hasMarker });
 }
 
@@ -338,30 +352,43 @@ export function isEntryFull(context: Context): boolean {
 }
 
 /** Queues an upload of the file's current version for each of its links. */
-export function queuePersist(context: Context, inode: Inode): void {
+export function queuePersist(context: Context, inode: Inode, withdrawn?: Withdrawn): void {
   if (inode.pendingRestore !== undefined) return;
   const names = linksOf(context.state, inode.id);
   requireEntryBudget(context, names.length);
   forgetFailed(context, inode);
   if (names.length === 0 || !isWritable(context, inode.mountId)) return;
-  for (const [i, link] of names.entries()) persistLink(context, inode, link, i === 0);
+  const earlier = withdrawn ?? withdrawUploads(context, inode.id, { isRewritten: true });
+  const file = earlier === undefined ? inode : inodeOf(context.state, inode.id)!;
+  for (const [i, link] of names.entries()) persistLink(context, file, link, i === 0, earlier);
 }
 
 /** Queues an upload of the file's current version for one link. */
-function persistLink(context: Context, node: Inode, link: Link, primary: boolean): void {
+function persistLink(
+  context: Context,
+  node: Inode,
+  link: Link,
+  primary: boolean,
+  earlier?: Withdrawn,
+): void {
   if (isUnfinished(node)) return;
   const path = ufsPathOfLink(context.state, link);
   if (path === undefined) return;
   ensureParents(context, link.parent);
   const { id: inode, version, size } = node;
   const reads = primary ? undefined : ufsPathOf(context.state, node);
+  const { replaces, requeues, paths } = earlier ?? {};
+  const isFirst = primary && isFirstUpload(context, node, link);
   const op = queue(context, {
     mountId: node.mountId,
-    action: { kind: "persist", path, inode, version, size, primary, reads },
+    mergeable: isFirst ? mergeableOn(context, node.mountId, requeues) : undefined,
+    formerPaths: paths?.filter((each) => each !== path && each !== reads),
+    action: { kind: "persist", path, inode, version, size, primary, reads, replaces },
     directories: [link.parent],
     changedAt: node.ctime,
     ...(primary ? {} : { arrival: link }),
   });
+  if (replaces !== undefined) patchInternal(context, replaces, { removeOp: op });
   if (primary) patchInode(context, node.id, { persistence: "pending", persistOp: op });
   else patchInternal(context, node.id, { hasOtherObjects: true });
 }
@@ -396,6 +423,9 @@ export function dequeueOp(context: Context, op: WritebackOp): void {
   leaveNames(context, op);
   if (op.tombstone !== undefined) releaseName(context, sourceNameOf(op));
   attributesEnded(context, op);
+  const { action } = op;
+  if (action.kind === "persist" && action.replaces && inodeOf(context.state, action.replaces))
+    patchInternal(context, action.replaces, { removeOp: undefined, leftAt: action.path });
   context.notes.events.push({ kind: "writebackOpDone", mount: op.mountId, op: op.id });
 }
 
@@ -430,7 +460,8 @@ export function queueAttributes(
     "mode" | "uid" | "gid" | "mtime" | "properties" | "hasMarker"
   >,
 ): void {
-  if ((attributes.hasMarker ?? attributes.properties) === undefined) ensureMarker(context, inode);
+  const isPlain = (attributes.hasMarker ?? attributes.properties) === undefined;
+  if (isPlain) ensureMarker(context, inode);
   const changesRights = (attributes.mode ?? attributes.uid ?? attributes.gid) !== undefined;
   const isStored = ufsMayHold(inode) || (changesRights && isRootWithUfsRights(context, inode));
   if (!isStored || !isWritable(context, inode.mountId)) return;
@@ -441,6 +472,9 @@ export function queueAttributes(
     paths.push([ufsPathOfLink(context.state, link), link]);
   }
   const acls = attributes.mode === undefined ? {} : aclsFieldOf(context.state, inode);
+  if (isPlain && mergeAttributes(context, inode.id, { ...attributes, ...acls })) return;
+  const mergeable =
+    isPlain && inode.kind === "directory" ? mergeableOn(context, inode.mountId) : undefined;
   const isPaired = attributes.mode !== undefined && modeDependsOnGroup(context, inode);
   const gid = attributes.gid ?? (isPaired ? inode.gid : undefined);
   for (const [path, link] of paths) {
@@ -449,6 +483,7 @@ export function queueAttributes(
       mountId: inode.mountId,
       action: { kind: "setAttributes", path, inode: inode.id, ...attributes, gid, ...acls },
       directories: link === undefined || inode.mountPoint ? [] : [link.parent],
+      mergeable,
     });
     patchInternal(context, inode.id, { attributesOp: op });
   }

@@ -1,0 +1,193 @@
+/** Counts the operations that workers execute for changes that precede their write-back. */
+import assert from "node:assert/strict";
+import { seededRandom } from "../../../src/lib/clock.ts";
+import type { InodeId } from "../../../src/lib/ids.ts";
+import { pathsOf } from "../../../src/master/writeback/mount-queue.ts";
+import type { CommandOf } from "../../../src/rpc/protocol/commands.ts";
+import { isHidden } from "../../support/fakes/memory-ufs.ts";
+import { checkInvariants } from "../state/invariants.ts";
+import { createCommand } from "../state/machine-fixture.ts";
+import { World } from "../support/writeback-world.ts";
+
+describe("merging of write-back operations", () => {
+  const mtime = { sec: 1000, nsec: 0 };
+  let world: World;
+  let executed: string[];
+
+  beforeEach(() => {
+    world = new World(seededRandom(1));
+    world.mountAsBucket();
+    executed = [];
+    world.execute = (task, run) => {
+      for (const { action } of task.kind === "writebackOp" ? [task, ...(task.others ?? [])] : [])
+        executed.push("path" in action ? `${action.kind} ${action.path}` : action.kind);
+      return run();
+    };
+  });
+  afterEach(() => world.end());
+
+  /** Drains the queue, and returns what was executed since the last call. */
+  async function drain(): Promise<string[]> {
+    await world.settle();
+    checkInvariants(world.machine.state);
+    return executed.splice(0);
+  }
+  function write(name: string, parent = world.top): InodeId {
+    world.write(parent, name);
+    return world.machine.child(parent, name)!;
+  }
+  function set(inode: InodeId, change: Partial<CommandOf<"setAttributes">>): void {
+    const none = { mode: undefined, uid: undefined, gid: undefined, atime: undefined };
+    world.machine.done({ kind: "setAttributes", inode, ...none, mtime: undefined, ...change });
+  }
+  function rename(sourceName: string, targetName: string, targetParent = world.top): void {
+    const names = { sourceParent: world.top, sourceName, targetParent, targetName };
+    world.machine.done({ kind: "rename", ...names, noReplace: false });
+  }
+  const unlink = (name: string) =>
+    world.machine.done({ kind: "unlink", parent: world.top, name, held: false });
+  const mkdir = (name: string, parent = world.top) =>
+    world.machine.done(createCommand(parent, name, { fileKind: "directory", mode: 0o700 })).status!
+      .inode;
+  const stat = (path: string) => world.ufs.nodes.get(path)!.stat;
+  const content = (path: string) => world.ufs.nodes.get(path)?.content.toString();
+  const stored = () => [...world.ufs.nodes.keys()].filter((path) => path && !isHidden(path));
+  function save(name: string): InodeId {
+    const file = write("tmp");
+    rename("tmp", name);
+    return file;
+  }
+
+  it("uploads once for write, chmod, utimes and rename", async () => {
+    write("tmp");
+    const file = write("tmp");
+    set(file, { mode: 0o640 });
+    set(file, { mtime });
+    rename("tmp", "f");
+    assert.deepEqual(pathsOf(world.machine.pending()[0]!), ["f", "tmp"]);
+    assert.deepEqual(await drain(), ["persist f"]);
+    assert.deepEqual([stat("f").mode, stat("f").mtime], [0o640, mtime]);
+    assert.equal(content("f"), world.contentOf(file));
+  });
+
+  it("uploads once for link and unlink", async () => {
+    world.machine.done({ kind: "link", inode: write("tmp"), parent: world.top, name: "f" });
+    unlink("tmp");
+    assert.deepEqual(await drain(), ["persist f"]);
+  });
+
+  it("queues nothing for a file that is removed again", () => {
+    save("f");
+    unlink("f");
+    assert.deepEqual(world.machine.pending(), []);
+  });
+
+  it("renames in the UFS once an attempt is committed", async () => {
+    write("tmp");
+    await world.runUntil(() => executed.length > 0);
+    world.newLeader();
+    rename("tmp", "f");
+    assert.equal((await drain()).at(-1), "rename");
+    assert.deepEqual(stored(), ["f"]);
+  });
+
+  for (const count of [1, 20]) {
+    it(`discards tasks that were built before a change, with ${count} of each kind`, async () => {
+      const names = Array.from({ length: count }, (_, i) => `n${i}`);
+      const changes = new Map<number | undefined, () => void>();
+      const opOf = (inode: InodeId) => world.machine.inode(inode).persistOp;
+      for (const name of names) {
+        for (const inode of [write(name), mkdir(`${name}.d`)])
+          changes.set(opOf(inode), () => set(inode, { mode: 0o750 }));
+        changes.set(opOf(write(`${name}.tmp`)), () => unlink(`${name}.tmp`));
+      }
+      const propose = world.propose.bind(world);
+      world.propose = (leader, commands) => {
+        for (const command of commands) {
+          if (command.kind !== "ufsAttempt") continue;
+          changes.get(command.op)?.();
+          changes.delete(command.op);
+        }
+        return propose(leader, commands);
+      };
+      assert.equal((await drain()).length, 2 * count);
+      assert.deepEqual(
+        stored().map((path) => stat(path).mode),
+        Array(2 * count).fill(0o750),
+      );
+    });
+  }
+
+  describe("of a new file that is renamed over an object", () => {
+    let old: InodeId;
+    beforeEach(async () => {
+      old = write("f");
+      await drain();
+    });
+
+    it("overwrites the object with the last such file", async () => {
+      save("f");
+      const last = save("f");
+      assert.deepEqual(await drain(), ["persist f"]);
+      assert.equal(content("f"), world.contentOf(last));
+    });
+
+    it("deletes the object if the file is unlinked", async () => {
+      save("f");
+      unlink("f");
+      assert.deepEqual(await drain(), ["delete f"]);
+      assert.deepEqual(stored(), []);
+    });
+
+    it("spares an outside version", async () => {
+      const file = save("f");
+      world.ufs.writeFromOutside("f", "theirs");
+      await drain();
+      assert.deepEqual(stored().sort().map(content), ["theirs", world.contentOf(file)]);
+    });
+
+    for (const [fate, act] of Object.entries<() => unknown>({
+      stays: () => undefined,
+      "is replaced": () => save("f"),
+      "is rewritten": () => write("f"),
+      "is unlinked": () => unlink("f"),
+    })) {
+      it(`retains the object for a reader if the file ${fate}`, async () => {
+        const { machine, session } = world;
+        save("f");
+        act();
+        machine.done({ kind: "retain", inode: old, version: machine.inode(old).version }, session);
+        await drain();
+        const { path } = world.leader.layouts.objectOf(machine.inode(old))!;
+        assert.equal(content(path), world.contentOf(old));
+      });
+    }
+  });
+
+  it("creates a directory with its final attributes, and updates them together", async () => {
+    const directory = mkdir("d");
+    write("f", directory);
+    for (const change of [{ mtime }, { uid: 7 }, { mode: 0o755 }]) set(directory, change);
+    const { action } = world.machine.pending()[0]!;
+    assert.deepEqual(action, { ...action, mtime, uid: 7, mode: 0o755 });
+    assert.deepEqual(await drain(), ["mkdir d", "persist d/f"]);
+    for (const change of [{ uid: 8 }, { mode: 0o750 }]) set(directory, change);
+    assert.deepEqual(await drain(), ["setAttributes d"]);
+    assert.deepEqual([stat("d").uid, stat("d").mode], [8, 0o750]);
+  });
+
+  for (const isNew of [true, false]) {
+    it(`opens ${isNew ? "a new" : "an old"} directory only after its file is private`, async () => {
+      const file = write("f");
+      await drain();
+      const outer = mkdir("d");
+      const inner = mkdir("e", outer);
+      if (!isNew) await drain();
+      set(outer, { mtime });
+      rename("f", "f", inner);
+      set(file, { mode: 0o600 });
+      set(outer, { mode: 0o755 });
+      assert.deepEqual((await drain()).slice(-2), ["setAttributes d/e/f", "setAttributes d"]);
+    });
+  }
+});

@@ -154,6 +154,10 @@ export abstract class DerivedFiles implements FileSystem {
     return this.below.keepUnchanged(status, wantedMs);
   }
 
+  keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
+    return this.below.keepName(this.inward(parent), name, status, wantedMs);
+  }
+
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
     return this.below.keepAbsent(this.inward(parent), name, wantedMs);
   }

@@ -373,7 +373,9 @@ export interface FileSystem {
    * `status`. Returns the time granted: 0 without a lease, or if `status` is outdated.
    */
   keepUnchanged(status: FileStatus, wantedMs: number): number;
-  /** Like `keepUnchanged`, for a name that does not exist. Grants time only in a data set. */
+  /** Like `keepUnchanged`, for the name of a directory or symbolic link that `lookup` just found. */
+  keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number;
+  /** Like `keepUnchanged`, for a name that does not exist. */
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;

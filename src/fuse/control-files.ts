@@ -130,6 +130,10 @@ export class ControlFiles extends DerivedFiles {
     if (!isControlFile(directory)) await this.below.syncDirectory(directory);
   }
 
+  override keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
+    return isControlFile(parent) ? 0 : this.below.keepAbsent(parent, name, wantedMs);
+  }
+
   override async statFs(inode: InodeId = rootInodeId): Promise<Capacity> {
     return this.below.statFs(isControlFile(inode) ? rootInodeId : inode);
   }

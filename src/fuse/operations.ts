@@ -76,6 +76,7 @@ type DirectCalls = Pick<
   | "unlock"
   | "testLock"
   | "keepUnchanged"
+  | "keepName"
   | "keepAbsent"
   | "isOwn"
 >;

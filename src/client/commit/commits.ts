@@ -252,7 +252,12 @@ export class Commits {
     return operations.map((operation, i) => {
       const { status } = unwrap(results[i]!, describe(operation));
       if ("reserved" in operation) this.discard(operation.reserved);
-      if (operation.kind === "createFile") this.#parts.shared.writtenBytes += operation.data.length;
+      if (operation.kind === "createFile" && operation.data.length > 0) {
+        const { shared } = this.#parts;
+        const { inode, version } = status!;
+        shared.writtenBytes += operation.data.length;
+        shared.ownVersions.record(inode, { from: version - 1, to: version });
+      }
       this.#parts.inodes.cacheResult(commands[i]!, status, at);
       return status;
     });

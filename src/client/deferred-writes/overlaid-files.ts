@@ -105,7 +105,12 @@ export abstract class OverlaidFiles extends DerivedFiles {
   }
 
   override keepUnchanged(status: FileStatus, wantedMs: number): number {
-    return this.pending.overlay.has(status.inode) ? 0 : this.below.keepUnchanged(status, wantedMs);
+    const { overlay, files } = this.pending;
+    if (!overlay.has(status.inode)) return this.below.keepUnchanged(status, wantedMs);
+    // Most programs call fstat(2) on a new file. Its first write invalidates the size and times.
+    const file = files.get(status.inode);
+    if (file?.isBuffering !== true || file.status.size > 0) return 0;
+    return this.client.leases!.table.promise(file.creation.effects.created!.parent, wantedMs);
   }
 
   protected override outward(status: FileStatus): FileStatus {

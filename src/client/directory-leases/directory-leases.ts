@@ -19,7 +19,7 @@ import { missesPerPage } from "./demand.ts";
 import { type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
 import type { Entry, Listing } from "./listings.ts";
 import { PageLoader, pageSize } from "./page-loader.ts";
-import { PathLeases } from "./path-leases.ts";
+import { isSameState, PathLeases } from "./path-leases.ts";
 import type { LeaseTable } from "./table.ts";
 
 const listAccess = permission.read | permission.execute;
@@ -97,8 +97,7 @@ export class DirectoryLeases {
 
   /** Implements `FileSystem.keepAbsent`. */
   keepAbsent(directory: InodeId, name: string, wantedMs: number): number {
-    const isAbsent = this.isInDataSet(directory) && this.child(directory, name) === "absent";
-    return isAbsent ? this.table.promise(directory, wantedMs) : 0;
+    return this.child(directory, name) === "absent" ? this.table.promise(directory, wantedMs) : 0;
   }
 
   /** If a running prefetch will load this entry's missing attributes, waits briefly for it. */
@@ -127,12 +126,10 @@ export class DirectoryLeases {
   }
 
   /** Implements `FileSystem.keepUnchanged`. */
-  keepUnchanged({ inode, version, ctime }: FileStatus, wantedMs: number): number {
-    const entry = this.#holder.listings.covered(inode);
-    if (entry === undefined || entry.state === "unknown") return 0;
-    const now = entry.status;
-    const isSame =
-      now.version === version && now.ctime.sec === ctime.sec && now.ctime.nsec === ctime.nsec;
+  keepUnchanged(status: FileStatus, wantedMs: number): number {
+    const entry = this.#holder.listings.covered(status.inode);
+    if (entry === undefined) return this.paths.keepUnchanged(status, wantedMs);
+    const isSame = entry.state !== "unknown" && isSameState(entry.status, status);
     return isSame ? this.table.promise(entry.listing.directory, wantedMs) : 0;
   }
 

@@ -14,6 +14,11 @@ export function needsNameLease({ inode, kind, dataSet = inode }: FileStatus): bo
   return (kind === "directory" || kind === "symlink") && dataSet === inode;
 }
 
+/** Returns whether two statuses of an inode have the same content version and change time. */
+export function isSameState(a: FileStatus, b: FileStatus): boolean {
+  return a.version === b.version && a.ctime.sec === b.ctime.sec && a.ctime.nsec === b.ctime.nsec;
+}
+
 export class PathLeases {
   readonly #options: DataSetOptions;
   readonly #holder: LeaseHolder;
@@ -34,6 +39,34 @@ export class PathLeases {
     return [inode, parent].some(
       (each) => table.isHeldSince(each, index) && table.remainingMs(each) > 0,
     );
+  }
+
+  /**
+   * Implements `FileSystem.keepName`. A directory needs its own lease, which also covers the rights
+   * that the kernel checks on the way through it.
+   */
+  keepName(parent: InodeId, name: string, { inode, kind }: FileStatus, wantedMs: number): number {
+    if (wantedMs === 0 || !this.covers(parent, name, inode)) return 0;
+    const { table } = this.#holder;
+    const leased = kind === "directory" ? inode : parent;
+    this.#want(leased);
+    // A name from a fresh listing expires with it. Any other was looked up by itself.
+    const listedMs = table.freshMs(parent);
+    return table.promiseUnlisted(leased, listedMs > 0 ? Math.min(wantedMs, listedMs) : wantedMs);
+  }
+
+  /** Implements `FileSystem.keepUnchanged` for a file that is in no cached listing. */
+  keepUnchanged(status: FileStatus, wantedMs: number): number {
+    const { table } = this.#holder;
+    const { cache } = this.#options;
+    const found = wantedMs > 0 ? cache.placedStatus(status.inode) : undefined;
+    if (found === undefined || !table.has(found.parent) || !isSameState(found.status, status))
+      return 0;
+    if (table.isHeldSince(found.parent, found.index))
+      return table.promiseUnlisted(found.parent, wantedMs);
+    // The file may have changed before the grant, so read it once more.
+    cache.forgetStatus(status.inode);
+    return 0;
   }
 
   /** Counts a lookup that went to the masters although the name was cached. */

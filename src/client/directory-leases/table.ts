@@ -68,6 +68,7 @@ interface Lease {
   readonly terms: DeferralTerms | undefined;
   /** The latest log index at which the lease is known to have been valid and not recalled. */
   index: number;
+  readonly heldSinceMs: number;
   freshUntilMs: number;
   createsUntilMs: number;
   usedMs: number;
@@ -167,10 +168,23 @@ export class LeaseTable {
    * kernel cache entries, which expire only by timeout. Returns the guaranteed time, possibly 0.
    */
   promise(directory: InodeId, wantedMs: number): number {
-    const ms = Math.min(wantedMs, maxPromiseMs, this.freshMs(directory) - promiseSlackMs);
-    if (ms <= 0) return 0;
+    return this.#promise(directory, Math.min(wantedMs, this.freshMs(directory) - promiseSlackMs));
+  }
+
+  /** Like `promise`, for metadata that was not taken from the listing and does not expire with it. */
+  promiseUnlisted(directory: InodeId, wantedMs: number): number {
+    const leftMs = this.remainingMs(directory) - promiseSlackMs;
+    return this.#promise(directory, Math.min(wantedMs, leftMs));
+  }
+
+  #promise(directory: InodeId, wantedMs: number): number {
+    if (wantedMs <= 0) return 0;
     const leased = this.#leased(directory);
-    const untilMs = this.#leases.get(leased)!.usedMs + ms + promiseSlackMs;
+    const { usedMs: nowMs, heldSinceMs } = this.#leases.get(leased)!;
+    // A directory that was given up before may be busy. Its writers wait no longer than it was quiet.
+    const quietMs = this.#released.has(leased) ? nowMs - heldSinceMs : Infinity;
+    const ms = Math.min(wantedMs, maxPromiseMs, quietMs);
+    const untilMs = nowMs + ms + promiseSlackMs;
     const earlierMs = this.#promisedUntilMs.get(leased) ?? untilMs;
     this.#promisedUntilMs.set(leased, Math.max(untilMs, earlierMs));
     return ms;
@@ -198,6 +212,7 @@ export class LeaseTable {
       id,
       index,
       terms: grant.terms,
+      heldSinceMs: known?.heldSinceMs ?? nowMs,
       mode: this.#downgraded.covers(grant) ? "shared" : grant.mode,
       freshUntilMs: isTimed ? requestedAtMs + freshForMs : nowMs,
       createsUntilMs: isTimed ? requestedAtMs + createsForMs : nowMs,
@@ -367,6 +382,10 @@ class Tombstones {
 
   add(lease: LeaseName): void {
     if (!this.covers(lease)) this.#ids.set(lease.directory, lease.id);
+  }
+
+  has(directory: InodeId): boolean {
+    return this.#ids.has(directory);
   }
 
   covers({ directory, id }: LeaseName): boolean {

@@ -174,6 +174,19 @@ export class MetadataCache implements ChangeListener {
     return isMoved ? undefined : entry?.value;
   }
 
+  /** Returns a file's status, the log index of that read, and the directory of its only name. */
+  placedStatus(inode: InodeId): { status: FileStatus; index: number; parent: InodeId } | undefined {
+    const status = this.status(inode);
+    if (status === undefined) return undefined;
+    const place = this.#onlyPlaceOf(status);
+    return place && { status, index: this.#statuses.peek(inode)!.index, parent: place.parent };
+  }
+
+  #onlyPlaceOf({ inode, kind, nlink }: FileStatus) {
+    const place = kind !== "directory" && nlink === 1 ? this.#places.peek(inode) : undefined;
+    return place !== undefined && this.#renamed.get(inode).index <= place.index ? place : undefined;
+  }
+
   /** Returns the log index at which a cached name was read, or 0 if it is not cached. */
   indexOfName(parent: InodeId, name: string): number {
     return this.#names.peek(nameKey(parent, name))?.index ?? 0;
@@ -213,9 +226,9 @@ export class MetadataCache implements ChangeListener {
   }
 
   #setStatus(value: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
-    const { inode, kind, nlink } = value;
-    const place = kind !== "directory" && nlink === 1 ? this.#places.peek(inode) : undefined;
-    if (place !== undefined && this.#renamed.get(inode).index <= place.index) {
+    const { inode } = value;
+    const place = this.#onlyPlaceOf(value);
+    if (place !== undefined) {
       const watch = this.#watches.forCache(directoryTopic(place.parent), index);
       // Otherwise the file may have left the directory before the watch began.
       if (watch.since <= place.index) {

@@ -273,6 +273,10 @@ export abstract class InodeMetadata {
     return this.leases?.keepUnchanged(status, wantedMs) ?? 0;
   }
 
+  keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
+    return this.leases?.paths.keepName(parent, name, status, wantedMs) ?? 0;
+  }
+
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
     return this.leases?.keepAbsent(parent, name, wantedMs) ?? 0;
   }

@@ -4,6 +4,7 @@
  *
  * Invariant: a handle is closed again if the reply that opened it cannot be delivered.
  */
+import { needsNameLease } from "../../client/directory-leases/path-leases.ts";
 import type { AttributeChanges, BytesTaker, OpenOptions } from "../../client/file-system.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
@@ -15,9 +16,9 @@ import { isControlFile } from "../control-files.ts";
 import { ReadOrder } from "../read-order.ts";
 import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
+import { CachedAcls } from "./caching/cached-acls.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { CachedNames, unknownThread } from "./caching/cached-names.ts";
-import { PathChecks } from "./caching/path-checks.ts";
 import { Callers } from "./callers.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
@@ -117,7 +118,7 @@ export class Service {
   readonly #pages: PageCache;
   readonly #cachedAttributes: CachedAttributes;
   readonly #cachedNames: CachedNames;
-  readonly #pathChecks: PathChecks;
+  readonly #acls: CachedAcls;
   readonly #order = new ReadOrder();
   /**
    * Files whose cached pages are being invalidated. The value is true if another invalidation was
@@ -164,7 +165,7 @@ export class Service {
       return this.#owners?.areMixed === true ? 0 : grantedMs;
     };
     this.#cachedNames = new CachedNames(lifetimes.nameMs, clock, state);
-    this.#pathChecks = new PathChecks(operations.files, lifetimes.nameMs, clock);
+    this.#acls = new CachedAcls(operations.files, lifetimes.nameMs, clock);
     const nameMsOf = (status: FileStatus) => this.#cachedNames.grant(status);
     // No lookup precedes a stat of the root or of ".", so a cached owner could be another caller's.
     const attributesMs = this.#owners === undefined ? lifetimes.attributesMs : 0;
@@ -300,7 +301,7 @@ export class Service {
       case "statfs":
         return { reply: statfsReply(await this.#own.statFs(node)) };
       case "setxattr":
-        await this.#pathChecks.changing(
+        await this.#acls.changing(
           this.#asCaller(header).setXattr(node, body.name, body.value, body.flags),
         );
         this.#privileges.onSet(body.name);
@@ -313,7 +314,7 @@ export class Service {
         return sized(Buffer.from(names.map((name) => `${name}\0`).join(""), "latin1"), body.size);
       }
       case "removexattr":
-        await this.#pathChecks.changing(this.#asCaller(header).removeXattr(node, body.name));
+        await this.#acls.changing(this.#asCaller(header).removeXattr(node, body.name));
         return done;
       case "fallocate":
         await this.#own.allocate(body.handle, body);
@@ -426,10 +427,15 @@ export class Service {
       return { reply: entryReply(status, { ...uncached, generationOf }) };
     }
     const place = { parent: node, name };
+    const { nameMs } = this.#lifetimes;
     // The open that follows a retry's lookup does not check the name again.
     const fresh = this.#openRetries.isPending(pid);
     try {
-      const status = await this.#pathChecks.lookup(this.#asCaller(header).files, place, { fresh });
+      const status = await this.#asCaller(header).files.lookup(node, name, { fresh });
+      if (needsNameLease(status)) {
+        const nameMsOf = () => this.#cachedAttributes.grantName(place, status, nameMs);
+        return this.#entry(header, status, { ...this.#lifetimes, nameMsOf });
+      }
       const isRetry = fresh && status.kind === "file" && this.#openRetries.found(pid, status.inode);
       if (!isRetry) return this.#entry(header, status);
       this.#passthrough?.retireBackedNode(status.inode);
@@ -441,7 +447,9 @@ export class Service {
       };
     } catch (error) {
       this.#openRetries.end(pid);
-      const ms = hasCode(error, "NotFound") ? this.#cachedAttributes.grantAbsence(place) : 0;
+      const ms = hasCode(error, "NotFound")
+        ? this.#cachedAttributes.grantAbsence(place, nameMs)
+        : 0;
       if (ms === 0) throw error;
       return { reply: absenceReply(ms) };
     }
@@ -649,7 +657,7 @@ export class Service {
     const changes = this.#changesOf(body);
     if (Object.values(changes).some((each) => each !== undefined)) {
       const change = by.setAttributes(node, changes);
-      status = await (changes.mode === undefined ? change : this.#pathChecks.changing(change));
+      status = await (changes.mode === undefined ? change : this.#acls.changing(change));
     }
     if (body.killsSetId && (await this.#privileges.drop(node))) status = undefined;
     // `cp -a` opens no directory. It sets the times, and then the ACL.
@@ -682,7 +690,7 @@ export class Service {
     const isForKernel = name === capabilitiesXattr || name.startsWith(accessLists);
     if (!isForKernel)
       return sized(await this.#asCaller(header).files.getXattr(header.node, name), size);
-    const value = await this.#pathChecks.xattr(await this.#own.files.getStatus(header.node), name);
+    const value = await this.#acls.xattr(await this.#own.files.getStatus(header.node), name);
     return value === undefined ? { ...done, errno: errnoOf.NoData } : sized(value, size);
   }
 
@@ -744,9 +752,9 @@ export class Service {
     return { reply: attrReply(this.#shown(header, status), this.#lifetimes) };
   }
 
-  #entry(header: Header, status: FileStatus): KernelResponse {
+  #entry(header: Header, status: FileStatus, lifetimes = this.#lifetimes): KernelResponse {
     this.#directories.note(status);
-    return { reply: entryReply(this.#shown(header, status), this.#lifetimes) };
+    return { reply: entryReply(this.#shown(header, status), lifetimes) };
   }
 
   #shown(header: Header, status: FileStatus): FileStatus {

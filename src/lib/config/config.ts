@@ -538,8 +538,8 @@ export const configSchema = z
         /** Mounts read-only. */
         readOnly: z.boolean().default(false),
         /**
-         * How long the kernel caches file names and directory attributes. It caches directory names
-         * only in data sets, and file attributes only under a lease, for at most a second.
+         * How long the kernel caches file names and directory attributes. It caches other names and
+         * file attributes only under a lease, for at most a second. 0 is the strict setting.
          */
         kernelCacheMs: measure(duration, 0, 3_600_000).prefault("1s"),
         /**

@@ -109,6 +109,15 @@ describe("the lease table", () => {
     assert.deepEqual(sent, [[recallOf(1)]]);
   });
 
+  it("promises a directory that was recalled before only for as long as it has been quiet", () => {
+    table.onRecall(recallOf(1));
+    grant(2);
+    clock.advance(50);
+    assert.equal(table.promise(directory, 1000), 50);
+    clock.advance(1000);
+    assert.equal(table.promise(directory, 1000), 1000);
+  });
+
   it("waits for the hooks before a downgrade", async () => {
     let finish = () => {};
     table.beforeRelease(() => new Promise((resolve) => (finish = resolve)));

@@ -3,10 +3,11 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { join, relative } from "node:path";
 import { promisify } from "node:util";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
+import { sleep } from "../../../src/lib/clock.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
@@ -126,6 +127,7 @@ describe("reads under directory leases [needs: fuse]", function () {
     before(async () => {
       await Promise.all([mount("a"), mount("b")]);
       client = await connect();
+      await fs.mkdir(a("top"));
     });
     after(() => client?.close());
 
@@ -136,6 +138,60 @@ describe("reads under directory leases [needs: fuse]", function () {
       assert.deepEqual(await fs.readdir(a(name)), ["f"]);
       for (let i = 0; i < 3; i++) assert.equal(await read(a(`${name}/f`)), "old");
     }
+
+    /** A stall during `use` delays the kernel's timeouts, so this waits as long as `use` took. */
+    async function useThenChange(use: () => Promise<unknown>, change: () => Promise<unknown>) {
+      const startedMs = performance.now();
+      await use();
+      const usedMs = performance.now() - startedMs;
+      await change();
+      await sleep(usedMs);
+    }
+
+    async function fuseRequests(): Promise<number> {
+      const counts = (await read(a(".weir/stats"))).matchAll(/"operation":"\w+","count":(\d+)/g);
+      return [...counts].reduce((sum, [, count]) => sum + Number(count), 0);
+    }
+
+    /** Repeats test(1) on mount A until it costs at most 0.05 FUSE requests a time. */
+    function untilInKernel(test: string, path: string, uid = 1234): Promise<unknown> {
+      const script = `for i in {1..1000}; do test ${test} "$0"; done`;
+      return eventually("the kernel to answer by itself", async () => {
+        const before = await fuseRequests();
+        // Start below the root, whose ACL some kernels never cache.
+        await run("bash", ["-ec", script, relative("top", path)], { uid, gid: uid, cwd: a("top") });
+        const count = (await fuseRequests()) - before;
+        return (count > 0 && count <= 50) || undefined;
+      });
+    }
+
+    for (const uid of [0, 1234]) {
+      it(`let the kernel resolve a path that was never listed, for uid ${uid} [needs: root]`, async () => {
+        const top = `top/unlisted-${uid}`;
+        await fs.mkdir(join(home, top, "x/y/z"), { recursive: true });
+        await fs.writeFile(join(home, top, "x/y/z/f"), "old");
+        await fs.symlink("y", join(home, top, "x/link"));
+        await weir("fs", "mount", `/${top}`, `file://${join(home, top)}`);
+        await untilInKernel("-f", `${top}/x/link/z/f`, uid);
+        await fs.appendFile(b(`${top}/x/y/z/f`), " and new");
+        assert.equal(await read(a(`${top}/x/link/z/f`)), "old and new");
+      });
+    }
+
+    it("let the kernel cache missing names [needs: root]", async () => {
+      await leasedByA("top/missing");
+      await untilInKernel("! -e", "top/missing/g");
+      await assert.rejects(read(a(".weir/missing")), { code: "ENOENT" });
+    });
+
+    it("close a cached path when another client withdraws the right to it [needs: root]", async () => {
+      await leasedByA("top/closed");
+      await useThenChange(
+        () => untilInKernel("-f", "top/closed/f"),
+        () => client.setAttributes("/top/closed", { mode: 0o700 }),
+      );
+      await assert.rejects(run("cat", [a("top/closed/f")], { uid: 1234, gid: 1234 }), /denied/);
+    });
 
     const changes: Record<string, (path: string) => Promise<unknown>> = {
       append: (path) => fs.appendFile(path, " and new"),
@@ -159,8 +215,10 @@ describe("reads under directory leases [needs: fuse]", function () {
 
     it("see names that the other mount creates and removes", async () => {
       await leasedByA("names");
-      await assert.rejects(read(a("names/g")), { code: "ENOENT" });
-      await fs.rename(b("names/f"), b("names/g"));
+      await useThenChange(
+        () => assert.rejects(read(a("names/g")), { code: "ENOENT" }),
+        () => fs.rename(b("names/f"), b("names/g")),
+      );
       assert.equal(await read(a("names/g")), "old");
       assert.deepEqual(await fs.readdir(a("names")), ["g"]);
     });

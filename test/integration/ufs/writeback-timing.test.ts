@@ -12,6 +12,7 @@ import type { SessionTicket } from "../../../src/client/session/session.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
+import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
@@ -88,14 +89,21 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
         promisify(execFile)("bash", ["-ec", script], { cwd: mounted() });
 
       /** Runs a script, and calls `check` at its `pause` command. */
-      async function pausing(script: string, check: () => Promise<void>): Promise<void> {
+      async function pausing(
+        script: string,
+        check: (ranMs: number) => Promise<void>,
+      ): Promise<void> {
         const text = `exec 9>&1; pause() { echo >&9; read || :; }; ${script}`;
+        const startedMs = performance.now();
         const shell = spawn("bash", ["-ec", text], { cwd: mounted() });
         const exited = once(shell, "exit");
         await once(shell.stdout, "data");
-        await check().finally(() => shell.stdin.end());
+        await check(performance.now() - startedMs).finally(() => shell.stdin.end());
         assert.deepEqual(await exited, [0, null]);
       }
+      /** Like `pausing`, but waits out the longest stall that can have delayed a name's timeout. */
+      const renaming = (script: string, rename: () => Promise<void>) =>
+        pausing(script, (ranMs) => rename().then(() => sleep(ranMs)));
       const holdsOld = async () => assert.deepEqual(await stored(), { f: "old" });
 
       it("stores nothing at the FLUSH of dup2, and stores empty files at the last close", async () => {
@@ -256,7 +264,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
           it(`does not follow a cached name into a renamed directory ${purpose}`, async () => {
             await client.mkdir(inWeir("out"));
             await client.rename(inWeir("f"), inWeir("out/f"));
-            await pausing(script, async () => {
+            await renaming(script, async () => {
               await client.rename(inWeir("out"), inWeir("backup"));
               await client.mkdir(inWeir("out"));
               await client.writeFile(inWeir("out/f"), []);
@@ -266,7 +274,7 @@ describe("write-back timing and revalidation [needs: fuse]", function () {
 
           it(`does not follow a cached name of a replaced symbolic link ${purpose}`, async () => {
             await run("mkdir v1 v2; mv f v1; touch v2/f; ln -s v1 out; ln -s v2 next; sync .");
-            await pausing(script, async () => {
+            await renaming(script, async () => {
               await client.rename(inWeir("next"), inWeir("out"));
             });
             assert.deepEqual([await read("v1/f"), await read("out/f")], ["old", "new"]);

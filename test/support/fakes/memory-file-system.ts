@@ -237,6 +237,10 @@ export class MemoryFileSystem implements FileSystem {
 
   wasRead(): void {}
 
+  keepName(): number {
+    return 0;
+  }
+
   keepAbsent(): number {
     return 0;
   }

@@ -29,7 +29,10 @@ const setIdBits = 0o6000;
 const expiryStepMs = 100;
 
 type Operations = Pick<PosixOperations, "opened"> & {
-  readonly files: Pick<PosixOperations["files"], "keepUnchanged" | "keepAbsent" | "isOwn">;
+  readonly files: Pick<
+    PosixOperations["files"],
+    "keepUnchanged" | "keepName" | "keepAbsent" | "isOwn"
+  >;
 };
 
 export class CachedAttributes {
@@ -79,8 +82,13 @@ export class CachedAttributes {
   }
 
   /** Returns how long the kernel may cache that a name does not exist, in milliseconds. */
-  grantAbsence({ parent, name }: PathPlace): number {
-    return this.#noteExpiry(this.#operations.files.keepAbsent(parent, name, this.#wantedMs));
+  grantAbsence({ parent, name }: PathPlace, wantedMs: number): number {
+    return this.#noteExpiry(this.#operations.files.keepAbsent(parent, name, wantedMs));
+  }
+
+  /** Returns how long the kernel may cache the name of a directory or link, in milliseconds. */
+  grantName({ parent, name }: PathPlace, status: FileStatus, wantedMs: number): number {
+    return this.#noteExpiry(this.#operations.files.keepName(parent, name, status, wantedMs));
   }
 
   #noteExpiry(ms: number): number {

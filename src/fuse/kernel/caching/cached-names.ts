@@ -48,7 +48,7 @@ export class CachedNames {
 
   /** Records that the kernel gets a name of the inode. Returns its lifetime in milliseconds. */
   grant(status: FileStatus): number {
-    // The kernel's timeout starts when the caller next runs, so it could outlast any lease.
+    // Only LOOKUP grants these. A listing would delay other clients in all its subdirectories.
     if (needsNameLease(status)) return 0;
     const { inode, dataSet, movedIndex = 0 } = status;
     this.#rotate();

@@ -9,6 +9,7 @@ describe("file attributes in the kernel's cache", () => {
   /** A handle's number is the version that it opened. This mount wrote version 2. */
   const files = {
     keepUnchanged: () => 500,
+    keepName: () => 0,
     keepAbsent: () => 0,
     opened: (handle: number) => statusOfFile(7, handle),
     isOwn: (_inode: number, _from: number, to: number) => to === 2,

@@ -1,53 +1,29 @@
 /**
- * Caches the permission checks along a path. The kernel looks each directory up on every path walk,
- * and forgets its ACL each time. A directory with an ACL would then cost two requests to the masters.
+ * Caches the ACLs that the kernel reads on every path walk: that of the mount's root, and those of
+ * directories whose names it may not cache. Each would otherwise cost a request to the masters.
  */
-import { needsNameLease } from "../../../client/directory-leases/path-leases.ts";
-import type { LookupOptions } from "../../../client/file-system.ts";
-import type { PathPlace } from "../../../client/path-names.ts";
 import type { Clock } from "../../../lib/clock.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
-import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../../operations.ts";
 
 const maxEntries = 10_000;
 
-type Files = Pick<PosixOperations["files"], "lookup" | "getXattr">;
+type Files = Pick<PosixOperations["files"], "getXattr">;
 
-export class PathChecks {
+export class CachedAcls {
   readonly #own: Files;
   readonly #lifetimeMs: number;
   readonly #clock: Clock;
-  readonly #names = lru<string, { inode: InodeId; untilMs: number }>(maxEntries);
   readonly #xattrs = lru<string, { value: Uint8Array | undefined; untilMs: number }>(maxEntries);
   #changeCount = 0;
 
-  /** `own` has the mount's credentials. `lifetimeMs` must be 0 if the kernel cannot check callers. */
+  /** `own` has the mount's credentials. */
   constructor(own: Files, lifetimeMs: number, clock: Clock) {
     this.#own = own;
     this.#lifetimeMs = lifetimeMs;
     this.#clock = clock;
-  }
-
-  /** Looks a name up. For one that was just found, the kernel's check suffices, as for a dentry. */
-  async lookup(
-    caller: Files,
-    { parent, name }: PathPlace,
-    options: LookupOptions,
-  ): Promise<FileStatus> {
-    const key = `${parent}/${name}`;
-    const nowMs = this.#clock.monotonicMs();
-    const checked = this.#names.peek(key);
-    if (checked !== undefined && nowMs < checked.untilMs) {
-      const status = await this.#own.lookup(parent, name).catch(undefinedOn("PermissionDenied"));
-      if (status?.inode === checked.inode) return status;
-    }
-    const status = await caller.lookup(parent, name, options);
-    if (needsNameLease(status))
-      this.#names.set(key, { inode: status.inode, untilMs: nowMs + this.#lifetimeMs });
-    return status;
   }
 
   /** Awaits a change of rights through this mount. Two changes can have the same ctime. */

@@ -1,12 +1,16 @@
 /**
  * Tracks opens that the kernel is about to retry. When an open fails with ESTALE, the kernel
  * repeats the lookup and the open in the same thread, but only once. A second ESTALE would reach
- * the program, so we must make sure that the retried open does not get one.
+ * the program, so we must make sure that the retried open does not get one. The caches in
+ * caching/ only report what is outdated; this class decides whether the open is refused for it.
  *
  * Source: do_filp_open in fs/namei.c of Linux.
  */
 import type { Clock } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
+import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { unknownThread } from "./caching/cached-names.ts";
 
 /**
@@ -14,6 +18,10 @@ import { unknownThread } from "./caching/cached-names.ts";
  * denies the open or the program is killed.
  */
 const awaitedMs = 30_000;
+const maxRefusals = 100_000;
+
+/** A field of a file's status that only grows, and of which the kernel may have an older value. */
+type Counter = "movedIndex" | "version";
 
 interface Try {
   readonly sinceMs: number;
@@ -26,13 +34,55 @@ export class OpenRetries {
   readonly #clock: Clock;
   /** The expected retries by thread id, oldest first. */
   readonly #tries = new Map<number, Try>();
+  /**
+   * By `inode/counter`, the highest value for which an unknown thread was refused. Any other such
+   * thread can end the shared entry in `#tries`, so only this protects the retry.
+   */
+  readonly #refusedUpTo = lru<string, number>(maxRefusals);
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
-  /** Records that a thread's open failed with ESTALE. */
-  begin(thread: number, inode: InodeId): void {
+  /** Awaits an open or truncation, and expects its retry if it fails with ESTALE. */
+  async track<T>(thread: number, inode: InodeId, opening: Promise<T>): Promise<T> {
+    try {
+      const response = await opening;
+      this.end(thread);
+      return response;
+    } catch (error) {
+      if (hasCode(error, "Stale")) this.#begin(thread, inode);
+      else this.end(thread);
+      throw error;
+    }
+  }
+
+  /**
+   * Returns a test of whether to refuse an open that has just arrived, given the counter's current
+   * value. The test follows `isOutdated`, unless the open is a retry.
+   */
+  refusal(
+    thread: number,
+    inode: InodeId,
+    counter: Counter,
+    isOutdated: (value: number) => boolean,
+  ): (value: number) => boolean {
+    if (this.isRetry(thread, inode)) return () => false;
+    if (thread !== unknownThread) return this.isReopen(thread, inode) ? () => false : isOutdated;
+    const exemptUpTo = this.#refusedUpTo.get(`${inode}/${counter}`) ?? 0;
+    return (value) => {
+      const isRefused = value > exemptUpTo && isOutdated(value);
+      if (isRefused) this.#exempt(inode, counter, value);
+      return isRefused;
+    };
+  }
+
+  #exempt(inode: InodeId, counter: Counter, value: number): void {
+    const key = `${inode}/${counter}`;
+    this.#refusedUpTo.set(key, Math.max(value, this.#refusedUpTo.peek(key) ?? 0));
+  }
+
+  #begin(thread: number, inode: InodeId): void {
     this.#forgetOld();
     const shared = thread === unknownThread ? this.#tries.get(thread) : undefined;
     const { refused = new Set<InodeId>(), found = new Set<InodeId>() } = shared ?? {};
@@ -51,13 +101,15 @@ export class OpenRetries {
   }
 
   /** If the thread is retrying an open, remembers which inode its lookup found and returns true. */
-  found(thread: number, inode: InodeId): boolean {
+  found(thread: number, { inode, movedIndex = 0 }: FileStatus): boolean {
     this.#forgetOld();
     const known = this.#tries.get(thread);
-    if (thread !== unknownThread) known?.found.clear();
-    known?.found.add(inode);
-    known?.refused.delete(inode);
-    return known !== undefined;
+    if (known === undefined) return false;
+    if (thread === unknownThread) this.#exempt(inode, "movedIndex", movedIndex);
+    else known.found.clear();
+    known.found.add(inode);
+    known.refused.delete(inode);
+    return true;
   }
 
   /** Returns whether the thread's open of this file is a retry. */

@@ -18,7 +18,7 @@ import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
 import { CachedAcls } from "./caching/cached-acls.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
-import { CachedNames, unknownThread } from "./caching/cached-names.ts";
+import { CachedNames } from "./caching/cached-names.ts";
 import { Callers } from "./callers.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
@@ -159,7 +159,12 @@ export class Service {
       passing && new Passthrough({ ...passing, clock, nameMs: lifetimes.nameMs, onNewNode }, state);
     this.#passthrough = passthrough;
     const generationOf = passthrough && ((inode: InodeId) => passthrough.generationOf(inode));
-    this.#cachedAttributes = new CachedAttributes(operations, lifetimes.attributesMs, clock, state);
+    this.#cachedAttributes = new CachedAttributes(
+      operations.files,
+      lifetimes.attributesMs,
+      clock,
+      state,
+    );
     const fileMsOf = (status: FileStatus) => {
       const grantedMs = this.#cachedAttributes.grant(status);
       return this.#owners?.areMixed === true ? 0 : grantedMs;
@@ -227,9 +232,9 @@ export class Service {
       case "lookup":
         return this.#lookup(header, body.name);
       case "open":
-        return this.#trackRetry(header, this.#open(header, body));
+        return this.#openRetries.track(pid, node, this.#open(header, body));
       case "create":
-        return this.#trackRetry(header, this.#create(header, body));
+        return this.#openRetries.track(pid, node, this.#create(header, body));
       case "flush":
         return this.#published(node, this.#flush(header, body));
       case "release":
@@ -436,11 +441,10 @@ export class Service {
         const nameMsOf = () => this.#cachedAttributes.grantName(place, status, nameMs);
         return this.#entry(header, status, { ...this.#lifetimes, nameMsOf });
       }
-      const isRetry = fresh && status.kind === "file" && this.#openRetries.found(pid, status.inode);
+      const isRetry = fresh && status.kind === "file" && this.#openRetries.found(pid, status);
       if (!isRetry) return this.#entry(header, status);
       this.#passthrough?.retireBackedNode(status.inode);
       this.#cachedNames.grant(status);
-      this.#cachedNames.found(status.inode, status.movedIndex ?? 0, pid);
       // If the retry has ended unseen, a later open must not pass for it without a lookup.
       return {
         reply: entryReply(this.#shown(header, status), { ...this.#lifetimes, nameMsOf: () => 0 }),
@@ -455,35 +459,18 @@ export class Service {
     }
   }
 
-  /**
-   * Awaits an open and records whether it failed with ESTALE, in which case the kernel will retry
-   * it.
-   */
-  async #trackRetry<T>({ pid, node }: Header, opening: Promise<T>): Promise<T> {
-    try {
-      const response = await opening;
-      this.#openRetries.end(pid);
-      return response;
-    } catch (error) {
-      if (hasCode(error, "Stale")) this.#openRetries.begin(pid, node);
-      else this.#openRetries.end(pid);
-      throw error;
-    }
-  }
-
   async #open(header: Header, { flags, killsSetId }: OpenBody): Promise<KernelResponse> {
     if (this.#dropper.isShell(header.pid)) {
       return { reply: openReply(dropperHandle, openFlag.directIo | openFlag.noFlush) };
     }
+    const { node, pid } = header;
+    const isOutdated = (version: number) => this.#cachedAttributes.isOutdated(node, version);
+    const refuses = this.#openRetries.refusal(pid, node, "version", isOutdated);
     const handle = await this.#openNamed(header, flags);
     let reply: Buffer;
     try {
-      const isRetry =
-        this.#openRetries.isRetry(header.pid, header.node) ||
-        ((flags & accessMode) !== 0 && this.#isReopen(header));
-      if ((flags & truncates) === 0 && !isRetry) {
-        this.#cachedAttributes.check(header.node, handle, header.pid);
-      }
+      if ((flags & truncates) === 0 && refuses(this.#own.opened(handle).version))
+        throw new WeirError("Stale", `Cannot open inode ${node}: its cached size may be outdated`);
       if (killsSetId) await this.#privileges.drop(header.node);
       reply = await this.#opened(header, handle, flags);
       this.#save(header, handle, flags);
@@ -555,14 +542,8 @@ export class Service {
     throw new WeirError("Stale", `Cannot open inode ${node}: it was removed or replaced`);
   }
 
-  #isReopen({ pid, node }: Header): boolean {
-    return pid !== unknownThread && this.#openRetries.isReopen(pid, node);
-  }
-
-  #missedMoveOf(header: Header): OpenOptions["missedMove"] {
-    const { node, pid } = header;
-    const isRetry = this.#openRetries.isRetry(pid, node) || this.#isReopen(header);
-    return isRetry ? undefined : this.#cachedNames.testFor(node, pid);
+  #missedMoveOf({ node, pid }: Header): OpenOptions["missedMove"] {
+    return this.#openRetries.refusal(pid, node, "movedIndex", this.#cachedNames.testFor(node));
   }
 
   /** Implements truncate(2), which the kernel retries after ESTALE as it does an open. */
@@ -645,13 +626,13 @@ export class Service {
   }
 
   async #setAttributes(header: Header, body: SetattrBody): Promise<KernelResponse> {
-    const { node } = header;
+    const { node, pid } = header;
     const { handle, size } = body;
     const by = this.#asCaller(header);
     let status: FileStatus | undefined;
     if (size !== undefined) {
       if (handle === undefined)
-        status = await this.#trackRetry(header, this.#truncateNamed(header, size));
+        status = await this.#openRetries.track(pid, node, this.#truncateNamed(header, size));
       else await this.#own.truncateOpen(handle, size);
     }
     const changes = this.#changesOf(body);

@@ -1,6 +1,6 @@
 /**
  * Lets the kernel cache the attributes of files in leased directories, which saves four or more
- * GETATTR requests for each file that a program reads.
+ * GETATTR requests for each file that a program reads. Also grants the names that need a lease.
  *
  * The kernel's cached attributes can outlive the directory lease: this process may be paused before
  * it replies, the machine may be suspended, or the file may be renamed out of the directory. Each
@@ -10,7 +10,6 @@
 import type { PathPlace } from "../../../client/path-names.ts";
 import type { Clock } from "../../../lib/clock.ts";
 import { lru } from "../../../lib/collections/lru.ts";
-import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../../operations.ts";
@@ -28,24 +27,15 @@ const setIdBits = 0o6000;
  */
 const expiryStepMs = 100;
 
-type Operations = Pick<PosixOperations, "opened"> & {
-  readonly files: Pick<
-    PosixOperations["files"],
-    "keepUnchanged" | "keepName" | "keepAbsent" | "isOwn"
-  >;
-};
+type Files = Pick<PosixOperations["files"], "keepUnchanged" | "keepName" | "keepAbsent" | "isOwn">;
 
 export class CachedAttributes {
-  readonly #operations: Operations;
+  readonly #files: Files;
   readonly #wantedMs: number;
   /**
    * For each file whose attributes the kernel may have cached, the file version that they describe.
    */
   readonly #versions = lru<InodeId, number>(maxFiles);
-  /**
-   * For each file, the threads whose open got ESTALE since the kernel last received its attributes.
-   */
-  readonly #refused = lru<InodeId, Set<number>>(maxFiles);
   readonly #clock: Clock;
   /**
    * The wall-clock time by which all attributes in the kernel's cache expire. Saved for a restart.
@@ -53,8 +43,8 @@ export class CachedAttributes {
   readonly #savedExpiry: { readonly inherited: number | undefined; set(ms: number): void };
   #expiryMs = 0;
 
-  constructor(operations: Operations, wantedMs: number, clock: Clock, state: SavedState) {
-    this.#operations = operations;
+  constructor(files: Files, wantedMs: number, clock: Clock, state: SavedState) {
+    this.#files = files;
     this.#wantedMs = wantedMs;
     this.#clock = clock;
     this.#savedExpiry = state.value<number>("attributesExpiry");
@@ -74,21 +64,20 @@ export class CachedAttributes {
   grant(status: FileStatus): number {
     // Never cache setuid or setgid files: a write clears those bits without the kernel noticing.
     const isPlain = (status.mode & setIdBits) === 0;
-    const ms = isPlain ? this.#operations.files.keepUnchanged(status, this.#wantedMs) : 0;
+    const ms = isPlain ? this.#files.keepUnchanged(status, this.#wantedMs) : 0;
     if (ms > 0) this.#versions.set(status.inode, status.version);
     else this.#versions.delete(status.inode);
-    this.#refused.delete(status.inode);
     return this.#noteExpiry(ms);
   }
 
   /** Returns how long the kernel may cache that a name does not exist, in milliseconds. */
   grantAbsence({ parent, name }: PathPlace, wantedMs: number): number {
-    return this.#noteExpiry(this.#operations.files.keepAbsent(parent, name, wantedMs));
+    return this.#noteExpiry(this.#files.keepAbsent(parent, name, wantedMs));
   }
 
   /** Returns how long the kernel may cache the name of a directory or link, in milliseconds. */
   grantName({ parent, name }: PathPlace, status: FileStatus, wantedMs: number): number {
-    return this.#noteExpiry(this.#operations.files.keepName(parent, name, status, wantedMs));
+    return this.#noteExpiry(this.#files.keepName(parent, name, status, wantedMs));
   }
 
   #noteExpiry(ms: number): number {
@@ -100,17 +89,9 @@ export class CachedAttributes {
     return ms;
   }
 
-  /** @throws WeirError `Stale` if the kernel must look the file up again before it opens it */
-  check(inode: InodeId, handle: number, thread: number): void {
+  /** Returns whether the kernel may have a size from before another client wrote `version`. */
+  isOutdated(inode: InodeId, version: number): boolean {
     const cached = this.#versions.peek(inode);
-    if (cached === undefined) return;
-    const { version } = this.#operations.opened(handle);
-    if (version <= cached || this.#operations.files.isOwn(inode, cached, version)) return;
-    // Return ESTALE only once per thread, because the kernel retries an open only once. For a path
-    // in /proc/self/fd, that retry skips the lookup, so it would fail this check again.
-    const refused = this.#refused.get(inode) ?? new Set();
-    if (refused.delete(thread)) return;
-    this.#refused.set(inode, refused.add(thread));
-    throw new WeirError("Stale", `Cannot open inode ${inode}: its cached size may be outdated`);
+    return cached !== undefined && version > cached && !this.#files.isOwn(inode, cached, version);
   }
 }

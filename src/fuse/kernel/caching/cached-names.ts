@@ -16,8 +16,6 @@ export const unknownThread = 0;
 class Generation {
   /** For each file, the lowest `movedIndex` with which the kernel got one of its names. */
   readonly indexes = new Map<InodeId, number>();
-  /** For opens by unknown threads: the `movedIndex` up to which moves must not fail their retry. */
-  readonly refused = new Map<InodeId, number>();
   /** Whether the kernel may have any name from the previous serving process. */
   isInherited = false;
 }
@@ -57,27 +55,14 @@ export class CachedNames {
     return this.#hasUnknownThreads && dataSet === undefined ? 0 : this.#nameMs;
   }
 
-  /** Returns `OpenOptions.missedMove` for a request that the kernel has just sent. */
-  testFor(file: InodeId, thread: number): (movedIndex: number) => boolean {
+  /** Returns a test of whether a request that has just arrived may use a name from before a move. */
+  testFor(file: InodeId): (movedIndex: number) => boolean {
     const generations = [this.#young, this.#old];
     this.#rotate();
-    // `OpenRetries` recognizes the retries of known threads.
-    const exempt =
-      thread === unknownThread ? generations.map(({ refused }) => refused.get(file) ?? 0) : [];
-    return (movedIndex) => {
-      if (exempt.some((index) => movedIndex <= index)) return false;
-      const isMissed = generations.some(
+    return (movedIndex) =>
+      generations.some(
         ({ isInherited, indexes }) => isInherited || (indexes.get(file) ?? Infinity) < movedIndex,
       );
-      if (isMissed) this.found(file, movedIndex, thread);
-      return isMissed;
-    };
-  }
-
-  /** Records that a retry has looked the file up, so that it is not refused. */
-  found(file: InodeId, movedIndex: number, thread: number): void {
-    const { refused } = this.#young;
-    if (thread === unknownThread) refused.set(file, Math.max(movedIndex, refused.get(file) ?? 0));
   }
 
   #rotate(): void {

@@ -6,35 +6,23 @@ import { statusOfFile } from "../../status.ts";
 
 describe("file attributes in the kernel's cache", () => {
   const status = statusOfFile(7);
-  /** A handle's number is the version that it opened. This mount wrote version 2. */
+  /** This mount wrote version 2. */
   const files = {
     keepUnchanged: () => 500,
     keepName: () => 0,
     keepAbsent: () => 0,
-    opened: (handle: number) => statusOfFile(7, handle),
     isOwn: (_inode: number, _from: number, to: number) => to === 2,
   };
   const clock = new ManualClock();
-  const make = (state = new SavedState()) =>
-    new CachedAttributes({ files, opened: files.opened }, 1000, clock, state);
+  const make = (state = new SavedState()) => new CachedAttributes(files, 1000, clock, state);
 
-  it("fail one open of another client's version, so that the kernel refreshes them", () => {
+  it("are outdated by another client's version until they are refreshed", () => {
     const cached = make();
+    const isOutdated = (version: number) => cached.isOutdated(status.inode, version);
     assert.equal(cached.grant(status), 500);
-    cached.check(status.inode, 1, 100);
-    cached.check(status.inode, 2, 100);
-    assert.throws(() => cached.check(status.inode, 3, 100), { code: "Stale" });
-    cached.check(status.inode, 3, 100);
-  });
-
-  it("fail the open of every thread until they are refreshed", () => {
-    const cached = make();
-    cached.grant(status);
-    for (const thread of [100, 101]) {
-      assert.throws(() => cached.check(status.inode, 3, thread), { code: "Stale" });
-    }
+    assert.deepEqual([1, 2, 3].map(isOutdated), [false, false, true]);
     cached.grant(statusOfFile(7, 3));
-    cached.check(status.inode, 3, 102);
+    assert.equal(isOutdated(3), false);
   });
 
   it("expire before the next process serves the mount", async () => {

@@ -1,4 +1,4 @@
-/** The kernel retries a call only once, so each stale name must be refused exactly once. */
+/** A write must not reach a renamed file through a name that the kernel has cached. */
 import assert from "node:assert/strict";
 import { CachedNames, unknownThread } from "../../../../src/fuse/kernel/caching/cached-names.ts";
 import { collectInto, SavedState } from "../../../../src/fuse/saved-state.ts";
@@ -22,8 +22,8 @@ describe("The kernel's cached names", () => {
 
   it("keeps a file's old name beside its new one", () => {
     for (const inode of [a, file]) names.grant(statusOf(inode, move));
-    assert.equal(names.testFor(file, 7)(move), true);
-    assert.equal(names.testFor(a, 7)(move), false);
+    assert.equal(names.testFor(file)(move), true);
+    assert.equal(names.testFor(a)(move), false);
   });
 
   it("distrusts all names for a while after a restart, however long that took", () => {
@@ -31,13 +31,8 @@ describe("The kernel's cached names", () => {
     for (const isMissed of [true, false]) {
       clock.advance(60_000);
       names.grant(statusOf(file, move));
-      assert.equal(names.testFor(file, 7)(move), isMissed);
+      assert.equal(names.testFor(file)(move), isMissed);
     }
-  });
-
-  it("does not take an open after a further move for a retry", () => {
-    const isRefused = (index: number) => names.testFor(file, unknownThread)(index);
-    assert.deepEqual([move, move, move + 1].map(isRefused), [true, false, true]);
   });
 
   it("lets the kernel cache no file names once another PID namespace uses the mount", () => {
@@ -47,19 +42,13 @@ describe("The kernel's cached names", () => {
     assert.equal(names.grant(statusOf(file)), 0);
   });
 
-  it("refuses all concurrent opens from other PID namespaces", () => {
-    const opens = [names.testFor(file, unknownThread), names.testFor(file, unknownThread)];
-    assert.ok(opens.every((isMissed) => isMissed(move)));
-  });
-
-  it("does not refuse a slow retry from another PID namespace", () => {
-    assert.equal(names.testFor(file, unknownThread)(move), true);
-    const retry = names.testFor(file, unknownThread);
+  it("forgets expired names, except for a request that is still running", () => {
+    const running = names.testFor(file);
     for (const inode of [a, b]) {
       clock.advance(3000);
       names.grant(statusOf(inode));
     }
-    assert.equal(retry(move), false);
-    assert.equal(names.testFor(file, 7)(move), false);
+    assert.equal(running(move), true);
+    assert.equal(names.testFor(file)(move), false);
   });
 });

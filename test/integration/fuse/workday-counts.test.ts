@@ -19,7 +19,7 @@ const limits = {
 
     log: 5, // Target: 1.4
 
-    fuse: 28, // Target: 10
+    fuse: 10,
   },
   deferredArchive: {
     log: 5, // Target: 0.2
@@ -37,7 +37,7 @@ const limits = {
     bucket: 0.6, // Target: 0.05
   },
   stat: {
-    fuse: 12, // Target: 0.05
+    fuse: 0.05,
   },
 } satisfies Record<string, Limits>;
 

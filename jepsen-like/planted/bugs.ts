@@ -162,8 +162,8 @@ export const plantedBugs: readonly PlantedBug[] = [
     bug: {
       name: "overwrites whatever the UFS has, without comparing it with the base version",
       file: "src/worker/writeback/executor.ts",
-      find: "(isOurs || (await isIdentical(seen))) && { expected: seen.fingerprint, isExpectedTime }",
-      replace: "{ expected: seen.fingerprint }",
+      find: "(isOurs || (await isIdentical(seen))) && seen.fingerprint",
+      replace: "seen.fingerprint",
     },
     workload: "outside",
     nemesis: "slow-store",

@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { WeirError } from "../lib/errors.ts";
 import { contentPart } from "./local/stat.ts";
 import { cannot } from "./paths.ts";
-import type { Expected, TimeTest, UfsStat, UnderFileSystem } from "./types.ts";
+import type { Expected, UfsStat, UnderFileSystem } from "./types.ts";
 
 /**
  * Checks a precondition. `found` is the fingerprint at the path now, undefined if there is none.
@@ -50,15 +50,4 @@ export async function areSameBytes(
   for await (const part of one) a.update(part);
   for await (const part of other) b.update(part);
   return a.digest().equals(b.digest());
-}
-
-/** Returns whether `test`, if given, accepts a file's mtime or one that the file stands for. */
-export async function passesTimeTest(
-  ufs: UnderFileSystem,
-  file: UfsStat & { readonly path: string },
-  test: TimeTest | undefined,
-): Promise<boolean> {
-  if (test === undefined || test(file)) return true;
-  const noted = (await ufs.notedTimes?.(file.path, file.fingerprint)) ?? [];
-  return noted.some(test);
 }

@@ -6,6 +6,7 @@
  * read a whole object into memory.
  */
 import type { WeirError } from "../lib/errors.ts";
+import type { ObjectTimes } from "../rpc/inode-rules/object-versions.ts";
 import type { EncodedAcls } from "../rpc/inode-rules/acl.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
 
@@ -50,6 +51,8 @@ export interface UfsStat {
   readonly hasDefaultRights?: boolean | undefined;
   /** Tells a directory from an earlier one at its path. Absent if the UFS cannot. */
   readonly directoryId?: string | undefined;
+  /** When an object store wrote the object, by its own clock, in whole seconds since the epoch. */
+  readonly writtenSec?: number | undefined;
   /** The object's stored mtime is later than its time of writing, so `utimes` has set it. */
   readonly isPostdated?: true;
   /** No stored mtime is known for the object, so `mtime` is its time of writing. */
@@ -164,8 +167,8 @@ export type Expected = string | null | undefined;
  */
 export interface Conditional extends OperationControl {
   readonly expected?: Expected;
-  /** In S3, where equal bytes have the same fingerprint, the object must also pass this test. */
-  readonly isExpectedTime?: TimeTest | undefined;
+  /** Receives the store's time of a successful write, if its response has one. See `writtenSec`. */
+  readonly onWritten?: ((writtenSec: number) => void) | undefined;
 }
 
 /** Requests that a deleted or replaced file be retained for clients that have it open. */
@@ -180,9 +183,8 @@ export interface RetainOptions {
 }
 
 export type StoredTime = Pick<UfsStat, "mtime" | "isCopiedTime">;
-export type TimeTest = (
-  object: StoredTime & Pick<UfsStat, "isPostdated" | "isWriteTime">,
-) => boolean;
+/** `isExpectedVersion` for one base version. */
+export type TimeTest = (object: ObjectTimes) => boolean;
 
 /**
  * What to delete: a single entry that is not a directory, or a directory provided that it is empty.
@@ -238,17 +240,10 @@ export interface Move {
    * the call only finishes an interrupted earlier attempt.
    */
   readonly source?: Expected;
-  /** As in `Conditional`, for the target. */
-  readonly isExpectedTime?: TimeTest | undefined;
+  /** As in `Conditional`, for the copy of a file. */
+  readonly onWritten?: Conditional["onWritten"];
   /** In an object store, a source that fails this test was written again, and is only copied. */
   readonly isSourceTime?: TimeTest | undefined;
-  /**
-   * In an object store, another program's object at the target that fails this test follows the
-   * rename. If it has the source's bytes, it stays in place of the copy. Otherwise it is a conflict.
-   */
-  readonly isTargetTime?: TimeTest | undefined;
-  /** The mtime to give a file's copy, if the rename makes one. Default: that of the source. */
-  readonly copyMtime?: UfsTimestamp | undefined;
   /**
    * Properties of the file that the rename replaces. A union mount passes them when that file is in
    * a different layer, where this UFS cannot read them.
@@ -406,11 +401,6 @@ export interface UnderFileSystem {
   list(path: string, options: ListOptions): Promise<UfsPage>;
   /** Returns a path's status, or undefined if it is missing. */
   stat(path: string, hint?: StatHint): Promise<UfsStat | undefined>;
-  /**
-   * If a bucket did not let Weir store an mtime with the file that has `fingerprint`, returns the
-   * mtimes that the file stands for. Returns none once another program has written it again.
-   */
-  notedTimes?(path: string, fingerprint: string): Promise<readonly StoredTime[]>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**
@@ -422,14 +412,13 @@ export interface UnderFileSystem {
   clientPropertiesOf?(path: string, of: Move["of"]): Promise<FoundProperties | undefined>;
   /**
    * Replaces the tags of an object, which keeps its fingerprint, or the properties of a marker.
-   * Returns an mtime by which to know the object from now on, if the old one no longer serves and
-   * no later write can get the new one.
+   * Returns the object's new `writtenSec`, if that has changed and no stored mtime identifies it.
    */
   setClientProperties?(
     path: string,
     change: ClientProperties,
     options: PropertyTarget,
-  ): Promise<UfsTimestamp | undefined>;
+  ): Promise<number | undefined>;
   /**
    * On a UFS where renaming a file changes its fingerprint, returns the fingerprints that the same
    * content had earlier. `fingerprint` must be the current one. Reads, writes and deletes accept

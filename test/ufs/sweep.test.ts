@@ -7,14 +7,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import {
   CreateBucketCommand,
-  HeadObjectCommand,
   ListObjectsV2Command,
   PutObjectCommand,
   S3Client,
 } from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { notesDirectory, renamesDirectory } from "../../src/lib/reserved-names.ts";
-import { signatureOf } from "../../src/ufs/object-store/own-writes.ts";
 import { openUfs } from "../../src/ufs/open.ts";
 import { sweepPageLength } from "../../src/ufs/sweep.ts";
 import type { UnderFileSystem } from "../../src/ufs/types.ts";
@@ -81,35 +79,6 @@ describe("a sweep", function () {
     const open = (top: string = randomUUID()) =>
       openUfs({ uri: `s3://${Bucket}/${top}`, readOnly: false, options });
     describeSweepContract(open);
-
-    it("deletes the time notes of objects that are gone or were written again", async () => {
-      const ufs = await open("times");
-      const fingerprint = await put(ufs, "d/kept", "x");
-      await put(ufs, "d/later", "x");
-      const list = async () =>
-        (await client.send(new ListObjectsV2Command({ Bucket, Prefix: "times/" }))).Contents!;
-      const keptAt = (await list())[0]!.LastModified!;
-      const head = await client.send(new HeadObjectCommand({ Bucket, Key: "times/d/kept" }));
-      const properties = { ContentType: head.ContentType };
-      const noteOf = (name: string) => `times/${notesDirectory}/d/.weir-tmp-time-${name}`;
-      for (const [name, at] of Object.entries({ kept: keptAt, gone: keptAt, later: new Date(0) })) {
-        const Metadata = {
-          "weir-written": signatureOf({ at, head, properties }),
-          "weir-times": "5.000000006",
-        };
-        const note = { Bucket, Key: noteOf(name), Body: Buffer.alloc(0), Metadata };
-        await client.send(new PutObjectCommand(note));
-      }
-      await ufs.sweep!(notesDirectory, anyAge);
-      assert.deepEqual(await ufs.notedTimes!("d/kept", fingerprint), [
-        { mtime: { sec: 5, nsec: 6 } },
-      ]);
-      await ufs.close();
-      assert.deepEqual(
-        (await list()).map(({ Key }) => Key),
-        [noteOf("kept"), "times/d/kept", "times/d/later"],
-      );
-    });
 
     it("deletes checkpoints, and the notes that describe no object, page by page", async () => {
       const ufs = await open("top");

@@ -122,9 +122,6 @@ export class Planner {
     const parent = this.#status(place.parent);
     if (parent === undefined) return undefined;
     const now = this.#pending.now(parent, child);
-    // A bucket would give a later object the same time, so the leader must delay this removal.
-    const isRecent = child.mtime.nsec === 0 && child.mtime.sec === now.sec;
-    if (isRecent && child.kind === "file" && !isUnpersistedFile(child)) return undefined;
     return {
       operation:
         kind === "rmdir"

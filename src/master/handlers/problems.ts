@@ -227,8 +227,8 @@ function findWrongUfsClocks({ reader, ufsChecks }: ProblemSources): Problem[] {
       mountId: mount.id,
       message: `The clock of ${ufs} of ${mountLabel(reader, mount)} is ${clockOffsetText(found.offsetMs)} that of worker ${found.worker}`,
       hint:
-        "Synchronize the clocks of the storage and of Weir's hosts with NTP. Until then, write-back " +
-        "can misjudge which of two changes came first, and the storage may refuse requests",
+        "Synchronize the clocks of the storage and of Weir's hosts with NTP. A store refuses " +
+        "requests once they differ by several minutes.",
     });
   });
 }

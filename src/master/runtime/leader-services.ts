@@ -209,7 +209,6 @@ export class LeaderServices {
       ...shared,
       loader: this.loader,
       revalidation: this.revalidation,
-      attributes: this.attributes,
       renamesOf: (mount) => moves.renamesOf(mount),
       latestOpAt: (mount, path) => this.writeback.latestAt(mount, path),
       hurry: (inode) => void this.hurryWriteback(inode),

@@ -9,8 +9,8 @@
  *    applied.
  * 3. The cluster time of proposed entries never decreases.
  * 4. Requests that touch the extents of the same file go into different entries.
- * 5. A request that a directory lease blocks, or that the state machine postpones, is proposed
- *    again, but only in the same leader term. Other requests do not wait for it.
+ * 5. A request that a directory lease blocks is proposed again, but only in the same leader term.
+ *    Other requests do not wait for it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -43,11 +43,6 @@ const commandsPerGroup = 128;
 const undecidedMs = 3000;
 /** Retry interval for requests that are postponed during a leadership transfer. */
 const heldMs = 10;
-/**
- * A request that has been postponed for longer than this is not postponed again. Otherwise files
- * with mtimes in each of the coming seconds could stall a batch, and with it session expiry.
- */
-const overdueMs = 1000;
 
 export interface Outcome {
   /** Log position of the request's first command. A retry gets the position of the original. */
@@ -70,8 +65,6 @@ interface Waiting {
   readonly request: Request;
   /** Shows whether the caller has cancelled the request. */
   readonly caller: { readonly aborted: boolean };
-  /** For how long the state machine has postponed the request so far. */
-  readonly waitedMs?: number;
   resolve(outcome: Outcome): void;
   reject(error: WeirError): void;
 }
@@ -219,22 +212,20 @@ export class Proposer {
     this.#options.onCommitted?.(this.#clock.monotonicMs() - entry.proposedMs);
     entry.requests.forEach((waiting, i) => {
       const recalls = applied.blockedBy?.[i];
-      const postponedMs = applied.postponedMs?.[i];
       const outcome = {
         position: applied.positions[i]!,
         results: applied.results[i]!,
         rows: applied.rows[i]!,
         isReplay: applied.replayed[i]!,
       };
-      const repeat = () => this.#repeat(waiting, term, postponedMs);
+      const repeat = () => this.#repeat(waiting, term);
       if (recalls !== undefined)
         void Promise.resolve(this.#options.untilAnswered?.(recalls)).then(repeat);
-      else if (postponedMs !== undefined) this.#clock.after(postponedMs, repeat);
       else waiting.resolve(outcome);
     });
   }
 
-  #repeat(waiting: Waiting, term: number, postponedMs = 0): void {
+  #repeat(waiting: Waiting, term: number): void {
     if (this.#leadership.leaderTerm?.term !== term) {
       waiting.reject(this.#leadership.error());
       return;
@@ -245,9 +236,8 @@ export class Proposer {
     const commands = waiting.request.commands.map((command) =>
       command.kind === "loadPage" ? { ...command, omitsChanged: undefined } : command,
     );
-    const waitedMs = (waiting.waitedMs ?? 0) + postponedMs;
-    const request = { ...waiting.request, commands, isOverdue: waitedMs > overdueMs || undefined };
-    this.#arrived.push({ ...waiting, request, waitedMs });
+    const request = { ...waiting.request, commands };
+    this.#arrived.push({ ...waiting, request });
     if (this.#arrived.length === 1) this.#options.beforeTurn(this.#flushArrived);
   }
 

@@ -44,11 +44,6 @@ export interface Traits<C, R> {
   readonly content?: (command: C, reader: PointReader) => InodeId | undefined;
   /** Reports extents that it adds without a scan. A later command in the entry may scan them. */
   readonly addsExtents?: (plan: RangePlan, command: C) => void;
-  /**
-   * The file whose content it changes, or lets a client change. The upload may be queued much later,
-   * and so may the commit of a write that has long returned.
-   */
-  readonly writes?: (command: C, reader: PointReader) => InodeId | undefined;
   readonly attributes?: (command: C) => AttributeChange;
   /** Asks for checks against the UFS before it is proposed. `attributes` implies its own. */
   readonly revalidates?: (check: UfsChecks, command: C, reader: PointReader) => void;

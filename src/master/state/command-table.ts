@@ -137,7 +137,6 @@ const cleanup = { skips: ["budget"] } as const;
 /** Gives up a lock or an open file, even if the caller has since lost access to it. */
 const releasing = { skips: ["budget", "visibility", "leases", "reservations"] } as const;
 const usesContent = { content: inodeField };
-const writesContent = { content: inodeField, writes: inodeField };
 const createsName = { revalidates: (check: UfsChecks, link: Entry) => check.name(link) };
 const changesXattr = {
   attributes: ({ inode, name }: CommandOf<"setXattr" | "removeXattr">) => {
@@ -152,8 +151,6 @@ const walksTree = {
 const clientTable: Table<ClientCommand["kind"]> = {
   // Namespace
   create: describe(createOrJoin, writers, entry, "quota", "noScan", {
-    writes: ({ parent, name, lease, exclusive }, reader) =>
-      lease && !exclusive ? edgeOf(reader, parent, name)?.child : undefined,
     revalidates(check, command, reader) {
       // The name that an unnamed file will get is checked by `NameObserver`.
       if ((command.reserved ?? command.unnamed) !== undefined) return;
@@ -225,10 +222,11 @@ const clientTable: Table<ClientCommand["kind"]> = {
   setTtlClock: describe(setTtlClock, admins, "noInodes", "noQuota", "noScan"),
 
   // Content
-  truncate: describe(content.truncate, writers, inode, "quota", scan.truncate, writesContent),
-  punch: describe(content.punch, writers, inode, "noQuota", scan.punch, writesContent),
+  truncate: describe(content.truncate, writers, inode, "quota", scan.truncate, {
+    content: inodeField,
+  }),
+  punch: describe(content.punch, writers, inode, "noQuota", scan.punch, { content: inodeField }),
   lease: describe(content.lease, writers, inode, "noQuota", "noScan", {
-    writes: inodeField,
     revalidates(check, command) {
       // An append must continue from the latest content. Other writes are not checked here;
       // write-back reports a newer UFS version as a conflict.

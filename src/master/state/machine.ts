@@ -10,8 +10,6 @@
  * 4. A request that conflicts with another session's directory lease has no effect except to recall
  *    that lease. Its response is not cached, so that it can be proposed again.
  * 5. A client's request that exceeds its row budget is rolled back as a whole (core/row-budget.ts).
- * 6. A request that would change a bucket's object during the second of its writing has no effect
- *    (writeback/recent-objects.ts). It too can be proposed again.
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -44,7 +42,6 @@ import { recordRecalls, reviewOwnLeases } from "./directory-leases/commands.ts";
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
 import { conflictsOf, recallUsers } from "./directory-leases/user-recalls.ts";
-import { changedNames, forgetRecentTimes, postponementMs } from "./writeback/recent-objects.ts";
 import { requireNoReservation } from "./writeback/reserved-entries.ts";
 import { descriptorOf, entriesOf, targetsOf } from "./command-table.ts";
 import { RangePlan } from "./ranges.ts";
@@ -66,8 +63,6 @@ export interface AppliedEntry {
    * before it is retried. Undefined for the other requests.
    */
   readonly blockedBy?: readonly (readonly LeaseRecall[] | undefined)[];
-  /** For each request that came too early, how long to wait before it is retried. */
-  readonly postponedMs?: readonly (number | undefined)[];
   /** Per request, the part of its row budget that it used. */
   readonly rows: readonly number[];
   /** The inodes and directory entries that changed, to be published on the change feed. */
@@ -102,7 +97,6 @@ export function applyEntry(
   entry: EntryPayload,
 ): AppliedEntry {
   const clock = advanceClock(state, entry);
-  const proposedAt = entry.wallTime;
   const notes = new ChangeNotes();
   const usage = new UsageLedger(state);
   const depths = new Depths(state);
@@ -111,7 +105,7 @@ export function applyEntry(
   let place = 0;
   for (const request of entry.requests) {
     const meter: RequestScope["meter"] = { budget: undefined };
-    const scope = { state, index, clock, proposedAt, notes, usage, depths, place, meter };
+    const scope = { state, index, clock, notes, usage, depths, place, meter };
     outcomes.push(serve(scope, request));
     rows.push(meter.budget?.spent ?? 0);
     place += request.commands.length;
@@ -122,7 +116,6 @@ export function applyEntry(
     positions: outcomes.map((outcome) => outcome.position),
     replayed: outcomes.map((outcome) => outcome.replayed),
     blockedBy: outcomes.map((outcome) => outcome.blockedBy),
-    postponedMs: outcomes.map((outcome) => outcome.postponedMs),
     rows,
     changes: notes.changes,
     events: notes.events,
@@ -144,7 +137,6 @@ interface Outcome {
   readonly position: Position;
   readonly replayed: boolean;
   readonly blockedBy?: readonly LeaseRecall[];
-  readonly postponedMs?: number;
 }
 
 /** The per-entry context in which a request is applied. */
@@ -152,8 +144,6 @@ interface RequestScope {
   readonly state: TransactionalState;
   readonly index: number;
   readonly clock: StateClock;
-  /** The leader's wall clock. Unlike `clock`, it does not stand still after a leader that was ahead. */
-  readonly proposedAt: EntryPayload["wallTime"];
   readonly notes: ChangeNotes;
   readonly usage: UsageLedger;
   readonly depths: Depths;
@@ -183,7 +173,10 @@ function serve(scope: RequestScope, request: Request): Outcome {
     case "replay":
       return { results: admission.results, position: admission.position, replayed: true };
     case "execute": {
-      const results = executeUnlessEarly(scope, request);
+      const { state, clock } = scope;
+      const mayConflict =
+        hasOtherHolders(state, request.session) || mayHaveBans(state, clock.clusterTimeMs);
+      const results = (mayConflict ? executeUnlessLeased : executeAll)(scope, request);
       if (!Array.isArray(results)) {
         return { ...results, results: forAll(commands, blocked), position, replayed: false };
       }
@@ -209,33 +202,6 @@ const blocked: CommandResult = {
   code: "Busy",
   detail: "the request must be proposed again",
 };
-
-/** Executes a request, and rolls it back if it turns out to change an object that is too recent. */
-function executeUnlessEarly(
-  scope: RequestScope,
-  request: Request,
-): CommandResult[] | Pick<Outcome, "blockedBy" | "postponedMs"> {
-  const { state, notes, proposedAt } = scope;
-  const savepoint = savepointOf(scope);
-  const eventCount = notes.events.length;
-  const mayConflict =
-    hasOtherHolders(state, request.session) || mayHaveBans(state, scope.clock.clusterTimeMs);
-  const results = mayConflict ? executeUnlessLeased(scope, request) : executeAll(scope, request);
-  const written = request.commands.flatMap(
-    (each) => descriptorOf(each).writes?.(each, state) ?? [],
-  );
-  const names = Array.isArray(results)
-    ? changedNames(state, written, notes.events.slice(eventCount))
-    : [];
-  const postponedMs = postponementMs(state, names, proposedAt);
-  if (postponedMs === 0 || request.isOverdue === true) {
-    if (postponedMs > 0) forgetRecentTimes(contextOf(scope, request, 0), names, proposedAt);
-    savepoint.commit();
-    return results;
-  }
-  savepoint.rollback();
-  return { postponedMs };
-}
 
 /**
  * Executes a request. If it turns out to conflict with other sessions' directory leases, rolls it

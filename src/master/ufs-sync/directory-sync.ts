@@ -18,6 +18,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
 import { hasDiverged } from "../state/writeback/hard-links.ts";
 import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
 import {
@@ -333,6 +334,8 @@ export class DirectorySync {
           difference.entries.push(entry);
         } else if (entry.attributesPending && baseRightsOf(reader, inode, link)?.hasGuessedRights) {
           guessed.push(name);
+        } else if (isRefreshable(inode) && hasNewStoreTime(reader, link, entry)) {
+          difference.entries.push(entry);
         }
         continue;
       }
@@ -449,6 +452,11 @@ export class DirectorySync {
     if (entries.length === 0 && missing.length === 0 && isSame && !isNews) return false;
     const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
     const present = entries.filter(({ name }) => exists(name)).length;
+    const retimed = entries.filter(
+      (entry) =>
+        exists(entry.name) &&
+        hasNewStoreTime(reader, { parent: directory, name: entry.name }, entry),
+    );
     const command: Command = {
       kind: "loadPage",
       directory,
@@ -465,7 +473,7 @@ export class DirectorySync {
     if (result?.ok === true) {
       const kept = missing.filter(({ name }) => exists(name)).length;
       counts.added += entries.length - present;
-      counts.changed += present;
+      counts.changed += present - retimed.length;
       counts.removed += missing.length - kept;
       counts.kept += kept;
       return false;

@@ -5,20 +5,20 @@
  */
 import pMap from "p-map";
 import { backoffMs } from "../../lib/backoff.ts";
-import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
+import { isExpectedVersion, pickVersion } from "../../rpc/inode-rules/object-versions.ts";
+import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import {
   type BaseVersion,
-  isRewritten,
   isStoredAs,
   type ObjectVersion,
   type Observation,
 } from "../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { Actor, Timestamp } from "../../rpc/protocol/namespace.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Link, Mount, WritebackOp } from "../state/core/model.ts";
 import {
@@ -33,31 +33,26 @@ import {
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
 import { isRefreshable } from "../state/mounts/load-commands.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
-import { baseOf, sourceNameOf } from "../state/writeback/base-versions.ts";
+import { baseOf, hasNewStoreTime, sourceNameOf } from "../state/writeback/base-versions.ts";
 import { hasPendingWriteback } from "../state/writeback/conditional-writes.ts";
 import { mayReplaceUnloaded } from "../state/writeback/observed-objects.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import { ambiguityMs } from "../state/writeback/recent-objects.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
 import type { Revalidation } from "./revalidation.ts";
 import { failureOf, isMissing, pageLength } from "./ufs-lister.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
-import type { AttributeLoader } from "./attribute-loader.ts";
 
 /** A page of a listing is cheaper than looking up this many names. */
 const minNamesPerPage = 8;
 const concurrency = 32;
 const markerAttempts = 5;
-const copyWaitMs = 2000;
 
 interface NameObserverOptions {
   readonly reader: PointReader;
   readonly dispatcher: TaskDispatcher;
   readonly loader: DirectoryLoader;
   readonly revalidation: Revalidation;
-  readonly attributes: AttributeLoader;
-  readonly clock: Clock;
   readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
   readonly latestOpAt: (mount: MountId, path: string) => WritebackOp | undefined;
   /** Ends the delays of a file's write-back. */
@@ -108,8 +103,8 @@ export class NameObserver {
     const mount = mountOf(reader, parent.mountId);
     if (mount?.readOnly !== false) return [];
     const scope = { ...request, mount, path: join(above, ...request.below), signal };
-    const hasTimes = bucketsOf(reader, parent).length > 0 && scope.mode !== "settled";
-    if (hasTimes) await this.#awaitCopies(scope);
+    // Even an empty observation marks a delete as `isObserved`.
+    const isReported = bucketsOf(reader, parent).length > 0 && scope.mode !== "settled";
     const isAsked = (path: string) => request.names.some((name) => join(scope.path, name) === path);
     const isMoving = () =>
       renamesOf(mount.id).some(
@@ -121,57 +116,11 @@ export class NameObserver {
     });
     const observe = async (name: string) => {
       const unloaded = listed && (await this.#observeName(scope, name, listed));
-      if (!hasTimes && unloaded === undefined) return [];
-      const entry = listed?.get(name);
-      const isShown = hasTimes && entry?.kind === "file" && (await this.#mayStat(scope, name));
-      const time = isShown ? await this.#pastTimeOf(entry, signal) : undefined;
-      return [{ name, observation: { unloaded, time } }];
+      return isReported || unloaded !== undefined ? [{ name, observation: { unloaded } }] : [];
     };
     return (await pMap(request.names, observe, { concurrency })).flat();
   }
 
-  /**
-   * Lets write-back finish that gives the names' objects new times, because a running attempt does
-   * not know of this request. One that takes longer is queued or failing, and will learn of it.
-   */
-  async #awaitCopies({ mount, path, names, parent, signal }: Scope): Promise<void> {
-    const { clock, latestOpAt } = this.#options;
-    const endMs = clock.monotonicMs() + copyWaitMs;
-    const isCopying = (name: string) => {
-      const op = latestOpAt(mount.id, join(path, name));
-      const kind = op?.failed === undefined ? op?.action.kind : undefined;
-      return kind === "rename" || kind === "setAttributes";
-    };
-    const isPending = () => clock.monotonicMs() < endMs && names.some(isCopying);
-    await this.#waitWhile(isPending, parent, signal);
-  }
-
-  /** Returns whether the caller may search every directory on the way to the name. */
-  async #mayStat(scope: Scope, name: string): Promise<boolean> {
-    const { reader, attributes } = this.#options;
-    const { link, isLeaf } = this.#locate(scope, name);
-    if (!isLeaf || scope.caller === "superuser") return isLeaf;
-    const directories = [link.parent];
-    while (directories.length < scope.below.length) {
-      directories.push(inodeOf(reader, directories.at(-1)!)?.link?.parent ?? scope.parent);
-    }
-    await attributes.load(directories, scope.signal);
-    return !this.#isDenied(scope);
-  }
-
-  /**
-   * Returns an object's time. A bucket reports times in whole seconds, so this resolves only once a
-   * new object would get another time, which takes at most a second.
-   */
-  async #pastTimeOf(entry: UfsEntry, signal: AbortSignal): Promise<Timestamp> {
-    const { clock } = this.#options;
-    const time = entry.mtime;
-    const leftMs = ambiguityMs(time, clock.wallMs());
-    if (leftMs > 0) await sleepOn(clock, leftMs, signal);
-    return time;
-  }
-
-  /** Leaves the name's latest entry in `listed`. */
   async #observeName(
     scope: Scope,
     name: string,
@@ -189,7 +138,6 @@ export class NameObserver {
           : await this.#query(scope, (limited) => this.#lookUp(scope, name, limited));
       if (entries === undefined) return undefined;
       const entry = entries.get(name);
-      listed.set(name, entry);
       const { link, isLeaf, inode } = this.#locate(scope, name);
       if (
         inode?.hasMarker !== undefined &&
@@ -206,8 +154,11 @@ export class NameObserver {
       const bases = [before, this.#baseOf(scope, name)];
       const isKnown =
         isPending || isDirty || inode === undefined
-          ? entry && bases.some((base) => isBase(entry, base, inode === undefined))
-          : entry && isLeaf && entry.fingerprint === inode.source?.fingerprint;
+          ? entry && bases.some((base) => isBase(entry, base))
+          : entry &&
+            isLeaf &&
+            entry.fingerprint === inode.source?.fingerprint &&
+            !hasNewStoreTime(reader, link, entry);
       if (isKnown === true) return undefined;
       if (!isPending && !isDirty) {
         await loader.syncName(link.parent, link.name, signal);
@@ -223,7 +174,7 @@ export class NameObserver {
         mayReplaceUnloaded(reader, scope.caller, link) &&
         (await this.#mayOverwrite(scope, entry))
       ) {
-        return { fingerprint: entry.fingerprint, size: entry.size, mtime: entry.mtime };
+        return pickVersion(entry);
       } else if (!isPending) {
         const reason =
           "it was changed in the UFS, and Weir has changes to it that are not persisted";
@@ -368,15 +319,14 @@ export class NameObserver {
   }
 }
 
-/** A name that `isRemoved` has no file whose removal could add the entry's time to `base`. */
-function isBase(entry: UfsEntry, base: BaseVersion | undefined, isRemoved: boolean): boolean {
+function isBase(entry: UfsEntry, base: BaseVersion | undefined): boolean {
   if (base === undefined || entry.kind !== "file") return false;
-  if (isRemoved && isRewritten(base, entry)) return false;
+  if (!isExpectedVersion(base, entry)) return false;
   const { object, uploads, observed = [] } = base;
   return (
     (object !== undefined &&
       mayBeSameObject(object.fingerprint, entry.fingerprint, { hasNewTime: false })) ||
-    observed.includes(entry.fingerprint) ||
+    observed.some(({ fingerprint }) => fingerprint === entry.fingerprint) ||
     uploads.some(({ size, mtime }) => size === entry.size && isStoredAs(mtime, entry.mtime))
   );
 }

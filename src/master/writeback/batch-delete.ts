@@ -1,5 +1,4 @@
 /** Executes many queued file deletions of one mount as a single worker task. */
-import type { Clock } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WritebackOpId } from "../../lib/ids.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
@@ -25,7 +24,6 @@ export async function deleteFileBatch(
   mount: Mount,
   options: {
     readonly reader: StateReader;
-    readonly clock: Clock;
     readonly isNeeded: (inode: InodeId) => boolean;
     readonly dispatcher: TaskDispatcher;
     readonly leaderTerm: LeaderTerm;

@@ -1,7 +1,5 @@
 /** Builds the worker task for a write-back operation from the current state. */
 import { isDeepStrictEqual } from "node:util";
-import type { Clock } from "../../lib/clock.ts";
-import { expectedBase, expectedOwnBase } from "./object-times.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { BaseVersion, KnownDirectory } from "../../rpc/protocol/conflicts.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
@@ -42,7 +40,6 @@ export interface WritebackWork {
 /** The state needed to build a task. */
 interface TaskContext {
   readonly reader: StateReader;
-  readonly clock: Clock;
   /** Whether recorded jobs need the content of a deleted file. */
   readonly isNeeded: (inode: InodeId) => boolean;
 }
@@ -58,7 +55,7 @@ export async function workOf(
 ): Promise<WritebackWork | undefined> {
   const { action } = op;
   const { reader } = context;
-  const base = expectedOwnBase(context, op);
+  const base = baseOf(reader, sourceNameOf(op));
   switch (action.kind) {
     case "persist": {
       const layout = await layoutOf();
@@ -124,7 +121,7 @@ export async function workOf(
         maySubstitute: action.maySubstitute,
         remaining: action.remaining,
         replacedProperties: action.replacedProperties,
-        targetBase: isExchangePath(to) ? undefined : expectedBase(context, op, targetNameOf(op)),
+        targetBase: isExchangePath(to) ? undefined : baseOf(reader, targetNameOf(op)),
       });
     }
     case "mkdir": {
@@ -286,7 +283,7 @@ export function objectOf(context: TaskContext, op: WritebackOp): Omit<DeleteFile
   const { inode } = op.action;
   const path = targetPathOf(op);
   const file = inode === undefined ? undefined : inodeOf(context.reader, inode);
-  const base = isUnlinkedPath(path) ? undefined : expectedBase(context, op, sourceNameOf(op));
+  const base = isUnlinkedPath(path) ? undefined : baseOf(context.reader, sourceNameOf(op));
   return { path, base, aside: asideOf(context, file) ?? predecessorAsideOf(context, op) };
 }
 

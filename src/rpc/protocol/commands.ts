@@ -44,11 +44,6 @@ export const request = struct({
    * only inodes whose path the user has permission to search.
    */
   isUntrusted: appended(boolean),
-  /**
-   * Set by the leader if the request must not be postponed again. Its write-back then spares
-   * the objects that it should have waited for, so a client that sets it gains nothing.
-   */
-  isOverdue: appended(boolean),
 });
 export type Request = Infer<typeof request>;
 

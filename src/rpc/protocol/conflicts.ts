@@ -19,6 +19,8 @@ export const objectVersion = struct({
   fingerprint: text,
   size: unsigned(),
   mtime: timestamp,
+  /** An object store's own time for it: from a listing, a HEAD request or the `Date` of a write. */
+  writtenSec: appended(unsigned()),
 });
 export type ObjectVersion = Infer<typeof objectVersion>;
 
@@ -26,8 +28,6 @@ export type ObjectVersion = Infer<typeof objectVersion>;
 export const observation = struct({
   /** An object that cannot be loaded, because the name has unpersisted changes. */
   unloaded: optional(objectVersion),
-  /** The time of the object, if the UFS is a bucket and has one. */
-  time: optional(timestamp),
 });
 export type Observation = Infer<typeof observation>;
 
@@ -59,28 +59,14 @@ export const baseVersion = struct({
    */
   copyOf: appended(unsigned()),
   /**
-   * Fingerprints of objects that Weir never loaded, because the name had unpersisted changes, but
+   * Objects that Weir never loaded, because the name had unpersisted changes, but
    * that a client has since replaced or deleted (see `observeNames`).
    */
-  observed: appended(list(text)),
+  observed: appended(list(objectVersion)),
   /** The inode whose content `object` is. Another inode may have taken the name since. */
   inode: appended(inodeId),
   /** The rights that Weir last saw or left on `object`. */
   rights: appended(rights),
-  /**
-   * Set in a bucket while a change whose client has looked the name up awaits write-back. An ETag
-   * depends only on the bytes, so an object is another version unless it also has one of these
-   * times, or that of `object` or an upload.
-   */
-  foundTimes: appended(list(timestamp)),
-  /**
-   * Set only in tasks for a bucket. An object with a time in this period, and none that Weir knows,
-   * was written after the change that is being written back. Earlier times prove nothing, because a
-   * sync ignores the time of an object with the same ETag. Later ones were set by `utimes`.
-   */
-  laterTimes: appended(struct({ from: timestamp, toSec: unsigned() })),
-  /** The mtime of `object`, if Weir has set it to a whole second, like the times of a bucket. */
-  givenMtime: appended(timestamp),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 
@@ -140,49 +126,6 @@ export type ConflictInfo = Infer<typeof conflictInfo>;
 export function isStoredAs(given: Timestamp, stored: Timestamp): boolean {
   const lostNs = (given.sec - stored.sec) * 1e9 + given.nsec - stored.nsec;
   return Math.abs(lostNs) <= 2000 || lostNs === given.nsec % 1e6;
-}
-
-/** The time that an object shows. `UfsStat` describes the fields. */
-interface ObjectTime {
-  readonly mtime: Timestamp;
-  readonly isPostdated?: true;
-  readonly isWriteTime?: true;
-  readonly isCopiedTime?: true | undefined;
-}
-
-/** Returns whether this mtime is stored with an object, which was not merely written in that second. */
-export function hasStoredTime(stored: Timestamp, { mtime, isWriteTime }: ObjectTime): boolean {
-  return isWriteTime !== true && isStoredAs(stored, mtime);
-}
-
-/** Returns whether an object was given this mtime, and is no copy of one written in that second. */
-export function hasGivenTime(given: Timestamp, time: ObjectTime): boolean {
-  return time.isCopiedTime !== true && hasStoredTime(given, time);
-}
-
-/** Returns whether Weir has given this mtime to an object of `base`. */
-export function isGivenTime({ givenMtime, uploads }: BaseVersion, mtime: Timestamp): boolean {
-  const given = [givenMtime, ...uploads.map((each) => each.mtime)];
-  return given.some((each) => each !== undefined && isStoredAs(each, mtime));
-}
-
-/** Returns whether an object with this `mtime` was written after the change of its name. */
-export function isRewritten(base: BaseVersion, time: ObjectTime): boolean {
-  const { mtime } = time;
-  const isLater = isInLaterTimes(base, time);
-  // Weir's own object has such an mtime in its metadata or its time note.
-  if (isGivenTime(base, mtime)) return isLater && !hasGivenTime(mtime, time);
-  const known = [base.foundTimes, base.object?.mtime].flat();
-  if (known.some((each) => each !== undefined && isStoredAs(each, mtime))) return false;
-  return isLater || base.foundTimes !== undefined;
-}
-
-function isInLaterTimes({ laterTimes, target }: BaseVersion, { mtime, isPostdated }: ObjectTime) {
-  if (laterTimes === undefined || target !== undefined || isPostdated) return false;
-  const { from, toSec } = laterTimes;
-  // A bucket's own times are whole seconds.
-  if (mtime.sec === from.sec) return mtime.nsec === 0 || mtime.nsec > from.nsec;
-  return mtime.sec > from.sec && mtime.sec <= toSec;
 }
 
 /**

@@ -53,6 +53,10 @@ export const ufsEntry = struct({
   hasGuessedRights: appended(boolean),
   /** If a lookup named a `known` fingerprint, and this is Weir's copy of it: that fingerprint. */
   copyOf: appended(text),
+  /** Set for the objects of an object store. `UfsStat` describes these three fields. */
+  writtenSec: appended(unsigned()),
+  isWriteTime: appended(boolean),
+  isCopiedTime: appended(boolean),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 

@@ -35,7 +35,6 @@ import {
   withMtime,
 } from "../object-store/responses.ts";
 import {
-  type CopyOptions,
   type Download,
   type KeyRange,
   ObjectStore,
@@ -189,10 +188,10 @@ export class Container extends ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    control: CopyOptions = {},
+    control: Conditional = {},
   ): Promise<string | undefined> {
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
-    const Metadata = withMtime(head, own.Metadata, control.copyMtime);
+    const Metadata = withMtime(head, own.Metadata);
     const settings = creationOptions({ ...own, Metadata });
     const blob = blobAt(this.#client, target, operation);
     if (source === target) {

@@ -24,7 +24,6 @@ import {
   withMtime,
 } from "../object-store/responses.ts";
 import {
-  type CopyOptions,
   type Download,
   type KeyRange,
   ObjectStore,
@@ -205,13 +204,13 @@ export class GcsBucket extends ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    control: CopyOptions = {},
+    control: Conditional = {},
   ): Promise<string> {
     const call = { ...control, operation };
     const { resource } = head as GcsHead;
     const stored = propertiesOf(resource);
     const own = given ?? stored;
-    const Metadata = withMtime(head, own.Metadata, control.copyMtime);
+    const Metadata = withMtime(head, own.Metadata);
     if (source === target) {
       const changed = Object.entries(Metadata).filter(
         ([name, value]) => value !== stored.Metadata?.[name],

@@ -4,6 +4,7 @@
  * Invariant: a client neither sees nor sets Weir's own metadata, whose names begin with `weir-`.
  */
 import { Readable } from "node:stream";
+import { isDeepStrictEqual } from "node:util";
 import {
   type ClientProperties,
   encodeTags,
@@ -13,19 +14,11 @@ import {
 } from "../../lib/object-properties.ts";
 import { requirePermit } from "../errors.ts";
 import { textOf } from "../paths.ts";
-import type {
-  FoundProperties,
-  OperationControl,
-  PortableProperties,
-  UfsTimestamp,
-} from "../types.ts";
+import type { FoundProperties, OperationControl, PortableProperties } from "../types.ts";
 import { fromMetadata, timestampOf, toMetadata } from "./keys.ts";
 import { type ObjectProperties, type Tags, toPortable, userMetadataOf } from "./properties.ts";
 import { objectFingerprint } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
-import { notedTimes } from "./time-notes.ts";
-import { inspect, isResultOf, listedTime } from "./own-writes.ts";
-import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { unknownType } from "../../lib/content-types.ts";
 
@@ -94,7 +87,7 @@ export async function writeClientProperties(
   change: ClientProperties,
   control: OperationControl,
   operation: string,
-): Promise<UfsTimestamp | undefined> {
+): Promise<number | undefined> {
   if (change.headers === undefined || !key.endsWith("/"))
     return writeTags(store, key, change.tags, control, operation);
   const head = await store.head(key, operation);
@@ -106,33 +99,28 @@ export async function writeClientProperties(
   return undefined;
 }
 
-/** On some servers, new tags give an object a new time. They also end the effect of its time note. */
+/** On some servers, new tags give an object a new time. */
 async function writeTags(
   store: ObjectStore,
   key: string,
   tags: Tags,
   control: OperationControl,
   operation: string,
-): Promise<UfsTimestamp | undefined> {
+): Promise<number | undefined> {
   const head = await store.describe(key, operation);
   if (head === undefined) return undefined;
   const showsTime = !key.endsWith("/") && fromMetadata(head.Metadata ?? {}).mtime === undefined;
-  const wasNoted = showsTime && (await notedTimes(store, key, operation)).length > 0;
-  const before = showsTime ? await store.properties.of({ key, head }, operation) : undefined;
   requirePermit(control, operation);
   if (!(await store.properties.setTags(key, tags, operation))) {
     const reason = "the UFS refuses tags; allow the mount's credentials to write them";
     throw new WeirError("NotSupported", `${operation}: ${reason}`);
   }
-  const at = before && (await listedTime(store, key, operation));
-  if (at === undefined) return undefined;
-  const { sec } = timestampOf(at);
-  if (sec === timestampOf(head.LastModified).sec && !wasNoted) return undefined;
-  // Until this second is over, another program's object would get the same time.
-  await sleep(1000 - at.getUTCMilliseconds(), control.signal);
-  const properties = { ...before, Tagging: encodeTags(tags), tagsUnknown: false };
-  const now = await inspect(store, key, operation);
-  const isOwn =
-    now?.head.ETag === head.ETag && isResultOf(now, { properties, at, versionId: head.VersionId });
-  return isOwn ? { sec, nsec: 0 } : undefined;
+  const now = showsTime ? await store.describe(key, operation) : undefined;
+  if (now === undefined || now.ETag !== head.ETag) return undefined;
+  if (Number(now.LastModified) === Number(head.LastModified)) return undefined;
+  // Another program's object with the same bytes lacks the tags.
+  const found = (await store.properties.tagsOf(key, operation)) ?? tags;
+  return isDeepStrictEqual({ ...found }, { ...tags })
+    ? timestampOf(now.LastModified).sec
+    : undefined;
 }

@@ -1,6 +1,6 @@
 /**
- * Compares an object store's clock with this host's, by the `Date` of its responses. Write-back
- * relies on both to tell whether an outside upload came before or after a change in Weir.
+ * Compares an object store's clock with this host's, by the `Date` of its responses. A store
+ * refuses requests and tokens once the two are too far apart.
  */
 import { clockOffsetText } from "../../lib/units.ts";
 

@@ -8,13 +8,13 @@
 import { WeirError } from "../../lib/errors.ts";
 import { encryptHiddenOption, isDisplacedPath } from "../../lib/reserved-names.ts";
 import { requireComplete } from "../errors.ts";
-import type { ReadOptions } from "../types.ts";
+import type { Conditional, ReadOptions } from "../types.ts";
 import { below } from "./keys.ts";
 import { flagReader } from "./options.ts";
 import type { ObjectProperties } from "./properties.ts";
 import { type Head, objectFingerprint, withMtime } from "./responses.ts";
 import { convertSectors, sectorBytes } from "./sector-cipher.ts";
-import { type CopyOptions, type Download, ObjectStore, type PutOptions } from "./store.ts";
+import { type Download, ObjectStore, type PutOptions } from "./store.ts";
 
 /** Returns the cluster's key for hidden objects. */
 export type HiddenKey = () => Promise<string>;
@@ -110,30 +110,30 @@ class EncryptingStore extends ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    options: CopyOptions = {},
+    options: Conditional = {},
   ): Promise<string | undefined> {
     const size = head.ContentLength ?? 0;
     if (size === 0 || this.#encryptedPath(source) === this.#encryptedPath(target))
       return this.#inner.copy(source, target, head, operation, given, options);
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
-    const properties = { ...own, Metadata: withMtime(head, own.Metadata, options.copyMtime) };
+    const properties = { ...own, Metadata: withMtime(head, own.Metadata) };
     const fingerprint = objectFingerprint(head);
     const contentId = JSON.stringify([source, fingerprint, head.LastModified]);
-    const { signal, permit, expected, isExpectedTime, onProgress } = options;
+    const { signal, permit, expected, onWritten, onProgress } = options;
     const content = this.#ranges(
       source,
       { length: size, fingerprint, signal },
       onProgress,
       operation,
     );
-    const upload = { signal, permit, expected, isExpectedTime, size, properties, contentId };
+    const upload = { signal, permit, expected, onWritten, size, properties, contentId };
     return this.put(target, content, upload, operation);
   }
 
   async *#ranges(
     key: string,
     whole: Omit<ReadOptions, "offset">,
-    onProgress: CopyOptions["onProgress"],
+    onProgress: Conditional["onProgress"],
     operation: string,
   ) {
     for (let offset = 0; offset < whole.length; offset += copyRangeBytes) {

@@ -45,13 +45,11 @@ import {
   type StatHint,
   type SweepOptions,
   type SweepPage,
-  type StoredTime,
   type UfsAttributes,
   type UfsPage,
   type UfsStat,
   type UnderFileSystem,
   type WriteOptions,
-  type UfsTimestamp,
 } from "../types.ts";
 import { setObjectAttributes } from "./attributes.ts";
 import { type ObjectToRemove, removeDirectories, removeObjects } from "./batch-delete.ts";
@@ -75,7 +73,6 @@ import { type Head, objectFingerprint, type ObjectHead } from "./responses.ts";
 import { statKey } from "./stat.ts";
 import type { ObjectStore } from "./store.ts";
 import { sweepPrefix } from "./sweep.ts";
-import { notedTimes } from "./time-notes.ts";
 import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { contentTypeOf } from "../../lib/content-types.ts";
@@ -94,11 +91,6 @@ export class ObjectFileSystem implements UnderFileSystem {
     this.uri = uri;
     this.#store = store;
     this.#maxHoleBytes = holeLimit;
-  }
-
-  async notedTimes(path: string): Promise<readonly StoredTime[]> {
-    const operation = cannot(this, "stat", path);
-    return notedTimes(this.#store, (await this.#locate(path, operation)).key, operation);
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
@@ -135,7 +127,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     path: string,
     change: ClientProperties,
     options: PropertyTarget,
-  ): Promise<UfsTimestamp | undefined> {
+  ): Promise<number | undefined> {
     const operation = cannot(this, "change the properties of", path);
     const { key } = await this.#locate(path, operation);
     if (key === "") return undefined;
@@ -297,7 +289,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     if (options.expected === null) await this.#requireNoDirectory(key, operation);
     const head = await this.#inheritedBy(key, options, operation);
     const properties = await this.#propertiesFor(key, head, options, operation);
-    const isCompared = head !== undefined && options.isExpectedTime === undefined;
+    const isCompared = head !== undefined;
     return this.#store.put(key, source, { ...options, properties, isCompared }, operation);
   }
 

@@ -101,12 +101,12 @@ export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAtt
 }
 
 /** A time that was only the bucket's has no fraction, unlike any mtime that was set. */
-export function encodeTime({ mtime: { sec, nsec }, isCopiedTime }: StoredTime): string {
+function encodeTime({ mtime: { sec, nsec }, isCopiedTime }: StoredTime): string {
   return isCopiedTime && nsec === 0 ? `${sec}` : `${sec}.${String(nsec).padStart(9, "0")}`;
 }
 
 /** Returns undefined if the text is invalid. */
-export function decodeTime(text: string): StoredTime | undefined {
+function decodeTime(text: string): StoredTime | undefined {
   const [, sec, nsec] = /^(-?\d{1,15})(?:\.(\d{9}))?$/.exec(text) ?? [];
   if (sec === undefined) return undefined;
   const mtime = { sec: Number(sec), nsec: Number(nsec ?? 0) };

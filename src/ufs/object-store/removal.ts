@@ -5,13 +5,13 @@ import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
 import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
 import {
+  hasTime,
   listedFingerprint,
   type ListedObject,
   objectFingerprint,
   type ObjectHead,
 } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
-import { standsForTime } from "./time-notes.ts";
 
 /**
  * How many keys to list when checking that a directory is empty apart from its marker object and
@@ -50,7 +50,7 @@ export async function removeObject(
       head !== undefined &&
       fingerprint !== undefined &&
       !(
-        (await standsForTime(store, { key, head }, what.isExpectedTime, operation)) &&
+        hasTime(head, what.isExpectedTime) &&
         (await isKnownAs(store, { key, head }, fingerprint, operation))
       );
     if (head === undefined || isOther) {
@@ -91,9 +91,9 @@ export async function removeUnchanged(
 ): Promise<void> {
   const head = await store.head(key, operation);
   if (head === undefined) return;
-  const isExpected = await standsForTime(store, { key, head }, control.isExpectedTime, operation);
+  const isExpected = hasTime(head, control.isExpectedTime);
   requirePermit(control, operation);
-  // The same bytes have the same ETag, and the test accepts any time before the change.
+  // The same bytes have the same ETag.
   if (!isExpected || Number(head.LastModified ?? 0) !== Number(seen.LastModified ?? 0)) return;
   const fingerprint = objectFingerprint(seen);
   if (objectFingerprint(head) === fingerprint) await store.delete(key, operation, fingerprint);

@@ -14,7 +14,7 @@ import { hasCode } from "../../lib/errors.ts";
 import { areSameBytes, conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { Conditional, Move, OperationControl, TimeTest } from "../types.ts";
+import type { Conditional, Move, OperationControl } from "../types.ts";
 import { below, compareKeys, fromMetadata, noteKey, replacedKey, timestampOf } from "./keys.ts";
 import { pathOfKey } from "./locations.ts";
 import { noteFormer, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
@@ -32,9 +32,8 @@ import {
   withMtime,
 } from "./responses.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
-import { notedTimes, standsForTime } from "./time-notes.ts";
 
-type DirectoryControl = Conditional & Pick<Move, "onDenied" | "isTargetTime">;
+type DirectoryControl = Conditional & Pick<Move, "onDenied">;
 
 interface RenameKeys {
   readonly source: string;
@@ -77,16 +76,10 @@ export async function renameObject(
     const original = { key: source, head };
     const noted = await previousFingerprints(store, original, operation);
     let now: string | undefined = objectFingerprint(head);
-    const found = present && control.isTargetTime && { key: target, head: present };
     if (
-      found &&
-      (await ageOf(store, original, found, control.isTargetTime, operation)) === "later"
-    ) {
-      await requireSameBytes(store, original, found, operation);
-      now = objectFingerprint(present);
-    } else if (
       present === undefined ||
-      control.copyMtime !== undefined ||
+      // Without an mtime, only the response to a new copy can identify the target later.
+      fromMetadata(present.Metadata ?? {}).mtime === undefined ||
       !isCopy(present, head) ||
       !(await haveSameProperties(
         store.properties,
@@ -284,14 +277,13 @@ class DirectoryRename {
     if (head === undefined) return;
     const source = { key, head };
     const found = present && { key: target, head: present };
-    const age = found && (await ageOf(store, source, found, control.isTargetTime, operation));
-    if (age === "later") await requireSameBytes(store, source, found!, operation);
+    const isOutdated = found !== undefined && precedes(found.head, source);
     // An earlier attempt may have copied the object but not its tags.
     const isPresent =
-      age === "later" ||
-      (age === "same" &&
-        (isCopy(present!, head) || (await isNotedCopy(store, found!, head, operation))) &&
-        (deletes || (await hasHeadersAndTags(store.properties, source, found!, operation))));
+      found !== undefined &&
+      !isOutdated &&
+      (isCopy(found.head, head) || (await isNotedCopy(store, found, head, operation))) &&
+      (deletes || (await hasHeadersAndTags(store.properties, source, found, operation)));
     const print = objectFingerprint(head);
     const noted = this.#renameKeys.hasNotes
       ? await previousFingerprints(store, { key, head }, operation)
@@ -307,22 +299,21 @@ class DirectoryRename {
       control.onProgress?.();
       return;
     }
-    let { expected, isExpectedTime } = control;
+    let { expected } = control;
     if (expected === null && found !== undefined) {
       expected = objectFingerprint(present);
-      isExpectedTime = ({ mtime }) => mtime.sec === timestampOf(found.head.LastModified).sec;
       if (this.#copies.get(key) !== expected)
         await requireSameBytes(store, source, found, operation);
     }
     requirePermit(control, operation);
     try {
-      const now = await this.#copy(source, target, { ...control, expected, isExpectedTime });
+      const now = await this.#copy(source, target, { ...control, expected });
       this.#copies.set(key, now);
       await note(now);
       // If the source has a time in the future, every new copy may look earlier.
-      if (now !== print || !isUsableEtag(head.ETag) || age === "earlier")
+      if (now !== print || !isUsableEtag(head.ETag) || isOutdated)
         this.#changed.set(key, listedVersion(listed));
-      if (isUsableEtag(head.ETag) && age !== "earlier") control.onProgress?.();
+      if (isUsableEtag(head.ETag) && !isOutdated) control.onProgress?.();
     } catch (thrown) {
       // The object was replaced or deleted after the HEAD. The next pass handles it.
       if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
@@ -353,36 +344,15 @@ function listedVersion(object: ListedObject): string {
   return `${listedFingerprint(object)} ${Number(object.modified)}`;
 }
 
-/**
- * Compares the times of a source and of the object at its target, which is:
- * - `later`: written by another program after both the source and the rename, and must stay;
- * - `earlier`: for example a copy from before the source was written again;
- * - `same`: as far as times can tell, a copy of this source.
- */
-async function ageOf(
-  store: ObjectStore,
-  source: ObjectHead,
-  target: ObjectHead,
-  isTargetTime: TimeTest | undefined,
-  operation: string,
-): Promise<"earlier" | "same" | "later"> {
+/** Returns whether the object at a target dates from before its source was last written. */
+function precedes(target: Head, { key, head }: ObjectHead): boolean {
   // A marker must get the rights that protect the directory's files.
-  if (source.key.endsWith("/")) return "same";
-  const { mtime = timestampOf(source.head.LastModified) } = fromMetadata(
-    source.head.Metadata ?? {},
-  );
-  const given =
-    fromMetadata(target.head.Metadata ?? {}).mtime ??
-    (await notedTimes(store, target.key, operation)).at(-1)?.mtime;
+  if (key.endsWith("/")) return false;
+  const { mtime = timestampOf(head.LastModified) } = fromMetadata(head.Metadata ?? {});
+  const given = fromMetadata(target.Metadata ?? {}).mtime;
   const order = given && (given.sec - mtime.sec || given.nsec - mtime.nsec);
-  if (order !== undefined && order <= 0) return order < 0 ? "earlier" : "same";
-  const { LastModified: written } = target.head;
-  const isOlder = Number(written) < Number(source.head.LastModified);
-  const precedes = (object: ObjectHead) => standsForTime(store, object, isTargetTime, operation);
-  if (await precedes(target)) return isOlder ? "earlier" : "same";
-  // The source may itself be a recent copy, whose time of writing says nothing.
-  const isReplaced = isOlder && timestampOf(written).sec < mtime.sec && !(await precedes(source));
-  return isReplaced ? "earlier" : "later";
+  if (order !== undefined && order <= 0) return order < 0;
+  return Number(target.LastModified) < Number(head.LastModified);
 }
 
 /** @throws WeirError `Conflict` unless the two objects have the same bytes */

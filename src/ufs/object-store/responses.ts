@@ -101,19 +101,23 @@ export function objectMatchesFingerprint(print: string, fingerprint: string): bo
   );
 }
 
-/** Returns whether `isExpected`, if given, accepts an object's stored mtime or its time in whole seconds. */
+/** Returns whether `isExpected`, if given, accepts the times of an object. */
 export function hasTime(
-  { LastModified, Metadata = {} }: Pick<Head, "LastModified" | "Metadata">,
+  head: Pick<Head, "LastModified" | "Metadata">,
   isExpected: TimeTest | undefined,
 ): boolean {
-  const written = { sec: timestampOf(LastModified).sec, nsec: 0 };
+  return isExpected === undefined || isExpected(timesOf(head));
+}
+
+function timesOf({ LastModified, Metadata = {} }: Pick<Head, "LastModified" | "Metadata">) {
+  const written = timestampOf(LastModified);
   const { mtime, isCopiedTime } = fromMetadata(Metadata);
-  return (
-    isExpected === undefined ||
-    (mtime !== undefined &&
-      isExpected({ mtime, isCopiedTime, ...postdating(mtime, LastModified) })) ||
-    isExpected({ mtime: written, isWriteTime: true })
-  );
+  return {
+    mtime: mtime ?? written,
+    writtenSec: Math.max(0, written.sec),
+    ...(mtime === undefined ? { isWriteTime: true as const } : postdating(mtime, LastModified)),
+    ...(isCopiedTime && { isCopiedTime }),
+  };
 }
 
 function postdating(mtime: UfsTimestamp, written: Date | undefined) {
@@ -140,22 +144,17 @@ export function hiddenCopyMetadata(head: Head): Record<string, string> | undefin
 
 /**
  * Returns metadata that preserves an object's mtime in a copy. If the object's metadata has no
- * mtime, its LastModified time is stored there, marked as such. A given `mtime` replaces both.
+ * mtime, its LastModified time is stored there, marked as such.
  */
-export function withMtime(
-  head: Head,
-  metadata = head.Metadata,
-  mtime?: UfsTimestamp,
-): Record<string, string> {
+export function withMtime(head: Head, metadata = head.Metadata): Record<string, string> {
   const written = toMetadata({ mtime: timestampOf(head.LastModified), isCopiedTime: true });
-  return { ...written, ...metadata, ...toMetadata({ mtime }) };
+  return { ...written, ...metadata };
 }
 
 /** Converts a HEAD response. If `attributes` is false, ignores the stored mode and owner. */
 export function statOf(head: Head, { attributes, owner }: AttributeOptions): UfsStat {
   const metadata = head.Metadata ?? {};
   const target = targetOf(metadata);
-  const { mtime, isCopiedTime } = fromMetadata(metadata);
   const { mode, uid, gid } = fromMetadata(attributes ? metadata : {});
   return {
     kind: target === undefined ? "file" : "symlink",
@@ -163,12 +162,10 @@ export function statOf(head: Head, { attributes, owner }: AttributeOptions): Ufs
     mode: target === undefined ? (mode ?? defaultFileMode) : 0o777,
     uid: uid ?? owner.uid,
     gid: gid ?? owner.gid,
-    mtime: mtime ?? timestampOf(head.LastModified),
+    ...timesOf(head),
     fingerprint: objectFingerprint(head),
     target,
     hasDefaultRights: (mode ?? uid ?? gid) === undefined,
-    ...(mtime === undefined ? { isWriteTime: true } : postdating(mtime, head.LastModified)),
-    ...(isCopiedTime && { isCopiedTime }),
     ...(head.lacksMetadata && { lacksMetadata: true, hasGuessedRights: attributes }),
   };
 }

@@ -6,7 +6,7 @@ import pMap from "p-map";
 import type { WeirError } from "../../lib/errors.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { Conditional, Move, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
+import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";
 import type { ObjectProperties, PropertyRequests } from "./properties.ts";
@@ -42,8 +42,6 @@ export interface PutOptions
 }
 
 export type PutCondition = "ifNoneMatch" | "ifMatch";
-
-export type CopyOptions = Conditional & Pick<Move, "copyMtime">;
 
 export abstract class ObjectStore {
   /** The key of the mount's root. */
@@ -84,7 +82,7 @@ export abstract class ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    options?: CopyOptions,
+    options?: Conditional,
   ): Promise<string | undefined>;
   /**
    * Deletes an object, conditionally on `fingerprint` if the server supports that. Pass one only for

@@ -17,7 +17,6 @@ import { locateKey } from "./locations.ts";
 import { previousFingerprints } from "./previous-fingerprints.ts";
 import type { ListedObject } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
-import { notedTimes, timedKeyOf } from "./time-notes.ts";
 
 export async function sweepPrefix(
   store: ObjectStore,
@@ -70,8 +69,6 @@ export async function sweepPrefix(
 
 /** Returns whether the note that is named after `key` still describes its object. */
 async function isNoted(store: ObjectStore, key: string, operation: string): Promise<boolean> {
-  const timed = timedKeyOf(key);
-  if (timed !== undefined) return (await notedTimes(store, timed, operation)).length > 0;
   const head = await store.head(key, operation);
   if (head === undefined) return false;
   return (await previousFingerprints(store, { key, head }, operation)).length > 0;

@@ -38,11 +38,9 @@ import type {
   StatHint,
   SweepOptions,
   SweepPage,
-  StoredTime,
   UfsAttributes,
   UfsPage,
   UfsStat,
-  UfsTimestamp,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
@@ -120,14 +118,6 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  notedTimes(path: string, fingerprint: string): Promise<readonly StoredTime[]> {
-    return this.#lookup(
-      cannot(this, "stat", path),
-      undefined,
-      async (ufs) => (await ufs.notedTimes?.(path, fingerprint)) ?? [],
-    );
-  }
-
   stat(path: string, hint?: StatHint): Promise<UfsStat | undefined> {
     return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path, hint));
   }
@@ -154,7 +144,7 @@ export class GuardedUfs implements UnderFileSystem {
     path: string,
     change: ClientProperties,
     options: PropertyTarget,
-  ): Promise<UfsTimestamp | undefined> {
+  ): Promise<number | undefined> {
     const operation = cannot(this, "change the properties of", path);
     return this.#change(operation, options, async (ufs, signal) =>
       ufs.setClientProperties?.(path, change, { ...options, signal }),

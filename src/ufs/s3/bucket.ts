@@ -7,7 +7,7 @@ import type { S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
-import { conflictError, requireExpected } from "../conditions.ts";
+import { requireExpected } from "../conditions.ts";
 import {
   httpStatusOf,
   isImpossibleKey,
@@ -15,13 +15,12 @@ import {
   requirePermit,
   s3Error,
 } from "../errors.ts";
-import { below, fromMetadata, toMetadata } from "../object-store/keys.ts";
+import { below, toMetadata } from "../object-store/keys.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import {
   conditionOf,
   fingerprintOf,
-  hasTime,
   type Head,
   isUsableEtag,
   type ListedPage,
@@ -32,7 +31,6 @@ import {
   withMtime,
 } from "../object-store/responses.ts";
 import {
-  type CopyOptions,
   type Download,
   type KeyRange,
   ObjectStore,
@@ -40,12 +38,10 @@ import {
   type PutCondition,
   type PutOptions,
 } from "../object-store/store.ts";
-import type { Receipt } from "../object-store/own-writes.ts";
-import { noteTime, type Written } from "../object-store/time-notes.ts";
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { ConditionProbe } from "./condition-probe.ts";
 import { type Assumed, Fence, type Guard } from "./fence.ts";
-import type { Sdk } from "./middleware.ts";
+import { reportingDate, type Sdk } from "./middleware.ts";
 import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
@@ -81,17 +77,13 @@ export class Bucket extends ObjectStore {
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
-  /** Keys that are being written without their mtime. */
-  readonly #retimed = new Set<string>();
   #quick: QuickGet | undefined;
 
   constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
     super();
     const isMinio = () => this.serverKind() === "minio";
     this.options = bucketOptions;
-    this.properties = new BucketProperties({ ...options, isMinio }, (key) =>
-      this.#retimed.add(key),
-    );
+    this.properties = new BucketProperties({ ...options, isMinio });
     this.root = options.root;
     this.serverKind = watchServerKind(options.client, bucketOptions.server);
     this.#minioVersions = new MinioVersions(options);
@@ -223,7 +215,6 @@ export class Bucket extends ObjectStore {
       if (found === undefined) await this.waitForName?.(key, options, operation);
       return found;
     };
-    let versionId: string | undefined;
     const target = {
       sdk,
       client,
@@ -237,7 +228,7 @@ export class Bucket extends ObjectStore {
       look,
       operation,
       check,
-      onVersion: (id: string | undefined) => void (versionId = id),
+      onWritten: options.onWritten,
       contentId,
       memory: this.memory,
       fence: this.#fence,
@@ -247,25 +238,10 @@ export class Bucket extends ObjectStore {
     void this.#uploads.sweepOnce();
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
-    await this.#noteIfRetimed(key, { properties, versionId }, operation);
     if (isUsableEtag(etag)) return fingerprintOf(etag!);
     // The response had no usable ETag, so get the fingerprint with a HEAD. For example, Ceph's
     // gateway omits the ETag when it completes a multipart upload.
     return objectFingerprint(await this.head(key, operation));
-  }
-
-  /** Records the mtime in its properties if the object that was just written lacks it. */
-  async #noteIfRetimed(
-    key: string,
-    written: Omit<Written, "time">,
-    operation: string,
-  ): Promise<void> {
-    if (!this.#retimed.delete(key)) return;
-    const { mtime, isCopiedTime } = fromMetadata(written.properties.Metadata ?? {});
-    if (mtime === undefined) return;
-    const time = { mtime, isCopiedTime };
-    // Failing would not help: a retry would take the object for another program's.
-    await noteTime(this, key, { ...written, time }, operation).catch(() => undefined);
   }
 
   /**
@@ -274,7 +250,7 @@ export class Bucket extends ObjectStore {
    */
   async #checkedEtag(
     key: string,
-    { expected, isExpectedTime, signal }: Conditional,
+    { expected, signal }: Conditional,
     operation: string,
   ): Promise<string | undefined> {
     const head = await this.head(key, operation, signal).catch((thrown: unknown) => {
@@ -284,7 +260,6 @@ export class Bucket extends ObjectStore {
     });
     requireExpected(expected, head && objectFingerprint(head), operation);
     if (head === undefined) return undefined;
-    if (!hasTime(head, isExpectedTime)) throw conflictError(operation);
     const waitMs = overwriteDelayMs(head, this.#nowMs());
     if (waitMs > 0) await sleep(waitMs, signal);
     return fingerprintOf(head.ETag ?? "");
@@ -344,11 +319,11 @@ export class Bucket extends ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    options: CopyOptions = {},
+    options: Conditional = {},
   ): Promise<string | undefined> {
     if (target !== source) await this.waitForName?.(target, options, operation);
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
-    const properties = { ...own, Metadata: withMtime(head, own.Metadata, options.copyMtime) };
+    const properties = { ...own, Metadata: withMtime(head, own.Metadata) };
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
     const partBytes = partBytesOf(size);
@@ -362,14 +337,13 @@ export class Bucket extends ObjectStore {
       CopySourceIfMatch: isUsableEtag(etag) ? `"${etag}"` : undefined,
     };
     const guard = this.#copyGuard({ source, target }, head, options, operation);
-    const { signal, permit } = options;
+    const { signal, permit, onWritten } = options;
     // Without an ETag, nothing guarantees that all parts come from one version.
     const contentId = from.CopySourceIfMatch && JSON.stringify([from, head.LastModified]);
     const reupload = () => {
       const content = this.contentOf(source, head);
       return this.put(target, content, { ...options, size, properties, contentId }, operation);
     };
-    let receipt: Receipt = {};
     const copied = await this.#run(operation, signal, async () => {
       // Ceph decodes the source of a part twice, and then copies another key or crashes. It does
       // not always name itself.
@@ -378,21 +352,15 @@ export class Bucket extends ObjectStore {
       const needsParts = size > maxCopyBytes;
       if (!this.canCopy(source, etag) || (needsParts && !canCopyParts)) return reupload();
       if (needsParts || (uploadedByParts && canCopyParts)) {
-        const onVersion = (versionId: string | undefined) => void (receipt = { versionId });
-        const control = { guard, signal, permit, operation, onVersion };
+        const control = { guard, signal, permit, operation, onWritten };
         return this.#uploads.copy(to, from, { size, partBytes, properties, contentId, ...control });
       }
-      const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own) };
-      const keepsMtime =
-        options.copyMtime === undefined && fromMetadata(head.Metadata ?? {}).mtime !== undefined;
+      const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own, kind) };
       const response = await guard((condition) =>
-        this.#client.send(new this.#sdk.CopyObjectCommand({ ...copy, ...condition })),
+        this.#client.send(
+          reportingDate(new this.#sdk.CopyObjectCommand({ ...copy, ...condition }), onWritten),
+        ),
       );
-      if (copy.MetadataDirective === "COPY" && !keepsMtime) this.#retimed.add(target);
-      // Writing the tags can give the copy a later time.
-      const at =
-        properties.Tagging === undefined ? response.CopyObjectResult?.LastModified : undefined;
-      receipt = { at, versionId: response.VersionId };
       return response.CopyObjectResult?.ETag;
     }).catch((thrown: unknown) => {
       // Ceph cannot copy encrypted objects, so download and upload them instead.
@@ -400,7 +368,6 @@ export class Bucket extends ObjectStore {
       return reupload();
     });
     await this.properties.restoreTags(target, properties, operation);
-    await this.#noteIfRetimed(target, { properties, source, ...receipt }, operation);
     if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
     const made = await this.head(target, operation);
     return made?.ContentLength === size ? objectFingerprint(made) : undefined;

@@ -179,6 +179,25 @@ export function measureClock(client: S3Client, clock: StoreClock): void {
   );
 }
 
+/** Makes a command pass the `Date` of its successful response to `onDate`, in seconds. */
+export function reportingDate<C extends { readonly middlewareStack: object }>(
+  command: C,
+  onDate: ((sec: number) => void) | undefined,
+): C {
+  if (onDate === undefined) return command;
+  (command.middlewareStack as S3Client["middlewareStack"]).add(
+    (next) => async (args) => {
+      const result = await next(args);
+      const { date = "" } = (result.response as Pick<HttpRequest, "headers">).headers;
+      const dateMs = Date.parse(date);
+      if (dateMs >= 0) onDate(Math.floor(dateMs / 1000));
+      return result;
+    },
+    { step: "build" },
+  );
+  return command;
+}
+
 /** Removes `Expect: 100-continue` from requests that a proxy forwards; see `withProxy`. */
 export function omitExpectForProxy(client: S3Client): void {
   const proxyFor = proxyChooserOf();

@@ -26,7 +26,7 @@ import { withGrace } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import type { OperationControl, WriteOptions } from "../types.ts";
 import type { Guard } from "./fence.ts";
-import type { Sdk } from "./middleware.ts";
+import { reportingDate, type Sdk } from "./middleware.ts";
 import type { BucketOptions } from "./options.ts";
 import { decodeListed } from "./responses.ts";
 
@@ -210,7 +210,7 @@ export class MultipartUploads {
         partBytes: number;
         guard: Guard;
         operation: string;
-        onVersion: (versionId: string | undefined) => void;
+        onWritten: ((writtenSec: number) => void) | undefined;
       },
   ): Promise<string | undefined> {
     const { sdk, client } = this.#options;
@@ -235,12 +235,14 @@ export class MultipartUploads {
       // An unconditional `guard` checks no permit, and the last check may be hours old.
       requirePermit(options, operation);
       const request = { ...upload, MultipartUpload: { Parts: parts } };
-      const { ETag, VersionId } = await guard((condition) =>
+      const { ETag } = await guard((condition) =>
         client.send(
-          completing(open, new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
+          reportingDate(
+            completing(open, new sdk.CompleteMultipartUploadCommand({ ...request, ...condition })),
+            options.onWritten,
+          ),
         ),
       );
-      options.onVersion(VersionId);
       return ETag;
     });
   }

@@ -28,15 +28,21 @@ import type { Head, ObjectHead } from "../object-store/responses.ts";
 import { percentEncoded, textOf } from "../paths.ts";
 import type { Warn } from "../types.ts";
 import { createsObject, type Sdk } from "./middleware.ts";
+import type { ServerKind } from "./server-kind.ts";
 import { archiveClasses } from "./options.ts";
 import { encodeTags, isSignable } from "../../lib/object-properties.ts";
 
 /** Returns the CopyObject metadata and tagging directives that give the copy `properties`. */
-export function copyDirectives(head: Head, properties: ObjectProperties) {
+export function copyDirectives(
+  head: Head,
+  properties: ObjectProperties,
+  kind: ServerKind | undefined,
+) {
+  const mayLoseTags = properties.tagsUnknown === true && kind !== "aws" && kind !== "minio";
   const isUnchanged = isDeepStrictEqual({ ...properties, ...headersOf(head) }, properties);
   return {
     // Use COPY to preserve tags that we cannot read: Ceph drops them if the metadata is replaced.
-    MetadataDirective: properties.tagsUnknown === true && isUnchanged ? "COPY" : "REPLACE",
+    MetadataDirective: mayLoseTags && isUnchanged ? "COPY" : "REPLACE",
     TaggingDirective: properties.Tagging === undefined ? undefined : "REPLACE",
   } as const;
 }
@@ -55,14 +61,11 @@ interface ServerTraits {
 /** Reads the properties of one bucket's objects. */
 export class BucketProperties {
   readonly #options: PropertiesOptions & ServerTraits;
-  readonly #onRetimed: (key: string) => void;
   readonly #warned = new Set<string>();
   /** False once the bucket has said that ACLs are disabled, which is the default on AWS. */
   #hasAcls = true;
 
-  /** `onRetimed` is called for each object that is written without its mtime. */
-  constructor(options: PropertiesOptions & ServerTraits, onRetimed: (key: string) => void) {
-    this.#onRetimed = onRetimed;
+  constructor(options: PropertiesOptions & ServerTraits) {
     this.#options = options;
     options.client.middlewareStack.add(
       (next, context) => (args) =>
@@ -146,7 +149,6 @@ export class BucketProperties {
       for (const [what, omitted] of omissionsOf(input, name)) {
         try {
           const response = await send({ ...input, ...omitted });
-          if ("Metadata" in omitted) this.#onRetimed(input.Key!);
           if (this.#hasAcls || what !== "ACL") {
             this.#warn(`Cannot write the ${what}`, input.Key!, thrown);
           }

@@ -14,7 +14,7 @@ import {
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
 import type { Assumed, Condition, Fence } from "./fence.ts";
-import type { Sdk } from "./middleware.ts";
+import { reportingDate, type Sdk } from "./middleware.ts";
 import { completing, type MultipartUploads, type OpenUpload } from "./multipart.ts";
 
 /** Middleware at this step runs inside the SDK's retry loop. */
@@ -35,8 +35,8 @@ export interface Upload extends PartOptions {
   readonly look: () => Promise<string | undefined>;
   /** As `look`, but throws `Conflict` unless the key has the expected version. */
   readonly check: () => Promise<string | undefined>;
-  /** Receives the new object's version id, if the bucket has versions. */
-  readonly onVersion?: (versionId: string | undefined) => void;
+  /** See `Conditional`. */
+  readonly onWritten?: ((writtenSec: number) => void) | undefined;
 }
 
 /** Uploads the source. Returns the ETag if the server reports one. */
@@ -53,10 +53,9 @@ function uploadWhole(upload: Upload, body: Buffer): Promise<string | undefined> 
   const { client, bucket, key, properties } = upload;
   return upload.fence.put({ ...upload, look: upload.check }, async (condition) => {
     const object = { ...properties, Bucket: bucket, Key: key, Body: body, ...condition };
-    const command = new upload.sdk.PutObjectCommand(object);
+    const command = reportingDate(new upload.sdk.PutObjectCommand(object), upload.onWritten);
     command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
     const made = await withGrace(upload.signal, (options) => client.send(command, options));
-    upload.onVersion?.(made.VersionId);
     return made.ETag;
   });
 }
@@ -99,10 +98,10 @@ async function complete(
 ): Promise<string | undefined> {
   const all = { ...open.upload, MultipartUpload: { Parts: parts }, ...condition };
   const command = completing(open, new upload.sdk.CompleteMultipartUploadCommand(all));
+  reportingDate(command, upload.onWritten);
   command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
   try {
     const made = await withGrace(upload.signal, (options) => upload.client.send(command, options));
-    upload.onVersion?.(made.VersionId);
     return made.ETag;
   } catch (thrown) {
     const made = etagOf(parts);

@@ -5,8 +5,7 @@
 import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
-import { areSameBytes, passesTimeTest, requireExpected, requireMetadata } from "../conditions.ts";
+import { areSameBytes, requireExpected, requireMetadata } from "../conditions.ts";
 import { changeSecondsOf, secondsOf } from "../local/stat.ts";
 import { internalComponentsOf, quoteUfsPath, splitPath } from "../paths.ts";
 import { withoutObjectAcl } from "../permissions.ts";
@@ -525,13 +524,12 @@ export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean 
  * Returns whether a file fails the time test, and so was written again with the same bytes. Only in
  * an object store can such a version have the same fingerprint.
  */
-export async function isRewritten(
+export function isRewritten(
   { layer: { ufs }, stat }: Pick<VisibleEntry, "layer" | "stat">,
   path: string,
   test: TimeTest | undefined,
-): Promise<boolean> {
-  if (!isObjectStoreUri(ufs.uri) || (await passesTimeTest(ufs, { ...stat, path }, test)))
-    return false;
+): boolean {
+  if (test === undefined || test(stat)) return false;
   requireMetadata(ufs, path, stat);
   return true;
 }

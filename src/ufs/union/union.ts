@@ -40,10 +40,8 @@ import type {
   Removal,
   SweepOptions,
   SweepPage,
-  StoredTime,
   UfsPage,
   UfsStat,
-  UfsTimestamp,
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
@@ -87,12 +85,6 @@ export class UnionFileSystem implements UnderFileSystem {
     this.uri = options.uri;
     this.#layers = new UnionLayers(options.uri, options.layers, options.writeLayer);
     this.readOnly = this.#layers.write.ufs.readOnly;
-  }
-
-  async notedTimes(path: string, fingerprint: string): Promise<readonly StoredTime[]> {
-    const version = parseUnionFingerprint(fingerprint);
-    const layer = this.#layers.all.find(({ name }) => name === version.layer);
-    return (await layer?.ufs.notedTimes?.(path, version.own)) ?? [];
   }
 
   async list(path: string, options: ListOptions): Promise<UfsPage> {
@@ -165,10 +157,10 @@ export class UnionFileSystem implements UnderFileSystem {
     path: string,
     change: ClientProperties,
     options: PropertyTarget,
-  ): Promise<UfsTimestamp | undefined> {
+  ): Promise<number | undefined> {
     const operation = cannot(this, "change the properties of", path);
     const found = await this.#layers.find(path, operation);
-    let mtime: UfsTimestamp | undefined;
+    let mtime: number | undefined;
     for (const layer of found?.contributing ?? []) {
       if (layer.ufs.readOnly) continue;
       const own = await layer.ufs.setClientProperties?.(path, change, options);
@@ -228,7 +220,6 @@ export class UnionFileSystem implements UnderFileSystem {
       return this.write(path, source, {
         ...options,
         expected: unionFingerprint(write, copy.stat.fingerprint),
-        isExpectedTime: undefined,
       });
     }
     const incoming = { size: options.size, mtime: options.attributes?.mtime };
@@ -252,11 +243,9 @@ export class UnionFileSystem implements UnderFileSystem {
     const checked =
       target.isComplete && expected !== undefined ? followedBy(source, check) : source;
     const properties = await this.#layers.inheritedProperties(path, target);
-    const isExpectedTime = old?.layer === write ? options.isExpectedTime : undefined;
-    const conditions = { expected, isExpectedTime };
     const own = await write.ufs.write(path, checked, {
       ...options,
-      ...conditions,
+      expected,
       properties,
       keeps,
     });
@@ -470,7 +459,7 @@ export class UnionFileSystem implements UnderFileSystem {
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      if (!isKnown || (await isRewritten(found, path, options.isExpectedTime)))
+      if (!isKnown || isRewritten(found, path, options.isExpectedTime))
         return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
@@ -565,11 +554,10 @@ export class UnionFileSystem implements UnderFileSystem {
     const { write } = layers;
     const control = controlOf(options);
     const isWriteLayers = found.layer === write;
-    const keepsSource = await isRewritten(found, from, options.isSourceTime);
+    const keepsSource = isRewritten(found, from, options.isSourceTime);
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
-      const { copyMtime: mtime = found.stat.mtime } = options;
-      await layers.copyUp(from, { ...found, stat: { ...found.stat, mtime } }, control);
+      await layers.copyUp(from, found, control);
       own = (await write.ufs.stat(from))?.fingerprint ?? own;
     }
     // Create the whiteout first, or the rename would expose other layers' entries.
@@ -590,7 +578,6 @@ export class UnionFileSystem implements UnderFileSystem {
       expected,
       source: options.source && own,
       isSourceTime: isWriteLayers ? options.isSourceTime : undefined,
-      isExpectedTime: target.found?.layer === write ? options.isExpectedTime : undefined,
       replacedProperties:
         options.replacedProperties ?? (await layers.inheritedProperties(to, target)),
     });
@@ -638,14 +625,14 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const control = controlOf(options);
     const operation = cannotRename(this, from, to);
-    const { expected, onDenied, isTargetTime } = options;
+    const { expected, onDenied } = options;
     const context = { union: this, layers, control, operation, onDenied };
     const isCopiedUp = await copyUpTree(context, from, found);
     if (isCopiedUp) await layers.hideOthers(from, control);
     const isClear = await this.#clearTarget(to, control);
     const { ufs } = layers.write;
     if (isClear && isCopiedUp) {
-      await ufs.rename(from, to, { of: "directory", expected, onDenied, isTargetTime, ...control });
+      await ufs.rename(from, to, { of: "directory", expected, onDenied, ...control });
       return;
     }
     const { stat } = found;
@@ -681,7 +668,7 @@ export class UnionFileSystem implements UnderFileSystem {
             staying.add(name);
           });
         try {
-          const move = { of, onDenied, isTargetTime: options.isTargetTime, ...control } as const;
+          const move = { of, onDenied, ...control } as const;
           await this.rename(`${from}/${name}`, `${to}/${name}`, move);
         } catch (thrown) {
           if (!onDenied || of !== "file" || !hasCode(thrown, "PermissionDenied")) throw thrown;

@@ -3,11 +3,11 @@ import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
 import { probeOwner, stagingPath } from "../../lib/reserved-names.ts";
 import {
   type BaseVersion,
   substitutePrefix,
-  hasGivenTime,
   type ObjectVersion,
 } from "../../rpc/protocol/conflicts.ts";
 import type { UfsObject } from "../../rpc/protocol/namespace.ts";
@@ -106,7 +106,7 @@ export class BaseChecks {
   async isOurs(seen: Seen, { object, target, uploads, observed }: BaseVersion): Promise<boolean> {
     if (seen.kind === "directory") return false;
     if (seen.kind === "symlink" && seen.target === target) return true;
-    if (observed?.includes(seen.fingerprint) === true) return true;
+    if (observed?.some((each) => each.fingerprint === seen.fingerprint) === true) return true;
     for (const { size, mtime, uid } of uploads) {
       const isAlike = size === seen.size && hasGivenTime(mtime, seen);
       if (isAlike && (await this.#isWrittenFor(seen, uid))) return true;

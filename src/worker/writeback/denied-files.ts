@@ -10,14 +10,12 @@ import { failureClassOf } from "../../lib/ufs-failures.ts";
 import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { conflictError } from "../../ufs/conditions.ts";
 import { cannotRename, quoteUfsPath } from "../../ufs/paths.ts";
-import type { Move, OperationControl, UnderFileSystem } from "../../ufs/types.ts";
+import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
 import { prefixesOf } from "../../ufs/union/layers.ts";
 import { BaseChecks } from "./base-checks.ts";
 
 /** Their paths are part of the queued operation. With more, the rename fails as a whole. */
 const maxDeniedFiles = 256;
-
-type Control = OperationControl & Pick<Move, "isTargetTime">;
 
 interface Rename {
   readonly from: string;
@@ -28,7 +26,7 @@ interface Rename {
 export async function moveDirectory(
   ufs: UnderFileSystem,
   { from, to }: Rename,
-  control: Control,
+  control: OperationControl,
 ): Promise<UfsObstacle | undefined> {
   const denied = new Map<string, WeirError>();
   const onDenied = (path: string, error: WeirError) => {
@@ -48,7 +46,7 @@ export async function moveDirectory(
 export async function moveRemaining(
   ufs: UnderFileSystem,
   { from, to, remaining }: Rename & { readonly remaining: readonly string[] },
-  control: Control,
+  control: OperationControl,
 ): Promise<UfsObstacle | undefined> {
   const denied = new Map<string, WeirError>();
   for (const path of remaining) {
@@ -71,7 +69,7 @@ export async function moveRemaining(
 async function moveFile(
   ufs: UnderFileSystem,
   { from, to }: Rename,
-  control: Control,
+  control: OperationControl,
 ): Promise<void> {
   const checks = new BaseChecks(ufs, control);
   const source = await checks.look(from);

@@ -7,22 +7,22 @@
  * Actions on Weir's own hidden files have no base version and are unconditional.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
+import {
+  hasGivenTime,
+  isExpectedVersion,
+  pickVersion,
+} from "../../rpc/inode-rules/object-versions.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import {
   type BaseVersion,
   type ObjectVersion,
   refusedNameCodes,
-  hasGivenTime,
-  hasStoredTime,
-  isStoredAs,
-  isRewritten,
 } from "../../rpc/protocol/conflicts.ts";
-import { type FileLayout, replacedSource, type Timestamp } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult, UfsAction } from "../../rpc/protocol/tasks.ts";
 import { contentPart } from "../../ufs/local/stat.ts";
 import {
   defaultDirectory,
-  type Conditional,
   type Expected,
   type FileDeleteResult,
   type FileToRemove,
@@ -38,7 +38,7 @@ import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
-import { conflictError, passesTimeTest, requireMetadata } from "../../ufs/conditions.ts";
+import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
 import { moveDirectory, moveRemaining } from "./denied-files.ts";
 import { restoreParents } from "./parents.ts";
 import { isReplaced } from "./replaced-directories.ts";
@@ -66,7 +66,6 @@ export interface FileSources {
  * change: a resent request can conflict with its own first attempt.
  */
 const maxRounds = 3;
-type Precondition = Pick<Conditional, "expected" | "isExpectedTime">;
 
 const skipped: Outcome = { skipped: true };
 
@@ -156,13 +155,13 @@ export class WritebackExecutor {
       }
       case "symlink": {
         const { path, target, base, attributes } = action;
-        const condition = await this.#replaceable(
+        const expected = await this.#replaceable(
           path,
           base,
           (seen) => seen.target === target && this.#checks.mayBelongTo(seen, attributes?.uid),
         );
-        if (condition === false) return occupied(path);
-        await ufs.symlink(path, target, { ...attempt, ...condition, attributes });
+        if (expected === false) return occupied(path);
+        await ufs.symlink(path, target, { ...attempt, expected, attributes });
         return {
           rights:
             attributes && (await this.#checks.storedRights(path, { ...attributes, mode: 0o777 })),
@@ -199,25 +198,18 @@ export class WritebackExecutor {
     }
   }
 
-  /** Returns whether another program wrote the object after the change that is being written back. */
-  async #isLater(seen: Seen, base: BaseVersion | undefined): Promise<boolean> {
-    return !(await passesTimeTest(this.#ufs, seen, timeTestOf(base)));
-  }
-
   /** Returns the precondition for writing `path`, or false if another program's file is there. */
   async #replaceable(
     path: string,
     base: BaseVersion | undefined,
     isIdentical: (seen: Seen) => boolean | Promise<boolean>,
     size?: number,
-  ): Promise<Precondition | false> {
-    if (base === undefined) return { expected: undefined };
+  ): Promise<Expected | false> {
+    if (base === undefined) return undefined;
     const seen = await this.#checks.examineTarget(path, base, size);
-    if (seen === undefined) return { expected: null };
-    const isOurs = !(await this.#isLater(seen, base)) && (await this.#checks.isOurs(seen, base));
-    const isExpectedTime: TimeTest = (now) =>
-      seen.isWriteTime ? isStoredAs(seen.mtime, now.mtime) : hasStoredTime(seen.mtime, now);
-    return (isOurs || (await isIdentical(seen))) && { expected: seen.fingerprint, isExpectedTime };
+    if (seen === undefined) return null;
+    const isOurs = await this.#checks.isOurs(seen, base);
+    return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
   }
 
   async #findUpload({ path, uid, wanted, others }: ActionOf<"findUpload">): Promise<Outcome> {
@@ -302,7 +294,6 @@ export class WritebackExecutor {
       const isIdentical = async (seen: Seen) =>
         (await this.#checks.hasRights(seen, action)) && this.#checks.hasBytes(seen, size, bytes);
       let expected: Expected | false;
-      let isExpectedTime: TimeTest | undefined;
       if (actsFirst === true) expected = base?.object?.fingerprint ?? null;
       else if (isConditional === true) {
         const seen = await this.#checks.examineTarget(path, base, size);
@@ -310,30 +301,15 @@ export class WritebackExecutor {
         // An earlier attempt may have succeeded. Equal bytes alone could be a competitor's.
         if (expected === false && seen && hasGivenTime(mtime, seen) && (await isIdentical(seen))) {
           const { fingerprint } = seen;
-          return { fingerprint, stored: { fingerprint, size, mtime }, rights: pickRights(seen) };
+          return { fingerprint, stored: versionOf({ ...seen, mtime }), rights: pickRights(seen) };
         }
       } else {
         // A client's headers would replace those of another program's object.
         const keepsProperties = async () =>
           properties?.headers === undefined ||
           (await this.#ufs.clientPropertiesOf?.(path, "file")) === undefined;
-        let later: Seen | undefined;
-        const losesNothing = async (seen: Seen) => {
-          if (base?.foundTimes === undefined && (await this.#isLater(seen, base))) later = seen;
-          return (await keepsProperties()) && isIdentical(seen);
-        };
-        const condition = await this.#replaceable(path, base, losesNothing, size);
-        if (condition === false) return occupied(path);
-        ({ expected, isExpectedTime } = condition);
-        // Leave another program's equal bytes their time, so that a change that follows spares them.
-        if (
-          later?.hasDefaultRights === true &&
-          later.mtime.nsec === 0 &&
-          properties === undefined
-        ) {
-          const { fingerprint } = later;
-          return { fingerprint, stored: { fingerprint, size, mtime }, rights: pickRights(later) };
-        }
+        const losesNothing = async (seen: Seen) => (await keepsProperties()) && isIdentical(seen);
+        expected = await this.#replaceable(path, base, losesNothing, size);
       }
       if (expected === false) return occupied(path);
       const changedRights = () => this.#changedRights(action, expected);
@@ -350,11 +326,12 @@ export class WritebackExecutor {
         }
         if ((await changedRights()) !== undefined) throw conflictError(`Cannot write "${path}"`);
       }
+      const { written, onWritten } = storeTime();
       const options = {
         size,
         contentId: action.contentId,
         expected,
-        isExpectedTime,
+        onWritten,
         clientProperties: properties,
         attributes: { mode, uid, gid, mtime, acls },
         retainAt: await this.#pathToRetainAt(action),
@@ -366,7 +343,7 @@ export class WritebackExecutor {
       const write = () => ufs.write(path, checkedBytes(), options);
       const fingerprint = await uploadOnce({ ufs, checks }, action, expected, write);
       const rights = await checks.storedRights(path, action, fingerprint);
-      return { fingerprint, stored: { fingerprint, size, mtime }, rights };
+      return { fingerprint, stored: { fingerprint, size, mtime, ...written }, rights };
     } catch (thrown) {
       if (readError === undefined || signal.aborted) throw thrown;
       return { readError };
@@ -457,26 +434,16 @@ export class WritebackExecutor {
     const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
     const options = { of: "file", aside, replacedProperties, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
-    // The times that a request found belong to the change that follows this one.
-    const sourceBase = base && { ...base, foundTimes: undefined };
     const source = await checks.examine(from);
     if (source !== undefined && (await isOurs(source))) {
-      const copyMtime = earlierTime(sourceBase, source);
-      const moved = { ...source, mtime: copyMtime ?? source.mtime };
-      // A delete or upload that follows would take another program's equal bytes for the copy.
-      const isCopyTime: TimeTest = (object) =>
-        hasStoredTime(moved.mtime, object) || !isRewritten(targetBase!, object);
-      const condition = await this.#replaceable(
-        to,
-        targetBase,
-        async (seen) =>
-          (await checks.isCopy(seen, source)) && passesTimeTest(ufs, seen, isCopyTime),
+      const expected = await this.#replaceable(to, targetBase, (seen) =>
+        checks.isCopy(seen, source),
       );
-      if (condition === false) return occupied(to);
-      const isSourceTime = timeTestOf(sourceBase);
-      const conditions = { ...condition, source: source.fingerprint, isSourceTime };
-      const done = await ufs.rename(from, to, { ...options, ...conditions, copyMtime });
-      return { ...done, ...(await this.#afterRename(action, moved)) };
+      if (expected === false) return occupied(to);
+      const conditions = { expected, source: source.fingerprint, isSourceTime: timeTestOf(base) };
+      const { written, onWritten } = storeTime();
+      const done = await ufs.rename(from, to, { ...options, ...conditions, onWritten });
+      return { ...done, ...(await this.#afterRename(action, { ...source, ...written })) };
     }
     const target = await checks.examine(to);
     if (target === undefined || !(await isOurs(target))) return skipped;
@@ -485,8 +452,7 @@ export class WritebackExecutor {
       source === undefined
         ? await ufs.rename(from, to, { ...options, source: null })
         : { aside: aside !== undefined && (await ufs.stat(aside.path)) !== undefined };
-    const mtime = earlierTime(sourceBase, target) ?? target.mtime;
-    return { ...done, ...(await this.#afterRename(action, { ...target, mtime })) };
+    return { ...done, ...(await this.#afterRename(action, withExpectedTimes(target, base))) };
   }
 
   /** Returns the file's new fingerprint: a rename can change its ctime or its union mount layer. */
@@ -509,14 +475,8 @@ export class WritebackExecutor {
 
   /** Renames a directory, including any files that were created in it outside Weir. */
   async #renameDirectory(action: ActionOf<"rename">): Promise<Outcome> {
-    const { from, to, directory, remaining, base } = action;
-    // Only the time of the rename applies to the files in the directory.
-    const control = {
-      ...this.#attempt,
-      isTargetTime: timeTestOf(
-        base && { object: undefined, target: undefined, uploads: [], laterTimes: base.laterTimes },
-      ),
-    };
+    const { from, to, directory, remaining } = action;
+    const control = this.#attempt;
     if (remaining !== undefined)
       return { obstacle: await moveRemaining(this.#ufs, { from, to, remaining }, control) };
     const checks = this.#checks;
@@ -535,10 +495,13 @@ export class WritebackExecutor {
     const seen = await this.#checks.look(path);
     const of = base === undefined ? "directory" : "file";
     if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
-    const isLater = await this.#isLater(seen, base);
-    const mtime = await this.#ufs.setClientProperties?.(path, properties, { of, ...this.#attempt });
-    // The change can give the object a new time, which a delete or upload that follows must know.
-    return mtime === undefined || isLater ? {} : { stored: versionOf({ ...seen, mtime }) };
+    const writtenSec = await this.#ufs.setClientProperties?.(path, properties, {
+      of,
+      ...this.#attempt,
+    });
+    // The change can give the object a new time, which a delete that follows must know.
+    if (writtenSec === undefined || isRewritten(seen, base)) return {};
+    return { stored: versionOf({ ...seen, writtenSec }) };
   }
 
   /** Creates or deletes a directory's marker. Its prefix may have no objects yet, or no longer. */
@@ -569,12 +532,10 @@ export class WritebackExecutor {
     if (seen.lacksMetadata && seen.hasDefaultRights === true && isObjectStoreUri(this.#ufs.uri))
       return {};
     requireMetadata(this.#ufs, path, seen);
-    // A later object keeps its time, and Weir must not learn it: a change that follows spares it.
+    // A later object keeps its time, and Weir must not learn it: a delete that follows spares it.
     const isRetried = action.mtime !== undefined && hasGivenTime(action.mtime, seen);
-    const isLater = !isRetried && (await this.#isLater(seen, base));
-    const earlier = isRetried ? undefined : earlierTime(base, seen);
-    const mtime = isLater ? undefined : (action.mtime ?? earlier);
-    const known = earlier ?? seen.mtime;
+    const isLater = !isRetried && isRewritten(seen, base);
+    const mtime = isLater ? undefined : action.mtime;
     const isOurs =
       base === undefined
         ? seen.kind === "directory"
@@ -587,7 +548,8 @@ export class WritebackExecutor {
       contentPart(seen.fingerprint) === contentPart(base.object?.fingerprint ?? "");
     const changed = isBase ? outsideRights(seen, action.baseRights, action) : undefined;
     if (changed !== undefined) return otherRights(path, changed);
-    const options = { ...this.#attempt, expected: base && seen.fingerprint };
+    const { written, onWritten } = storeTime();
+    const options = { ...this.#attempt, expected: base && seen.fingerprint, onWritten };
     const hasMarker = (isObjectStoreUri(this.#ufs.uri) && seen.hasMarker) || undefined;
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined
@@ -595,11 +557,10 @@ export class WritebackExecutor {
         : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls, hasMarker }, options);
     // A mount without attributes changes nothing, and returns no fingerprint.
     const isIgnored = fingerprint === undefined && mayHaveBucket(this.#ufs);
-    const now = {
-      fingerprint: fingerprint ?? seen.fingerprint,
-      mtime: isIgnored ? known : (mtime ?? known),
-    };
-    const stored = versionOf({ ...seen, ...now });
+    const now = isLater
+      ? withExpectedTimes(seen, base)
+      : { ...seen, ...written, ...(mtime && !isIgnored && { mtime }) };
+    const stored = versionOf({ ...now, fingerprint: fingerprint ?? seen.fingerprint });
     const isCopied = seen.hasHardLinks === true && mtime !== undefined;
     if ((mode ?? uid ?? gid) === undefined && !isCopied) return { fingerprint, stored };
     const rights = await this.#checks.storedRights(
@@ -638,17 +599,25 @@ function mayHaveBucket(ufs: UnderFileSystem): boolean {
   return isObjectStoreUri(ufs.uri) || ufs instanceof UnionFileSystem;
 }
 
-/**
- * If an object shows a time after the change, returns the one to record instead. Weir must not
- * learn such a time even from its own copy, because another program can still write in that second.
- */
-function earlierTime(base: BaseVersion | undefined, seen: Seen): Timestamp | undefined {
-  if (base === undefined || !isRewritten(base, seen)) return undefined;
-  return base.object?.mtime ?? { sec: 0, nsec: 0 };
+/** Returns the callback for a write, and an object in which it leaves the store's time. */
+function storeTime() {
+  const written: { writtenSec?: number } = {};
+  return { written, onWritten: (sec: number) => void (written.writtenSec = sec) };
+}
+
+function isRewritten(seen: Seen, base: BaseVersion | undefined): boolean {
+  return base !== undefined && !isExpectedVersion(base, seen);
+}
+
+/** Keeps the times of another program's object out of the base version, so that deletes spare it. */
+function withExpectedTimes(seen: Seen, base: BaseVersion | undefined): Seen {
+  if (!isRewritten(seen, base)) return seen;
+  const { mtime = { sec: 0, nsec: 0 }, writtenSec } = base?.object ?? {};
+  return { ...seen, mtime, writtenSec };
 }
 
 function timeTestOf(base: BaseVersion | undefined): TimeTest | undefined {
-  return base && ((object) => !isRewritten(base, object));
+  return base && ((object) => isExpectedVersion(base, object));
 }
 
 /** In a task, a mode without ACLs means that there are none. A UFS would keep those it has. */
@@ -665,6 +634,6 @@ function otherRights(path: string, rights: Rights): Outcome {
   return { obstacle: { reason: "otherRights", path, rights } };
 }
 
-function versionOf({ kind, fingerprint, size, mtime }: Seen): ObjectVersion | undefined {
-  return kind === "directory" || kind === "symlink" ? undefined : { fingerprint, size, mtime };
+function versionOf(seen: Seen): ObjectVersion | undefined {
+  return seen.kind === "directory" || seen.kind === "symlink" ? undefined : pickVersion(seen);
 }

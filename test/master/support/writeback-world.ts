@@ -270,8 +270,8 @@ export class World {
   readonly steps = new Steps();
   /** The UFS that receives writes. */
   readonly ufs = new MemoryUfs();
-  /** Takes the place of `ufs` with the option `isBucket`. */
-  readonly bucket = new MemoryBucket(() => this.clock.wallMs());
+  /** Takes the place of `ufs` with the option `isBucket`. Its clock is an hour behind. */
+  readonly bucket = new MemoryBucket(() => this.clock.wallMs() - 3_600_000);
   /** The mounted file system: `ufs`, a union that contains it, or `bucket`. */
   readonly mounted: UnderFileSystem = this.ufs;
   readonly layers: readonly MemoryUfs[] = [this.ufs];

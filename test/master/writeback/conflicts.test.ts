@@ -538,7 +538,7 @@ for (const [title, open] of Object.entries(stores)) {
     const replaceObserved = async (path: string) => {
       await outside(path);
       await ufs.setAttributes(path, theirRights);
-      const observed = { unloaded: await ufs.stat(path), time: undefined };
+      const observed = { unloaded: await ufs.stat(path) };
       const { status, writeId } = make(path, { unnamed: true, lease: true });
       const id = status!.inode;
       world.machine.allDone(

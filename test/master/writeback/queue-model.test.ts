@@ -18,7 +18,7 @@ import { inodeOf } from "../../../src/master/state/core/queries.ts";
 import type { Migration } from "../../../src/rpc/protocol/namespace.ts";
 import { isHidden, type MemoryUfs } from "../../support/fakes/memory-ufs.ts";
 import { checkInvariants } from "../state/invariants.ts";
-import { createCommand } from "../state/machine-fixture.ts";
+import { createCommand, pageOf } from "../state/machine-fixture.ts";
 import { migrationOf } from "../state/union-fixture.ts";
 import { layerNames, World } from "../support/writeback-world.ts";
 import { turn } from "../../support/manual-clock.ts";
@@ -324,13 +324,18 @@ function storedTree(ufs: MemoryUfs, hidden: boolean): Map<string, string> {
   return tree;
 }
 
-async function live(world: World, random: Random, client: Client, rounds = 1500): Promise<void> {
+async function live(
+  world: World,
+  random: Random,
+  client: Client | undefined,
+  rounds = 1500,
+): Promise<void> {
   for (let round = 0; round < rounds; round++) {
     await turn();
     if (world.ufs.refused !== undefined && random.below(100) === 0) world.decide();
     const chance = random.below(1000);
     const place = random.below(world.workers.length);
-    if (chance < 3 && world.ufs.refused === undefined) {
+    if (client && chance < 3 && world.ufs.refused === undefined) {
       // Persisted files are removed in a batch and rewritten before the removal finishes.
       for (let files = 0; files < 6; files++) client.write();
       client.closeAll();
@@ -340,8 +345,8 @@ async function live(world: World, random: Random, client: Client, rounds = 1500)
       client.write();
     } else if (chance < 20) {
       // A burst of changes queues up, and removed files may be reaped before any write-back.
-      for (let left = random.below(8); left >= 0; left--) client.act();
-      if (random.below(2) === 0) reapGarbage(world);
+      for (let left = random.below(8); left >= 0; left--) client?.act();
+      if (client && random.below(2) === 0) reapGarbage(world);
     } else if (chance < 52) world.newLeader();
     else if (chance < 58) world.restart(place);
     else if (chance < 66) world.cutOff(place, true);
@@ -503,6 +508,61 @@ async function checkWithOutsider(seed: number, isBucket = false): Promise<number
   }
 }
 
+/**
+ * Files are changed, moved and deleted, and another program writes some of them again with the same
+ * bytes before write-back begins. Exactly those must be left.
+ */
+async function checkRewrites(seed: number): Promise<void> {
+  const random = seededRandom(seed);
+  const world = new World(random, { isBucket: true });
+  const { bucket, machine, mounted, session, top } = world;
+  const perhaps = () => random.below(2) === 0;
+  const rename = (parent: InodeId, sourceName: string) => {
+    const to = { targetParent: parent, targetName: `${sourceName}+`, noReplace: false };
+    machine.done({ kind: "rename", sourceParent: parent, sourceName, ...to }, session);
+    return to.targetName;
+  };
+  const rewrite = (name: string) =>
+    String(bucket.writeFromOutside(`d/${name}`, bucket.objects.get(`d/${name}`)!.content).content);
+  try {
+    const made = createCommand(top, "d", { fileKind: "directory", mode: 0o755 });
+    const parent = machine.done(made, session).status!.inode;
+    const files = Array.from({ length: 12 }, (_, n) => `f${n}`);
+    for (const name of files.slice(0, 6)) world.write(parent, name);
+    await world.settle();
+    for (const name of files.slice(6)) bucket.writeFromOutside(`d/${name}`, name);
+    // The listing does not show this mtime, which an earlier mount has stored.
+    bucket.objects.get("d/f6")!.head.Metadata!["weir-mtime"] = "7.000000007";
+    // A rewrite that a sync has seen is the version that Weir deletes.
+    world.pass(1000);
+    rewrite("f0");
+    const { entries } = await mounted.list("d", { limit: 100 });
+    machine.done(pageOf(parent, entries, { listedAtIndex: machine.index }));
+    world.pass(1000);
+    const theirs = files.filter(() => random.below(3) === 0).map(rewrite);
+    let directory = "d";
+    for (let name of files) {
+      const inode = machine.child(parent, name)!;
+      const mtime = perhaps() ? { sec: 5, nsec: 5 } : undefined;
+      const rest = { uid: undefined, gid: undefined, atime: undefined };
+      if (perhaps()) machine.done({ kind: "setAttributes", inode, mode: 0o600, mtime, ...rest });
+      while (perhaps()) name = rename(parent, name);
+      if (random.below(8) === 0) directory = rename(top, directory);
+      machine.done({ kind: "unlink", parent, name, held: false }, session);
+    }
+    world.isCalm = false;
+    await live(world, random, undefined, random.below(2000));
+    reapGarbage(world);
+    await world.settle();
+    const left = [...bucket.objects.values()].map(({ content }) => String(content));
+    assert.deepEqual(left.filter((each) => each !== "").sort(), theirs.sort());
+  } catch (cause) {
+    throw new Error(`with WRITEBACK_SEED=${seed} WRITEBACK_SEEDS=1: ${String(cause)}`, { cause });
+  } finally {
+    world.end();
+  }
+}
+
 /** Asserts that open, unlinked files are readable even without holders. */
 function needReadable(world: World, read: ReadonlySet<InodeId>): void {
   const { machine, ufs, session } = world;
@@ -553,6 +613,11 @@ describe("write-back operations under faults", () => {
     for (let seed = first; seed < first + seeds / 3; seed++)
       conflicts += await checkWithOutsider(seed, true);
     assert.ok(conflicts > 0);
+  });
+
+  it("delete their own versions from a bucket, and no later ones with the same bytes", async function () {
+    this.timeout(300_000);
+    for (let seed = first; seed < first + seeds; seed++) await checkRewrites(seed);
   });
 
   it("A7: converge with hard links [slow]", async function () {

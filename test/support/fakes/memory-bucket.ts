@@ -141,6 +141,7 @@ export class MemoryBucket extends ObjectStore {
       requireExpected(options.expected, this.objects.get(key)?.head.ETag, operation);
       return store();
     });
+    options.onWritten?.(Number(head.LastModified) / 1000);
     return head.ETag!;
   }
 

@@ -232,7 +232,6 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     tap.afterCall = async ({ copiedFrom }) => {
       if (copiedFrom) await eventually("a later time", async () => (await rewrite()) > first);
     };
-    // No time counts as later while Weir's own copies may have received it.
     await ufs.rename("f", "g", { of: "file", isSourceTime: () => true });
     assert.deepEqual(await keys(), ["f", "g"]);
   });

@@ -1,4 +1,4 @@
-/** Tests that the time which a request found does not keep write-back from a rightful delete. */
+/** Tests which versions of an object write-back deletes from a real bucket. */
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
@@ -43,14 +43,24 @@ describe("The delete of an object that a request found [needs: s3]", () => {
   it("removes the objects of a listing in a mount without attributes", async () => {
     for (const name of ["a", "b", "c"]) await write(`listed/${name}`, 1);
     const { entries } = await withoutAttributes.list("listed", { limit: 9 });
-    const files = entries.map(({ name, fingerprint, size, mtime }, op) => {
-      const object = { fingerprint, size, mtime };
-      const base = { object, target: undefined, uploads: [], foundTimes: [mtime] };
+    const files = entries.map(({ name, fingerprint, size, mtime, writtenSec }, op) => {
+      const object = { fingerprint, size, mtime, writtenSec };
+      const base = { object, target: undefined, uploads: [] };
       return { op: op as WritebackOpId, path: `listed/${name}`, base, aside: undefined };
     });
     const executor = new WritebackExecutor(withoutAttributes, {} as FileSources, { signal: never });
     await executor.perform({ kind: "deleteFiles", files });
     assert.equal(await ufs.stat("listed"), undefined);
+  });
+
+  it("learns the time that a listing shows from the responses to an upload and a copy", async () => {
+    const times: number[] = [];
+    const onWritten = (sec: number) => void times.push(sec);
+    await ufs.write("dated/a", Readable.from([]), { size: 0, onWritten });
+    await ufs.rename("dated/a", "dated/b", { of: "file", onWritten });
+    const { writtenSec } = (await ufs.list("dated", { limit: 1 })).entries[0]!;
+    assert.equal(times.length, 2);
+    assert.ok(times[0]! <= writtenSec! + 1 && writtenSec! <= times[1]! + 1);
   });
 
   it("removes a user's unconfirmed upload in a mount without attributes", async () => {
@@ -86,8 +96,7 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     async function tasksOf(path: string, sec: number) {
       const own = await write(path, sec);
       const object = { ...own, fingerprint: `bucket:${own.fingerprint}` };
-      const laterTimes = { from: { sec: 2, nsec: 0 }, toSec: 2 ** 40 };
-      const base = { object, target: undefined, uploads: [], laterTimes };
+      const base = { object, target: undefined, uploads: [] };
       const move = { path, from: "bucket", to: "disk", keep: false, base };
       return {
         move: () => executor.perform({ kind: "migrate", ...move, fingerprint: object.fingerprint }),
@@ -195,7 +204,6 @@ describe("The delete of an object that a request found [needs: s3]", () => {
             object: undefined,
             target: undefined,
             uploads: [],
-            foundTimes: [found.mtime],
             ...baseAfter(found, ours),
           };
           files.push({ op: op as WritebackOpId, path, base, aside: undefined });

@@ -47,7 +47,6 @@ import {
 import { offsetOfExtent } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
-import { changedAtOf } from "../writeback/recent-objects.ts";
 import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { beforeOverwrite, patchPrevious, previousOf } from "./previous-content.ts";
@@ -166,7 +165,6 @@ export function changeContent(
     holes: isTailLong ? undefined : holeBytes(data, size),
     version: inode.version + 1,
     appends: appendsAfter(inode, removed),
-    changedAt: changedAtOf(context, inode),
     persistence: inode.persistOp === undefined ? "none" : "pending",
     ...withoutLineage(inode),
     mtime: context.wallTime,
@@ -288,7 +286,6 @@ export function setContent(
     size: content.size,
     holes: holeBytes(bytesOf(content.extents), content.size),
     version: content.version,
-    changedAt: changedAtOf(context, inode),
     source: undefined,
     cleared,
     isHollow: undefined,

@@ -20,7 +20,6 @@ import type { ScanRange } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { visibleSource } from "../core/queries.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
-import { changedAtOf } from "../writeback/recent-objects.ts";
 
 /** Maximum number of UFS blocks that one command converts into extents. */
 const maxBlocks = 1000;
@@ -71,7 +70,6 @@ export function punchRange(
     compaction: compactionAfter(context, inode, { removed: [hole], extentCount, size: inode.size }),
     blockFileGc: blockFileGcAfter(context, inode, { deadBytes: taken, extentCount }),
     version: inode.version + 1,
-    changedAt: changedAtOf(context, inode),
     persistence: inode.persistOp === undefined ? "none" : "pending",
     ...withoutLineage(inode),
     mtime: context.wallTime,

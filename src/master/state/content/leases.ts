@@ -24,7 +24,6 @@ import { inodeOf, isOpen, blockFileInodeOf } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
 import { nearestValue } from "../policies/path-policies.ts";
 import { patchPrevious, previousOf } from "./previous-content.ts";
-import { changedAtOf } from "../writeback/recent-objects.ts";
 import { indexPartLease, requireLeasable } from "../multipart/parts.ts";
 
 /** Rejects the command unless the inode is a regular file. */
@@ -52,7 +51,6 @@ export function grantLease(context: Context, id: InodeId): WriteId {
   const writeId = context.position as number as WriteId;
   patchInternal(context, id, {
     lease: { session, writeId },
-    changedAt: changedAtOf(context, inode),
   });
   context.state.put(leaseKey(session, id), presence);
   indexPartLease(context, inode, writeId);

@@ -318,7 +318,6 @@ export function patchInternal(
       | "baseRights"
       | "rightsFromOp"
       | "plainVersion"
-      | "changedAt"
       | "aside"
       | "syncedAtMs"
       | "compaction"

@@ -519,8 +519,6 @@ export const inode = struct({
   plainVersion: appended(unsigned()),
   /** For a private directory, files below it that are being overwritten (access/exposed-drafts.ts). */
   overwrites: appended(list(unsigned<InodeId>())),
-  /** In a bucket, when the content last began to differ from the UFS. See `firstChangeOf`. */
-  changedAt: appended(timestamp),
   /** The multipart upload that this file was created for. Stays set after the upload has ended. */
   upload: appended(unsigned()),
   /** For a part of a multipart upload: the upload, and the file that owns the part's block files. */
@@ -935,8 +933,6 @@ export const writebackOp = struct({
    * written after the request, which is no conflict.
    */
   isObserved: appended(boolean),
-  /** Wall-clock time of the change that the operation writes back. */
-  queuedAt: appended(timestamp),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

@@ -7,9 +7,17 @@
  * being written, non-empty directories and names with queued write-back are kept.
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
+import { pickVersion } from "../../../rpc/inode-rules/object-versions.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
-import { adoptBase, baseOf, putBase, releaseName } from "../writeback/base-versions.ts";
+import {
+  adoptBase,
+  baseOf,
+  hasNewStoreTime,
+  patchBase,
+  putBase,
+  releaseName,
+} from "../writeback/base-versions.ts";
 import {
   type Context,
   createInode,
@@ -156,6 +164,8 @@ function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): voi
     if (admitDirectory(context, inode, entry, at.listedAtIndex)) markInUfs(context, inode);
     else if (edgeOf(state, directory.id, entry.name) === undefined) addEntry(context, at, entry);
   } else {
+    if (isRefreshable(inode) && hasNewStoreTime(state, link, entry))
+      patchBase(context, link, { object: pickVersion(entry) });
     if (showsOtherRights(state, inode, link, entry)) {
       mergeOutsideRights(context, inode, {
         link,

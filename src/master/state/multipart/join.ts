@@ -19,7 +19,6 @@ import { type Inode, storedExtent } from "../core/model.ts";
 import { blockFileOf, inodeOf, isBlockFileLost } from "../core/queries.ts";
 import { addInode, create, statusResult } from "../namespace/commands.ts";
 import { requireValidName } from "../namespace/links.ts";
-import { changedAtOf } from "../writeback/recent-objects.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { makePrivate, markActive, requireJoining } from "./commands.ts";
 import { requirePlainUnnamed } from "./parts.ts";
@@ -87,7 +86,6 @@ export function joinParts(context: Context, command: CommandOf<"joinParts">): St
     size,
     extentCount: rows.count,
     version: file.version + 1,
-    changedAt: changedAtOf(context, file),
     compaction: { above, isWanted: false, running: undefined, done: undefined },
   });
   markActive(context, record);
@@ -107,7 +105,6 @@ export function undoJoin(context: Context, file: Inode): void {
     extentCount: 0,
     cleared: file.extentCount === 0 ? file.cleared : startClearing(context, file, 0),
     version: file.version + 1,
-    changedAt: undefined,
     properties: undefined,
   });
 }

@@ -11,16 +11,15 @@
  *    still queued.
  */
 import type { InodeId } from "../../../lib/ids.ts";
+import { isExpectedVersion, pickVersion } from "../../../rpc/inode-rules/object-versions.ts";
 import { isExchangePath } from "../../../lib/reserved-names.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
   type BaseVersion,
   baseVersion,
-  isGivenTime,
-  isStoredAs,
+  type ObjectVersion,
 } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
-import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
@@ -39,14 +38,7 @@ const noDirectory = 0 as InodeId;
  */
 const rememberedUploads = 8;
 /** Concurrent requests may observe different objects, and be applied in any order. */
-export const rememberedObjects = 8;
-
-/** Returns `BaseVersion.foundTimes` with one more time. */
-export function withFoundTime(times: readonly Timestamp[], time: Timestamp | undefined) {
-  if (time === undefined) return [...times];
-  const others = times.filter(({ sec, nsec }) => sec !== time.sec || nsec !== time.nsec);
-  return [...others, time].slice(-rememberedObjects);
-}
+const rememberedObjects = 8;
 
 export function baseOf(reader: PointReader, { parent, name }: Link): BaseVersion {
   return reader.read(baseVersion, baseKey(parent, name)) ?? absent;
@@ -94,20 +86,33 @@ export function adoptBase(
   entry: UfsEntry,
   of: { readonly inode: InodeId; readonly rights: Rights | undefined },
 ): void {
-  const { kind, fingerprint, size, mtime, target } = entry;
+  const { kind, target } = entry;
   if (kind === "directory") return;
-  putBase(
-    context,
-    link,
-    kind === "symlink" ? { target } : { object: { fingerprint, size, mtime }, ...of },
-  );
+  putBase(context, link, kind === "symlink" ? { target } : { object: pickVersion(entry), ...of });
+}
+
+/**
+ * Returns whether the entry has the fingerprint of the base version, but was written or copied
+ * since. A sync must record its time, or a later delete would spare it.
+ */
+export function hasNewStoreTime(reader: PointReader, link: Link, entry: UfsEntry): boolean {
+  if (entry.writtenSec === undefined) return false;
+  const base = baseOf(reader, link);
+  return base.object?.fingerprint === entry.fingerprint && !isExpectedVersion(base, entry);
+}
+
+/** Lets the queued change of a name replace or delete one more version. */
+export function addObserved(context: Context, link: Link, object: ObjectVersion): void {
+  const base = baseOf(context.state, link);
+  const observed = [...(base.observed ?? []), pickVersion(object)].slice(-rememberedObjects);
+  putBase(context, link, { ...base, observed });
 }
 
 /** Updates the record of a name's UFS object, if there is one. */
 export function patchBase(
   context: Context,
   link: Link,
-  patch: Pick<BaseVersion, "inode" | "rights">,
+  patch: Pick<BaseVersion, "inode" | "rights"> | Pick<BaseVersion, "object">,
 ): void {
   const base = baseOf(context.state, link);
   if (base.object !== undefined) putBase(context, link, { ...base, ...patch });
@@ -168,37 +173,24 @@ export function advanceBase(
   const isReplaced = action.kind !== "rename" && !inodeOf(context.state, action.inode)?.nlink;
   const observed = isReplaced ? base.observed : undefined;
   const target = targetNameOf(op);
-  // If the file has lost the name, the times belong to the change that follows. The old object's
-  // time stays valid, because a mount without attributes does not write a new one.
-  const before = baseOf(context.state, target);
-  const isFollowed = edgeOf(context.state, target.parent, target.name)?.child !== action.inode;
-  const foundTimes =
-    isFollowed && before.foundTimes !== undefined
-      ? withFoundTime(before.foundTimes, before.object?.mtime)
-      : undefined;
-  const put = (now: Partial<BaseVersion>) => {
-    const givenMtime = now.object && givenMtimeOf(op, base, now.object.mtime);
-    putBase(context, target, { ...now, observed, foundTimes, givenMtime });
-  };
+  const put = (now: Partial<BaseVersion>) => putBase(context, target, { ...now, observed });
   let { copyOf } = base;
   if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
   const inode = action.kind === "rename" ? base.inode : action.inode;
   const { rights = base.rights } = done;
   // An observed object never had an inode, so Weir does not know its rights.
   const isForeign =
-    action.kind === "rename" && stored && base.observed?.includes(stored.fingerprint);
+    action.kind === "rename" &&
+    stored?.fingerprint !== base.object?.fingerprint &&
+    base.observed?.some((each) => each.fingerprint === stored?.fingerprint);
   if (isForeign === true) put({ object: stored });
   else if (stored !== undefined) put({ object: stored, copyOf, inode, rights });
   else if (action.kind === "symlink") put({ target: action.target });
   else if (action.kind === "rename" && base !== absent) put(base);
   else if (action.kind === "migrate" && fingerprint !== undefined && base.object !== undefined) {
     put({ object: { ...base.object, fingerprint }, inode, rights });
+  } else if (action.kind === "setAttributes" && isReplaced && action.mtime && base.object) {
+    // The update was dropped with its file, but an attempt without a response may have made it.
+    addObserved(context, target, { ...base.object, mtime: action.mtime });
   }
-}
-
-/** Returns `BaseVersion.givenMtime` for the object with `mtime` that an operation has left. */
-function givenMtimeOf({ action }: WritebackOp, base: BaseVersion, mtime: Timestamp) {
-  const isSet = action.kind === "setAttributes" && action.mtime && isStoredAs(action.mtime, mtime);
-  const isGiven = action.kind === "persist" || isSet === true || isGivenTime(base, mtime);
-  return isGiven && mtime.nsec === 0 ? mtime : undefined;
 }

@@ -5,7 +5,7 @@
  */
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
-import type { ObjectVersion, Observation } from "../../../rpc/protocol/conflicts.ts";
+import type { Observation } from "../../../rpc/protocol/conflicts.ts";
 import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
@@ -13,10 +13,9 @@ import { type Context, patchInternal, refuse, requireAtMost } from "../core/cont
 import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
 import { type Link, storedId, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts";
-import { baseOf, putBase, rememberedObjects, withFoundTime } from "./base-versions.ts";
+import { addObserved } from "./base-versions.ts";
 import { ufsMayHold } from "./queue.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
-import { bucketsOf } from "../mounts/buckets.ts";
 import { superuserOnly } from "../mounts/ufs-rights.ts";
 
 const maxFingerprintLength = 1024;
@@ -51,27 +50,14 @@ export function mayReplaceUnloaded(
  * Fails with `VersionConflict` if the client must observe the name again.
  */
 export function acceptObserved(context: Context, link: Link, found: Observation | undefined): void {
-  if (found === undefined) return;
-  const { state } = context;
-  if (found.unloaded !== undefined) acceptUnloaded(context, link, found.unloaded);
-  const edge = edgeOf(state, link.parent, link.name);
-  const file = edge && inodeOf(state, edge.child);
-  if (file?.kind !== "file" || !ufsMayHold(file) || bucketsOf(state, file).length === 0) return;
-  const base = baseOf(state, link);
-  // If the UFS did not respond, it presumably has the time that Weir shows.
-  const foundTimes = withFoundTime(base.foundTimes ?? [], found.time ?? file.mtime);
-  putBase(context, link, { ...base, foundTimes });
-}
-
-function acceptUnloaded(context: Context, link: Link, object: ObjectVersion): void {
+  const object = found?.unloaded;
+  if (object === undefined) return;
   const { state, caller } = context;
   const { fingerprint, size, mtime } = object;
   requireAtMost(fingerprint.length, maxFingerprintLength, "characters of fingerprint");
   if (!mayReplaceUnloaded(state, caller, link))
     refuse("VersionConflict", `"${link.name}" has changed`);
-  const base = baseOf(state, link);
-  const observed = [...new Set(base.observed).add(fingerprint)].slice(-rememberedObjects);
-  putBase(context, link, { ...base, observed });
+  addObserved(context, link, object);
   const file = inodeOf(state, edgeOf(state, link.parent, link.name)!.child)!;
   // A file that has never left the cache would otherwise be removed without any write-back.
   if (!ufsMayHold(file))

@@ -58,8 +58,6 @@ import { asidePathOf, ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
-import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { isLater } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
@@ -85,8 +83,6 @@ interface Queued extends Pick<WritebackOp, "mergeable" | "formerPaths"> {
   readonly arrival?: Link;
   readonly moves?: boolean;
   readonly isConditional?: true;
-  /** When the change was made, if not by this command. An upload can be queued much later. */
-  readonly changedAt?: Timestamp;
 }
 
 export function queue(context: Context, request: Queued): WritebackOpId {
@@ -95,8 +91,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   const entryOf = (link?: Link) => link && { directory: link.parent, name: link.name };
   const tombstone = entryOf(request.tombstone);
   const arrival = entryOf(request.arrival);
-  const { clusterTimeMs: queuedMs, wallTime, seenAt = wallTime } = context;
-  const { changedAt = seenAt } = request;
+  const { clusterTimeMs: queuedMs } = context;
   const op = {
     id,
     mountId,
@@ -105,7 +100,6 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     tombstone,
     moves,
     queuedMs,
-    queuedAt: isLater(wallTime, changedAt) ? changedAt : wallTime,
     arrival,
     isConditional,
     mergeable: request.mergeable,
@@ -385,7 +379,6 @@ function persistLink(
     formerPaths: paths?.filter((each) => each !== path && each !== reads),
     action: { kind: "persist", path, inode, version, size, primary, reads, replaces },
     directories: [link.parent],
-    changedAt: node.ctime,
     ...(primary ? {} : { arrival: link }),
   });
   if (replaces !== undefined) patchInternal(context, replaces, { removeOp: op });

@@ -4,7 +4,7 @@ import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { S3, type S3ServiceException } from "@aws-sdk/client-s3";
-import { notesDirectory, temporaryPrefix } from "../../../../src/lib/reserved-names.ts";
+import { notesDirectory } from "../../../../src/lib/reserved-names.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { startGateway } from "../../../support/gateway.ts";
@@ -72,6 +72,10 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
   const pathOf = (key: string) => `/${Bucket}/${key}`;
   const put = (s3: S3, Key: string, Body: string, conditions = {}) =>
     s3.putObject({ Bucket, Key, Body: Buffer.from(Body), ...conditions });
+  const newSecond = () => sleep(1020 - (Date.now() % 1000));
+  /** Writes a key from outside, in a later second than any earlier write. */
+  const putLater = (Key: string, Body: string, fields = {}) =>
+    newSecond().then(() => put(direct, Key, Body, fields));
   const get = (s3: S3, Key: string) =>
     s3.getObject({ Bucket, Key }).then(
       ({ Body }) => Body!.transformToString(),
@@ -359,7 +363,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       refused = /^(DELETE|POST) /;
       await weir.deleteObjects({ Bucket, Delete: { Objects } });
       const { Key } = Objects.at(-1)!;
-      await put(direct, Key, "");
+      await putLater(Key, "");
       refused = undefined;
       await drained();
       assert.deepEqual(await keys(direct, prefix), [Key]);
@@ -385,7 +389,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     refused = /^(PUT|DELETE|POST) /;
     await put(weir, "pending", "new");
     await weir.deleteObject({ Bucket, Key: "pending" });
-    await put(direct, "pending", "old");
+    await putLater("pending", "old");
     refused = undefined;
     await assertSpared("pending", "old");
   });
@@ -395,7 +399,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     await put(weir, "running", "same");
     await held;
     await weir.deleteObject({ Bucket, Key: "running" });
-    await put(direct, "running", "same");
+    await putLater("running", "same");
     gate.open();
     await assertSpared("running", "same");
   });
@@ -403,7 +407,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
   it("deletes the same bytes if they were written between two deletes", async () => {
     await put(direct, "twice", "same");
     await weir.deleteObject({ Bucket, Key: "twice" });
-    await put(direct, "twice", "same");
+    await putLater("twice", "same");
     await weir.deleteObject({ Bucket, Key: "twice" });
     await assertHolds("twice");
   });
@@ -419,27 +423,11 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     await assertHolds(object.Key);
   });
 
-  it("spares the same bytes after a delete of a key with a pending rename", async () => {
-    await put(direct, "unmoved", "same");
-    await assertS3Error(put(weir, "unmoved", "", exclusive), 412);
-    refused = /^(PUT|DELETE|POST) /;
-    await parts.admin.rename(pathOf("unmoved"), pathOf("moved"));
-    await weir.deleteObject({ Bucket, Key: "moved" });
-    const timeOf = async (Key: string) => (await direct.headObject({ Bucket, Key })).LastModified!;
-    await eventually("an object with a later time", async () => {
-      await put(direct, "moved", "same");
-      return (await timeOf("moved")) > (await timeOf("unmoved"));
-    });
-    refused = undefined;
-    await assertSpared("moved", "same");
-    await assertHolds("unmoved");
-  });
-
   it("spares the same bytes when another leader performs the delete", async () => {
     await put(direct, "restart", "same");
     refused = /^(DELETE|POST) /;
     await weir.deleteObject({ Bucket, Key: "restart" });
-    await put(direct, "restart", "same");
+    await putLater("restart", "same");
     const master = parts.cluster.masters[0]!;
     await master.kill();
     refused = undefined;
@@ -463,20 +451,6 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     await parts.admin.writeFile(pathOf(versions[1]!), [Buffer.from("merged")]);
   });
 
-  it("spares the old bytes if they are written again after an upload", async () => {
-    await put(direct, "restored", "old");
-    // The first attempt fails, so that the next one sees the outside write.
-    refused = /^PUT .*restored/;
-    await put(weir, "restored", "new");
-    await failedAttempt();
-    await put(direct, "restored", "old");
-    refused = undefined;
-    await drained();
-    const versions = await keys(direct, "restored");
-    assert.deepEqual(await Promise.all(versions.map((key) => get(direct, key))), ["old", "new"]);
-    await parts.admin.writeFile(pathOf(versions[1]!), [Buffer.from("merged")]);
-  });
-
   describe("changes that do not look the key up", () => {
     const show = (key: string) =>
       eventually("Weir to show the object", async () => (await get(weir, key)) === "same");
@@ -485,7 +459,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
 
     /** Writes a key again, and accepts changes once no attempt that began before can be running. */
     async function rewrite(key: string) {
-      await put(direct, key, "same");
+      await putLater(key, "same");
       const attempts = async () => {
         const queued = await parts.admin.writeback.list({ onlyFailed: false });
         return queued.map(({ op, attempts }) => `${op}:${attempts}`).join();
@@ -513,24 +487,6 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       });
     }
 
-    it("keeps both versions if the old bytes follow an overwrite", async () => {
-      await put(direct, "overwritten", "same");
-      await assertS3Error(put(weir, "overwritten", "", exclusive), 412);
-      refuseChanges();
-      const file = await parts.admin.open(pathOf("overwritten"), "r+");
-      await file.write(0, Buffer.from("news"));
-      await file.close();
-      await failedAttempt();
-      await rewrite("overwritten");
-      await drained();
-      const versions = await keys(direct, "overwritten");
-      assert.deepEqual(await Promise.all(versions.map((key) => get(direct, key))), [
-        "same",
-        "news",
-      ]);
-      await parts.admin.remove(pathOf(versions[1]!));
-    });
-
     it("spares the same bytes at the source of a rename", async () => {
       await put(direct, "source", "same");
       await assertS3Error(put(weir, "source", "", exclusive), 412);
@@ -548,7 +504,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       await assertS3Error(put(weir, "copied", "", exclusive), 412);
       const copied = hold("copied-moved", true);
       await Promise.all([copied, parts.admin.rename(pathOf("copied"), pathOf("copied-moved"))]);
-      await put(direct, "copied", "same");
+      await putLater("copied", "same");
       gate.open();
       await drained();
       assert.deepEqual(await keys(direct, "copied"), ["copied", "copied-moved"]);
@@ -573,16 +529,6 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       });
     }
 
-    it("spares the bytes of a new file that are written to its name after its rename", async () => {
-      refuseChanges();
-      await parts.admin.writeFile(pathOf("fresh"), [Buffer.from("same")]);
-      await parts.admin.rename(pathOf("fresh"), pathOf("fresh-moved"));
-      await failedAttempt();
-      await rewrite("fresh");
-      await drained();
-      assert.deepEqual(await keys(direct, "fresh"), ["fresh", "fresh-moved"]);
-    });
-
     /** Mounts a new bucket with these objects at `/${name}`. */
     async function mountNew(name: string, objects: string[], Metadata = {}) {
       const { accessKey, secretKey } = await s3Server();
@@ -603,13 +549,9 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       return all.filter((key) => !key.endsWith("/") && !key.startsWith(notesDirectory));
     }
 
-    /** Waits for a new second, so that the steps that follow are likely to fit into it. */
-    const newSecond = () => sleep(1000 - (Date.now() % 1000));
-
-    it("spares the same bytes after the removal of a tree with an object of this second", async () => {
+    it("spares the same bytes after the removal of a tree", async () => {
       await parts.admin.mkdir(pathOf("tree"));
       await drained();
-      await newSecond();
       await put(direct, "tree/a", "same");
       await assertS3Error(put(weir, "tree/a", "", exclusive), 412);
       refuseChanges();
@@ -618,94 +560,6 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       await drained();
       assert.equal(await get(direct, "tree/a"), "same");
     });
-
-    for (const kind of ["unreadable tags", "full metadata"]) {
-      it(`tells its copies from later writes of the same bytes (${kind})`, async () => {
-        const name = `retimed-${kind.slice(0, 4)}`;
-        const finalKeys = await mountNew(name, ["d/a", "d/b", "d/c", "other"]);
-        const again = (Key: string) => put(direct, Key, "same", { Bucket: finalKeys.bucket });
-        const { beforeCall } = tap;
-        let isHeld = true;
-        tap.beforeCall = async (request) => {
-          const { method, path, query, headers } = request;
-          const isRemoval = method === "DELETE" && /\/(f\/|other)/.test(path);
-          // An attempt may have examined f/b just before it was written again. If later attempts
-          // did not spare it, write-back would never end.
-          if (isRemoval && (isHeld || path.endsWith("/f/b")))
-            return { status: 403, code: "AccessDenied" };
-          if (kind === "full metadata" && headers["x-amz-meta-weir-mtime"] !== undefined)
-            return { status: 400, code: "MetadataTooLarge" };
-          if (kind === "unreadable tags" && method === "GET" && query.includes("tagging"))
-            return { status: 403, code: "AccessDenied" };
-          return beforeCall(request);
-        };
-        try {
-          refuseChanges();
-          await parts.admin.rename(`/${name}/d`, `/${name}/e`);
-          await parts.admin.rename(`/${name}/e`, `/${name}/f`);
-          for (const key of ["f/a", "f/b", "other"]) await parts.admin.remove(`/${name}/${key}`);
-          await again("other");
-          // Refusing batches makes each delete name its key in the path.
-          refused = /^POST /;
-          await eventually("the renames to end", async () => {
-            const queued = await parts.admin.writeback.list({ onlyFailed: false });
-            return queued.every(({ kind: each }) => each !== "rename");
-          });
-          const timeOf = async () =>
-            (await direct.headObject({ Bucket: finalKeys.bucket, Key: "f/b" })).LastModified!;
-          const copiedAt = await timeOf();
-          await eventually("a later time", async () => {
-            await again("f/b");
-            return (await timeOf()) > copiedAt;
-          });
-          isHeld = false;
-          assert.deepEqual(await finalKeys(), ["f/b", "f/c", "other"]);
-        } finally {
-          tap.beforeCall = beforeCall;
-        }
-      });
-    }
-
-    it("keeps both versions if the old bytes follow a write to a file that stays open", async () => {
-      await newSecond();
-      await put(direct, "open", "same");
-      await assertS3Error(put(weir, "open", "", exclusive), 412);
-      const file = await parts.admin.open(pathOf("open"), "r+");
-      await file.write(0, Buffer.from("news"));
-      await put(direct, "open", "same");
-      await file.close();
-      await drained();
-      const versions = await keys(direct, "open");
-      const contents = await Promise.all(versions.map((key) => get(direct, key)));
-      assert.deepEqual(contents, ["same", "news"]);
-      await parts.admin.remove(pathOf(versions[1]!));
-    });
-
-    for (const step of ["chmod", "write", "reopen", "rename"]) {
-      it(`keeps both versions if the old bytes follow the first write (then: ${step})`, async () => {
-        const name = `first-${step}`;
-        const finalKeys = await mountNew(name, ["a"]);
-        const { bucket } = finalKeys;
-        let file = await parts.admin.open(`/${name}/a`, "r+");
-        // No attempt may see the object before the last step.
-        refused = new RegExp(`^(PUT|DELETE|POST) |^HEAD /${bucket}/a|prefix=a`);
-        await file.write(0, Buffer.from("news"));
-        if (step === "reopen") await file.close();
-        await put(direct, "a", "same", { Bucket: bucket });
-        await newSecond();
-        if (step === "reopen") file = await parts.admin.open(`/${name}/a`, "r+");
-        if (step === "chmod") await parts.admin.setAttributes(`/${name}/a`, { mode: 0o600 });
-        else if (step === "rename") await parts.admin.rename(`/${name}/a`, `/${name}/b`);
-        else await file.write(0, Buffer.from("news"));
-        await file.close();
-        refused = undefined;
-        const shown = (await finalKeys()).filter((key) => !key.startsWith(temporaryPrefix));
-        const contents = shown.map(async (Key) =>
-          (await direct.getObject({ Bucket: bucket, Key })).Body!.transformToString(),
-        );
-        assert.deepEqual(await Promise.all(contents), ["same", "news"]);
-      });
-    }
 
     it("spares the same bytes that are written in the second of an mtime that Weir has set", async () => {
       const finalKeys = await mountNew("given", ["a"]);
@@ -723,33 +577,31 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.deepEqual(await finalKeys(), ["a"]);
     });
 
-    for (const kind of ["default", "unreadable tags"]) {
-      it(`spares its copies of the same bytes from the second of an mtime that it has set (${kind})`, async () => {
-        const name = `given-${kind.slice(0, 3)}`;
-        const all = ["a", "b", "d/a", "d/b"];
-        const finalKeys = await mountNew(name, all);
-        const sec = Math.floor(Date.now() / 1000) + 5;
-        for (const key of all)
-          await parts.admin.setAttributes(`/${name}/${key}`, { mtime: { sec, nsec: 0 } });
-        await drained();
-        // No attempt may see an object before it is written again.
-        refused = /^(PUT|DELETE|POST) |^HEAD .*\/[ab]$/;
-        for (const key of ["a", "b"])
-          await parts.admin.setAttributes(`/${name}/${key}`, { mode: 0o600 });
-        await parts.admin.rename(`/${name}/d`, `/${name}/e`);
-        for (const key of ["a", "b", "e/a", "e/b"]) await parts.admin.remove(`/${name}/${key}`);
-        await sleep(Math.max(0, sec * 1000 - Date.now()));
-        for (const Key of ["a", "d/a"]) {
-          const object = { Bucket: finalKeys.bucket, Key };
-          await eventually("an object of that second", async () => {
-            await direct.putObject({ ...object, Body: "same" });
-            return Number((await direct.headObject(object)).LastModified) >= sec * 1000;
-          });
-        }
-        refused = kind === "default" ? undefined : /^GET .*tagging/;
-        assert.deepEqual(await finalKeys(), ["a", "e/a"]);
-      });
-    }
+    it("spares its copies of the same bytes from the second of an mtime that it has set", async () => {
+      const name = "given-copies";
+      const all = ["a", "b", "d/a", "d/b"];
+      const finalKeys = await mountNew(name, all);
+      const sec = Math.floor(Date.now() / 1000) + 5;
+      for (const key of all)
+        await parts.admin.setAttributes(`/${name}/${key}`, { mtime: { sec, nsec: 0 } });
+      await drained();
+      // No attempt may see an object before it is written again.
+      refused = /^(PUT|DELETE|POST) |^HEAD .*\/[ab]$/;
+      for (const key of ["a", "b"])
+        await parts.admin.setAttributes(`/${name}/${key}`, { mode: 0o600 });
+      await parts.admin.rename(`/${name}/d`, `/${name}/e`);
+      for (const key of ["a", "b", "e/a", "e/b"]) await parts.admin.remove(`/${name}/${key}`);
+      await sleep(Math.max(0, sec * 1000 - Date.now()));
+      for (const Key of ["a", "d/a"]) {
+        const object = { Bucket: finalKeys.bucket, Key };
+        await eventually("an object of that second", async () => {
+          await direct.putObject({ ...object, Body: "same" });
+          return Number((await direct.headObject(object)).LastModified) >= sec * 1000;
+        });
+      }
+      refused = undefined;
+      assert.deepEqual(await finalKeys(), ["a", "e/a"]);
+    });
 
     describe("after a refused HEAD request", () => {
       let beforeCall: S3Tap["beforeCall"];
@@ -826,58 +678,35 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.equal((await finalKeys()).length, 3);
     });
 
-    it("spares the same bytes at the target of a directory rename", async () => {
-      const finalKeys = await mountNew("twins", ["d/a", "d/b", "d/c"]);
+    it("keeps the same bytes that are written to a source after a directory rename's copy", async () => {
+      const name = "recopied";
+      const finalKeys = await mountNew(name, ["d/b"]);
       const { bucket } = finalKeys;
+      const object = { Bucket: bucket, Body: Buffer.from("same") };
+      await direct.putObject({ ...object, Key: "d/a" });
+      const copied = gate.holdNext((call) => call.isDone && call.paths[0] === `/${bucket}/e/a`);
+      await Promise.all([copied, parts.admin.rename(`/${name}/d`, `/${name}/e`)]);
       const Metadata = { by: "outside" };
-      refuseChanges();
-      await parts.admin.rename("/twins/d", "/twins/between");
-      await parts.admin.rename("/twins/between", "/twins/e");
-      await parts.admin.remove("/twins/e/a");
-      for (const key of ["e/a", "e/b"])
-        await put(direct, key, "same", { Bucket: bucket, Metadata });
-      // The first rename's copies are then newer than these objects.
-      await newSecond();
-      refused = undefined;
-      assert.deepEqual(await finalKeys(), ["e/a", "e/b", "e/c"]);
-      for (const Key of ["e/a", "e/b"])
-        assert.deepEqual((await direct.headObject({ Bucket: bucket, Key })).Metadata, Metadata);
+      await direct.putObject({ ...object, Key: "d/a", Metadata });
+      gate.open();
+      assert.deepEqual(await finalKeys(), ["e/a", "e/b"]);
+      const head = await direct.headObject({ Bucket: bucket, Key: "e/a" });
+      assert.equal(head.Metadata?.["by"], "outside");
     });
 
-    for (const [index, key] of ["d/a", "e/a"].entries()) {
-      it(`keeps the same bytes that are written to ${key} after a directory rename's copy`, async () => {
-        const name = `recopied-${index}`;
-        const finalKeys = await mountNew(name, ["d/b"]);
-        const { bucket } = finalKeys;
-        // The copy of an empty object is examined again before its source is deleted.
-        const object = { Bucket: bucket, Body: Buffer.from(key === "e/a" ? "" : "same") };
-        await direct.putObject({ ...object, Key: "d/a" });
-        const copied = gate.holdNext((call) => call.isDone && call.paths[0] === `/${bucket}/e/a`);
-        await Promise.all([copied, parts.admin.rename(`/${name}/d`, `/${name}/e`)]);
-        const Metadata = { by: "outside" };
-        await direct.putObject({ ...object, Key: key, Metadata });
-        gate.open();
-        assert.deepEqual(await finalKeys(), ["e/a", "e/b"]);
-        const head = await direct.headObject({ Bucket: bucket, Key: "e/a" });
-        assert.equal(head.Metadata?.["by"], "outside");
-      });
-    }
-
-    for (const rewritten of [["a"], ["a", "b"]]) {
-      it(`spares only ${rewritten.join(" and ")} if written again after a rename and a delete`, async () => {
-        const name = `both-${rewritten.length}`;
-        const finalKeys = await mountNew(name, ["a"]);
-        // Until the bucket answers for the source, no attempt can act on what it has seen before.
-        refused = new RegExp(`^(PUT|DELETE|POST) |^HEAD /${finalKeys.bucket}/a`);
-        await parts.admin.rename(`/${name}/a`, `/${name}/b`);
-        await parts.admin.remove(`/${name}/b`);
-        await failedAttempt();
-        await newSecond();
-        for (const key of rewritten) await put(direct, key, "same", { Bucket: finalKeys.bucket });
-        refused = undefined;
-        assert.deepEqual(await finalKeys(), rewritten);
-      });
-    }
+    it("spares only the source if it is written again after a rename and a delete", async () => {
+      const name = "both";
+      const finalKeys = await mountNew(name, ["a"]);
+      // Until the bucket answers for the source, no attempt can act on what it has seen before.
+      refused = new RegExp(`^(PUT|DELETE|POST) |^HEAD /${finalKeys.bucket}/a`);
+      await parts.admin.rename(`/${name}/a`, `/${name}/b`);
+      await parts.admin.remove(`/${name}/b`);
+      await failedAttempt();
+      await newSecond();
+      await put(direct, "a", "same", { Bucket: finalKeys.bucket });
+      refused = undefined;
+      assert.deepEqual(await finalKeys(), ["a"]);
+    });
 
     /** Writes `key` again right after Weir's first PUT that matches, before Weir gets the response. */
     function rewriteAfter(pattern: RegExp, bucket: string, key: string) {
@@ -886,32 +715,23 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
         tap.afterCall = async ({ method, path, query }) => {
           if (method !== "PUT" || !pattern.test(path + query)) return;
           tap.afterCall = afterCall;
-          await put(direct, key, "same", { Bucket: bucket });
+          await putLater(key, "same", { Bucket: bucket });
           resolve();
         };
       });
     }
 
-    for (const [index, [moment, last, pattern]] of (
-      [
-        ["its copy", "b", /\/b(\?|$)/],
-        ["the time note of its copy", "b", /time-b/],
-        ["the copy of its copy", "c", /time-c/],
-      ] as const
-    ).entries()) {
-      it(`spares the same bytes that are written right after ${moment}`, async () => {
-        const name = `noted-${index}`;
-        const finalKeys = await mountNew(name, ["a"]);
-        refused = /^GET .*tagging|^PUT /;
-        await parts.admin.rename(`/${name}/a`, `/${name}/b`);
-        if (last === "c") await parts.admin.rename(`/${name}/b`, `/${name}/c`);
-        await parts.admin.remove(`/${name}/${last}`);
-        const rewritten = rewriteAfter(pattern, finalKeys.bucket, last);
-        refused = /^GET .*tagging/;
-        await rewritten;
-        assert.deepEqual(await finalKeys(), [last]);
-      });
-    }
+    it("spares the same bytes that are written right after its copy", async () => {
+      const name = "after-copy";
+      const finalKeys = await mountNew(name, ["a"]);
+      refused = /^GET .*tagging|^PUT /;
+      await parts.admin.rename(`/${name}/a`, `/${name}/b`);
+      await parts.admin.remove(`/${name}/b`);
+      const rewritten = rewriteAfter(/\/b(\?|$)/, finalKeys.bucket, "b");
+      refused = /^GET .*tagging/;
+      await rewritten;
+      assert.deepEqual(await finalKeys(), ["b"]);
+    });
 
     it("spares the same bytes that are written right after its tags", async () => {
       const object = { Bucket, Key: "retagged" };
@@ -927,15 +747,16 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.equal(await get(direct, object.Key), "same");
     });
 
-    it("spares and reports a copy whose time it could not record", async () => {
-      const finalKeys = await mountNew("unnoted", ["a"]);
+    it("spares and reports a copy in a renamed directory that has no mtime", async () => {
+      const finalKeys = await mountNew("unmarked", ["d/a"]);
+      await newSecond();
       refused = /^GET .*tagging|^PUT /;
-      await parts.admin.rename("/unnoted/a", "/unnoted/b");
-      await parts.admin.remove("/unnoted/b");
-      refused = new RegExp(`^GET .*tagging|^PUT .*${notesDirectory}`);
-      assert.deepEqual(await finalKeys(), ["b"]);
+      await parts.admin.rename("/unmarked/d", "/unmarked/e");
+      await parts.admin.remove("/unmarked/e/a");
+      refused = /^GET .*tagging/;
+      assert.deepEqual(await finalKeys(), ["e/a"]);
       const conflicts = await parts.admin.writeback.conflicts();
-      assert.equal(conflicts.find(({ path }) => path === "/unnoted/b")?.kind, "notDeleted");
+      assert.equal(conflicts.find(({ path }) => path === "/unmarked/e/a")?.kind, "notDeleted");
     });
 
     it("replaces and moves listed objects whose stored mtime is in the near future", async () => {
@@ -948,59 +769,39 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.deepEqual(await finalKeys(), ["a", "c"]);
     });
 
-    for (const [from, to, left] of [
-      ["d/a", "d/c", ["d/b"]],
-      ["d", "e", ["e/b"]],
-    ] as const) {
-      it(`recognizes its copies when the rename of ${from} is retried with unreadable tags`, async () => {
-        const name = `retried-${to.at(-1)}`;
-        const finalKeys = await mountNew(name, ["d/a", "d/b"]);
-        // Changing an object waits until its second has passed, so the copies get another time.
-        await parts.admin.rename(`/${name}/d/b`, `/${name}/d/x`);
-        await parts.admin.rename(`/${name}/d/x`, `/${name}/d/b`);
-        await drained();
-        refused = /^GET .*tagging|^PUT /;
-        await parts.admin.rename(`/${name}/${from}`, `/${name}/${to}`);
-        await parts.admin.remove(`/${name}/${from === "d" ? "e/a" : to}`);
-        let [hasDeleted, hasFailed] = [false, false];
-        const { beforeCall } = tap;
-        refused = /^GET .*tagging/;
-        tap.beforeCall = async (request) => {
-          const isDelete = /^(DELETE|POST)$/.test(request.method);
-          // Fail once: before a file's source is deleted, or after those of a directory are.
-          const isDue = from === "d" ? hasDeleted && !isDelete : isDelete;
-          hasDeleted ||= isDelete;
-          if (!isDue || hasFailed) return beforeCall(request);
-          hasFailed = true;
-          return { status: 403, code: "AccessDenied" };
-        };
-        try {
-          assert.deepEqual(await finalKeys(), left);
-        } finally {
-          tap.beforeCall = beforeCall;
-        }
-      });
-    }
+    it("recognizes its copies when a rename is retried with unreadable tags", async () => {
+      const name = "retried";
+      const finalKeys = await mountNew(name, ["d/a", "d/b"]);
+      await newSecond();
+      refused = /^GET .*tagging|^PUT /;
+      await parts.admin.rename(`/${name}/d/a`, `/${name}/d/c`);
+      await parts.admin.remove(`/${name}/d/c`);
+      let hasFailed = false;
+      const { beforeCall } = tap;
+      refused = /^GET .*tagging/;
+      tap.beforeCall = async (request) => {
+        const isDelete = /^(DELETE|POST)$/.test(request.method);
+        if (!isDelete || hasFailed) return beforeCall(request);
+        hasFailed = true;
+        return { status: 403, code: "AccessDenied" };
+      };
+      try {
+        assert.deepEqual(await finalKeys(), ["d/b"]);
+      } finally {
+        tap.beforeCall = beforeCall;
+      }
+    });
 
-    it("removes an object that was written again before the removal", async () => {
+    it("removes an object that was written again before a sync and the removal", async () => {
       await put(direct, "earlier", "same");
       await assertS3Error(put(weir, "earlier", "", exclusive), 412);
-      const timeOf = async (Key: string) =>
-        (await direct.headObject({ Bucket, Key })).LastModified!;
-      const passSecondOf = async (key: string, written: string) => {
-        const before = await timeOf(key);
-        await eventually("a later time", async () => {
-          await put(direct, written, "same");
-          return (await timeOf(written)) > before;
-        });
-      };
-      await passSecondOf("earlier", "earlier");
-      await passSecondOf("earlier", "clock");
+      await putLater("earlier", "same");
+      await assertS3Error(put(weir, "earlier", "", exclusive), 412);
       await parts.admin.remove(pathOf("earlier"));
       await assertHolds("earlier");
     });
 
-    for (const kind of ["default", "attributes=false", "unreadable tags"]) {
+    for (const kind of ["default", "attributes=false"]) {
       it(`removes the copies that a directory rename made (${kind})`, async () => {
         const prefix = `copies-${kind.slice(0, 3)}`;
         const { accessKey, secretKey } = await s3Server();
@@ -1014,10 +815,11 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
           options: { ...options, pathStyle: "true" },
         });
         await parts.admin.stat(`/${prefix}/from/a`);
+        await newSecond();
         refuseChanges();
         await parts.admin.rename(`/${prefix}/from`, `/${prefix}/to`);
         await parts.admin.remove(`/${prefix}/to/a`);
-        refused = kind === "unreadable tags" ? /^GET .*tagging/ : undefined;
+        refused = undefined;
         assert.deepEqual(await finalKeysOf(bucket), ["to/b", "to/c"]);
       });
     }

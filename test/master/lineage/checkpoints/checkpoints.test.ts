@@ -1,6 +1,6 @@
 /** Tests how the leader checkpoints job outputs to the UFS. */
 import assert from "node:assert/strict";
-import { type Clock, systemClock } from "../../../../src/lib/clock.ts";
+import { type Clock } from "../../../../src/lib/clock.ts";
 import type { InodeId, LineageId, WorkerId } from "../../../../src/lib/ids.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { Checkpoints } from "../../../../src/master/lineage/checkpoints/checkpoints.ts";
@@ -402,14 +402,8 @@ describe("checkpoints", () => {
     assert.equal(isNeeded(id), false);
     unlink("in");
     const removal = machine.pending().at(-1)!;
-    assert.equal(
-      isStillRead({ reader: machine.state, clock: systemClock, isNeeded }, removal),
-      false,
-    );
-    assert.equal(
-      isStillRead({ reader: machine.state, clock: systemClock, isNeeded: () => true }, removal),
-      true,
-    );
+    assert.equal(isStillRead({ reader: machine.state, isNeeded }, removal), false);
+    assert.equal(isStillRead({ reader: machine.state, isNeeded: () => true }, removal), true);
   });
 
   it("protect the files of an input manifest like declared inputs", async () => {

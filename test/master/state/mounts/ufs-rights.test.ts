@@ -266,7 +266,7 @@ describe("the rights of a UFS entry", () => {
     const { inode: parent } = machine.mkdir("/b/d", { mode: 0o1777 });
     machine.create("/b/d/f", { uid: 9, writeType: "MUST_CACHE" });
     const unloaded = { fingerprint: "theirs", size: 1, mtime: { sec: 1, nsec: 0 } };
-    const observed = { unloaded, time: undefined };
+    const observed = { unloaded };
     const unlink = { kind: "unlink", parent, name: "f", held: false, observed } as const;
     const user = { uid: 9, gid: 9, groups: [] };
     assert.equal(machine.runAs(user, unlink).ok, false);

@@ -932,20 +932,6 @@ describe("an operation rejected by the UFS", () => {
     assert.ok(machine.pending().every(({ failed }) => failed === undefined));
   });
 
-  it("keeps the time of its change when it is retried, as does a deferred removal", () => {
-    const machine = Machine.make();
-    machine.done(pageOf(rootInodeId, [entryOf("x"), entryOf("y")]));
-    machine.done({ kind: "truncate", inode: machine.at("/x").id, size: 5 });
-    const { id: op, queuedAt } = machine.pending()[0]!;
-    machine.done({ kind: "ufsFailed", op, error: "no", attempts: 5 });
-    machine.done({ kind: "retryWriteback", op });
-    machine.done({ ...unlinkCommand(rootInodeId, "y"), seenAt: queuedAt });
-    assert.deepEqual(
-      machine.pending().map((each) => each.queuedAt),
-      [queuedAt, queuedAt],
-    );
-  });
-
   it("is retried with current attributes", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x")]));

@@ -4,6 +4,7 @@
  * with an `Unavailable` error that names the worker.
  */
 import { knownCode, WeirError } from "../lib/errors.ts";
+import { endWait, startWait } from "../lib/waits.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { BlockConnection, Inbox } from "./nats-connection/connection.ts";
 import {
@@ -39,6 +40,7 @@ export class ClientStream {
   readonly #tickMs: number;
   #tickedAt = performance.now();
   #heardAt = performance.now();
+  #waitStartMs = startWait();
   #expecting = true;
   #ended = false;
 
@@ -62,7 +64,10 @@ export class ClientStream {
 
   /** Whether a response is expected. The idle timeout applies only then. */
   set expecting(value: boolean) {
-    if (value && !this.#expecting) this.#heardAt = performance.now();
+    if (value && !this.#expecting) {
+      this.#heardAt = performance.now();
+      this.#waitStartMs = startWait();
+    }
     this.#expecting = value;
   }
 
@@ -125,6 +130,9 @@ export class ClientStream {
       const message = decodeMessage(body);
       const { header } = message;
       if (header.kind === "alive") return;
+      const ufsMs = header.kind === "chunk" ? (header.ufsMs ?? 0) : 0;
+      if (this.#expecting) endWait(this.#waitStartMs, { server: "worker", ufsMs });
+      this.#waitStartMs = startWait();
       if (header.kind === "error") {
         const code = knownCode(header.code);
         this.fail(new WeirError(code, `${operation} at worker ${worker}: ${header.message}`));

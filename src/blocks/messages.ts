@@ -79,8 +79,9 @@ export const header = union({
   opened: { credit: unsigned(), holders: list(worker), trouble: optional(text) },
   /**
    * `offset` is a position in the block (reads) or in the block file (writes); `last` ends a read.
+   * `ufsMs` is the time that the worker has waited for the UFS since the previous chunk.
    */
-  chunk: { offset: unsigned(), crc: unsigned(), last: boolean },
+  chunk: { offset: unsigned(), crc: unsigned(), last: boolean, ufsMs: appended(unsigned()) },
   /** Flow control: allows the peer to send `bytes` more bytes. */
   grant: { bytes: unsigned() },
   /** Tells every worker of the chain that the write is large. It has no response. */

@@ -2,25 +2,16 @@
  * Per-operation counters and the access log of a mount.
  *
  * Invariants
- * 1. Log lines are only formatted while the log has a reader.
+ * 1. Calls are only traced and formatted while the log has a reader.
  * 2. A slow reader's queue is bounded. Further lines are dropped, and their count is logged.
  */
 import { constants } from "node:os";
 import { getSystemErrorName } from "node:util";
-import type { Clock } from "../lib/clock.ts";
+import { type Clock, sleep } from "../lib/clock.ts";
+import { type AccessDetails, type AccessLine, roundTimes } from "../lib/access-log.ts";
 import type { LatencyHistogram } from "../metrics/histogram.ts";
 import type { Metrics } from "../metrics/registry.ts";
-
-/** Access log fields in addition to the operation's name, result and duration. */
-export interface AccessDetails {
-  readonly uid?: number;
-  /** Id of the calling thread. */
-  readonly pid?: number;
-  readonly inode?: number;
-  /** Entry name in the directory `inode`. */
-  readonly name?: string | undefined;
-  readonly offset?: number | undefined;
-}
+import { type PathSource, Tracer } from "./access-log/tracer.ts";
 
 interface Counters {
   count: number;
@@ -37,6 +28,8 @@ const errnoNames = new Map(
 
 /** Maximum size of one reader's queue. */
 const waitingLimitBytes = 1024 * 1024;
+/** A waiting reader gets lines in batches, because each of its reads is a FUSE request too. */
+const batchMs = 10;
 
 export class Activity {
   /** Number of passthrough opens. Their reads bypass this process and are not counted. */
@@ -49,8 +42,11 @@ export class Activity {
   readonly #durations: LatencyHistogram | undefined;
   /** Failed operations by errno name. */
   readonly #errors: Record<string, number> = { EIO: 0 };
+  readonly #paths: PathSource | undefined;
+  #tracer: Tracer | undefined;
 
-  constructor(clock: Clock, metrics?: Metrics) {
+  constructor(clock: Clock, metrics?: Metrics, paths?: PathSource) {
+    this.#paths = paths;
     this.#clock = clock;
     this.#sinceMs = clock.wallMs();
     this.#durations = metrics?.histogram("weir_fuse_duration_seconds");
@@ -80,17 +76,20 @@ export class Activity {
       this.#errors[name] = (this.#errors[name] ?? 0) + 1;
       kind.errors++;
     } else if (operation === "read" || operation === "write") this.#bytes[operation] += size;
-    if (this.#readers.size === 0) return;
-    const line = {
+    if (this.#tracer === undefined) return;
+    const call = {
       time: new Date(this.#clock.wallMs()).toISOString(),
       operation,
       ...details(),
       size,
       result: errno === 0 ? "ok" : getSystemErrorName(errno),
-      ms: rounded(ms),
+      ms,
     };
-    const text = Buffer.from(`${JSON.stringify(line)}\n`);
-    for (const reader of this.#readers) reader.take(text);
+    this.#tracer.trace(call, ms, (trace) => {
+      const line: AccessLine = { ...call, ...trace };
+      const text = Buffer.from(`${JSON.stringify(line, roundTimes)}\n`);
+      for (const reader of this.#readers) reader.take(text);
+    });
   }
 
   /** Returns JSON lines: mount totals merged with `more`, then one line per operation. */
@@ -112,7 +111,13 @@ export class Activity {
 
   /** Opens a log of all subsequent operations. */
   openLog(): AccessLog {
-    const log = new AccessLog(() => this.#readers.delete(log));
+    this.#tracer ??= new Tracer(this.#paths);
+    const log = new AccessLog(() => {
+      this.#readers.delete(log);
+      if (this.#readers.size > 0) return;
+      this.#tracer?.close();
+      this.#tracer = undefined;
+    });
     this.#readers.add(log);
     return log;
   }
@@ -159,6 +164,7 @@ export class AccessLog {
   async read(target: Uint8Array): Promise<number> {
     while (this.#waitingBytes === 0 && !this.#isClosed) {
       await new Promise<void>((resolve) => this.#wake.push(resolve));
+      await sleep(batchMs);
     }
     let done = 0;
     let whole = 0;

@@ -13,6 +13,7 @@ import type {
   LookupOptions,
 } from "../client/file-system.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
+import { accessLogInode } from "../lib/access-log.ts";
 import { type InodeId, rootInodeId, rootMountId } from "../lib/ids.ts";
 import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import type { Activity } from "./activity.ts";
@@ -24,7 +25,7 @@ const directoryName = ".weir";
 const directoryInode = (Number.MAX_SAFE_INTEGER - 2) as InodeId;
 const inodes = {
   stats: (Number.MAX_SAFE_INTEGER - 1) as InodeId,
-  accesslog: Number.MAX_SAFE_INTEGER as InodeId,
+  accesslog: accessLogInode,
 };
 /**
  * The file size reported for `.weir/stats`. It must exceed the real content, because under libfuse
@@ -47,14 +48,16 @@ export interface ControlFilesOptions {
 
 export class ControlFiles extends DerivedFiles {
   readonly #options: ControlFilesOptions;
+  readonly #caller: Actor;
 
-  constructor(below: FileSystem, options: ControlFilesOptions) {
+  constructor(below: FileSystem, options: ControlFilesOptions, caller: Actor = "superuser") {
     super(below);
+    this.#caller = caller;
     this.#options = options;
   }
 
   as(caller: Actor): ControlFiles {
-    return new ControlFiles(this.below.as(caller), this.#options);
+    return new ControlFiles(this.below.as(caller), this.#options, caller);
   }
 
   override async lookup(
@@ -102,6 +105,10 @@ export class ControlFiles extends DerivedFiles {
     if (options.write || options.truncate === true) throw readOnlyError();
     const { activity, more } = this.#options;
     if (inode === inodes.accesslog) {
+      // Under `all_squash`, the kernel does not check the file's mode.
+      if (this.#caller !== "superuser" && ![0, statusOf(inode).uid].includes(this.#caller.uid)) {
+        throw new WeirError("PermissionDenied", "Cannot read the access log: only root may");
+      }
       const log = activity.openLog();
       return readOnlyHandle(
         inode,

@@ -127,6 +127,10 @@ async function main(): Promise<void> {
     backlog,
     keepsDeadMount: values["keep-dead-mount"],
     metrics: monitor.metrics,
+    pathOf: async (inode) => {
+      const brief = { deadlineMs: 5000, idempotent: true, failsFast: true };
+      return (await client.masters.call(masterApi.pathOf, { inode }, brief)).path;
+    },
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });
   connection = mounted.connection;

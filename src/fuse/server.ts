@@ -12,6 +12,7 @@ import type { Config } from "../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import type { Metrics } from "../metrics/registry.ts";
+import type { PathSource } from "./access-log/tracer.ts";
 import { Activity } from "./activity.ts";
 import { emptyBacklog } from "./kernel/handover.ts";
 import {
@@ -54,6 +55,7 @@ export interface StartOptions extends Supervision {
    */
   readonly keepsDeadMount?: boolean | undefined;
   readonly metrics?: Metrics | undefined;
+  readonly pathOf?: PathSource["pathOf"];
 }
 
 export interface RunningMount {
@@ -94,7 +96,9 @@ export async function startFuse(
   await checkMachine();
   const shown = await viewOf(fileSystem, config, processCaller(), start.state);
   if (options.inherited === undefined) await prepareMountPoint(mountPoint, logger, "cover");
-  const activity = new Activity(systemClock, start.metrics);
+  const root = shown instanceof MountView ? shown.root : rootInodeId;
+  const { metrics, pathOf } = start;
+  const activity = new Activity(systemClock, metrics, pathOf && { root, pathOf });
   const operationsBy = (transport: Transport): PosixOperations => {
     const more = (): Readonly<Record<string, unknown>> => {
       const { local, remote } = fileSystem.readBytes;
@@ -133,7 +137,7 @@ export async function startFuse(
 
   return {
     mountPoint,
-    rootInode: shown instanceof MountView ? shown.root : rootInodeId,
+    rootInode: root,
     transport,
     isFallback: transport === "native" && config.fuse.transport === "auto",
     device,

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { Activity } from "../../src/fuse/activity.ts";
 import { ControlFiles } from "../../src/fuse/control-files.ts";
 import { systemClock } from "../../src/lib/clock.ts";
+import { startWait } from "../../src/lib/waits.ts";
 import { rootInodeId } from "../../src/lib/ids.ts";
 import { MemoryFileSystem } from "../support/fakes/memory-file-system.ts";
 
@@ -76,6 +77,21 @@ describe("a mount's control files", () => {
         ["write", 1, 0],
       ],
     );
+  });
+
+  it("refuse the log to other users, even if the kernel checks no permissions", async () => {
+    const { inode, uid } = await files.walk([".weir", "accesslog"]);
+    const other = files.as({ uid: uid + 1, gid: 0, groups: [] });
+    await assert.rejects(other.open(inode, readOnly), { code: "PermissionDenied" });
+  });
+
+  it("trace nothing once the last reader of the log is gone", () => {
+    const [first, second] = [activity.openLog(), activity.openLog()];
+    first.close();
+    assert.notEqual(startWait(), undefined);
+    second.close();
+    assert.equal(startWait(), undefined);
+    activity.done("read", { startedMs: 0, errno: 0, size: 0 }, () => assert.fail("traced"));
   });
 
   it("log operations since open in a bounded buffer, and count dropped lines", async () => {

@@ -1,5 +1,6 @@
 /** Streams a block to a reader. The reader grants credit: the number of bytes it can accept. */
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { takeUfsWaitMs } from "../../lib/waits.ts";
 import type { Leave } from "../../lib/fair-queue.ts";
 import { partOf, bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
 import { SendWindow, smallestChunkBytes } from "../flow-control/credit.ts";
@@ -59,8 +60,9 @@ export async function serveRead(
         const taken = await window.take(Math.min(max, smallestChunkBytes), max);
         const chunk = partOf(piece, at, at + taken);
         const last = offset + taken >= endOffset;
+        const ufsMs = takeUfsWaitMs(stream.signal);
         await stream.sendChunk(
-          { kind: "chunk", offset, crc: bufferChecksumOf(chunk), last },
+          { kind: "chunk", offset, crc: bufferChecksumOf(chunk), last, ufsMs },
           chunk,
         );
         at += taken;

@@ -4,6 +4,7 @@
  * worker responds with `Busy`.
  */
 import { crc32 } from "../../lib/codec/crc32.ts";
+import { endWait, startWait } from "../../lib/waits.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { Overloaded } from "../../lib/fair-queue.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -45,6 +46,7 @@ export async function sendPut(
   { clusterName, worker }: { readonly clusterName: string; readonly worker: WorkerId },
   { files, token }: BlockPut,
 ): Promise<void> {
+  const startMs = startWait();
   const connection = await pool.connect(worker, timeoutMs);
   const operation = `Cannot store ${files.length} block files at worker ${worker}`;
   const payload =
@@ -64,6 +66,7 @@ export async function sendPut(
     end = () => {
       clearTimeout(timer);
       inbox.close();
+      endWait(startMs, { server: "worker", ufsMs: 0 });
     };
     const subject = `${workerSubject(clusterName, worker)}.put.${streamOfInbox(inbox.subject)}`;
     connection.send(subject, body, inbox.subject);

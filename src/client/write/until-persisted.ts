@@ -1,5 +1,6 @@
 /** Waits for write-back of a file to the UFS. */
 import { backoffMs } from "../../lib/backoff.ts";
+import { endWait, startWait } from "../../lib/waits.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -92,7 +93,9 @@ export async function untilPersisted(
       const reason = `it is still queued after ${Math.round(waitedMs / 1000)} s${detail}`;
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
+    const startMs = startWait();
     await sleepOn(clock, pauseMs, never);
+    endWait(startMs, { server: "worker", ufsMs: pauseMs });
   }
 }
 

@@ -42,6 +42,13 @@ export class Callers {
   }
 }
 
+/** Returns the name and id of a thread's process, as in `cp[4711]`, if the thread is visible. */
+export function processOf(thread: number): string | undefined {
+  const pid = procFileOf(thread, "status")?.match(/^Tgid:\s*(\d+)$/m)?.[1];
+  const name = pid && procFileOf(Number(pid), "comm");
+  return name && `${Buffer.from(name, "latin1").toString().trimEnd()}[${pid}]`;
+}
+
 /** Returns a thread's supplementary groups (proc(5)), or none if the thread is not visible. */
 function groupsOf(pid: number): number[] {
   const line = procFileOf(pid, "status")?.match(/^Groups:(.*)$/m)?.[1] ?? "";
@@ -86,7 +93,7 @@ const killBit = 1n << 8n;
 /** SIGINT, SIGQUIT and SIGTERM. */
 const stopBits = (1n << 1n) | (1n << 2n) | (1n << 14n);
 
-function procFileOf(pid: number, name: "stat" | "status"): string | undefined {
+function procFileOf(pid: number, name: "comm" | "stat" | "status"): string | undefined {
   try {
     return readFileSync(`/proc/${pid}/${name}`, "latin1");
   } catch {

@@ -7,13 +7,15 @@ import type { Loan } from "../../client/file-system.ts";
 import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { Activity, AccessDetails } from "../activity.ts";
+import type { AccessDetails } from "../../lib/access-log.ts";
+import type { Activity } from "../activity.ts";
 import { errnoFor } from "../failures.ts";
 import { isControlFile } from "../control-files.ts";
 import { SavedState } from "../saved-state.ts";
 import { isExitingOnSignal, pendingSignalOf } from "./callers.ts";
 import { type Device, type DeviceListener, maxBytes } from "./device.ts";
 import { isIdempotent, markRequests } from "./handover.ts";
+import { readNode } from "./nodes.ts";
 import { negotiate } from "./protocol/negotiation.ts";
 import { emptyReply, headerFor, initReply, seal, type KernelResponse } from "./protocol/replies.ts";
 import {
@@ -194,9 +196,11 @@ export class KernelServer implements DeviceListener {
     const { device, service, activity, logger } = this.#options;
     const { unique, pid } = header;
     const startedMs = activity.nowMs();
-    const ended = (errno: number, size = 0) => {
+    const ended = (errno: number, size = 0, reply?: Buffer) => {
       if (isControlFile(header.node)) return;
-      activity.done(body.kind, { startedMs, errno, size }, () => accessDetailsOf(header, body));
+      activity.done(body.kind, { startedMs, errno, size }, () =>
+        accessDetailsOf(header, body, reply),
+      );
     };
     // A write's data is a view of the message buffer, which must be retained.
     const message = received.kind === "write" ? new RetainedMessage(device.keep()) : undefined;
@@ -232,7 +236,7 @@ export class KernelServer implements DeviceListener {
       this.#inFlight.delete(unique);
       unwatch?.();
     }
-    ended(response.errno ?? 0, sizeOf(body, response));
+    ended(response.errno ?? 0, sizeOf(body, response), response.reply);
     message?.release();
     const isSent = this.#unanswered.settle(unique) && this.#send(unique, response);
     if (!isSent) response.onLost?.();
@@ -325,8 +329,12 @@ function sizeOf(body: Served, { reply }: KernelResponse): number {
   return body.kind === "read" ? reply.length - outHeader.bytes : 0;
 }
 
-function accessDetailsOf({ uid, pid, node }: Header, body: Served): AccessDetails {
-  const name = "name" in body ? toText(body.name) : undefined;
-  const offset = "offset" in body ? body.offset : undefined;
-  return { uid, pid, inode: node, name, offset };
+function accessDetailsOf({ uid, pid, node }: Header, body: Served, reply?: Buffer): AccessDetails {
+  const common = { uid, pid, inode: node };
+  if (!("name" in body)) return { ...common, offset: "offset" in body ? body.offset : undefined };
+  const name = toText(body.name);
+  if (body.kind.endsWith("xattr")) return { ...common, xattr: name };
+  // The reply to a request for a name is empty or starts with a node id, which is 0 for no entry.
+  const hasEntry = reply !== undefined && reply.length > outHeader.bytes;
+  return { ...common, name, child: hasEntry ? readNode(reply, outHeader.bytes).inode : undefined };
 }

@@ -1,5 +1,6 @@
 /** The master components that RPC handlers use, and the barriers for consistent reads. */
 import type { Clock } from "../../lib/clock.ts";
+import { waitForUfs } from "../../lib/waits.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { RaftNode } from "../../raft/host/node.ts";
@@ -190,7 +191,7 @@ export async function freshen(
   const sinceMs = syncNeededSinceMs(parts, directory, name);
   if (sinceMs === undefined) return;
   const maxAgeMs = parts.leadership.clusterTimeMs() - sinceMs;
-  await loader.freshen(directory, { name, maxAgeMs }, signal);
+  await waitForUfs(signal, loader.freshen(directory, { name, maxAgeMs }, signal));
 }
 
 /** Returns true if a directory, or its entry `name`, needs no UFS sync, which is the common case. */

@@ -1,5 +1,6 @@
 /** RPC handlers for namespace reads. */
 import { sleepOn } from "../../lib/clock.ts";
+import { waitForUfs } from "../../lib/waits.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId, type Position } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
@@ -274,7 +275,10 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       // While the directory is loading, return the entries that have arrived so far.
       const upTo =
         inodeOf(metastore, directory)?.loaded === false
-          ? await (await parts.leader(signal)).loader.loadPast(directory, after, signal)
+          ? await waitForUfs(
+              signal,
+              (await parts.leader(signal)).loader.loadPast(directory, after, signal),
+            )
           : undefined;
       leaseId ??= await acquireForListing(parts, request, { signal, principal });
       await yieldBeforeListing(metastore, directory, limit);
@@ -535,7 +539,7 @@ async function syncChangedFile(
   if (isInDataSet(metastore, inode)) throw changedInDataSet(metastore, inode);
   const { loader } = await parts.leader(signal);
   try {
-    await loader.syncName(link.parent, link.name, signal);
+    await waitForUfs(signal, loader.syncName(link.parent, link.name, signal));
   } catch (thrown) {
     if (signal.aborted) throw thrown;
     const { message } = toWeirError(thrown, "Cannot query the UFS");
@@ -567,7 +571,7 @@ async function revalidateOpened(
 ): Promise<void> {
   if (nameOfCleanFile(parts.metastore, inode) === undefined) return;
   const { revalidation } = await parts.leader(signal);
-  if (!(await revalidation.checkOpened(inode, signal))) throw noInode(inode);
+  if (!(await waitForUfs(signal, revalidation.checkOpened(inode, signal)))) throw noInode(inode);
 }
 
 /** Syncs each component of a path whose sync interval has elapsed. */
@@ -591,7 +595,8 @@ function whenLoaded<T>(
 ): T | Promise<T> {
   const found = find();
   const isKnown = pendingIn(found) === undefined && (found.found || found.unloaded === undefined);
-  return isKnown ? respond(found) : known(parts, find, call.signal).then(respond);
+  if (isKnown) return respond(found);
+  return waitForUfs(call.signal, known(parts, find, call.signal)).then(respond);
 }
 
 async function known(parts: MasterParts, find: () => Found, signal: AbortSignal): Promise<Found> {
@@ -627,7 +632,7 @@ async function loadAttributes(
   signal: AbortSignal,
 ): Promise<void> {
   if (!inodes.some((inode) => hasPendingAttributes(parts.metastore, inode))) return;
-  await (await parts.leader(signal)).attributes.load(inodes, signal);
+  await waitForUfs(signal, (await parts.leader(signal)).attributes.load(inodes, signal));
 }
 
 /** Drops a file's surplus cached replicas and returns how many were dropped. */

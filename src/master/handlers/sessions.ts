@@ -6,6 +6,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { sleepOn } from "../../lib/clock.ts";
+import { waitForUfs } from "../../lib/waits.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
@@ -252,7 +253,7 @@ async function mutateWhenReady(
     return change !== undefined && primaryLinkOf(metastore, change.inode) !== undefined;
   };
   const hadName = received.commands.map(hasName);
-  await Promise.all(names.map((name) => revalidation.check(name, signal)));
+  await waitForUfs(signal, Promise.all(names.map((name) => revalidation.check(name, signal))));
   // A chmod by path must not succeed on a file that has just turned out to be replaced.
   const place = received.commands.findIndex(
     (command, i) => hadName[i] === true && !hasName(command),
@@ -262,11 +263,11 @@ async function mutateWhenReady(
     return await proposer.submit(refused(received, { place, code: "Stale", detail }), signal);
   }
   if (endsWriteback(received)) await finishDelayedUploads(parts, signal);
-  const absent = await loadForCommands(parts, received.commands, signal);
+  const absent = await waitForUfs(signal, loadForCommands(parts, received.commands, signal));
   await preservePrefixRights(parts, received, signal);
   const request = absent.length === 0 ? received : { ...received, absent };
   const checked = queriesUfs(parts, request)
-    ? await checkAgainstUfs(parts, request, signal)
+    ? await waitForUfs(signal, checkAgainstUfs(parts, request, signal))
     : request;
   // `absent` lists names that were not found in the UFS. If leadership has changed since, another
   // leader may have renamed their directories and the list may be out of date, so make the client

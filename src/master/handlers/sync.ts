@@ -3,6 +3,7 @@
  * walks it, which lets it resume after a leader change.
  */
 import { WeirError } from "../../lib/errors.ts";
+import { waitForUfs } from "../../lib/waits.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -82,7 +83,7 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     const directory = existingInode(metastore, parent);
     const needed = permission.write | permission.execute;
     requireAccess(metastore, caller, directory, needed, `Cannot create in directory ${parent}`);
-    await revalidation.checkNew({ parent, name }, signal);
+    await waitForUfs(signal, revalidation.checkNew({ parent, name }, signal));
     return { isFree: directory.loaded && edgeOf(metastore, parent, name) === undefined };
   });
 

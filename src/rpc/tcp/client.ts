@@ -11,6 +11,7 @@
  */
 import type { TLSSocket } from "node:tls";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
+import { endWait, startWait } from "../../lib/waits.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { FrameConnection } from "./connection.ts";
@@ -26,6 +27,7 @@ import {
   streamWindow,
   announcement,
   announcementId,
+  ufsWait,
 } from "./wire.ts";
 import { peerId } from "../../security/tls/certificates.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
@@ -56,8 +58,8 @@ interface Pending {
    */
   readonly isFirst: boolean;
   reply(body: Body | undefined): void;
-  /** Receives each item of a streaming call. Absent for ordinary calls. */
-  item?(body: Body): void;
+  /** Receives each item of a streaming call, or the `ufsWait` of an ordinary one. */
+  item(body: Body): void;
   fail(error: WeirError): void;
   late(): void;
 }
@@ -83,6 +85,8 @@ class PendingCall<S> implements Pending {
   readonly #deadlineMs: number;
   readonly #resolve: (answer: S) => void;
   readonly #reject: (error: WeirError) => void;
+  readonly #startMs = startWait();
+  #ufsMs = 0;
   #id = 0;
   #signal: AbortSignal | undefined;
   #onAbort: (() => void) | undefined;
@@ -115,8 +119,12 @@ class PendingCall<S> implements Pending {
     signal.addEventListener("abort", this.#onAbort, { once: true });
   }
 
+  item(body: Body): void {
+    if (this.#startMs !== undefined) this.#ufsMs = decodeBody(ufsWait, body, "UFS wait");
+  }
+
   reply(body: Body | undefined): void {
-    this.#detachSignal();
+    this.#end();
     const { name, response } = this.#method;
     try {
       if (body === undefined)
@@ -128,7 +136,7 @@ class PendingCall<S> implements Pending {
   }
 
   fail(error: WeirError): void {
-    this.#detachSignal();
+    this.#end();
     this.#reject(error);
   }
 
@@ -139,7 +147,9 @@ class PendingCall<S> implements Pending {
     link.cancel(this.#id, new WeirError("DeadlineExceeded", reason, { outcome: link.outcome }));
   }
 
-  #detachSignal(): void {
+  #end(): void {
+    const server = this.#link.serverRole;
+    endWait(this.#startMs, { server, method: this.#method.name, ufsMs: this.#ufsMs });
     if (this.#onAbort !== undefined) this.#signal?.removeEventListener("abort", this.#onAbort);
   }
 }
@@ -316,6 +326,7 @@ function cancelled(method: string, outcome: "notApplied" | "unknown"): WeirError
 /** One connection of a client, from the attempt to connect to its end. */
 class Link {
   readonly address: string;
+  readonly serverRole: "master" | "worker";
   readonly #connection: FrameConnection;
   readonly #pending = new Map<number, Pending>();
   readonly #deadlines = new DeadlineSweep<Pending>({
@@ -350,6 +361,7 @@ class Link {
     const token = credentials?.token();
     const address = `${host}:${String(port)}`;
     this.address = address;
+    this.serverRole = serverRole;
     this.#pingLimit = pingLimit;
     this.#onSilent = callbacks.onSilent;
     const giveUp = () => {
@@ -520,7 +532,7 @@ class Link {
       case "pong":
         return;
       case "item":
-        this.#pending.get(frame.id)?.item?.(frame.body);
+        this.#pending.get(frame.id)?.item(frame.body);
         return;
       case "reply":
       case "end":

@@ -16,6 +16,7 @@ import { once } from "node:events";
 import type { AddressInfo, Socket } from "node:net";
 import { TLSSocket } from "node:tls";
 import { untrustedFrameBytes } from "../../lib/codec/framing.ts";
+import { takeUfsWaitMs } from "../../lib/waits.ts";
 import { rateLimited } from "../../lib/rate-limited-logger.ts";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -34,6 +35,7 @@ import {
   streamWindow,
   announcement,
   announcementId,
+  ufsWait,
 } from "./wire.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import {
@@ -436,6 +438,10 @@ class ServedCall implements CallContext {
     return (this.request = decodeBody(method.request, body, method.name));
   }
 
+  takeUfsWaitMs(): number | undefined {
+    return this.#controller && takeUfsWaitMs(this.#controller.signal);
+  }
+
   charge(cost: number): void {
     this.cost = Math.max(this.cost, cost);
   }
@@ -720,6 +726,7 @@ class ServedConnection {
     try {
       const body = handler.encode(value);
       call.charge(body.length / bytesPerUnit);
+      this.#sendUfsWait(call);
       this.#connection.send({ kind: "reply", id: call.id, body });
     } catch (thrown) {
       this.#fail(call, thrown);
@@ -772,7 +779,17 @@ class ServedConnection {
       );
     }
     if (this.identity instanceof WeirError && call.method === authenticate.name) this.reject(error);
-    else if (this.#finish(call, undefined)) this.#refuse(call.id, error);
+    else if (this.#finish(call, undefined)) {
+      this.#sendUfsWait(call);
+      this.#refuse(call.id, error);
+    }
+  }
+
+  #sendUfsWait(call: ServedCall): void {
+    // A stream has no `receivedMs`, and its client would take the frame for one of its items.
+    const ms = call.receivedMs === undefined ? undefined : call.takeUfsWaitMs();
+    if (ms === undefined) return;
+    this.#connection.send({ kind: "item", id: call.id, body: encodeBody(ufsWait, ms) });
   }
 
   #release(call: ServedCall): void {

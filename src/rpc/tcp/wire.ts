@@ -9,7 +9,7 @@ import { knownCode, type Outcome, WeirError } from "../../lib/errors.ts";
 import { Reader, needsSlowPath, Writer } from "../../lib/codec/msgpack.ts";
 import { checked } from "../../lib/codec/msgpack-limits.ts";
 import { shortenedWithJobOutput } from "../../lib/job-output.ts";
-import { list, type Schema, text } from "../../lib/codec/schema.ts";
+import { list, type Schema, text, unsigned } from "../../lib/codec/schema.ts";
 
 /** Maximum message size. Bulk data is paged to stay below it. */
 export const maxMessageBytes = 16 * 1024 * 1024;
@@ -26,6 +26,8 @@ export const refusalId = 0;
 /** The call id and body of the item frames in which a master announces its confirmed `Revocations`. */
 export const announcementId = 0;
 export const announcement = list(text);
+/** The body of an item frame before a call's response: the milliseconds that it waited for the UFS. */
+export const ufsWait = unsigned();
 /** Error messages are truncated to this length, because they may quote untrusted input. */
 const longestMessage = 1024;
 /** Longer deadlines are clamped to this value. */

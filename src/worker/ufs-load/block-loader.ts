@@ -18,6 +18,7 @@ import { setMaxListeners } from "node:events";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type BlockRead, blockFileName, type Demand, type UfsSource } from "../../blocks/types.ts";
 import { waitAtMost } from "../../lib/clock.ts";
+import { noteUfsWait, waitForUfs } from "../../lib/waits.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -155,10 +156,13 @@ export class BlockLoader {
         );
       }
       try {
+        let askedMs = performance.now();
         for await (const piece of pieces) {
+          if (cached === undefined) noteUfsWait(signal, askedMs);
           signal.throwIfAborted();
           at += piece.length;
           yield piece;
+          askedMs = performance.now();
         }
       } catch (error) {
         signal.throwIfAborted();
@@ -194,7 +198,8 @@ export class BlockLoader {
       from = to;
     }
     for (const fetch of fetches) {
-      await fetch.until(() => fetch.state !== "running", signal);
+      const fetched = fetch.until(() => fetch.state !== "running", signal);
+      await waitForUfs(signal, fetched);
       const stored = fetch.until(() => fetch.state === "over", signal);
       await (reason === "read" ? waitAtMost(storeWaitMs, stored) : stored);
       if (fetch.refusal !== undefined) throw fetch.refusal;

@@ -17,6 +17,7 @@ import { type FuseMountStatus, listFuseMounts } from "../../fuse-mounts/list.ts"
 import { unmountAndWait } from "../../fuse-mounts/unmount.ts";
 import { printResult, table, shellWord } from "../../format/output.ts";
 import { registerMountHelper } from "./mount-helper.ts";
+import { registerProfile } from "./profile.ts";
 import { requestRestart } from "../../../lib/os/mount-control.ts";
 import { mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
 
@@ -105,6 +106,7 @@ export function registerFuse(program: Command, context: CliContext): void {
       printResult(outputOf(context, options), await listFuseMounts(), mountsText);
     },
   );
+  registerProfile(fuse, context);
   registerMountHelper(fuse, context);
 }
 

@@ -1,0 +1,117 @@
+/** Sums the lines of a mount's access log by operation, process and path, in bounded memory. */
+import type { AccessLine } from "../../lib/access-log.ts";
+import { countOf, durationText, table } from "../format/output.ts";
+
+/** `ms` is the sum of the other four times. */
+const zero = { count: 0, errors: 0, ms: 0, mountMs: 0, masterMs: 0, workerMs: 0, ufsMs: 0 };
+type Cost = typeof zero;
+type Row = Cost & { readonly name: string };
+const fields = Object.keys(zero) as (keyof Cost)[];
+
+export type LogLine = AccessLine | { readonly lostLines: number };
+
+export interface Summary {
+  readonly scope: "interval" | "total";
+  readonly elapsedMs: number;
+  /** Calls that the mount dropped from its log, because the reader was too slow. */
+  readonly lostCalls: number;
+  readonly all: Cost;
+  readonly operations: readonly Row[];
+  readonly processes: readonly Row[];
+  readonly paths: readonly Row[];
+}
+
+export interface ProfileOptions {
+  /** The number of rows in each table. */
+  readonly top: number;
+  /** Groups paths by this many leading components. */
+  readonly depth?: number;
+}
+
+/** A ranking that reaches this size forgets its cheaper half. */
+const maxRows = 20_000;
+
+class Ranking {
+  readonly #rows = new Map<string, Row>();
+
+  add(name: string, cost: Cost): void {
+    const row = this.#rows.get(name) ?? { name, ...zero };
+    addTo(row, cost);
+    if (this.#rows.set(name, row).size < maxRows) return;
+    for (const cheap of this.top(maxRows).slice(maxRows / 2)) this.#rows.delete(cheap.name);
+  }
+
+  top(count: number): Row[] {
+    return [...this.#rows.values()].sort((a, b) => b.ms - a.ms).slice(0, count);
+  }
+}
+
+export class Profile {
+  readonly #options: ProfileOptions;
+  readonly #startMs = performance.now();
+  readonly #all = { ...zero };
+  readonly #operations = new Ranking();
+  readonly #processes = new Ranking();
+  readonly #paths = new Ranking();
+  #lostCalls = 0;
+
+  constructor(options: ProfileOptions) {
+    this.#options = options;
+  }
+
+  add(line: LogLine): void {
+    if ("lostLines" in line) {
+      this.#lostCalls += line.lostLines;
+      return;
+    }
+    const { ms, masterMs, workerMs, ufsMs } = line;
+    const mountMs = Math.max(0, ms - masterMs - workerMs - ufsMs);
+    const errors = line.result === "ok" ? 0 : 1;
+    const cost = { count: 1, errors, ms, mountMs, masterMs, workerMs, ufsMs };
+    const { depth = Infinity } = this.#options;
+    const components = line.path?.split("/").slice(0, depth + 1);
+    addTo(this.#all, cost);
+    this.#operations.add(line.operation, cost);
+    this.#processes.add(line.process ?? "-", cost);
+    this.#paths.add(components?.join("/") ?? "-", cost);
+  }
+
+  summary(scope: Summary["scope"]): Summary {
+    const { top } = this.#options;
+    return {
+      scope,
+      elapsedMs: performance.now() - this.#startMs,
+      lostCalls: this.#lostCalls,
+      all: this.#all,
+      operations: this.#operations.top(top),
+      processes: this.#processes.top(top),
+      paths: this.#paths.top(top),
+    };
+  }
+}
+
+function addTo(sum: Cost, cost: Cost): void {
+  for (const field of fields) sum[field] += cost[field];
+}
+
+/** Formats a headline and three tables, each followed by an empty line. */
+export function summaryText(summary: Summary): string {
+  const { scope, elapsedMs, lostCalls, all, operations, processes, paths } = summary;
+  const period = `${scope === "total" ? "Total of" : "Last"} ${durationText(elapsedMs)}`;
+  const lost = lostCalls === 0 ? "" : `, and ${lostCalls} that were not recorded`;
+  const headline = `${period}: ${countOf(all.count, "call")}${lost}\n`;
+  if (all.count === 0) return headline;
+  const headings = ["CALLS", "ERRORS", "TOTAL MS", "MOUNT", "MASTERS", "WORKERS", "UFS"];
+  const cellsOf = (row: Row) => [
+    ...fields.map((field) => Math.round(row[field])),
+    // Other users choose these names, and root's terminal shows them.
+    row.name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, "?"),
+  ];
+  return [
+    headline,
+    table([...headings, "OPERATION"], [{ ...all, name: "(all)" }, ...operations].map(cellsOf)),
+    table([...headings, "PROCESS"], processes.map(cellsOf)),
+    table([...headings, "PATH"], paths.map(cellsOf)),
+    "",
+  ].join("\n");
+}

@@ -1,0 +1,76 @@
+/**
+ * Finds the process, the path and the waits of each call for the access log. A tracer exists only
+ * while the log has a reader.
+ */
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import { join } from "node:path";
+import { toText } from "../../client/path-names.ts";
+import { lru } from "../../lib/collections/lru.ts";
+import type { AccessDetails, Trace } from "../../lib/access-log.ts";
+import { type InodeId, rootInodeId } from "../../lib/ids.ts";
+import { type Wait, waitChannel } from "../../lib/waits.ts";
+import { processOf } from "../kernel/callers.ts";
+import { RecentWaits } from "./recent-waits.ts";
+
+export interface PathSource {
+  /** The mounted directory of the namespace. */
+  readonly root: InodeId;
+  /** Asks the masters for the path of an inode in the namespace. */
+  pathOf(inode: InodeId): Promise<string>;
+}
+
+const maxPaths = 20_000;
+/** If the masters are slow, further calls are traced without a path. */
+const maxWaitingCalls = 4096;
+
+export class Tracer {
+  readonly #source: PathSource | undefined;
+  readonly #waits = new RecentWaits();
+  readonly #paths = lru<InodeId, Promise<string | undefined>>(maxPaths);
+  readonly #onWait = (wait: unknown) => this.#waits.add(wait as Wait, performance.now());
+  #waitingCalls = 0;
+
+  constructor(source: PathSource | undefined) {
+    this.#source = source;
+    subscribe(waitChannel.name, this.#onWait);
+  }
+
+  /** Traces a call that has just ended after `ms`. `onTrace` runs once the path is known. */
+  trace(details: AccessDetails, ms: number, onTrace: (trace: Trace) => void): void {
+    const { pid, inode, name = "", child } = details;
+    const times = this.#waits.since(performance.now() - ms);
+    const process = pid ? processOf(pid) : undefined;
+    if (inode === undefined || this.#waitingCalls >= maxWaitingCalls) {
+      onTrace({ process, ...times });
+      return;
+    }
+    const found = this.#pathOf(inode).then((path) => path && join(path, name));
+    if (child) this.#paths.set(child, found);
+    this.#waitingCalls++;
+    void found.then((path) => {
+      this.#waitingCalls--;
+      onTrace({ process, path, ...times });
+    });
+  }
+
+  close(): void {
+    unsubscribe(waitChannel.name, this.#onWait);
+  }
+
+  #pathOf(inode: InodeId): Promise<string | undefined> {
+    const path = this.#paths.get(inode) ?? this.#ask(inode).catch(() => undefined);
+    this.#paths.set(inode, path);
+    return path;
+  }
+
+  /** Finds an inode that no traced call has returned, such as a program's working directory. */
+  async #ask(inode: InodeId): Promise<string | undefined> {
+    if (inode === rootInodeId) return "/";
+    const source = this.#source;
+    if (source === undefined) return undefined;
+    const path = await source.pathOf(inode);
+    const root = source.root === rootInodeId ? "" : await source.pathOf(source.root);
+    // The primary link of a file may be outside the mounted directory.
+    return path.startsWith(`${root}/`) ? toText(path.slice(root.length)) : undefined;
+  }
+}

@@ -1,0 +1,126 @@
+/** Runs `weir fuse profile` on real mounts of a bucket that responds slowly. */
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { chmod, mkdtemp, open, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import type { Summary } from "../../../src/cli/fuse-mounts/profile.ts";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { unmount } from "../../../src/lib/os/unmount.ts";
+import { s3Store } from "../../ecosystem/stores/support/s3-store.ts";
+import type { TestStore } from "../../ecosystem/stores/support/store.ts";
+import { eventually } from "../../support/eventually.ts";
+import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { startMinio } from "../../support/servers/minio.ts";
+import { S3Tap } from "../../support/servers/s3-tap.ts";
+import { weirIn } from "../support/weir-command.ts";
+
+describe("weir fuse profile [needs: fuse] [needs: root]", function () {
+  this.timeout(300_000);
+  let home: string;
+  let store: TestStore;
+  let tap: S3Tap;
+  let cluster: LocalCluster;
+  const mounts = new Map<string, ControlledProcess>();
+  const sh = (script: string) => promisify(execFile)("sh", ["-ec", script], { cwd: home });
+  const rowOf = (rows: Summary["paths"], name: string) =>
+    rows.find((row) => row.name === name) ?? assert.fail(`no ${name} in ${JSON.stringify(rows)}`);
+
+  before(async () => {
+    home = await mkdtemp(join(tmpdir(), "weir-profile-"));
+    await chmod(home, 0o755);
+    const minio = await startMinio();
+    store = s3Store(minio);
+    tap = await S3Tap.start(minio.endpoint);
+    tap.afterCall = () => sleep(30);
+    cluster = await LocalCluster.start({ directory: home, masters: 1, startTimeoutMs: 120_000 });
+    const bucket = await store.createBucket();
+    const { uri, options } = bucket.target(tap.endpoint);
+    const client = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
+    await client.mounts.add("/s3", uri, { options }).finally(() => client.close());
+    for (const name of ["local", "remote"]) {
+      await bucket.put(`${name}/deep/cold`, "text");
+      const args = ["--mount", join(home, name), "-o", `allow_other,subdir=/s3/${name}`];
+      const environment = { WEIR_CLIENT_SHORT_CIRCUIT: String(name === "local") };
+      mounts.set(name, cluster.process(name, "fuse", args, environment));
+    }
+    for (const mount of mounts.values()) mount.start();
+    for (const mount of mounts.values()) await mount.ready(120_000);
+  });
+  after(async () => {
+    for (const [name, mount] of mounts) {
+      await mount.kill();
+      await unmount(join(home, name), { lazy: true }).catch(() => undefined);
+    }
+    await cluster?.close();
+    await tap?.close();
+    await store?.close();
+    await rm(home, { recursive: true, force: true });
+  });
+
+  /** Profiles `work`, interrupts the command once it has printed `last`, and returns the total. */
+  async function profile(mount: string, last: string, work: () => Promise<unknown>) {
+    const lines: string[] = [];
+    const stop = new AbortController();
+    const stdout = { write: (line: unknown) => lines.push(String(line)) };
+    const args = ["fuse", "profile", mount, "--interval", "100ms", "--top", "100", "--json"];
+    const ended = weirIn({ cwd: home, stdout, interruption: () => stop.signal }, args);
+    try {
+      await eventually("the first summary", () => lines.length > 0);
+      await work();
+      await eventually(last, () => lines.some((line) => line.includes(`"${last}"`)));
+    } finally {
+      stop.abort();
+      assert.deepEqual(await ended, { status: 0, stdout: "", stderr: "" });
+    }
+    return JSON.parse(lines.at(-1)!) as Summary;
+  }
+
+  for (const mount of ["local", "remote"]) {
+    it(`attributes a cold lookup and a cold ${mount} read to the UFS`, async () => {
+      const read = () => sh(`cat ${mount}/deep/cold`);
+      const { operations, paths } = await profile(mount, "release", read);
+      assert.ok(rowOf(operations, "lookup").ufsMs > 0);
+      assert.ok(rowOf(operations, "read").ufsMs > 0);
+      assert.ok(rowOf(paths, "/deep/cold").ufsMs > 0);
+    });
+  }
+
+  it("counts calls by operation, process and path", async () => {
+    let pid = "";
+    const { scope, operations, processes, paths } = await profile("local", "rmdir", async () => {
+      pid = (await sh("cd local; mkdir a a/b a/c & echo $!; wait; rmdir a/c")).stdout.trim();
+    });
+    assert.deepEqual([scope, rowOf(operations, "mkdir").count], ["total", 3]);
+    assert.ok(rowOf(processes, `mkdir[${pid}]`).count >= 3);
+    assert.ok(rowOf(paths, "/a/c").count >= 2);
+    assert.equal(rowOf(operations, "mkdir").workerMs, 0);
+  });
+
+  it("names a file that was opened earlier, and its waits for masters and workers", async () => {
+    await sh("echo one > remote/log");
+    const file = await open(join(home, "remote/log"), "a");
+    const append = () => file.write("two").then(() => file.sync());
+    const { paths } = await profile("remote", "fsync", append).finally(() => file.close());
+    const { masterMs, workerMs } = rowOf(paths, "/log");
+    assert.ok(masterMs > 0 && workerMs > 0);
+  });
+
+  it("ends after --duration on an idle mount", async () => {
+    const args = ["fuse", "profile", "local", "--duration", "500ms", "--interval", "0"];
+    assert.match((await weirIn({ cwd: home }, args)).stdout, /^Total of .*: \d+ calls?\n/);
+  });
+
+  it("has a log that other users cannot read", async () => {
+    const script = "setpriv --reuid=4242 --regid=4242 --clear-groups head -c 1 local/.weir";
+    await sh(`${script}/stats`);
+    await assert.rejects(sh(`${script}/accesslog`), /Permission denied/);
+  });
+
+  it("refuses a directory that is not a mount", async () => {
+    assert.match((await weirIn({}, ["fuse", "profile", home])).stderr, /there is none/);
+  });
+});

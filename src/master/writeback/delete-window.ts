@@ -8,7 +8,11 @@
  * DeleteObjects requests of 1,000 keys each.
  */
 export const deletesPerTask = 320;
-const maxWaitMs = 4000;
+
+interface ReadyDeletes {
+  readonly count: number;
+  readonly maxWaitMs: number;
+}
 
 export class DeleteWindow {
   /** Monotonic time at which the last loaded delete is due. */
@@ -24,7 +28,7 @@ export class DeleteWindow {
    * Returns whether `count` ready deletes should wait for others. More will follow while some are
    * not due yet, and while a task is running, because its end can unblock directories.
    */
-  holds(nowMs: number, count: number, isTaskRunning: boolean): boolean {
+  holds(nowMs: number, { count, maxWaitMs }: ReadyDeletes, isTaskRunning: boolean): boolean {
     const openedMs = this.#openedMs ?? nowMs;
     const mayGrow = count < deletesPerTask && (isTaskRunning || nowMs < this.#lastDueMs);
     const holds = count > 0 && mayGrow && nowMs - openedMs < maxWaitMs;

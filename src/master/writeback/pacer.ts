@@ -22,6 +22,9 @@ const minQuietMs = 250;
 const maxHoldMs = 2000;
 /** How long a mergeable operation waits for further changes. */
 const mergeWindowMs = 1000;
+const deleteWindowMs = 4000;
+/** A waiting caller cannot make deletes due sooner, so without a window they would go one by one. */
+const awaitedDeleteWindowMs = 500;
 const maxDelayMs = 5000;
 /**
  * A batch of n operations may delay its Raft commands by n - 1 times this value, even if the batch
@@ -93,9 +96,10 @@ export class WritebackPacer {
     else if (this.#held.length >= maxHeldOps) this.#release();
   }
 
-  /** Returns whether an operation may wait for others to join its batch. */
-  mayHold(id: WritebackOpId): boolean {
-    return this.isInBurst && id > this.#awaitedId && this.#options.mayDelay();
+  /** Returns how long a ready delete may wait for others to join its batch (delete-window.ts). */
+  deleteWindowMs(id: WritebackOpId): number {
+    if (!this.isInBurst || !this.#options.mayDelay()) return 0;
+    return id > this.#awaitedId ? deleteWindowMs : awaitedDeleteWindowMs;
   }
 
   /** Stops delaying the operations queued so far. Returns those that were waiting to start. */

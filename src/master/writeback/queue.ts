@@ -397,8 +397,8 @@ export class WritebackQueue {
     const { pacer } = this.#options;
     while (queue.removals < removalsPerMount) {
       const { count, oldest } = writeback.readyDeletes;
-      const mayWait = oldest !== undefined && pacer?.mayHold(oldest) === true;
-      if (queue.deletes?.holds(now, mayWait ? count : 0, queue.removals > 0) === true)
+      const maxWaitMs = (oldest && pacer?.deleteWindowMs(oldest)) ?? 0;
+      if (queue.deletes?.holds(now, { count, maxWaitMs }, queue.removals > 0) === true)
         return now + heldDeletesPauseMs;
       const started = writeback.startDeletes(now, deletesPerTask, barred, pacer?.heldFrom);
       if (started.length === 0) break;

@@ -12,10 +12,10 @@ import { assertCosts, CountedMount, type Limits } from "../support/counted-mount
 /** Per file or directory, or per call for `stat`. */
 const limits = {
   copy: {
-    bucket: 6, // Target: 1.3
+    bucket: 1.3,
   },
   archive: {
-    bucket: 9, // Target: 1.5
+    bucket: 1.5,
 
     log: 5, // Target: 1.4
 
@@ -31,7 +31,7 @@ const limits = {
     bucket: 40, // Target: 2
   },
   remove: {
-    bucket: 3, // Target: 0.2
+    bucket: 0.2,
   },
   walk: {
     bucket: 0.6, // Target: 0.05

@@ -148,7 +148,7 @@ export class ObjectFileSystem implements UnderFileSystem {
   /** @throws WeirError `Conflict` if a directory at `key` leaves no room for an object there */
   async #requireNoDirectory(key: string, operation: string): Promise<void> {
     const store = this.#store;
-    if ((await store.enforces("ifNoneMatch")) || !store.mayHaveDirectories()) return;
+    if (!store.mayHaveDirectories() || (await store.enforces("ifNoneMatch"))) return;
     // The listing may be the first response, which identifies the server.
     if ((await store.hasBelow(key, operation)) && store.mayHaveDirectories())
       throw conflictError(operation);
@@ -391,6 +391,8 @@ export class ObjectFileSystem implements UnderFileSystem {
     const { key: target } = await this.#target(to, operation);
     requireTargetOutsideSource(from, to, operation);
     if (from === to) return { aside: false };
+    if (options.of === "file" && options.expected === null)
+      await this.#requireNoDirectory(target, operation);
     const aside =
       options.aside?.must === true
         ? (await this.#locate(options.aside.path, operation)).key

@@ -1,5 +1,7 @@
 /** Decides which write-back operations send their conditional request before examining the UFS. */
 import { isObjectStoreUri, maxSingleUploadBytes } from "../../lib/s3-limits.ts";
+import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
+import { replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 
@@ -8,10 +10,16 @@ export function mayActFirst({ uri }: UnderFileSystem, action: UfsAction): boolea
   if (!isObjectStoreUri(uri)) return false;
   // An exclusive directory must not adopt the objects below it, which only a listing shows.
   if (action.kind === "mkdir") return action.isExclusive !== true && action.hasMarker !== false;
+  if (action.kind === "rename") return action.of === "file" && isCertain(action.targetBase);
   if (action.kind !== "persist") return false;
-  const { base, layout, isConditional, retainAt } = action;
-  if (base === undefined || isConditional === true || retainAt !== undefined) return false;
+  const { path, base, layout, isConditional, retainAt } = action;
+  if (!isCertain(base) || isConditional === true) return false;
+  if ((retainAt ?? replacedSource(layout, path)) !== undefined) return false;
   // A large upload would learn of a conflict only after its last part.
-  if (layout.status.size > maxSingleUploadBytes) return false;
-  return (base.object ?? base.target ?? base.observed) === undefined && base.uploads.length === 0;
+  return layout.status.size <= maxSingleUploadBytes;
+}
+
+/** Returns whether the name can have only the object of `base`, or none if it names none. */
+function isCertain(base: BaseVersion | undefined): boolean {
+  return base?.uploads.length === 0 && (base.target ?? base.observed) === undefined;
 }

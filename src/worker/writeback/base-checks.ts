@@ -14,6 +14,7 @@ import type { UfsObject } from "../../rpc/protocol/namespace.ts";
 import { areSameBytes, requireMetadata } from "../../ufs/conditions.ts";
 import type {
   OperationControl,
+  StatHint,
   UfsAttributes,
   UfsStat,
   UnderFileSystem,
@@ -51,8 +52,8 @@ export class BaseChecks {
   }
 
   /** Stats a path; undefined if absent. @throws WeirError `Unavailable` if the root is missing */
-  async look(path: string): Promise<Seen | undefined> {
-    const stat = await this.#ufs.stat(path);
+  async look(path: string, hint?: StatHint): Promise<Seen | undefined> {
+    const stat = await this.#ufs.stat(path, hint);
     if (stat !== undefined) return { ...stat, path };
     if ((await this.#ufs.stat("")) !== undefined) return undefined;
     throw new WeirError("Unavailable", `Cannot use ${this.#ufs.uri}: there is no such directory`);
@@ -66,8 +67,8 @@ export class BaseChecks {
   }
 
   /** Like `look`, for a caller that uses the rights or the mtime. See `requireMetadata`. */
-  async examine(path: string): Promise<Seen | undefined> {
-    const seen = await this.look(path);
+  async examine(path: string, hint?: StatHint): Promise<Seen | undefined> {
+    const seen = await this.look(path, hint);
     requireMetadata(this.#ufs, path, seen);
     return seen;
   }

@@ -12,6 +12,7 @@ import {
   isExpectedVersion,
   pickVersion,
 } from "../../rpc/inode-rules/object-versions.ts";
+import { isRefusal } from "../../lib/ufs-failures.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import {
   type BaseVersion,
@@ -96,6 +97,8 @@ export class WritebackExecutor {
         return await this.#perform(withExplicitAcls(action), round === 0);
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
+        // A refusal can hide a conflict. Unlike an upload's, the next attempt would act first again.
+        if (round === 0 && action.kind === "mkdir" && isRefusal(thrown)) continue;
         if (
           action.kind === "rename" &&
           action.maySubstitute === true &&
@@ -144,7 +147,9 @@ export class WritebackExecutor {
       case "deleteFiles":
         return this.#deleteFiles(action);
       case "rename":
-        return action.of === "directory" ? this.#renameDirectory(action) : this.#renameFile(action);
+        return action.of === "directory"
+          ? this.#renameDirectory(action)
+          : this.#renameFile(action, actsFirst);
       case "mkdir": {
         const { mode, uid, gid, mtime, acls, hasMarker } = action;
         if (!actsFirst && (await this.#checks.isOthersDirectory(action.path, action)))
@@ -428,17 +433,17 @@ export class WritebackExecutor {
     return { files: { aside, failed, skipped: ops.filter((op) => ends.get(op)!.isChanged) } };
   }
 
-  async #renameFile(action: ActionOf<"rename">): Promise<Outcome> {
+  async #renameFile(action: ActionOf<"rename">, actsFirst: boolean): Promise<Outcome> {
     const { from, to, aside, base, targetBase } = action;
     const [ufs, checks] = [this.#ufs, this.#checks];
     const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
     const options = { of: "file", aside, replacedProperties, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
-    const source = await checks.examine(from);
+    const source = await checks.examine(from, actsFirst ? "file" : undefined);
     if (source !== undefined && (await isOurs(source))) {
-      const expected = await this.#replaceable(to, targetBase, (seen) =>
-        checks.isCopy(seen, source),
-      );
+      const expected = actsFirst
+        ? (targetBase?.object?.fingerprint ?? null)
+        : await this.#replaceable(to, targetBase, (seen) => checks.isCopy(seen, source));
       if (expected === false) return occupied(to);
       const conditions = { expected, source: source.fingerprint, isSourceTime: timeTestOf(base) };
       const { written, onWritten } = storeTime();

@@ -93,6 +93,34 @@ describe("Requests of write-back to MinIO", function () {
     assert.equal((await perform(upload("f"))).obstacle?.reason, "occupied");
   });
 
+  it("reports a conflict with a directory whose marker it may not write", async () => {
+    await ufs.mkdir("d", { mode: 0o700, uid: 8, gid: 8 });
+    tap.beforeCall = async ({ method, path }) =>
+      method !== "PUT" || !path.endsWith("/d/") || { status: 403, code: "AccessDenied" };
+    assert.equal((await perform(mkdir("d"))).obstacle?.reason, "occupied");
+  });
+
+  it("overwrites with two requests, but not an object that arrives between them", async () => {
+    const { stored } = await perform(upload("f"));
+    assert.equal(await methodsOf(upload("f", stored)), "HEAD PUT");
+    tap.beforeCall = async ({ method }) => {
+      if (method === "PUT") await bucket.put("f", "theirs");
+      return true;
+    };
+    assert.equal((await perform(upload("f", stored))).obstacle?.reason, "occupied");
+    assert.equal(String(await bucket.get("f")), "theirs");
+  });
+
+  it("renames a file without a listing, but not over an unknown object", async () => {
+    const targetBase = { object: undefined, target: undefined, uploads: [] };
+    const base = { ...targetBase, object: (await perform(upload("f"))).stored };
+    const rename = { kind: "rename", of: "file", from: "f", base, targetBase } as const;
+    await bucket.put("taken", "theirs");
+    assert.equal((await perform({ ...rename, to: "taken" })).obstacle?.reason, "occupied");
+    assert.match(await methodsOf({ ...rename, to: "g" }), /^(HEAD ){1,7}PUT HEAD DELETE$/);
+    assert.deepEqual(await bucket.keys(), ["g", "taken"]);
+  });
+
   it("changes a directory's attributes with three requests", async () => {
     await perform(mkdir("d"));
     const change = { kind: "setAttributes", path: "d", ...rights, mode: 0o700, mtime } as const;

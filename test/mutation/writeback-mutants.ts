@@ -15,6 +15,20 @@ export const writebackMutants: readonly Mutant[] = [
     ],
   },
   {
+    name: "sends a task that was built before a change was merged into its operation",
+    file: "src/master/writeback/task-builder.ts",
+    find: "return now !== undefined && now.revision === revision;",
+    replace: "return now !== undefined;",
+    suites: ["test/master/writeback/merging.test.ts"],
+  },
+  {
+    name: "opens a new directory before the changes in it are written back",
+    file: "src/master/state/writeback/merging.ts",
+    find: "seal(context, persistOpOf(state, above));",
+    replace: "",
+    suites: ["test/master/writeback/merging.test.ts"],
+  },
+  {
     name: "unloads a name that is waiting for write-back",
     file: "src/master/state/mounts/load-commands.ts",
     find: "if (isOffLimits(context, at, name) || hasArrival(context, at, name)) return false;",

@@ -22,13 +22,13 @@ const limits = {
     fuse: 10,
   },
   deferredArchive: {
-    log: 5, // Target: 0.2
+    log: 0.2,
   },
   git: {
-    bucket: 40, // Target: 2
+    bucket: 2,
   },
   rsync: {
-    bucket: 40, // Target: 2
+    bucket: 2,
   },
   remove: {
     bucket: 0.2,

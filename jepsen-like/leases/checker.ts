@@ -95,6 +95,10 @@ function mustSee(
     read.input.kind === "list" ||
     read.input.mount === input.mount ||
     (input.kind === "change" && input.isInPlace);
-  const mayLag = !isExact && own.some((each) => each.calledNs < returnedNs);
-  return returnedNs + (mayLag ? BigInt(lookupLagMs) * nsPerMs : 0n) < read.calledNs;
+  if (returnedNs >= read.calledNs) return false;
+  // The kernel's timeout starts when the reply arrives, which a paused mount sends late.
+  const sinceNs = read.calledNs - BigInt(lookupLagMs) * nsPerMs;
+  const mayHaveCached = (each: LeaseOperation) =>
+    each.calledNs < returnedNs && (returnedNs >= sinceNs || each.returnedNs >= sinceNs);
+  return isExact || !own.some(mayHaveCached);
 }

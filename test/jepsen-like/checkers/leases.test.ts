@@ -45,6 +45,12 @@ describe("the checker of the leases workload", () => {
     assert(!accepts(...start, change(40, "b"), read(60, "a")));
   });
 
+  it("counts the lag from the end of a lookup that was stalled", () => {
+    const start = [{ ...read(0, null), returnedNs: BigInt(5000 * 1e6) }, change(20, "a")];
+    assert(accepts(...start, read(5500, null)));
+    assert(!accepts(...start, read(8000, null)));
+  });
+
   it("requires a queued change to be visible until its lease could have been revoked", () => {
     assert(!accepts(change(0, "a", true), read(20, null)));
     assert(accepts(change(0, "a", true), read(5000, null)));

@@ -1,7 +1,7 @@
 /**
  * A proxy that makes a local S3 server behave like a remote one. It adds latency and limits each
  * connection's bandwidth, following "Best practices design patterns: optimizing Amazon S3
- * performance". The `s3` benchmark runs `far-store.ts URL`, which reports its port.
+ * performance". Benchmarks run `far-store.ts URL [LATENCY_MS]`, which reports its port.
  */
 import { connect, createServer, type Socket } from "node:net";
 import { pipeline } from "node:stream/promises";
@@ -13,11 +13,11 @@ export const farLatencyMs = 20;
 /** Maximum timer delay that the rate limiter compensates for. */
 const madeGoodMs = 10;
 
-function join(from: Socket, { hostname, port }: URL): void {
+function join(from: Socket, { hostname, port }: URL, latencyMs: number): void {
   const to = connect({ host: hostname, port: Number(port), noDelay: true });
   let dueMs = 0;
   from.on("data", () => {
-    dueMs = performance.now() + farLatencyMs;
+    dueMs = performance.now() + latencyMs;
   });
   const rateLimited = async function* (chunks: AsyncIterable<Buffer>) {
     for await (const chunk of chunks) {
@@ -31,9 +31,11 @@ function join(from: Socket, { hostname, port }: URL): void {
   void Promise.allSettled([pipeline(from, to), pipeline(to, rateLimited, from)]);
 }
 
-const [, program, url] = process.argv;
+const [, program, url, latencyMs = farLatencyMs] = process.argv;
 if (program === import.meta.filename && url !== undefined) {
-  const server = createServer({ noDelay: true }, (from) => join(from, new URL(url)));
+  const server = createServer({ noDelay: true }, (from) =>
+    join(from, new URL(url), Number(latencyMs)),
+  );
   server.listen(0, "127.0.0.1", () => {
     process.stdout.write(`READY ${JSON.stringify(server.address())}\n`);
   });

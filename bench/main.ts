@@ -35,6 +35,7 @@ const benches: Readonly<Record<string, Bench>> = {
     needs: ({ only }) => (only.join() === "native" ? ["fuse"] : ["root", "fuse"]),
   },
   everyday: { load: () => import("./everyday/everyday.ts"), needs: () => ["fuse", "tools"] },
+  workday: { load: () => import("./workday/workday.ts"), needs: () => ["root", "fuse", "tools"] },
   reads: { load: () => import("./reads/reads.ts"), needs: () => ["fuse", "tools"] },
   dlio: { load: () => import("./dlio/dlio.ts"), needs: () => ["fuse", "tools"] },
   s3: { load: () => import("./s3.ts"), needs: () => ["fuse"] },
@@ -50,7 +51,7 @@ const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
                                 [--filled] [--apart] [--job-kib N] [--file-mib N] [--only LIST]
                                 [--profile DIR] [--systems LIST] [--runs N] [--aged]
-                                [--clients N] [--proxied]
+                                [--clients N] [--proxied] [--users LIST] [--small]
   NAME          one of ${known}
   --json        print one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
@@ -70,13 +71,18 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 fairness: stat, create, blocks, s3
                 dask: zstd, raw
                 everyday: mount, large, cold, scale (with --files, default: 300000)
+                workday: copy, import, import-again, stat, walk, git-commit, git-status,
+                  walk-aged, remove, rsync, pip-install
                 scale-out: speedup, shared, masters
                 fuse: native, kernel, passthrough
                 reads: sample, epoch, flat, headers, ranges, scan, duckdb (no read starts after
                   --seconds), oversized, scale (with --files, default: 300000)
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
-  --runs N      reads: report the median of N runs (default: 3)
+                workday: weir, deferred (Weir with defer_commits), seaweedfs, rclone (default: all)
+  --users LIST  workday: root, user (default: both)
+  --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
+  --runs N      reads, workday: report the median of N runs (default: 3)
   --aged        reads: start the cached passes of sample and epoch a minute after the cold ones
   --clients N   scale-out: number of light clients, five per simulated worker (default: 1000)
   --proxied     scale-out: limit links with proxies, as on a kernel without tbf
@@ -98,6 +104,8 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     filled: { type: "boolean", default: false },
     apart: { type: "boolean", default: false },
     systems: { type: "string" },
+    users: { type: "string" },
+    small: { type: "boolean", default: false },
     runs: { type: "string" },
     clients: { type: "string" },
     proxied: { type: "boolean", default: false },
@@ -155,6 +163,8 @@ try {
     only: values.only?.split(",") ?? [],
     profile: values.profile,
     systems: values.systems?.split(",") ?? [],
+    users: values.users?.split(",") ?? [],
+    small: values.small,
     runs,
     aged: values.aged,
     clients,

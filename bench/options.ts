@@ -22,9 +22,13 @@ export interface BenchOptions {
   readonly filled: boolean;
   /** `scale`: give the leader a dedicated CPU while pauses are measured. */
   readonly apart: boolean;
-  /** `reads` and `dlio`: the systems to measure, or empty for all. */
+  /** `reads`, `dlio` and `workday`: the systems to measure, or empty for all. */
   readonly systems: readonly string[];
-  /** `reads`: the number of runs of which the median is reported. */
+  /** `workday`: the users who run the programs, or empty for all. */
+  readonly users: readonly string[];
+  /** `workday`: use a tree of a few dozen files, to try the benchmark itself. */
+  readonly small: boolean;
+  /** `reads` and `workday`: the number of runs of which the median is reported. */
   readonly runs: number;
   /** `reads`: let the metadata age before the cached passes of `sample` and `epoch`. */
   readonly aged: boolean;

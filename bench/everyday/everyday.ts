@@ -11,11 +11,10 @@ import pMap from "p-map";
 import { clientOf } from "../../src/ufs/s3/client.ts";
 import { s3Server } from "../../test/support/servers/s3-server.ts";
 import { compare, type Figure, figure, percentile, timed } from "../figure.ts";
-import { onInterruption } from "../interruption.ts";
 import type { BenchOptions } from "../options.ts";
 import { memoryOf } from "../process-figures.ts";
 import { warmMemory } from "../warm-memory.ts";
-import { runWorkload, type Sample, seaweedFs, type System, Weir } from "./systems.ts";
+import { runWorkload, type Sample, seaweedFs, type System, using, Weir } from "./systems.ts";
 
 const rounds = [1, 2, 3];
 const defaults = "weir start: 3 masters, 2 workers, 2 replicas, security on";
@@ -53,7 +52,7 @@ async function besideSeaweedFs(directory: string): Promise<Figure[]> {
     compare(medianFigure(name + suffix, named(samples, name)), peerOf(peers, name));
   return [
     ...[...new Set(ours.map((sample) => sample.figure))].map((name) => row(ours, name)),
-    ...["untar", "create", "remove"].map((name) => row(deferred, name, "-deferred")),
+    row(deferred, "create", "-deferred"),
   ];
 }
 
@@ -75,7 +74,7 @@ async function writes(system: System): Promise<Sample[]> {
   const samples: Sample[] = [];
   for (const round of rounds) {
     const directory = join(system.mountPoint, `round-${round}`);
-    samples.push(...(await runWorkload("write", directory)));
+    samples.push(...(await runWorkload("create", directory)));
     await system.settle();
     await system.remount();
     await rm(directory, { recursive: true });
@@ -207,17 +206,6 @@ function largeEpoch(directory: string, files: number): Promise<Figure[]> {
     const many = medianFigure("epoch-scale", await measure("many", files), setup);
     return [compare(many, peer), figure("everyday", "mount-resident", peakMib, "MiB", setup)];
   });
-}
-
-async function using<S extends System, T>(system: S, use: (system: S) => Promise<T>): Promise<T> {
-  const removeHandlers = onInterruption(() => system.destroy());
-  try {
-    await system.start();
-    return await use(system);
-  } finally {
-    removeHandlers();
-    system.destroy();
-  }
 }
 
 function named(samples: readonly Sample[], name: string): Sample[] {

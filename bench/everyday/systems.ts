@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { ControlledProcess, programOf } from "../../test/support/local-cluster.ts";
+import { onInterruption } from "../interruption.ts";
 
 const run = promisify(execFile);
 const sibling = (name: string) => fileURLToPath(new URL(name, import.meta.url));
@@ -22,6 +23,21 @@ export interface System {
   destroy(): void;
 }
 
+/** Starts a system for `use`, and destroys it afterwards or on an interruption. */
+export async function using<S extends Pick<System, "start" | "destroy">, T>(
+  system: S,
+  use: (system: S) => Promise<T>,
+): Promise<T> {
+  const removeHandlers = onInterruption(() => system.destroy());
+  try {
+    await system.start();
+    return await use(system);
+  } finally {
+    removeHandlers();
+    system.destroy();
+  }
+}
+
 /** One line of the workload's output. `cpuMs` is the whole machine's CPU time per file or MiB. */
 export interface Sample {
   readonly figure: string;
@@ -32,7 +48,7 @@ export interface Sample {
 
 /** Runs one step of workload.py in `directory`. */
 export async function runWorkload(
-  step: "dataset" | "epoch" | "write" | "large" | "read",
+  step: "dataset" | "epoch" | "create" | "large" | "read",
   directory: string,
   environment: Environment = {},
 ): Promise<Sample[]> {
@@ -63,8 +79,9 @@ export class Weir implements System {
     });
   }
 
-  async command(...args: string[]): Promise<void> {
-    await run(process.execPath, [...programOf("cli"), ...args], this.#options);
+  /** Runs `weir ARGS` and returns its output. */
+  async command(...args: string[]): Promise<string> {
+    return (await run(process.execPath, [...programOf("cli"), ...args], this.#options)).stdout;
   }
 
   async start(): Promise<void> {
@@ -79,8 +96,8 @@ export class Weir implements System {
     await this.mount.ready();
   }
 
-  settle(): Promise<void> {
-    return this.command("fs", "persist", "--wait", "/");
+  async settle(): Promise<void> {
+    await this.command("fs", "persist", "--wait", "/");
   }
 
   destroy(): void {

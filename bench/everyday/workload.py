@@ -3,7 +3,7 @@
 
   workload.py dataset DIR    make the training set: 3,000 files of 100 kB in 30 directories
   workload.py epoch DIR      list the training set, then read and check it in random order with 4 processes
-  workload.py write DIR      untar, create with 8 processes, walk, remove
+  workload.py create DIR     create small files with 8 processes
   workload.py large DIR      write and fsync one large file
   workload.py read DIR       read the file that `large` left
 
@@ -11,11 +11,11 @@ The variables SAMPLES and SAMPLE_BYTES change the size of the training set.
 Each figure is one JSON line. `cpuMs` is the CPU time of the whole machine per unit, so run it on a quiet one.
 Caches are the caller's business: remount between two calls to measure without the client's.
 """
-import io, json, multiprocessing, os, random, subprocess, sys, tarfile, tempfile, time, zlib
+import json, multiprocessing, os, random, sys, time, zlib
 from contextlib import contextmanager
 
 MIB = 1 << 20
-TAR_FILES, CREATES, LARGE_MIB = 1000, 2000, 512
+CREATES, LARGE_MIB = 2000, 512
 SAMPLES = int(os.environ.get("SAMPLES", 3000))
 SAMPLE_BYTES = int(os.environ.get("SAMPLE_BYTES", 100_000))
 DIRECTORIES = SAMPLES // 100
@@ -69,27 +69,10 @@ def epoch(root):
         pool.map(check, paths, 16)
 
 
-def write(root):
-    tree, flat = f"{root}/tree", f"{root}/flat"
-    os.makedirs(tree)
-    os.makedirs(flat)
-    with tempfile.NamedTemporaryFile() as archive:
-        with tarfile.open(archive.name, "w") as tar:
-            for index in range(TAR_FILES):
-                entry = tarfile.TarInfo(f"{index // 100}/{index // 10}/{index}.c")
-                entry.size, entry.mtime = 256 << index % 8, 1_700_000_000
-                tar.addfile(entry, io.BytesIO(os.urandom(entry.size)))
-        with figure("untar", TAR_FILES):
-            subprocess.run(["tar", "-xf", archive.name, "-C", tree], check=True)
-            sync_directory(tree)
+def create(root):
+    os.makedirs(root)
     with multiprocessing.Pool(8) as pool, figure("create", CREATES):
-        pool.map(put, [f"{flat}/{index}" for index in range(CREATES)], 10)
-        sync_directory(flat)
-    time.sleep(2)
-    with figure("walk", TAR_FILES + CREATES):
-        assert sum(os.stat(path).st_size > 0 for path in files_below(root)) == TAR_FILES + CREATES
-    with figure("remove", TAR_FILES + CREATES):
-        subprocess.run(["rm", "-r", tree, flat], check=True)
+        pool.map(put, [f"{root}/{index}" for index in range(CREATES)], 10)
         sync_directory(root)
 
 
@@ -109,7 +92,7 @@ def read(root):
 
 
 if __name__ == "__main__":
-    verbs = {verb.__name__: verb for verb in (dataset, epoch, write, large, read)}
+    verbs = {verb.__name__: verb for verb in (dataset, epoch, create, large, read)}
     if len(sys.argv) != 3 or sys.argv[1] not in verbs:
         sys.exit(__doc__)
     verbs[sys.argv[1]](sys.argv[2])

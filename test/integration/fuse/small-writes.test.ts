@@ -17,7 +17,7 @@ import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { weirIn } from "../support/weir-command.ts";
 
-/** The archive of bench/everyday: ten files of up to 32 KiB in each directory. */
+/** The archive has ten files of up to 32 KiB in each directory. */
 const fileCount = 1000;
 
 describe("small files written through a mount [needs: fuse] [needs: root]", function () {

@@ -1,0 +1,14 @@
+#!/bin/sh
+# Prints the prefix of an environment with Python, rsync, and the packages of requirements.txt, both
+# installed and as wheels. Unlike a virtual environment, it needs no interpreter in root's home.
+set -eu
+cd "$(dirname "$0")"
+name=bench-workday-$(sha256sum <requirements.txt | cut -c 1-8)
+prefix=$(sh ../../scripts/conda.sh "$name" python=3.11.9 pip=24.2 rsync=3.3.0)
+pip() { "$prefix/bin/python" -m pip --quiet --disable-pip-version-check "$@" -r requirements.txt >&2; }
+if [ ! -e "$prefix/wheels.stamp" ]; then
+  pip download --only-binary=:all: --dest "$prefix/wheels"
+  pip install --no-index --find-links "$prefix/wheels" --root-user-action=ignore
+  touch "$prefix/wheels.stamp"
+fi
+echo "$prefix"

@@ -1,0 +1,161 @@
+/**
+ * `workday`: real programs on a mount of a MinIO bucket 30 ms away, on the cluster of `weir start`.
+ * Systems run one after the other. Each starts anew for each user, and then makes all its runs.
+ */
+import { execFile, execFileSync } from "node:child_process";
+import { chmod, chown, mkdir, mkdtemp, readFile, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import { s3Store } from "../../test/ecosystem/stores/support/s3-store.ts";
+import { startServer } from "../../test/support/servers/announcing-server.ts";
+import { startMinio } from "../../test/support/servers/minio.ts";
+import { chosen } from "../chosen.ts";
+import { using } from "../everyday/systems.ts";
+import { compare, type Figure, figure } from "../figure.ts";
+import type { BenchOptions } from "../options.ts";
+import { type Mounted, systems } from "./systems.ts";
+
+const latencyMs = 30;
+/** A little more than Weir's default sync interval. */
+const agingMs = 65_000;
+const uids: Readonly<Record<string, number>> = { root: 0, user: 4242 };
+const peers = {
+  seaweedfs: { suffix: "", name: "SeaweedFS, one replica, no bucket" },
+  rclone: { suffix: "-rclone", name: "rclone mount, full cache" },
+};
+
+/** The cases of workload.py in the order in which they run, with the cases that each one needs. */
+const cases: Readonly<Record<string, { needs: readonly string[]; writes?: true }>> = {
+  copy: { needs: [], writes: true },
+  import: { needs: ["copy"] },
+  "import-again": { needs: ["copy", "import"] },
+  stat: { needs: ["copy"] },
+  walk: { needs: ["copy"] },
+  "git-commit": { needs: ["copy"], writes: true },
+  "git-status": { needs: ["copy", "git-commit"] },
+  "walk-aged": { needs: ["copy"] },
+  remove: { needs: ["copy"], writes: true },
+  rsync: { needs: [], writes: true },
+  "pip-install": { needs: [], writes: true },
+};
+
+/** `cpuSeconds` is that of the whole machine. */
+interface Sample {
+  readonly seconds: number;
+  readonly cpuSeconds: number;
+}
+
+/** The median run of each case. */
+type Medians = ReadonlyMap<string, Sample>;
+
+interface Plan extends Pick<BenchOptions, "only" | "runs" | "small"> {
+  readonly user: string;
+  /** The environment of install.sh, and an empty directory at which the programs see it. */
+  readonly prefix: string;
+  readonly tools: string;
+}
+
+export async function run(options: BenchOptions): Promise<Figure[]> {
+  const only = chosen(options.only, Object.keys(cases));
+  const users = chosen(options.users, Object.keys(uids));
+  const names = chosen(options.systems, Object.keys(systems));
+  if (names.every((name) => name in peers))
+    throw new Error("expected weir or deferred in --systems");
+  const prefix = execFileSync("sh", [join(import.meta.dirname, "install.sh")], {
+    stdio: ["ignore", "pipe", "inherit"],
+    encoding: "utf8",
+  }).trim();
+  const minio = await startMinio();
+  const store = s3Store(minio);
+  const node = [process.execPath, "--import", import.meta.resolve("tsx")];
+  const proxy = [join(import.meta.dirname, "../far-store.ts"), minio.endpoint, `${latencyMs}`];
+  const directory = await mkdtemp(join(tmpdir(), "weir-workday-"));
+  const tools = join(directory, "tools");
+  const figures: Figure[] = [];
+  let far;
+  try {
+    far = await startServer([...node, ...proxy], /"port":(\d+)\}/);
+    await chmod(directory, 0o755);
+    await mkdir(tools);
+    for (const user of users) {
+      const plan = { ...options, only, user, prefix, tools };
+      const results = new Map<string, Medians>();
+      for (const name of names) {
+        const home = join(directory, `${name}-${user}`);
+        await mkdir(home);
+        const bucket = (await store.createBucket()).target(`http://127.0.0.1:${far.address}`);
+        const system = systems[name]!({ home, bucket, uid: uids[user]! });
+        results.set(name, await using(system, () => measure(name, system, plan)));
+      }
+      figures.push(...figuresOf(results, plan));
+    }
+    return figures;
+  } finally {
+    await far?.close();
+    await store.close();
+    await rm(directory, { recursive: true, force: true });
+  }
+}
+
+async function measure(label: string, system: Mounted, plan: Plan): Promise<Medians> {
+  const { only, runs, user } = plan;
+  const samples = new Map<string, Sample[]>();
+  const needed = only.flatMap((name) => [name, ...cases[name]!.needs]);
+  for (let round = 1; round <= runs; round++) {
+    const directory = join(system.mountPoint, `run-${round}`);
+    await mkdir(directory);
+    await chown(directory, uids[user]!, uids[user]!);
+    for (const [name, { writes }] of Object.entries(cases)) {
+      if (!needed.includes(name)) continue;
+      if (name === "walk-aged") await sleep(agingMs);
+      const sample = await runCase(name, directory, plan);
+      // A whole run takes many minutes, so show each case as it ends.
+      process.stderr.write(`${label} ${user} ${round} ${name} ${JSON.stringify(sample)}\n`);
+      samples.set(name, [...(samples.get(name) ?? []), sample]);
+      if (writes) await system.settle();
+    }
+  }
+  const medianOf = (all: Sample[]) => all.sort((a, b) => a.seconds - b.seconds)[runs >> 1]!;
+  return new Map(only.map((name) => [name, medianOf(samples.get(name)!)]));
+}
+
+/** The repository may be closed to other users, so they get the tools through a private bind mount. */
+async function runCase(name: string, directory: string, plan: Plan): Promise<Sample> {
+  const { prefix, tools, user, small } = plan;
+  const workload = await readFile(join(import.meta.dirname, "workload.py"));
+  const words = [
+    ...["--mount", "sh", "-ec", 'mount --bind "$0" "$1"; shift; exec "$@"', prefix, tools],
+    ...["setpriv", `--reuid=${uids[user]}`, `--regid=${uids[user]}`, "--clear-groups"],
+    ...[`${tools}/bin/python`, "-", name, directory, small ? "small" : "full"],
+  ];
+  const env = { PATH: `${tools}/bin:${process.env["PATH"]}`, HOME: "/nonexistent" };
+  const running = promisify(execFile)("unshare", words, { cwd: "/", env, timeout: 3_600_000 });
+  running.child.stdin!.end(workload);
+  return JSON.parse((await running).stdout) as Sample;
+}
+
+/** Returns figures named `CASE[-deferred][-user][-rclone]`. */
+function figuresOf(results: ReadonlyMap<string, Medians>, { user, runs, small }: Plan): Figure[] {
+  return ["weir", "deferred"].flatMap((system) =>
+    [...(results.get(system) ?? [])].flatMap(([name, { seconds, cpuSeconds }]) => {
+      const title = `${name}${system === "weir" ? "" : "-deferred"}${user === "root" ? "" : "-user"}`;
+      const setup = [
+        `weir start, ${system === "weir" ? "defaults" : "defer_commits"}`,
+        `MinIO ${latencyMs} ms away`,
+        `${small ? "small tree" : "pandas"} as ${user}`,
+        `median of ${runs}`,
+        `${cpuSeconds} s of CPU`,
+      ].join("; ");
+      const ours = (suffix: string) => figure("workday", title + suffix, seconds, "s", setup);
+      const compared = Object.entries(peers).flatMap(([key, peer]) => {
+        const value = results.get(key)?.get(name)?.seconds;
+        return value === undefined
+          ? []
+          : compare(ours(peer.suffix), { ...peer, value, lowerIsBetter: true });
+      });
+      return compared.length > 0 ? compared : ours("");
+    }),
+  );
+}

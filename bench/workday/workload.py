@@ -1,0 +1,82 @@
+"""Runs one real program in a directory of any file system, and prints its wall time and the machine's CPU time.
+
+  workload.py CASE DIR full|small
+
+Run it with the Python of install.sh. All cases but rsync and pip-install work on the tree that `copy` leaves.
+"""
+import json, os, subprocess, sys, sysconfig, time
+from pathlib import Path
+
+# The package that is copied, its part for git and rsync, and the wheel that pip installs.
+SAMPLES = {"full": ("pandas", "core", "pip"), "small": ("dateutil", "tz", "six")}
+
+case, root, (package, part, wheel) = sys.argv[1], Path(sys.argv[2]), SAMPLES[sys.argv[3]]
+source = Path(sysconfig.get_path("purelib")) / package
+packages = root / "team/project/env/lib/python3/site-packages"
+repository = packages / package / part
+source_names = len(list(source.rglob("*")))
+
+
+def machine_seconds():
+    user, nice, kernel, _, _, irq, softirq = map(int, open("/proc/stat").readline().split()[1:8])
+    return (user + nice + kernel + irq + softirq) / os.sysconf("SC_CLK_TCK")
+
+
+def run(*command, **options):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
+
+
+def write(*command, **options):
+    """Runs a program that changes files, and waits for the commits that a mount has deferred."""
+    run(*command, **options)
+    run("sync", root)
+
+
+def import_package():
+    script = f"import {package}.{part}; print({package}.__file__)"
+    assert str(packages) in run(sys.executable, "-c", script, env={"PYTHONPATH": packages})
+
+
+def stat():
+    path = str(repository / "__init__.py")
+    for _ in range(5000):
+        os.stat(path)
+
+
+def walk():
+    assert len([path.stat() for path in packages.rglob("*")]) > source_names
+
+
+def git_commit():
+    write("sh", "-ec", "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a", cwd=repository)
+
+
+def git_status():
+    for _ in range(5):
+        assert not run("git", "status", "--short", cwd=repository)
+
+
+def pip_install():
+    write(sys.executable, "-m", "pip", "install", "--ignore-installed", "--no-index", "--no-cache-dir",
+          "--find-links", f"{sys.prefix}/wheels", "--prefix", root / "installed", wheel)
+
+
+CASES = {
+    "copy": lambda: write("cp", "-a", source, packages),
+    "import": import_package,
+    "import-again": import_package,
+    "stat": stat,
+    "walk": walk,
+    "git-commit": git_commit,
+    "git-status": git_status,
+    "walk-aged": walk,
+    "remove": lambda: write("rm", "-rf", root / "team"),
+    "rsync": lambda: write("rsync", "-a", source / part, root / "synced"),
+    "pip-install": pip_install,
+}
+
+if case == "copy":
+    packages.mkdir(parents=True)
+cpu, began = machine_seconds(), time.monotonic()
+CASES[case]()
+print(json.dumps({"seconds": round(time.monotonic() - began, 4), "cpuSeconds": round(machine_seconds() - cpu, 2)}))

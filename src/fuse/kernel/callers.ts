@@ -44,14 +44,14 @@ export class Callers {
 
 /** Returns the name and id of a thread's process, as in `cp[4711]`, if the thread is visible. */
 export function processOf(thread: number): string | undefined {
-  const pid = procFileOf(thread, "status")?.match(/^Tgid:\s*(\d+)$/m)?.[1];
+  const pid = fieldOf(procFileOf(thread, "status"), "Tgid");
   const name = pid && procFileOf(Number(pid), "comm");
   return name && `${Buffer.from(name, "latin1").toString().trimEnd()}[${pid}]`;
 }
 
 /** Returns a thread's supplementary groups (proc(5)), or none if the thread is not visible. */
 function groupsOf(pid: number): number[] {
-  const line = procFileOf(pid, "status")?.match(/^Groups:(.*)$/m)?.[1] ?? "";
+  const line = fieldOf(procFileOf(pid, "status"), "Groups") ?? "";
   return line
     .split(/\s+/)
     .filter((each) => each !== "")
@@ -66,9 +66,8 @@ export type PendingSignal = "fatal" | "stop" | undefined;
 
 /** Returns undefined if the thread is not visible. */
 export function pendingSignalOf(pid: number): PendingSignal {
-  const status = procFileOf(pid, "status") ?? "";
-  const maskOf = (name: string) =>
-    BigInt(`0x${new RegExp(`^${name}:\\s*([0-9a-f]+)$`, "m").exec(status)?.[1] ?? "0"}`);
+  const status = procFileOf(pid, "status");
+  const maskOf = (name: string) => BigInt(`0x${fieldOf(status, name) ?? "0"}`);
   if ((maskOf("SigPnd") & killBit) !== 0n) return "fatal";
   const pending = (maskOf("SigPnd") | maskOf("ShdPnd")) & ~maskOf("SigBlk");
   return (pending & stopBits) === 0n ? undefined : "stop";
@@ -92,6 +91,14 @@ export function isExitingOnSignal(pid: number): boolean {
 const killBit = 1n << 8n;
 /** SIGINT, SIGQUIT and SIGTERM. */
 const stopBits = (1n << 1n) | (1n << 2n) | (1n << 14n);
+
+/**
+ * Returns a field of /proc/PID/status. The first line holds a name that the process chooses. The
+ * kernel escapes a newline in it, but not a carriage return, after which `^` would also match.
+ */
+function fieldOf(status: string | undefined, name: string): string | undefined {
+  return status?.match(`\n${name}:\t(.*)`)?.[1];
+}
 
 function procFileOf(pid: number, name: "comm" | "stat" | "status"): string | undefined {
   try {

@@ -8,6 +8,7 @@ export function readOnlyView(
     UnderFileSystem,
     | "uri"
     | "list"
+    | "listTree"
     | "stat"
     | "propertiesOf"
     | "intendedOwnerOf"
@@ -25,6 +26,7 @@ export function readOnlyView(
     uri: ufs.uri,
     readOnly: true,
     list: (path, options) => ufs.list(path, options),
+    listTree: async (path, options) => ufs.listTree?.(path, options),
     stat: (path, hint) => ufs.stat(path, hint),
     propertiesOf: async (path) => ufs.propertiesOf?.(path),
     intendedOwnerOf: async (path, fingerprint) => ufs.intendedOwnerOf?.(path, fingerprint),

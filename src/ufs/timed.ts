@@ -28,6 +28,10 @@ export class TimedUfs extends GuardedUfs {
     return this.#timed("list", () => super.list(...args));
   }
 
+  override listTree(...args: Arguments<"listTree">) {
+    return this.#timed("list", () => super.listTree(...args));
+  }
+
   override stat(...args: Arguments<"stat">) {
     return this.#timed("stat", () => super.stat(...args));
   }

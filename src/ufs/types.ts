@@ -122,6 +122,25 @@ export interface ListOptions {
   readonly onProgress?: (() => void) | undefined;
 }
 
+export interface TreeOptions extends Pick<ListOptions, "signal" | "onProgress"> {
+  /** The directories to report, by UFS path, with their stamps from an earlier listing. */
+  readonly directories: readonly { readonly path: string; readonly stamp: string | undefined }[];
+  /** Maximum number of list requests. */
+  readonly maxPages: number;
+}
+
+export interface TreeDirectory {
+  readonly path: string;
+  /** All entries, in no particular order. */
+  readonly entries: readonly UfsListEntry[];
+  /** Undefined for the root. */
+  readonly hasMarker: boolean | undefined;
+  /** Changes whenever `self` does. Undefined if the store cannot guarantee that. */
+  readonly stamp: string | undefined;
+  /** The directory's own status, unless the caller has passed its current stamp. */
+  readonly self: UfsListEntry | undefined;
+}
+
 export interface UfsAttributes {
   readonly mode?: number | undefined;
   /**
@@ -399,6 +418,11 @@ export interface UnderFileSystem {
    * key, so they may appear out of order.
    */
   list(path: string, options: ListOptions): Promise<UfsPage>;
+  /**
+   * Lists directories at and below `path` with one recursive listing, and omits the missing ones.
+   * Returns undefined if the tree is too large, or the server cannot list trees.
+   */
+  listTree?(path: string, options: TreeOptions): Promise<readonly TreeDirectory[] | undefined>;
   /** Returns a path's status, or undefined if it is missing. */
   stat(path: string, hint?: StatHint): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */

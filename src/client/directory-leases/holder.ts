@@ -75,10 +75,14 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     this.table = new LeaseTable({
       clock,
       release: (leases) => this.#release(leases),
-      fetch: async () => {
+      fetch: async (expiring) => {
         if (session.current === undefined) return { appliedIndex: 0, leases: [], recalls: [] };
         const limits = { deadlineMs: 2000, idempotent: true, failsFast: true };
-        return masters.call(masterApi.directoryLeases, { session: session.current }, limits);
+        return masters.call(
+          masterApi.directoryLeases,
+          { session: session.current, expiring },
+          limits,
+        );
       },
       onEnded: (directory) => this.listings.dropLeased(directory),
       dataSetOf: (directory) => this.listings.of(directory)?.dataSet,

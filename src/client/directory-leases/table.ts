@@ -42,6 +42,12 @@ const promiseSlackMs = 30;
  */
 const suspendMs = 100;
 const retryMs = 200;
+/** A listing that is used in this last part of its lifetime is reported, to be refreshed ahead. */
+const expiringShare = 1 / 4;
+/** Minimum time between two such reports. */
+const reportGapMs = 2000;
+/** Fetching this many leases costs about as much as renewing one listing. */
+const leasesPerRenewal = 64;
 
 type Recall = Omit<LeaseRecall, "session">;
 
@@ -49,8 +55,8 @@ export interface LeaseTableOptions {
   readonly clock: Clock;
   /** Asks the masters to release the leases. It is retried if it fails. */
   readonly release: (leases: readonly LeaseRelease[]) => Promise<unknown>;
-  /** Fetches this session's current leases and pending recalls from the masters. */
-  readonly fetch: () => Promise<{
+  /** Fetches this session's current leases and pending recalls; see `masterApi.directoryLeases`. */
+  readonly fetch: (expiring: readonly InodeId[]) => Promise<{
     readonly appliedIndex: number;
     readonly leases: readonly LeaseGrant[];
     readonly recalls: readonly Recall[];
@@ -71,6 +77,8 @@ interface Lease {
   readonly heldSinceMs: number;
   freshUntilMs: number;
   createsUntilMs: number;
+  /** From this time on, a use of the listing is reported. */
+  expiringFromMs: number;
   usedMs: number;
   usedExclusivelyMs: number;
 }
@@ -94,6 +102,10 @@ export class LeaseTable {
   #userRecallId = 0;
   #isSending = false;
   #isFetching = false;
+  /** The expiring listings that were used, and the number that were renewed, since the last fetch. */
+  readonly #expiring = new Set<InodeId>();
+  #renewalCount = 0;
+  #nextReportMs = 0;
   /** The change feed had a gap, so lease recalls up to this log index may have been missed. */
   #gapIndex = 0;
   #mustFetch = false;
@@ -145,7 +157,12 @@ export class LeaseTable {
   freshMs(directory: InodeId): number {
     const remainingMs = this.remainingMs(directory);
     if (remainingMs === 0) return 0;
-    const { freshUntilMs, usedMs: nowMs } = this.#leases.get(this.#leased(directory))!;
+    const {
+      freshUntilMs,
+      expiringFromMs,
+      usedMs: nowMs,
+    } = this.#leases.get(this.#leased(directory))!;
+    if (nowMs >= expiringFromMs && nowMs < freshUntilMs) this.#expiring.add(directory);
     return Math.max(0, Math.min(remainingMs, freshUntilMs - nowMs));
   }
 
@@ -216,10 +233,15 @@ export class LeaseTable {
       mode: this.#downgraded.covers(grant) ? "shared" : grant.mode,
       freshUntilMs: isTimed ? requestedAtMs + freshForMs : nowMs,
       createsUntilMs: isTimed ? requestedAtMs + createsForMs : nowMs,
+      expiringFromMs: requestedAtMs + (1 - expiringShare) * freshForMs,
       usedMs: nowMs,
       usedExclusivelyMs: nowMs,
     });
     if (index < this.#gapIndex) this.#mustFetch = true;
+    // The leader refreshes whole trees, so after a few renewals one fetch may save all the others.
+    const isRenewal = known !== undefined && known.freshUntilMs <= nowMs && freshForMs > 0;
+    if (isRenewal && ++this.#renewalCount > 2 + this.size / leasesPerRenewal && !this.#isFetching)
+      void this.#fetch();
     return true;
   }
 
@@ -254,7 +276,8 @@ export class LeaseTable {
   onConfirmed(atMs: number): void {
     this.#nowMs();
     if (atMs >= this.#resumedMs) this.#confirmedMs = Math.max(this.#confirmedMs, atMs);
-    if (this.#mustFetch && !this.#isFetching) void this.#fetch();
+    const mustReport = this.#expiring.size > 0 && atMs >= this.#nextReportMs;
+    if ((this.#mustFetch || mustReport) && !this.#isFetching) void this.#fetch();
   }
 
   /** Forgets all leases, because their session has ended. */
@@ -314,17 +337,25 @@ export class LeaseTable {
     if (this.#leases.delete(directory)) this.#options.onEnded(directory);
   }
 
-  /** Asks the masters which leases are still valid, after recalls may have been missed. */
+  /** Asks the masters which leases are still valid, and how long their listings stay fresh. */
   async #fetch(): Promise<void> {
     this.#isFetching = true;
     this.#mustFetch = false;
+    const requestedAtMs = this.#nowMs();
+    const expiring = [...this.#expiring];
+    this.#expiring.clear();
+    this.#renewalCount = 0;
+    // The gap grows with the number of leases, because each fetch returns them all.
+    this.#nextReportMs = requestedAtMs + reportGapMs + this.size;
     try {
-      const { appliedIndex, leases, recalls } = await this.#options.fetch();
+      const { appliedIndex, leases, recalls } = await this.#options.fetch(expiring);
       for (const recall of recalls) this.onRecall(recall);
       const held = new Map(leases.map((grant) => [grant.directory, grant]));
       for (const [directory, lease] of this.#leases) {
-        if (lease.index >= appliedIndex) continue;
         const grant = held.get(directory);
+        if (grant?.id === lease.id && grant.index >= lease.index)
+          this.#extend(lease, grant, requestedAtMs);
+        if (lease.index >= appliedIndex) continue;
         if (grant?.id !== lease.id) this.#drop(directory);
         else {
           lease.index = grant.index;
@@ -336,6 +367,14 @@ export class LeaseTable {
     } finally {
       this.#isFetching = false;
     }
+  }
+
+  /** Adopts a later expiry of a listing. A sync that had found a change would have recalled it. */
+  #extend(lease: Lease, { freshForMs = Infinity }: LeaseGrant, requestedAtMs: number): void {
+    const expiringFromMs = requestedAtMs + (1 - expiringShare) * freshForMs;
+    if (requestedAtMs < this.#resumedMs || expiringFromMs <= lease.freshUntilMs) return;
+    lease.freshUntilMs = requestedAtMs + freshForMs;
+    lease.expiringFromMs = expiringFromMs;
   }
 
   async #releaseWhenSafe(release: LeaseRelease): Promise<void> {

@@ -29,6 +29,8 @@ const isAddress: Record<RequestFields, boolean> = {
   after: false,
   /** An output of a job, which is visible to the job's owner. */
   root: false,
+  // Only directories that the session has leased count.
+  expiring: false,
 };
 const addressFields = Object.entries(isAddress).flatMap(([field, is]) => (is ? field : []));
 

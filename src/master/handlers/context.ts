@@ -8,8 +8,8 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { syncIntervalsKey } from "../state/core/keys.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
-import { freshSinceMs } from "../state/mounts/sync-interval.ts";
-import { type Freshness, isFreshSince } from "../ufs-sync/freshness.ts";
+import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
+import { type Freshness, isFreshSince, listedAtMs } from "../ufs-sync/freshness.ts";
 import type { Metastore } from "../metastore/types.ts";
 import type { ChangeFeed } from "../reads/change-feed.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
@@ -53,6 +53,8 @@ export type Consistency = "linearizable" | "stale";
 
 /** How long a read waits for a follower to catch up before it is redirected to the leader. */
 const maxLagMs = 1000;
+/** Directories in use are refreshed once this share of their sync interval has passed. */
+const refreshAheadShare = 2 / 3;
 
 export interface MasterParts {
   /** This master's name in the configuration. */
@@ -238,7 +240,25 @@ function syncNeededSinceMs(
   const inode = inodeOf(parts.metastore, directory);
   if (inode?.kind !== "directory" || name === "." || name === "..") return undefined;
   const sinceMs = freshSinceOf(parts, inode);
-  return isFreshSince(inode, { name, sinceMs }, freshnessOf(parts)) ? undefined : sinceMs;
+  if (!isFreshSince(inode, { name, sinceMs }, freshnessOf(parts))) return sinceMs;
+  refreshAhead(parts, inode, { isLookup: name !== undefined });
+  return undefined;
+}
+
+/** Notes that a directory is in use, so that the leader may list its tree before it expires. */
+export function refreshAhead(
+  parts: MasterParts,
+  directory: Inode,
+  { isLookup = false } = {},
+): void {
+  const { metastore, config } = parts;
+  const loader = parts.leading()?.loader;
+  if (loader === undefined || (!directory.mountPoint && directory.persistence !== "persisted"))
+    return;
+  const { intervalMs } = syncIntervalOf(metastore, directory.id, config.master.syncIntervalMs);
+  const sinceMs = nowMsOf(parts) - refreshAheadShare * intervalMs;
+  const atMs = listedAtMs(directory, loader.freshness) ?? directory.createdAtMs ?? Infinity;
+  if (intervalMs > 0 && atMs < sinceMs) loader.trees.noteDue(directory, { sinceMs, isLookup });
 }
 
 /** Returns `freshSinceMs` as of now. */

@@ -37,17 +37,23 @@ import {
   type MasterParts,
   type MasterServer,
   nowMsOf,
+  refreshAhead,
 } from "./context.ts";
 
 export function serveDirectoryLeases(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
-  server.handle(masterApi.directoryLeases, async ({ session }, call) => {
+  server.handle(masterApi.directoryLeases, async ({ session, expiring }, call) => {
     // Only the leader may respond. A follower's cluster time lags, so it would let the client cache
     // listings for too long.
     await confirmedLeader(parts, call.signal);
     const held = isKnownOwner(parts, call.principal, session)
       ? leasesHeldBy(metastore, session)
       : [];
+    const used = new Set(expiring);
+    for (const { directory } of held) {
+      const inode = used.has(directory) ? inodeOf(metastore, directory) : undefined;
+      if (inode !== undefined) refreshAhead(parts, inode);
+    }
     const leases = held.flatMap((lease) => grantOf(parts, lease) ?? []);
     const removed = held.filter(({ directory }) => inodeOf(metastore, directory) === undefined);
     const recalls = [...openRecalls(held), ...removed.map((lease) => recallOf(lease, false))];

@@ -30,6 +30,7 @@ import {
 import { Freshness, isFreshSince } from "./freshness.ts";
 import { ListingPrefetch, type PrefetchBudget } from "./listing-prefetch.ts";
 import { LookupHistory } from "./lookup-history.ts";
+import { TreeRefresh } from "./tree-refresh.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import { pageLength, UfsLister, type UfsListerOptions } from "./ufs-lister.ts";
@@ -79,6 +80,7 @@ export interface DirectoryLoaderOptions extends UfsListerOptions, LeaderContext 
 export class DirectoryLoader {
   readonly changedNames: ChangedNames;
   readonly freshness = new Freshness();
+  readonly trees: TreeRefresh;
   readonly #options: DirectoryLoaderOptions;
   readonly #sync: DirectorySync;
   readonly #prefetch: ListingPrefetch;
@@ -110,6 +112,8 @@ export class DirectoryLoader {
     const changed = (this.changedNames = new ChangedNames(reader));
     const lister = new UfsLister(options);
     this.#sync = new DirectorySync({ reader, lister, propose, changed, freshness });
+    const isSyncing = (directory: InodeId) => this.#flights.has(directory);
+    this.trees = new TreeRefresh({ ...options, lister, freshness, isSyncing });
     this.#history = new LookupHistory(reader);
     this.#prefetch = new ListingPrefetch({
       reader,
@@ -236,7 +240,8 @@ export class DirectoryLoader {
 
   /**
    * Refreshes a directory (or just the entry `name`) from the UFS if its metadata is older than
-   * `maxAgeMs`. Waits at most `syncWaitMs`; the refresh then continues in the background.
+   * `maxAgeMs`. Waits at most `syncWaitMs` for a listing of its tree, and as long for its own
+   * refresh, which then continues in the background.
    * @throws WeirError as `load`, only with `isStrict`, which waits however long the refresh takes
    */
   async freshen(
@@ -258,6 +263,14 @@ export class DirectoryLoader {
     const isBackingOff = (this.#backoffUntilMs.get(directory) ?? 0) > clock.monotonicMs();
     if (!isStrict && (isBackingOff || this.#overdue.has(directory))) return;
     if (this.isMoving(directory)) return;
+    if (inode.loaded && !this.#silentMounts.has(inode.mountId)) {
+      this.trees.noteDue(inode, { sinceMs: since, isLookup: name !== undefined });
+      const tree = this.trees.listingOf(inode, since);
+      // A slow tree is no reason to serve old metadata, so the wait below does not include this one.
+      const leftMs = tree === undefined ? 0 : tree.startedAtMs + syncWaitMs - clusterTimeMs();
+      if (leftMs > 0) await this.#within(tree!.ended, leftMs, signal);
+      if (this.#isFresh(directory, name, since)) return;
+    }
     const work =
       name === undefined
         ? this.#runSince(directory, since)

@@ -19,27 +19,20 @@ import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
-import { hasDiverged } from "../state/writeback/hard-links.ts";
 import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
-import {
-  isCacheDirectory,
-  isRefreshable,
-  isSameKind,
-  survivesUfsRemoval,
-} from "../state/mounts/load-commands.ts";
 import type { Link } from "../state/core/model.ts";
-import { bucketObjectOf } from "../state/mounts/object-stores.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
-import { edgeOf, inodeOf, isPrimaryLink, mountOf } from "../state/core/queries.ts";
+import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { ChangedNames } from "./changed-names.ts";
+import { compareEntry, entriesByName } from "./comparison.ts";
 import { namesBelow } from "../reads/listings.ts";
 import type { Freshness } from "./freshness.ts";
 import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
-import { baseRightsOf, showsOtherRights } from "../state/mounts/ufs-rights.ts";
+import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
 
 /** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
@@ -294,9 +287,7 @@ export class DirectorySync {
   ): Promise<Difference> {
     const { reader } = this.#options;
     const difference: Difference = { entries: [], missing: [] };
-    // Changed entries whose mtime or rights are needed, which a bucket listing does not include.
     const inexact: string[] = [];
-    // Unchanged entries whose rights the UFS refused to show earlier.
     const guessed: string[] = [];
     await reader.readAhead(
       known.flatMap(({ name, child }) => [inodeKey(child), baseKey(run.directory, name)]),
@@ -314,37 +305,13 @@ export class DirectorySync {
       listed.delete(name);
       const inode = inodeOf(reader, child);
       if (inode === undefined) continue;
-      if (entry !== undefined && isSameKind(inode, entry)) {
-        if (isRefreshable(inode) && hasDiverged(reader, inode, run.directory, entry)) {
-          inexact.push(name);
-          continue;
-        }
-        const isChanged =
-          isRefreshable(inode) &&
-          inode.source?.fingerprint !== entry.fingerprint &&
-          isPrimaryLink(reader, inode, { parent: run.directory, name });
-        const link = { parent: run.directory, name };
-        if (isChanged || isCacheDirectory(inode)) {
-          // Only a lookup tells Weir's own copy from another program's change.
-          const mayBeCopy = !isLookup && bucketObjectOf(reader, inode)?.size === entry.size;
-          if (mayBeCopy || (entry.attributesPending === true && inode.attributesPending !== true))
-            inexact.push(name);
-          else difference.entries.push(entry);
-        } else if (!inode.mountPoint && showsOtherRights(reader, inode, link, entry)) {
-          difference.entries.push(entry);
-        } else if (entry.attributesPending && baseRightsOf(reader, inode, link)?.hasGuessedRights) {
-          guessed.push(name);
-        } else if (isRefreshable(inode) && hasNewStoreTime(reader, link, entry)) {
-          difference.entries.push(entry);
-        }
-        continue;
-      }
-      const mount = mountOf(reader, inode.mountId);
-      const isReplaced = entry !== undefined;
-      if (mount === undefined || survivesUfsRemoval(inode, mount, { isReplaced })) {
-        if (entry === undefined && !inode.mountPoint) run.counts.kept++;
-        continue;
-      }
+      const link = { parent: run.directory, name };
+      const verdict = compareEntry(reader, inode, link, entry, { isLookup });
+      if (verdict === "changed") difference.entries.push(entry!);
+      else if (verdict === "inexact") inexact.push(name);
+      else if (verdict === "guessed") guessed.push(name);
+      else if (verdict === "kept" && entry === undefined && !inode.mountPoint) run.counts.kept++;
+      if (verdict !== "gone") continue;
       // The directory no longer exists in the UFS. Remove its contents first.
       if (inode.childCount > 0 && !this.#isArriving(run.directory, name)) {
         await this.#runBelow(run, child, signal);
@@ -485,10 +452,4 @@ export class DirectorySync {
       `Cannot load directory ${directory}: ${result?.detail ?? "no answer"}`,
     );
   }
-}
-
-function entriesByName(listing: Listing): Map<string, UfsEntry> {
-  // An invalid name is never loaded, so it would be a difference in every sync.
-  const entries = listing.entries.filter(({ name }) => isValidName(name));
-  return new Map(entries.map((entry) => [entry.name, entry]));
 }

@@ -54,6 +54,16 @@ export interface Listing {
   readonly isSteady: boolean;
 }
 
+export type ListedDirectory = NonNullable<
+  Extract<TaskResult, { kind: "listedTree" }>["directories"]
+>[number];
+
+/** See `TreeOptions` in ufs/types.ts. */
+interface TreeRequest {
+  readonly directories: readonly { readonly id: InodeId; readonly stamp: string | undefined }[];
+  readonly maxPages: number;
+}
+
 /** Asks for the page after `after`, or for the name `only`. */
 export interface ListRequest {
   readonly after?: string | undefined;
@@ -145,8 +155,7 @@ export class UfsLister {
     if (disks !== undefined && disksWith(mount, disks)?.length !== mount.disks?.length) {
       await propose([{ kind: "recordDisks", mount: mount.id, disks }], signal);
     }
-    const isPresent = this.#locationOf(directory)?.path === path;
-    const isSteady = isPresent && moveOf(mount.id, path) === undefined;
+    const isSteady = this.#steadyLocationOf(directory)?.path === path;
     if (result.kind === "listed") {
       const { entries, last, hasMarker } = result;
       const upTo = last ? undefined : (result.after ?? entries.at(-1)?.name);
@@ -173,6 +182,50 @@ export class UfsLister {
     }
     if (path === "" && isMissing(result)) throw noRoot(mount, result);
     throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
+  }
+
+  /**
+   * Lists directories at and below `top` at once. Omits those that are missing or being moved.
+   * @throws WeirError the UFS's error; `NotSupported` if the tree cannot be listed within `maxPages`
+   */
+  async listTree(
+    top: InodeId,
+    request: TreeRequest,
+    signal: AbortSignal,
+  ): Promise<[InodeId, ListedDirectory][]> {
+    const location = this.#steadyLocationOf(top);
+    if (location === undefined) return [];
+    this.#checkWorkers();
+    const { mount, path } = location;
+    const directories = request.directories.flatMap((each) => {
+      const at = this.#steadyLocationOf(each.id);
+      return at === undefined ? [] : [{ ...each, path: at.path }];
+    });
+    const task = {
+      ...request,
+      kind: "listTree" as const,
+      mount: mountTargetOf(mount),
+      path,
+      directories,
+    };
+    const result = await withTimeout(pageTimeoutMs, signal, (limit) =>
+      this.#options.dispatcher.run(task, { urgent: true }, limit),
+    );
+    const operation = `Cannot list the tree "${mount.uri}/${path}"`;
+    if (result.kind !== "listedTree") throw failureOf(result, operation);
+    if (result.directories === undefined)
+      throw new WeirError("NotSupported", `${operation} with ${request.maxPages} requests`);
+    const ids = new Map(directories.map((each) => [each.path, each.id]));
+    return result.directories.flatMap((listed): [InodeId, ListedDirectory][] => {
+      const id = ids.get(listed.path)!;
+      return this.#steadyLocationOf(id)?.path === listed.path ? [[id, listed]] : [];
+    });
+  }
+
+  /** Like `#locationOf`, unless a rename or deletion of the directory is pending. */
+  #steadyLocationOf(directory: InodeId): UfsLocation | undefined {
+    const at = this.#locationOf(directory);
+    return at && this.#options.moveOf(at.mount.id, at.path) === undefined ? at : undefined;
   }
 
   /**

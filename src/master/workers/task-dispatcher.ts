@@ -280,7 +280,9 @@ export class TaskDispatcher {
       if (assigned.worker !== worker || !which(assigned)) continue;
       this.#assigned.delete(taskId);
       const { queued } = assigned;
-      const isLookup = ["listDirectory", "readProperties", "readLog"].includes(queued.task.kind);
+      const isLookup = ["listDirectory", "listTree", "readProperties", "readLog"].includes(
+        queued.task.kind,
+      );
       if (isLookup && queued.placement.only === undefined) {
         this.#queue.unshift(queued);
         this.#planRound();

@@ -258,6 +258,14 @@ export const task = union({
     /** The object that was last seen under `only`. See `copyOf` in the result. */
     known: appended(struct({ fingerprint: text, size: unsigned() })),
   },
+  /** See `listTree` of a UFS. */
+  listTree: {
+    taskId: unsigned(),
+    mount: mountTarget,
+    path: name,
+    directories: list(struct({ path: name, stamp: optional(text) })),
+    maxPages: unsigned(),
+  },
   writebackOp: {
     taskId: unsigned(),
     op: unsigned<WritebackOpId>(),
@@ -464,6 +472,21 @@ export const taskResult = union({
     hasMarker: appended(boolean),
     self: appended(ufsEntry),
     wrongClock: appended(wrongClock),
+  },
+  listedTree: {
+    taskId: unsigned(),
+    /** See `TreeDirectory` in ufs/types.ts. Absent if the tree cannot be listed at once. */
+    directories: optional(
+      list(
+        struct({
+          path: name,
+          entries: list(ufsEntry),
+          hasMarker: optional(boolean),
+          stamp: optional(text),
+          self: optional(ufsEntry),
+        }),
+      ),
+    ),
   },
   ufsDone: {
     taskId: unsigned(),

@@ -34,6 +34,7 @@ import {
   type LinkOptions,
   type ListOptions,
   type MkdirOptions,
+  type TreeOptions,
   type Move,
   type FoundProperties,
   type PropertyTarget,
@@ -62,6 +63,7 @@ import {
   replacedKey,
   toMetadata,
 } from "./keys.ts";
+import { listTreeBelow } from "./tree-listing.ts";
 import { listBelow } from "./listing.ts";
 import { type KeyLocation, locateKey } from "./locations.ts";
 import { smallestPartBytes, untimed } from "./parts.ts";
@@ -102,6 +104,12 @@ export class ObjectFileSystem implements UnderFileSystem {
       throw new WeirError("NotFound", `${operation}: there is no such directory`);
     }
     return { entries: [], last: true };
+  }
+
+  async listTree(path: string, options: TreeOptions) {
+    const operation = cannot(this, "list", path);
+    const { key } = await this.#locate(path, operation);
+    return listTreeBelow(this.#store, { key, path }, options, operation);
   }
 
   async stat(path: string, hint?: StatHint): Promise<UfsStat | undefined> {

@@ -16,7 +16,7 @@ import { fileEntry, type ListedObject, statOf } from "./responses.ts";
 import { type KeyRange, type ObjectStore, pageLimit } from "./store.ts";
 
 /** The objects and subdirectories directly below a prefix, by name (one character per byte). */
-interface Parts {
+export interface Parts {
   readonly objects: Map<string, ListedObject>;
   readonly directories: Set<string>;
 }
@@ -149,7 +149,7 @@ async function isListedLater(
 }
 
 /** Converts key components to directory entries, pairing each file with its object. */
-function entriesOf(
+export function entriesOf(
   parts: readonly string[],
   { objects, directories }: Parts,
   store: ObjectStore,

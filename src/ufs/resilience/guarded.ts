@@ -26,6 +26,7 @@ import type {
   FoundProperties,
   LinkOptions,
   ListOptions,
+  TreeOptions,
   LocalDisk,
   MkdirOptions,
   Move,
@@ -110,6 +111,14 @@ export class GuardedUfs implements UnderFileSystem {
     this.#maxInFlight = options.limits.inFlight;
     this.#onWritten = options.onWritten;
     this.health = new CircuitBreaker(options.clock, () => this.#probe());
+  }
+
+  listTree(path: string, options: TreeOptions) {
+    return this.#lookup(
+      cannot(this, "list", path),
+      options.signal,
+      async (ufs, signal, onProgress) => ufs.listTree?.(path, { ...options, signal, onProgress }),
+    );
   }
 
   list(path: string, options: ListOptions): Promise<UfsPage> {

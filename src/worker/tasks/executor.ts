@@ -117,6 +117,14 @@ export class TaskExecutor {
             : await list(mounts.use(task.mount));
         return { kind: "listed", taskId, ...listed, ...this.#clockOf(task) };
       }
+      case "listTree": {
+        const { mounts } = this.#options;
+        let directories = await mounts.use(task.mount).listTree?.(task.path, { ...task, signal });
+        // This host's clock has decided whether a marker is old enough to have a stamp.
+        if (mounts.wrongClockOf(task.mount.id) !== undefined)
+          directories = directories?.map((each) => ({ ...each, stamp: undefined }));
+        return { kind: "listedTree", taskId, directories };
+      }
       case "writebackOp": {
         const ufs = this.#options.mounts.use(task.mount);
         return this.#writeBack(task, ufs, attempt).catch(async (thrown: unknown) => {

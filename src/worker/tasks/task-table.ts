@@ -139,6 +139,8 @@ export class WorkerTasks {
     const done: TaskResult[] = [];
     for (const { result } of this.#running.values()) {
       if (result !== undefined && done.push(result) >= limit) break;
+      // Several trees could exceed the size limit of a message.
+      if (result?.kind === "listedTree") break;
     }
     return done;
   }

@@ -79,6 +79,30 @@ describe("the lease table", () => {
     assert.deepEqual(sent.flat(), [recallOf(1), { ...recallOf(2), directory: late }]);
   });
 
+  it("asks for a later expiry only of a listing that is in use", async () => {
+    grant(1, { freshForMs: 1000 });
+    onMasters = [grantOf(1, { freshForMs: 1000 })];
+    await pass(900);
+    confirm();
+    await turn();
+    assert.equal(table.freshMs(directory), 100);
+    confirm();
+    clock.advance(50);
+    await turn();
+    assert.equal(table.freshMs(directory), 950);
+  });
+
+  it("renews all expired listings at once after a few single renewals", async () => {
+    onMasters = [1, 2, 3, 4].map((id) =>
+      grantOf(id, { directory: id as InodeId, freshForMs: 100 }),
+    );
+    for (const each of onMasters) grant(each.id, each);
+    await pass(100);
+    for (const each of onMasters.slice(0, 3)) grant(each.id, each);
+    await turn();
+    assert.equal(table.freshMs(4 as InodeId), 100);
+  });
+
   it("never extends the sync interval", () => {
     grant(1, { freshForMs: 500, createsForMs: 200 });
     assert.ok(table.promise(directory, 1000) <= 500);

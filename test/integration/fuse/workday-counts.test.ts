@@ -33,8 +33,12 @@ const limits = {
   remove: {
     bucket: 0.2,
   },
+  // The first walk reads each directory's marker, which is one name in eleven.
+  firstWalk: {
+    bucket: 0.14, // Target: 0.05
+  },
   walk: {
-    bucket: 0.6, // Target: 0.05
+    bucket: 0.05,
   },
   stat: {
     fuse: 0.05,
@@ -125,15 +129,17 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
     const syncIntervalMs = 15_000;
     const path = await site.enterNewBucket();
     await site.sh(`cp -r ${tree} copy`);
-    // The wait is counted too, so that a refresh ahead of expiry cannot hide requests.
-    const costs = await site.costsOf(async () => {
-      await site.bucket.put("copy/d3/d4/outside", "new");
-      await site.client.policies.set(path, { syncIntervalMs });
-      await sleep(syncIntervalMs + 1000);
-      assert.match(await site.sh("find copy -printf '%f %s\\n'"), /^outside 3$/m);
-      await site.client.policies.clear(path);
-    });
-    assertCosts(costs, await namesIn(tree), limits.walk);
+    for (const name of ["firstWalk", "walk"] as const) {
+      // The wait is counted too, so that a refresh ahead of expiry cannot hide requests.
+      const costs = await site.costsOf(async () => {
+        await site.bucket.put(`copy/d3/d4/${name}`, "new");
+        if (name === "firstWalk") await site.client.policies.set(path, { syncIntervalMs });
+        await sleep(syncIntervalMs + 1000);
+        assert.match(await site.sh("find copy -printf '%f %s\\n'"), new RegExp(`^${name} 3$`, "m"));
+      });
+      assertCosts(costs, await namesIn(tree), limits[name]);
+    }
+    await site.client.policies.clear(path);
   });
 
   it("stay within the limit for a repeated stat", async () => {

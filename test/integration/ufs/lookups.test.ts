@@ -281,6 +281,89 @@ describe("A lookup in a bucket [needs: s3]", function () {
     assert.ok((await lease({})).lease!.id > id);
   });
 
+  describe("in an expired tree", () => {
+    const leaves = Array.from({ length: 12 }, (_, i) => `top/d${i}`);
+    let inodes: Map<string, InodeId>;
+
+    /** Sets the sync interval, and lets `ageMs` pass. */
+    async function age(ageMs: number, intervalMs = ageMs): Promise<void> {
+      await admin.policies.set(root, { syncIntervalMs: intervalMs });
+      await sleep(ageMs + pastIntervalMs);
+    }
+    async function walk(): Promise<void> {
+      for (const inode of inodes.values()) await list(inode);
+    }
+    const pagesIn = (cost: string[]) => cost.filter((kind) => kind !== "HEAD");
+
+    beforeEach(async () => {
+      await pMap(leaves, (leaf) => put(`${leaf}/`, "", { "weir-mode": "755" }));
+      await mount([...leaves.map((leaf) => `${leaf}/f`), "top/d11//odd", "top/d11/f/é"]);
+      await admin.sync(root, { recursive: true });
+      inodes = new Map();
+      for (const path of ["top", ...leaves]) inodes.set(path, (await resolve(path)).status.inode);
+    });
+
+    it("lists the tree once, reads only changed markers, and misses no change", async () => {
+      inodes.set("own", (await admin.mkdir(`${root}/top/own`)).inode);
+      await admin.writeFile(`${root}/top/own/f`, Buffer.from("own"));
+      await eventually("write-back", async () => (await admin.writeback.count()) === 0);
+      await age(6000);
+      assert.deepEqual(pagesIn(await costOf(walk)), ["page", "probe"]);
+      await put("top/d1/new");
+      await put("top/d2/f", "12");
+      await sdk.send(new library.DeleteObjectCommand({ Bucket, Key: keyOf("top/d3/f") }));
+      const Key = keyOf("top/d4/");
+      const chmod = { Metadata: { "weir-mode": "700" }, MetadataDirective: "REPLACE" } as const;
+      await sdk.send(
+        new library.CopyObjectCommand({ Bucket, Key, CopySource: `${Bucket}/${Key}`, ...chmod }),
+      );
+      await age(6000);
+      const from = tap.requests.length;
+      await walk();
+      const named = tap.requests
+        .slice(from)
+        .flatMap(
+          ({ path, query }) => /top\/(\w+)/.exec(path + decodeURIComponent(query))?.[1] ?? [],
+        );
+      assert.deepEqual([...new Set(named)].sort(), ["d1", "d2", "d3", "d4"]);
+      await resolve("top/d1/new");
+      assert.equal((await resolve("top/d2/f")).status.size, 2);
+      await assertMissing("top/d3/f");
+      await assert.rejects(list(inodes.get("top/d4")!, user), { code: "PermissionDenied" });
+    });
+
+    it("does not list the tree for one path", async () => {
+      await age(2000);
+      const cost = await costOf(() => resolve("top/d0/f"));
+      assert.deepEqual(pagesIn(cost), ["page", "page", "page"]);
+    });
+
+    it("is spared by a listing for leased directories in use, and only then", async () => {
+      const holder = await TestSession.open(admin.masters);
+      await age(0, 6000);
+      const expiring = [...inodes.values()].slice(1, 3);
+      for (const inode of expiring)
+        await list(inode, undefined, { holder: holder.id, lease: "shared" });
+      assert.deepEqual(await costOf(() => sleep(4100)), []);
+      const ageOf = async (path: string) =>
+        (await admin.masters.call(masterApi.syncInterval, { directory: inodes.get(path)! }, limits))
+          .ageMs!;
+      const cost = await costOf(async () => {
+        const startMs = performance.now();
+        await admin.masters.call(
+          masterApi.directoryLeases,
+          { session: holder.id, expiring },
+          limits,
+        );
+        await eventually(
+          "a refresh",
+          async () => (await ageOf("top/d9")) <= performance.now() - startMs + 100,
+        );
+      });
+      assert.deepEqual(pagesIn(cost), ["probe"]);
+    });
+  });
+
   async function leaderPlace(): Promise<number> {
     const all = admin.masters.each.map((master) =>
       master.call(masterApi.status, { exact: undefined }, limits),

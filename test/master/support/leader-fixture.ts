@@ -175,6 +175,7 @@ export function obey(task: Task): TaskResult {
       return { kind: "log", taskId, chunks: [], more: false };
     case "sweep":
       return { kind: "swept", taskId, candidates: [], after: undefined };
+    case "listTree":
     case "pollQueues":
     case "freeSpace":
     case "hashFiles":

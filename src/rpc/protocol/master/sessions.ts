@@ -60,7 +60,11 @@ export const sessionMethods = {
    */
   directoryLeases: method(
     "directoryLeases",
-    struct({ session }),
+    struct({
+      session,
+      /** Leased directories that are in use and soon due for a sync, which the leader may begin. */
+      expiring: appended(list(inodeId)),
+    }),
     struct({ appliedIndex, leases: list(leaseGrant), recalls: list(leaseRecall) }),
   ),
   /**

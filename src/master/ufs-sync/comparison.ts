@@ -1,0 +1,68 @@
+/** Compares what a UFS shows with the metastore. Does no I/O. */
+import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import type { PointReader } from "../metastore/types.ts";
+import type { Inode, Link } from "../state/core/model.ts";
+import { isPrimaryLink, mountOf } from "../state/core/queries.ts";
+import {
+  isCacheDirectory,
+  isRefreshable,
+  isSameKind,
+  survivesUfsRemoval,
+} from "../state/mounts/load-commands.ts";
+import { bucketObjectOf } from "../state/mounts/object-stores.ts";
+import { baseRightsOf, showsOtherRights } from "../state/mounts/ufs-rights.ts";
+import { isValidName } from "../state/namespace/links.ts";
+import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
+import { hasDiverged } from "../state/writeback/hard-links.ts";
+
+export type Verdict =
+  | "same"
+  /** The UFS lacks the inode, but removing it would lose data. */
+  | "kept"
+  | "changed"
+  /** Changed, and its mtime or rights are needed, which a bucket listing does not include. */
+  | "inexact"
+  /** Unchanged, but the UFS refused to show its rights earlier. */
+  | "guessed"
+  /** Missing from the UFS, or replaced by another kind of file. */
+  | "gone";
+
+/** Compares the inode at `link` with the UFS entry of that name, if there is one. */
+export function compareEntry(
+  reader: PointReader,
+  inode: Inode,
+  link: Link,
+  entry: UfsEntry | undefined,
+  { isLookup = false } = {},
+): Verdict {
+  if (entry === undefined || !isSameKind(inode, entry)) {
+    const mount = mountOf(reader, inode.mountId);
+    const isReplaced = entry !== undefined;
+    return mount === undefined || survivesUfsRemoval(inode, mount, { isReplaced })
+      ? "kept"
+      : "gone";
+  }
+  if (isRefreshable(inode) && hasDiverged(reader, inode, link.parent, entry)) return "inexact";
+  const isChanged =
+    isRefreshable(inode) &&
+    inode.source?.fingerprint !== entry.fingerprint &&
+    isPrimaryLink(reader, inode, link);
+  if (isChanged || isCacheDirectory(inode)) {
+    // Only a lookup tells Weir's own copy from another program's change.
+    const mayBeCopy = !isLookup && bucketObjectOf(reader, inode)?.size === entry.size;
+    const lacksAttributes = entry.attributesPending === true && inode.attributesPending !== true;
+    return mayBeCopy || lacksAttributes ? "inexact" : "changed";
+  }
+  if (!inode.mountPoint && showsOtherRights(reader, inode, link, entry)) return "changed";
+  const isGuessed = entry.attributesPending && baseRightsOf(reader, inode, link)?.hasGuessedRights;
+  if (isGuessed) return "guessed";
+  return isRefreshable(inode) && hasNewStoreTime(reader, link, entry) ? "changed" : "same";
+}
+
+export function entriesByName(listing: {
+  readonly entries: readonly UfsEntry[];
+}): Map<string, UfsEntry> {
+  // An invalid name is never loaded, so it would be a difference in every sync.
+  const entries = listing.entries.filter(({ name }) => isValidName(name));
+  return new Map(entries.map((entry) => [entry.name, entry]));
+}

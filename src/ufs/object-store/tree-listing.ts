@@ -1,0 +1,100 @@
+/** Lists many directories at once, by listing their common prefix without a delimiter. */
+import pMap from "p-map";
+import { pagesOf } from "../../lib/collections/pages.ts";
+import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { joinPath, latin1Of } from "../paths.ts";
+import { requestConcurrency } from "../resilience/retries.ts";
+import type { TreeDirectory, TreeOptions, UfsListEntry } from "../types.ts";
+import { below } from "./keys.ts";
+import { asListed, entriesOf, type Parts } from "./listing.ts";
+import { nameOf } from "./names.ts";
+import type { ListedObject } from "./responses.ts";
+import { statKey } from "./stat.ts";
+import { type ObjectStore, pageLimit } from "./store.ts";
+
+/** After this long, the second of an object's time is over, also by a clock that is a little off. */
+const settledMs = 5000;
+
+interface Prefix extends Parts {
+  readonly key: string;
+  /** The object at the prefix itself, which holds the directory's rights even if it has content. */
+  marker?: ListedObject;
+}
+
+/** Implements `UnderFileSystem.listTree` for the directory `top`. */
+export async function listTreeBelow(
+  store: ObjectStore,
+  top: { readonly key: string; readonly path: string },
+  { directories, maxPages, signal, onProgress }: TreeOptions,
+  operation: string,
+): Promise<TreeDirectory[] | undefined> {
+  const prefixes = new Map<string, Prefix>();
+  const fetch = (token?: string) =>
+    store.list({ prefix: below(top.key), token, limit: pageLimit }, operation, signal);
+  let pageCount = 0;
+  for await (const { keys, token } of pagesOf(fetch, (page) => page.token)) {
+    // The kind of server may be known only from this response.
+    if (store.mayHaveDirectories()) return undefined;
+    if (++pageCount >= maxPages && token !== undefined) return undefined;
+    for (const object of keys) addObject(prefixes, top, object, store.unsafeNames());
+    onProgress?.();
+  }
+  const describe = async ({ path, stamp: knownStamp }: TreeOptions["directories"][number]) => {
+    const prefix = prefixes.get(path);
+    if (prefix === undefined) return [];
+    const { key, marker, objects } = prefix;
+    const parts = [...new Set([...objects.keys(), ...prefix.directories])];
+    const entries: UfsListEntry[] = [];
+    for (const { entry, object } of entriesOf(parts, prefix, store)) {
+      signal?.throwIfAborted();
+      entries.push(await asListed(store, entry, object, operation));
+      if (entries.at(-1)!.kind === "symlink") onProgress?.();
+    }
+    const stamp = marker && stampOf(store, marker);
+    const stat =
+      stamp === undefined || stamp !== knownStamp
+        ? await statKey(store, { key, isObject: false }, marker ? "marked" : "unmarked", operation)
+        : undefined;
+    onProgress?.();
+    const hasMarker = key === store.root ? undefined : marker?.size === 0;
+    return [{ path, entries, hasMarker, stamp, self: stat && { ...stat, name: "" } }];
+  };
+  return (await pMap(directories, describe, { ...requestConcurrency, signal })).flat();
+}
+
+/** Adds an object to its directory in `prefixes`, and each directory on the way to its parent. */
+function addObject(
+  prefixes: Map<string, Prefix>,
+  { key, path }: { key: string; path: string },
+  object: ListedObject,
+  unsafeNames: RegExp | undefined,
+): void {
+  const parts = object.key.slice(below(key).length).split("/");
+  for (const [depth, part] of parts.entries()) {
+    const prefix: Prefix = prefixes.get(path) ?? {
+      key,
+      objects: new Map(),
+      directories: new Set(),
+    };
+    prefixes.set(path, prefix);
+    if (part.startsWith(temporaryPrefix)) return;
+    if (depth < parts.length - 1) {
+      prefix.directories.add(latin1Of(part));
+      key = below(key) + part;
+      path = joinPath(path, nameOf(part, unsafeNames));
+    } else {
+      if (part === "") prefix.marker = object;
+      if (part !== "" || object.size > 0) prefix.objects.set(latin1Of(part), object);
+    }
+  }
+}
+
+/**
+ * Returns a value that any later change of the marker's metadata will change. The ETag is not
+ * enough, because all markers are empty, and a time in whole seconds only once its second is over.
+ */
+function stampOf(store: ObjectStore, { etag, modified }: ListedObject): string | undefined {
+  if (modified === undefined || store.options.updatesInPlace === true) return undefined;
+  const ms = modified.getTime();
+  return ms % 1000 !== 0 || Date.now() - ms >= settledMs ? `${etag} ${ms}` : undefined;
+}

@@ -178,9 +178,10 @@ export class LeaderServices {
     this.#pacer = pacer;
     proposer.onClientRequest = () => pacer.commitNow();
     leaderTerm.signal.addEventListener("abort", () => (proposer.onClientRequest = undefined));
+    const renamesOf = moves.renamesOf.bind(moves);
+    const syncing = { ...shared, renamesOf, syncWaitMs: config.master.syncWaitMs };
     this.loader = new DirectoryLoader({
-      ...shared,
-      renamesOf: (mount) => moves.renamesOf(mount),
+      ...syncing,
       moveOf: (mount, path) => {
         const move = moves.moveOf(mount, path);
         // The UFS directory cannot be listed until this rename or delete is written back, so stop
@@ -188,28 +189,16 @@ export class LeaderServices {
         if (move !== undefined) pacer.hurry();
         return move;
       },
-      syncWaitMs: config.master.syncWaitMs,
     });
-    this.attributes = new AttributeLoader({
-      ...shared,
-      freshness: this.loader.freshness,
-      renamesOf: (mount) => moves.renamesOf(mount),
-      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
-    });
-    this.properties = new PropertyLoader({
-      ...shared,
-      renamesOf: (mount) => moves.renamesOf(mount),
-      syncName: (directory, name, signal) => this.loader.syncName(directory, name, signal),
-      syncWaitMs: config.master.syncWaitMs,
-    });
-    this.revalidation = new Revalidation({ ...shared, loader: this.loader, config: config.master });
-    this.hints = new ChangeHints({ ...shared, loader: this.loader });
+    const loading = { ...syncing, loader: this.loader };
+    this.attributes = new AttributeLoader(loading);
+    this.properties = new PropertyLoader(loading);
+    this.revalidation = new Revalidation({ ...loading, config: config.master });
+    this.hints = new ChangeHints(loading);
     this.queues = new QueuePolling(shared);
     this.names = new NameObserver({
-      ...shared,
-      loader: this.loader,
+      ...loading,
       revalidation: this.revalidation,
-      renamesOf: (mount) => moves.renamesOf(mount),
       latestOpAt: (mount, path) => this.writeback.latestAt(mount, path),
       hurry: (inode) => void this.hurryWriteback(inode),
     });

@@ -2,7 +2,6 @@
  * Fetches the mode, owner and mtime of objects, which a bucket listing does not include. Concurrent
  * requests share worker tasks and log entries, and a scan such as `ls -l` gets read-ahead.
  */
-import { withTimeout } from "../../lib/abort.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -15,7 +14,6 @@ import {
   primaryLinkOf,
   inodeOf,
   mountOf,
-  mountTargetOf,
   pathInUfs,
   workersOf,
 } from "../state/core/queries.ts";
@@ -24,9 +22,8 @@ import type { StateReader } from "../metastore/types.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
-import type { Freshness } from "./freshness.ts";
-import { failureOf } from "./ufs-lister.ts";
-import { requestsOfBatch, type TaskDispatcher } from "../workers/task-dispatcher.ts";
+import type { DirectoryLoader } from "./directory-loader.ts";
+import { requestsOfBatch } from "../workers/task-dispatcher.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 
 const inodesPerTask = 64;
@@ -35,7 +32,6 @@ const inodesPerTask = 64;
  * that lookups need not queue behind a scan.
  */
 const requestsPerWorker = 48;
-const taskTimeoutMs = 60_000;
 const maxReadAhead = 128;
 /**
  * Maximum attempts to fetch an inode's attributes. A fetch must be repeated if a rename moves the
@@ -53,16 +49,11 @@ export type LoadAttributes = (inodes: readonly InodeId[], signal: AbortSignal) =
 
 export interface AttributeLoaderOptions {
   readonly reader: StateReader;
-  readonly dispatcher: Pick<TaskDispatcher, "run">;
+  readonly loader: DirectoryLoader;
   readonly propose: Propose;
   /** Returns the mount's renames that are not written back yet, in order. */
   readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
-  readonly syncName: (directory: InodeId, name: string, signal: AbortSignal) => Promise<unknown>;
   readonly leaderTerm: LeaderTerm;
-}
-
-interface Options extends AttributeLoaderOptions {
-  readonly freshness: Freshness;
   readonly clusterTimeMs: () => number;
 }
 
@@ -72,13 +63,13 @@ interface MountQueue {
 }
 
 export class AttributeLoader {
-  readonly #options: Options;
+  readonly #options: AttributeLoaderOptions;
   readonly #inFlight = new Map<InodeId, Promise<void>>();
   readonly #queues = new Map<MountId, MountQueue>();
   /** Per directory: the inode that a sequential scan would need next, and the read-ahead size. */
   readonly #scans = lru<InodeId, { next: InodeId; count: number }>(rememberedScans);
 
-  constructor(options: Options) {
+  constructor(options: AttributeLoaderOptions) {
     this.#options = options;
   }
 
@@ -155,18 +146,18 @@ export class AttributeLoader {
   }
 
   async #fetch(mountId: MountId, ids: readonly InodeId[]): Promise<void> {
-    const { reader, propose, renamesOf, leaderTerm, freshness } = this.#options;
+    const { reader, propose, renamesOf, leaderTerm, loader } = this.#options;
     const startedAtMs = this.#options.clusterTimeMs();
     const renames = renamesOf(mountId);
     const asked = ids
       .flatMap((id) => inodeOf(reader, id) ?? [])
       .map((inode) => ({ inode, paths: possiblePaths(reader, inode, renames) }));
-    const found = await this.#stat(
-      mountId,
-      asked.flatMap(({ inode, paths }) =>
-        paths.map((path) => ({ path, isDirectory: inode.kind === "directory" })),
-      ),
+    const wanted = asked.flatMap(({ inode, paths }) =>
+      paths.map((path) => ({ path, isDirectory: inode.kind === "directory" })),
     );
+    const mount = mountOf(reader, mountId);
+    const entries = await loader.lister.statPaths(mount, wanted, operation, leaderTerm.signal);
+    const found = new Map(entries.map((entry) => [entry.name, entry]));
     const renamesNow = renamesOf(mountId);
     const loaded = asked
       .filter(({ inode, paths }) => possiblePaths(reader, inode, renamesNow)[0] === paths[0])
@@ -176,7 +167,7 @@ export class AttributeLoader {
           paths.flatMap((path) => found.get(path) ?? []),
         );
         const entry = paths.length === 1 ? await this.#syncIfChanged(inode, best) : best;
-        if (entry?.kind === "directory") freshness.rights.set(inode.id, startedAtMs);
+        if (entry?.kind === "directory") loader.freshness.rights.set(inode.id, startedAtMs);
         // An inode missing from the UFS keeps its placeholder attributes, which grant no access.
         const { mode, uid, gid, mtime } = entry ?? inode;
         const now = inodeOf(reader, inode.id) ?? inode;
@@ -204,40 +195,15 @@ export class AttributeLoader {
    * describes the inode. A data set keeps the old version, whose bytes may be cached and private.
    */
   async #syncIfChanged(inode: Inode, entry: UfsEntry | undefined): Promise<UfsEntry | undefined> {
-    const { reader, syncName, leaderTerm } = this.#options;
+    const { reader, loader, leaderTerm } = this.#options;
     const isSame =
       entry !== undefined &&
       (inode.kind !== "file" || entry.fingerprint === inode.source?.fingerprint);
     if (isSame) return entry;
     if (isInDataSet(reader, inode.id)) return undefined;
     const link = primaryLinkOf(reader, inode.id);
-    if (link !== undefined) await syncName(link.parent, link.name, leaderTerm.signal);
+    if (link !== undefined) await loader.syncName(link.parent, link.name, leaderTerm.signal);
     return entry;
-  }
-
-  async #stat(
-    mountId: MountId,
-    paths: readonly { path: string; isDirectory: boolean }[],
-  ): Promise<Map<string, UfsEntry>> {
-    const { reader, dispatcher, leaderTerm } = this.#options;
-    const mount = mountOf(reader, mountId);
-    if (mount === undefined || paths.length === 0) return new Map();
-    const result = await withTimeout(taskTimeoutMs, leaderTerm.signal, (signal) =>
-      dispatcher.run(
-        {
-          kind: "listDirectory",
-          mount: mountTargetOf(mount),
-          path: "",
-          after: undefined,
-          limit: 0,
-          paths,
-        },
-        { urgent: true },
-        signal,
-      ),
-    );
-    if (result.kind !== "listed") throw failureOf(result, operation);
-    return new Map(result.entries.map((entry) => [entry.name, entry]));
   }
 }
 

@@ -80,6 +80,7 @@ export interface DirectoryLoaderOptions extends UfsListerOptions, LeaderContext 
 export class DirectoryLoader {
   readonly changedNames: ChangedNames;
   readonly freshness = new Freshness();
+  readonly lister: UfsLister;
   readonly trees: TreeRefresh;
   readonly #options: DirectoryLoaderOptions;
   readonly #sync: DirectorySync;
@@ -110,7 +111,7 @@ export class DirectoryLoader {
     const { freshness } = this;
     this.#options = options;
     const changed = (this.changedNames = new ChangedNames(reader));
-    const lister = new UfsLister(options);
+    const lister = (this.lister = new UfsLister(options));
     this.#sync = new DirectorySync({ reader, lister, propose, changed, freshness });
     const isSyncing = (directory: InodeId) => this.#flights.has(directory);
     this.trees = new TreeRefresh({ ...options, lister, freshness, isSyncing });

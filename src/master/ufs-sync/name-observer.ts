@@ -26,7 +26,6 @@ import {
   inodeOf,
   may,
   mountOf,
-  mountTargetOf,
   movesPath,
   remainingPathsOf,
 } from "../state/core/queries.ts";
@@ -37,10 +36,8 @@ import { baseOf, hasNewStoreTime, sourceNameOf } from "../state/writeback/base-v
 import { hasPendingWriteback } from "../state/writeback/conditional-writes.ts";
 import { mayReplaceUnloaded } from "../state/writeback/observed-objects.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
-import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { DirectoryLoader } from "./directory-loader.ts";
 import type { Revalidation } from "./revalidation.ts";
-import { failureOf, isMissing, pageLength } from "./ufs-lister.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
 
 /** A page of a listing is cheaper than looking up this many names. */
@@ -50,7 +47,6 @@ const markerAttempts = 5;
 
 interface NameObserverOptions {
   readonly reader: PointReader;
-  readonly dispatcher: TaskDispatcher;
   readonly loader: DirectoryLoader;
   readonly revalidation: Revalidation;
   readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
@@ -279,7 +275,7 @@ export class NameObserver {
   }
 
   async #lookUp(scope: Scope, name: string, signal: AbortSignal): Promise<Entries> {
-    const { entries } = await this.#list(scope, { only: name }, signal);
+    const { entries } = await this.#options.loader.lister.listAt(scope, { only: name }, signal);
     return new Map([[name, entries[0]]]);
   }
 
@@ -291,7 +287,11 @@ export class NameObserver {
     let left = scope.names.filter((name) => !mayListOutOfOrder(name)).sort();
     // A listing starts after a name, so the first name is left to a lookup.
     while (left.length > minNamesPerPage) {
-      const page = await this.#list(scope, { after: left.shift()! }, signal);
+      const page = await this.#options.loader.lister.listAt(
+        scope,
+        { after: left.shift()! },
+        signal,
+      );
       const upTo = page.after ?? page.entries.at(-1)?.name ?? "";
       const covered = left.filter((name) => page.last || name <= upTo);
       const byName = new Map(page.entries.map((entry) => [entry.name, entry]));
@@ -300,22 +300,6 @@ export class NameObserver {
       left = left.slice(covered.length);
     }
     return found;
-  }
-
-  async #list(
-    { mount, path }: Scope,
-    { after, only }: { after?: string; only?: string },
-    signal: AbortSignal,
-  ) {
-    const result = await this.#options.dispatcher.run(
-      { kind: "listDirectory", mount: mountTargetOf(mount), path, after, only, limit: pageLength },
-      { urgent: true },
-      signal,
-    );
-    if (result.kind === "listed") return result;
-    const isImpossible = result.kind === "failed" && result.code === "NameTooLong";
-    if (isMissing(result) || isImpossible) return { entries: [], last: true, after: undefined };
-    throw failureOf(result, `Cannot look up "${join(path, only ?? "")}" in the UFS`);
   }
 }
 

@@ -5,26 +5,23 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { LRUCache } from "lru-cache";
-import { withTimeout } from "../../lib/abort.ts";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
-import { mountOf, mountTargetOf, primaryLinkOf } from "../state/core/queries.ts";
+import { mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { bucketHolding, bucketsOf } from "../state/mounts/buckets.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { baseOf } from "../state/writeback/base-versions.ts";
 import { ufsMayHold } from "../state/writeback/queue.ts";
 import { type AttributeLoaderOptions, possiblePaths } from "./attribute-loader.ts";
-import { failureOf } from "./ufs-lister.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
 import { contentTypeOf } from "../../lib/content-types.ts";
 
 const cacheBytes = 64 * 1024 * 1024;
 const entryOverheadBytes = 256;
-const taskTimeoutMs = 60_000;
 const operation = "Cannot read the object's properties from the UFS";
 const none: ClientProperties = { headers: undefined, tags: {} };
 
@@ -154,25 +151,23 @@ export class PropertyLoader {
   }
 
   async #fetch(inode: Inode, paths: readonly string[]): Promise<ClientProperties> {
-    const { reader, dispatcher, leaderTerm, syncName } = this.#options;
+    const { reader, loader, leaderTerm } = this.#options;
     const mount = mountOf(reader, inode.mountId);
     if (mount === undefined) return none;
     const of = inode.kind === "directory" ? "directory" : "file";
-    const result = await withTimeout(taskTimeoutMs, leaderTerm.signal, (signal) =>
-      dispatcher.run(
-        { kind: "readProperties", mount: mountTargetOf(mount), paths, of },
-        { urgent: true },
-        signal,
-      ),
+    const found = await loader.lister.readProperties(
+      mount,
+      { paths, of },
+      operation,
+      leaderTerm.signal,
     );
-    if (result.kind !== "properties") throw failureOf(result, operation);
     const link = primaryLinkOf(reader, inode.id);
     const isClean = inode.form === "source" && paths.length === 1;
-    if (link !== undefined && isClean && result.found?.fingerprint !== inode.source?.fingerprint) {
+    if (link !== undefined && isClean && found?.fingerprint !== inode.source?.fingerprint) {
       // A data set keeps the old version, whose readers may have no right to the new one.
       if (isInDataSet(reader, inode.id)) return none;
-      await syncName(link.parent, link.name, leaderTerm.signal);
+      await loader.syncName(link.parent, link.name, leaderTerm.signal);
     }
-    return result.found?.properties ?? none;
+    return found?.properties ?? none;
   }
 }

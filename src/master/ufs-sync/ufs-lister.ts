@@ -1,4 +1,4 @@
-/** Lists a page of a UFS directory, or looks up a single name, through a worker. */
+/** Sends the requests of all metadata loaders to a UFS, through a worker. */
 import { withTimeout } from "../../lib/abort.ts";
 import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
@@ -23,6 +23,7 @@ import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 export const pageLength = 1000;
 /** Timeout for listing one page. It is long because a huge directory on a disk can take minutes. */
 const pageTimeoutMs = 600_000;
+const lookupTimeoutMs = 60_000;
 const movePauseMs = 20;
 /** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
 const moveTimeoutMs = 600_000;
@@ -208,9 +209,7 @@ export class UfsLister {
       path,
       directories,
     };
-    const result = await withTimeout(pageTimeoutMs, signal, (limit) =>
-      this.#options.dispatcher.run(task, { urgent: true }, limit),
-    );
+    const result = await this.#run(task, signal);
     const operation = `Cannot list the tree "${mount.uri}/${path}"`;
     if (result.kind !== "listedTree") throw failureOf(result, operation);
     if (result.directories === undefined)
@@ -220,6 +219,53 @@ export class UfsLister {
       const id = ids.get(listed.path)!;
       return this.#steadyLocationOf(id)?.path === listed.path ? [[id, listed]] : [];
     });
+  }
+
+  /**
+   * Lists a page or a single name at a UFS path that Weir need not know. A missing path is empty.
+   * @throws WeirError the UFS's error
+   */
+  async listAt({ mount, path }: UfsLocation, { after, only }: ListRequest, signal: AbortSignal) {
+    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path };
+    const result = await this.#run({ ...task, after, only, limit: pageLength }, signal);
+    if (result.kind === "listed") return result;
+    const isImpossible = result.kind === "failed" && result.code === "NameTooLong";
+    if (isMissing(result) || isImpossible) return { entries: [], last: true, after: undefined };
+    throw failureOf(
+      result,
+      `Cannot look up "${[path, only].filter(Boolean).join("/")}" in the UFS`,
+    );
+  }
+
+  /** Returns the entries that exist, named by their paths. @throws WeirError the UFS's error */
+  async statPaths(
+    mount: Mount | undefined,
+    paths: readonly { path: string; isDirectory: boolean }[],
+    operation: string,
+    signal: AbortSignal,
+  ): Promise<readonly UfsEntry[]> {
+    if (mount === undefined || paths.length === 0) return [];
+    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "", paths };
+    const result = await this.#run(
+      { ...task, after: undefined, limit: 0 },
+      signal,
+      lookupTimeoutMs,
+    );
+    if (result.kind !== "listed") throw failureOf(result, operation);
+    return result.entries;
+  }
+
+  /** Returns the properties of the first path that exists. @throws WeirError the UFS's error */
+  async readProperties(
+    mount: Mount,
+    request: { paths: readonly string[]; of: "file" | "directory" },
+    operation: string,
+    signal: AbortSignal,
+  ) {
+    const task = { ...request, kind: "readProperties" as const, mount: mountTargetOf(mount) };
+    const result = await this.#run(task, signal, lookupTimeoutMs);
+    if (result.kind !== "properties") throw failureOf(result, operation);
+    return result.found;
   }
 
   /** Like `#locationOf`, unless a rename or deletion of the directory is pending. */
@@ -256,11 +302,13 @@ export class UfsLister {
     const paths = remainingNames(this.#options.renamesOf?.(mount.id) ?? [], path).filter(
       ({ name }) => (only === undefined ? name > after : name === only),
     );
-    if (paths.length === 0) return [];
-    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "", paths };
-    const result = await this.#run({ ...task, after: undefined, limit: 0 }, signal);
-    if (result.kind !== "listed") throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
-    return result.entries.map((entry) => ({ ...entry, name: nameOf(entry.name) }));
+    const entries = await this.statPaths(
+      mount,
+      paths,
+      `Cannot list "${mount.uri}/${path}"`,
+      signal,
+    );
+    return entries.map((entry) => ({ ...entry, name: nameOf(entry.name) }));
   }
 
   /**
@@ -303,8 +351,12 @@ export class UfsLister {
     if (result.kind !== "listed") throw noRoot(mount, result);
   }
 
-  #run(task: Parameters<typeof runListing>[1], signal: AbortSignal): Promise<TaskResult> {
-    return withTimeout(pageTimeoutMs, signal, (limit) => runListing(this.#options, task, limit));
+  #run(task: Parameters<TaskDispatcher["run"]>[0], signal: AbortSignal, timeoutMs = pageTimeoutMs) {
+    return withTimeout(timeoutMs, signal, (limit) =>
+      task.kind === "listDirectory"
+        ? runListing(this.#options, task, limit)
+        : this.#options.dispatcher.run(task, { urgent: true }, limit),
+    );
   }
 
   #checkWorkers(): void {
@@ -335,7 +387,7 @@ function notMoved({ mount, path }: UfsLocation, { id, failed }: WritebackOp): We
   );
 }
 
-export function isMissing(result: TaskResult): boolean {
+function isMissing(result: TaskResult): boolean {
   return result.kind === "failed" && ["NotFound", "NotDirectory"].includes(result.code);
 }
 

@@ -11,7 +11,7 @@ describe("observing a name in a private directory", () => {
     machine.create("/d/f", cacheOnly);
     const observer = new NameObserver({
       reader: machine.state,
-      dispatcher: { run: () => Promise.resolve({ kind: "listed", entries: [entryOf("f")] }) },
+      loader: { lister: { listAt: () => Promise.resolve({ entries: [entryOf("f")] }) } },
       renamesOf: () => [],
       latestOpAt: () => undefined,
     } as unknown as ConstructorParameters<typeof NameObserver>[0]);

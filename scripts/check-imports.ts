@@ -26,7 +26,12 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
     "blocks/pages.ts",
     "ufs/object-store/names.ts",
   ],
-  ufs: ["lib", "rpc/inode-rules/acl.ts", "rpc/inode-rules/rights.ts"],
+  ufs: [
+    "lib",
+    "rpc/inode-rules/acl.ts",
+    "rpc/inode-rules/object-versions.ts",
+    "rpc/inode-rules/rights.ts",
+  ],
   blocks: ["lib", "security"],
   worker: ["lib", "security", "metrics", "diagnostics", "rpc", "blocks", "ufs", "lineage"],
   lineage: ["lib", "rpc", "kubernetes/client.ts"],

@@ -33,7 +33,7 @@ import {
 } from "../state/lineage/outputs.ts";
 import { isMarkedImmutable } from "../state/policies/immutable.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
-import { ufsMayHold } from "../state/writeback/queue.ts";
+import { ufsMayHold } from "../state/writeback/queue-rows.ts";
 import { shownPath } from "./attempt-verdict.ts";
 import { type ForeignEntry, reasonToSpare } from "./existing-outputs.ts";
 

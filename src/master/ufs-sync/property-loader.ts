@@ -15,7 +15,7 @@ import { mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { bucketHolding, bucketsOf } from "../state/mounts/buckets.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { baseOf } from "../state/writeback/base-versions.ts";
-import { ufsMayHold } from "../state/writeback/queue.ts";
+import { ufsMayHold } from "../state/writeback/queue-rows.ts";
 import { type AttributeLoaderOptions, possiblePaths } from "./attribute-loader.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
 import { contentTypeOf } from "../../lib/content-types.ts";

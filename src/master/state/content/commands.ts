@@ -58,8 +58,8 @@ import {
   persistFile,
   queueAttributes,
   queueCreateAll,
-  ufsMayHold,
 } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { previousOf } from "./previous-content.ts";
 import { noteOverwrite } from "../access/exposed-drafts.ts";
 import { undoJoin } from "../multipart/join.ts";

@@ -28,7 +28,7 @@ import { inodeOf, isInSubtree, linksOf } from "../core/queries.ts";
 import { releaseCode, retainCode } from "../job-code.ts";
 import { create, dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
 import { dropFileLink, requireLoaded } from "../namespace/links.ts";
-import { ufsMayHold } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
 import {
   attach,
   createHidden,

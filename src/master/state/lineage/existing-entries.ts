@@ -18,7 +18,8 @@ import { queueRights } from "../mounts/ufs-rights.ts";
 import { dropFileLink, forgetDirectory, forgetFileLink } from "../namespace/links.ts";
 import { moveToRemoved, removeAlone } from "../tree-ops/removal.ts";
 import { currentLinkObjects } from "../writeback/hard-links.ts";
-import { queue, queueCreate, queueRename, ufsMayHold } from "../writeback/queue.ts";
+import { queue, queueCreate, queueRename } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { hasRightsOf } from "./output-rights.ts";
 
 /** The entries of one output, parents first. */

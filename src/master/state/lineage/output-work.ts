@@ -9,7 +9,8 @@ import { withoutLineage } from "../content/content.ts";
 import { type Context, patchInode } from "../core/context.ts";
 import { outputEntryKey, outputTreeKey, outputWorkKey } from "../core/keys.ts";
 import { inodeOf, isReachable, isRetained } from "../core/queries.ts";
-import { isEntryFull, persistFile, queueCreate, ufsMayHold } from "../writeback/queue.ts";
+import { isEntryFull, persistFile, queueCreate } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { type OutputTree, outputTree, outputWork } from "./output-rows.ts";
 import { entriesOf, outputTreeOf } from "./outputs.ts";
 

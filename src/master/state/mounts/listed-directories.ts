@@ -7,7 +7,7 @@ import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { type Context, refuse } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { moveAside } from "../writeback/conflicts.ts";
-import { ufsMayHold } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { wouldTakePrefix } from "./object-stores.ts";
 import {
   adoptRights,

@@ -49,7 +49,8 @@ import {
   mountOf,
   primaryLinkOf,
 } from "../core/queries.ts";
-import { ufsMayHold, queueHardLink } from "../writeback/queue.ts";
+import { queueHardLink } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { withoutLineage } from "../content/content.ts";
 import { withoutHeaders } from "../writeback/properties.ts";

@@ -78,12 +78,12 @@ import {
   queueDelete,
   queueCreate,
   queueRename,
-  ufsMayHold,
-  dequeueOp,
   queueHardLink,
+  requeueUploads,
 } from "../writeback/queue.ts";
+import { ufsMayHold, dequeueOp } from "../writeback/queue-rows.ts";
 import { failedLinkWrite } from "../writeback/hard-links.ts";
-import { requeueUploads, withdrawUploads } from "../writeback/merging.ts";
+import { withdrawUploads } from "../writeback/merging.ts";
 import { timesOf } from "./times.ts";
 import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 import { useReservedId } from "../sessions/reservations.ts";

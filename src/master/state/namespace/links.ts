@@ -38,11 +38,11 @@ import {
   queueDelete,
   queueHardLink,
   queueRename,
-  ufsMayHold,
-  dequeueOp,
+  requeueUploads,
 } from "../writeback/queue.ts";
+import { ufsMayHold, dequeueOp } from "../writeback/queue-rows.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
-import { requeueUploads, withdrawUploads } from "../writeback/merging.ts";
+import { withdrawUploads } from "../writeback/merging.ts";
 import { moveLeaseNode } from "../directory-leases/tree.ts";
 import { lastQuotasOf } from "../quotas/quotas.ts";
 import { endRetention } from "../retention/charges.ts";

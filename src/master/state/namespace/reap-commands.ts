@@ -40,7 +40,8 @@ import { type Inode, type Link, removedInodeId } from "../core/model.ts";
 import { edgeOf, inodeOf, isInSubtree, ufsOwnerOf, mountOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { moveToRemoved } from "../tree-ops/removal.ts";
-import { isWritable, queue, queueForgetAside } from "../writeback/queue.ts";
+import { queue, queueForgetAside } from "../writeback/queue.ts";
+import { isWritable } from "../writeback/queue-rows.ts";
 import { dropXattrs } from "../access/xattrs.ts";
 
 /** Approximate number of rows that one `reapGarbage` deletes. The rest stays queued. */

@@ -11,7 +11,8 @@ import { arrivalKey } from "../core/keys.ts";
 import type { Inode, Link, Retained } from "../core/model.ts";
 import { edgeOf, inodeOf, isUncomputed, mountOf, persistOpOf } from "../core/queries.ts";
 import { lastItemOf } from "../trash/items.ts";
-import { persistFile, queueCreate, ufsMayHold } from "../writeback/queue.ts";
+import { persistFile, queueCreate } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { addCharge, chargeFor } from "./charges.ts";
 import { originIn } from "./origin.ts";
 

@@ -22,13 +22,12 @@ import { moveToRemoved } from "../tree-ops/removal.ts";
 import { needsMarker, preserveRights } from "../writeback/markers.ts";
 import {
   forgetFailed,
-  isWritable,
   persistByWriteType,
   queue,
   queueCreate,
   queueRename,
-  ufsMayHold,
 } from "../writeback/queue.ts";
+import { isWritable, ufsMayHold } from "../writeback/queue-rows.ts";
 
 /**
  * Moves a retained inode to a free name of its mount. Fails with `AlreadyExists`, `CrossMount` or

@@ -17,14 +17,8 @@ import type { Inode, Link } from "../core/model.ts";
 import { inodeOf, mountOf, ufsOwnerOf } from "../core/queries.ts";
 import { disksAround } from "../mounts/disks.ts";
 import { moveLink } from "../namespace/links.ts";
-import {
-  forgetFailed,
-  isWritable,
-  queue,
-  queueDelete,
-  queueRename,
-  ufsMayHold,
-} from "../writeback/queue.ts";
+import { forgetFailed, queue, queueDelete, queueRename } from "../writeback/queue.ts";
+import { isWritable, ufsMayHold } from "../writeback/queue-rows.ts";
 import { freeLinkIn, isKnownEmpty, markRetained, retentionOf } from "./marks.ts";
 
 /**

@@ -21,7 +21,7 @@ import {
 } from "../namespace/commands.ts";
 import { accessRightsOf, isGuard, originIn } from "../retention/origin.ts";
 import { dropIfEmpty, releaseRetained, restoreRetained } from "../retention/release.ts";
-import { isWritable } from "../writeback/queue.ts";
+import { isWritable } from "../writeback/queue-rows.ts";
 import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { moveToTrash, pathOfLink } from "./deletion.ts";
 import {

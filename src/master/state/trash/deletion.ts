@@ -13,7 +13,7 @@ import { nearestValue, ownPolicy } from "../policies/path-policies.ts";
 import { fullQuotaAbove } from "../retention/charges.ts";
 import { originIn } from "../retention/origin.ts";
 import { otherDiskOf, retain } from "../retention/retain.ts";
-import { isWritable, ufsMayHold } from "../writeback/queue.ts";
+import { isWritable, ufsMayHold } from "../writeback/queue-rows.ts";
 import { addItem } from "./items.ts";
 import { isBeingOverwritten } from "../retention/marks.ts";
 import { ensureSpareLink } from "./spare-links.ts";

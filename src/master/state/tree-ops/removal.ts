@@ -23,7 +23,7 @@ import { requireRemovable, requireSearch } from "../access/permissions.ts";
 import { edgeOf, inodeOf, isInSubtree, may, mountOf, mountsOf } from "../core/queries.ts";
 import { beginTreeOp, hasSpaceForTreeOp, TreeProgress } from "./progress.ts";
 import { lastQuotasOf } from "../quotas/quotas.ts";
-import { ufsMayHold } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { hasTrashPolicies, moveToTrash, requireRoomInTrash } from "../trash/deletion.ts";
 
 type Removal = Extract<TreeWork, { kind: "remove" }>;

@@ -26,7 +26,7 @@ import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
 import { conflict, type Link, type WritebackOp } from "../core/model.ts";
 import { edgeOf, writebackOpOf, inodeOf } from "../core/queries.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
-import { seal } from "./merging.ts";
+import { seal } from "./sealing.ts";
 
 const absent: BaseVersion = { object: undefined, target: undefined, uploads: [] };
 /** Placeholder parent id for the unique temporary names that RENAME_EXCHANGE uses in the UFS. */

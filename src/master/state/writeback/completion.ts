@@ -13,7 +13,8 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
 import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
-import { afterSkipped, putOp } from "./conflicts.ts";
+import { afterSkipped } from "./conflicts.ts";
+import { putOp, attributesEnded, dequeueOp } from "./queue-rows.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
@@ -30,13 +31,11 @@ import {
 import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { migrationEnded } from "../tree-ops/progress.ts";
 import {
-  attributesEnded,
   persistByWriteType,
   persistFile,
   queueAttributes,
   queueForgetAside,
   queueCreate,
-  dequeueOp,
   queueHardLink,
 } from "./queue.ts";
 import { isHardLinkWrite, requireDiscardable } from "./hard-links.ts";

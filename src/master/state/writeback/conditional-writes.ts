@@ -42,7 +42,8 @@ import { prune, unlinkAndPrune } from "../namespace/implicit-directories.ts";
 import { addLink, forgetFileLink, requireEdge } from "../namespace/links.ts";
 import { requireRoom } from "../quotas/quotas.ts";
 import { releaseName } from "./base-versions.ts";
-import { dequeueOp, ensureParents, queue, queueForgetAside, ufsMayHold } from "./queue.ts";
+import { ensureParents, queue, queueForgetAside } from "./queue.ts";
+import { dequeueOp, ufsMayHold } from "./queue-rows.ts";
 import {
   type ConditionalWrite,
   conditionalWrites,

@@ -32,7 +32,8 @@ import {
   nextId,
   writebackOpOf,
 } from "../core/queries.ts";
-import { queueCreate, queuePersist, dequeueOp, queueHardLink } from "./queue.ts";
+import { queueCreate, queuePersist, queueHardLink } from "./queue.ts";
+import { dequeueOp, putOp } from "./queue-rows.ts";
 import { fileToUpload, isSuperseded, isUnfinished } from "./superseded.ts";
 import { mergeOutsideRights } from "../mounts/ufs-rights.ts";
 import { pickRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
@@ -310,11 +311,6 @@ function recordSkipped(context: Context, op: WritebackOp, kind: ConflictKind): v
   const { action, mountId } = op;
   const path = action.kind === "rename" ? action.from : action.path;
   recordConflict(context, sourceNameOf(op), { kind, mountId, path });
-}
-
-export function putOp(context: Context, op: WritebackOp): void {
-  context.state.write(writebackOp, writebackOpKey(op.mountId, op.id), op);
-  context.notes.events.push({ kind: "writebackOpChanged", mount: op.mountId, op: op.id });
 }
 
 /**

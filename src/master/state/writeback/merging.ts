@@ -10,15 +10,15 @@
  * 4. An upload that stands for a rename stays ordered with the operations on the old path.
  */
 import type { InodeId, MountId } from "../../../lib/ids.ts";
-import { type Context, patchInode, patchInternal } from "../core/context.ts";
-import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
-import { type Inode, type Link, type WritebackOp, writebackOp } from "../core/model.ts";
+import { type Context, patchInode } from "../core/context.ts";
+import { arrivalKey, tombstoneKey } from "../core/keys.ts";
+import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, linksOf, mountOf, nextId, persistOpOf, writebackOpOf } from "../core/queries.ts";
 import { isObjectStore } from "../mounts/object-stores.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
-import { baseOf, releaseName, targetPathOf } from "./base-versions.ts";
-import { putOp } from "./conflicts.ts";
-import { dequeueOp, isWritable, queuePersist, ufsMayHold } from "./queue.ts";
+import { baseOf, targetPathOf } from "./base-versions.ts";
+import { putOp, dequeueOp, isWritable, ufsMayHold } from "./queue-rows.ts";
+import { seal, setMergeable } from "./sealing.ts";
 
 /** An upload moves to the end of the queue at most this often, so a busy file still gets its turn. */
 const maxRequeues = 8;
@@ -57,16 +57,6 @@ function isOrdinary(file: Inode): boolean {
   const { draft, pendingRestore, oldObject, lineageId, retained, spareIn } = file;
   const special = draft ?? pendingRestore ?? oldObject ?? lineageId ?? retained ?? spareIn;
   return special === undefined && file.writeType === "ASYNC_THROUGH";
-}
-
-/** Ends merging into an operation. */
-export function seal(context: Context, op: WritebackOp | undefined): void {
-  if (op?.mergeable !== undefined) setMergeable(context, op, undefined);
-}
-
-/** Unlike `putOp`, this does not make the leader restart the operation. */
-function setMergeable({ state }: Context, op: WritebackOp, mergeable: WritebackOp["mergeable"]) {
-  state.write(writebackOp, writebackOpKey(op.mountId, op.id), { ...op, mergeable });
 }
 
 /** Seals the operations through which a later change could overtake the newly queued `op`. */
@@ -138,25 +128,6 @@ export function withdrawUploads(
   });
   const paths = new Set([...(first.formerPaths ?? []), ...ops.map(targetPathOf)]);
   return { paths: [...paths], requeues: first.mergeable.requeues + 1 };
-}
-
-/**
- * Queues withdrawn uploads under the names that the file has after losing the name `left`.
- * `replaced` is the file that it was renamed over, whose object stays until the upload.
- */
-export function requeueUploads(
-  context: Context,
-  id: InodeId,
-  withdrawn: Withdrawn,
-  { left, replaced }: { readonly left: Link; readonly replaced?: Inode | undefined },
-): void {
-  releaseName(context, left);
-  // A prefix without a marker may now get no object, which a sync must not take for its deletion.
-  patchInternal(context, left.parent, { hasLostNames: true });
-  if (replaced !== undefined && ufsMayHold(replaced))
-    patchInternal(context, id, { hasOtherObjects: true });
-  const replaces = replaced?.source && replaced.id;
-  queuePersist(context, inodeOf(context.state, id)!, { ...withdrawn, replaces });
 }
 
 /** Returns true if a queued operation now stores the change, which the inode must already have. */

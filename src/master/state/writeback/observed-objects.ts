@@ -14,7 +14,7 @@ import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
 import { type Link, storedId, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts";
 import { addObserved } from "./base-versions.ts";
-import { ufsMayHold } from "./queue.ts";
+import { ufsMayHold } from "./queue-rows.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import { superuserOnly } from "../mounts/ufs-rights.ts";
 

@@ -23,7 +23,8 @@ import {
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, nextId, statusOf, writebackOpOf } from "../core/queries.ts";
 import { bucketHolding, writableBucketsOf } from "../mounts/buckets.ts";
-import { dequeueOp, queueAttributes } from "./queue.ts";
+import { queueAttributes } from "./queue.ts";
+import { dequeueOp } from "./queue-rows.ts";
 import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
 
 /** Returns the change that the inode's object still needs, if any. */

@@ -16,7 +16,7 @@
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
-import { releaseName, sourceNameOf } from "./base-versions.ts";
+import { releaseName } from "./base-versions.ts";
 import {
   type Context,
   patchInode,
@@ -43,7 +43,7 @@ import {
   type Withdrawn,
   withdrawUploads,
 } from "./merging.ts";
-import { enterNames, leaveNames } from "./pending-names.ts";
+import { enterNames } from "./pending-names.ts";
 import {
   aclsFieldOf,
   inodeOf,
@@ -59,21 +59,7 @@ import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../../metastore/types.ts";
-
-/** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
-export function ufsMayHold(inode: Inode): boolean {
-  if (inode.oldObject !== undefined || inode.draft?.kind === "overwrite") return true;
-  if (inode.hasOtherObjects === true) return true;
-  return (
-    inode.persistence !== "none" || inode.persistedVersion > 0 || inode.persistOp !== undefined
-  );
-}
-
-/** Returns whether the mount exists and is writable. */
-export function isWritable(context: Context, mountId: MountId): boolean {
-  const mount = mountOf(context.state, mountId);
-  return mount !== undefined && !mount.readOnly;
-}
+import { ufsMayHold, isWritable, dequeueOp } from "./queue-rows.ts";
 
 interface Queued extends Pick<WritebackOp, "mergeable" | "formerPaths"> {
   readonly mountId: MountId;
@@ -407,21 +393,6 @@ export function forgetFailed(context: Context, inode: Inode): void {
   if (op?.failed !== undefined) dequeueOp(context, op);
 }
 
-/** Removes an operation from the queue, and lets metadata syncs see the names it affected again. */
-export function dequeueOp(context: Context, op: WritebackOp): void {
-  context.state.delete(writebackOpKey(op.mountId, op.id));
-  if (isMove(op)) context.state.delete(ufsMoveKey(op.mountId, op.id));
-  const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
-  patchMount(context, op.mountId, { pendingOps });
-  leaveNames(context, op);
-  if (op.tombstone !== undefined) releaseName(context, sourceNameOf(op));
-  attributesEnded(context, op);
-  const { action } = op;
-  if (action.kind === "persist" && action.replaces && inodeOf(context.state, action.replaces))
-    patchInternal(context, action.replaces, { removeOp: undefined, leftAt: action.path });
-  context.notes.events.push({ kind: "writebackOpDone", mount: op.mountId, op: op.id });
-}
-
 /** Returns whether the file's current version is in the UFS or queued for upload. */
 function isPersistedOrQueued(context: Context, inode: Inode): boolean {
   if (inode.persistedVersion === inode.version) return true;
@@ -514,16 +485,6 @@ function ensureMarker(context: Context, { id, mountId, hasMarker }: Inode): void
 }
 
 /**
- * Records that Weir's own attribute update of a UFS object has ended. Any later change of the
- * object's fingerprint must then have been made outside Weir.
- */
-export function attributesEnded(context: Context, { id, action }: WritebackOp): void {
-  if (action.kind !== "setAttributes") return;
-  if (inodeOf(context.state, action.inode)?.attributesOp !== id) return;
-  patchInternal(context, action.inode, { attributesOp: undefined });
-}
-
-/**
  * Queues moving a file to another layer of its union mount. Returns false if the file is unlinked
  * or the mount is read-only.
  */
@@ -549,4 +510,23 @@ export function queueMigration(
     arrival: link,
   });
   return true;
+}
+
+/**
+ * Queues withdrawn uploads under the names that the file has after losing the name `left`.
+ * `replaced` is the file that it was renamed over, whose object stays until the upload.
+ */
+export function requeueUploads(
+  context: Context,
+  id: InodeId,
+  withdrawn: Withdrawn,
+  { left, replaced }: { readonly left: Link; readonly replaced?: Inode | undefined },
+): void {
+  releaseName(context, left);
+  // A prefix without a marker may now get no object, which a sync must not take for its deletion.
+  patchInternal(context, left.parent, { hasLostNames: true });
+  if (replaced !== undefined && ufsMayHold(replaced))
+    patchInternal(context, id, { hasOtherObjects: true });
+  const replaces = replaced?.source && replaced.id;
+  queuePersist(context, inodeOf(context.state, id)!, { ...withdrawn, replaces });
 }

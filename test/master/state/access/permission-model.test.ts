@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { ErrorCode } from "../../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
-import { ufsMayHold } from "../../../../src/master/state/writeback/queue.ts";
+import { ufsMayHold } from "../../../../src/master/state/writeback/queue-rows.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { followInMemory } from "../history/another-master.ts";

@@ -1,0 +1,53 @@
+/** Replaces and removes queued write-back operations, and tells which inodes can need any. */
+import type { MountId } from "../../../lib/ids.ts";
+import { type Context, patchInternal, patchMount } from "../core/context.ts";
+import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
+import { type Inode, type WritebackOp, writebackOp } from "../core/model.ts";
+import { inodeOf, isMove, mountOf } from "../core/queries.ts";
+import { releaseName, sourceNameOf } from "./base-versions.ts";
+import { leaveNames } from "./pending-names.ts";
+
+/** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
+export function ufsMayHold(inode: Inode): boolean {
+  if (inode.oldObject !== undefined || inode.draft?.kind === "overwrite") return true;
+  if (inode.hasOtherObjects === true) return true;
+  return (
+    inode.persistence !== "none" || inode.persistedVersion > 0 || inode.persistOp !== undefined
+  );
+}
+
+/** Returns whether the mount exists and is writable. */
+export function isWritable(context: Context, mountId: MountId): boolean {
+  const mount = mountOf(context.state, mountId);
+  return mount !== undefined && !mount.readOnly;
+}
+
+/** Removes an operation from the queue, and lets metadata syncs see the names it affected again. */
+export function dequeueOp(context: Context, op: WritebackOp): void {
+  context.state.delete(writebackOpKey(op.mountId, op.id));
+  if (isMove(op)) context.state.delete(ufsMoveKey(op.mountId, op.id));
+  const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
+  patchMount(context, op.mountId, { pendingOps });
+  leaveNames(context, op);
+  if (op.tombstone !== undefined) releaseName(context, sourceNameOf(op));
+  attributesEnded(context, op);
+  const { action } = op;
+  if (action.kind === "persist" && action.replaces && inodeOf(context.state, action.replaces))
+    patchInternal(context, action.replaces, { removeOp: undefined, leftAt: action.path });
+  context.notes.events.push({ kind: "writebackOpDone", mount: op.mountId, op: op.id });
+}
+
+/**
+ * Records that Weir's own attribute update of a UFS object has ended. Any later change of the
+ * object's fingerprint must then have been made outside Weir.
+ */
+export function attributesEnded(context: Context, { id, action }: WritebackOp): void {
+  if (action.kind !== "setAttributes") return;
+  if (inodeOf(context.state, action.inode)?.attributesOp !== id) return;
+  patchInternal(context, action.inode, { attributesOp: undefined });
+}
+
+export function putOp(context: Context, op: WritebackOp): void {
+  context.state.write(writebackOp, writebackOpKey(op.mountId, op.id), op);
+  context.notes.events.push({ kind: "writebackOpChanged", mount: op.mountId, op: op.id });
+}

@@ -275,6 +275,19 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
     }
   });
 
+  it("spares another program's object after versioning is turned on for a mounted bucket", async () => {
+    const ufs = await open();
+    const create = (path: string) => ufs.write(path, chunksOf("new"), { size: 3, expected: null });
+    await create("before");
+    await s3.putBucketVersioning({ Bucket, VersioningConfiguration: { Status: "Enabled" } });
+    await create("after");
+    await putOutside("f", {});
+    await assert.rejects(create("f"), { code: "Conflict" });
+    await create("last");
+    const probes = tap.requests.filter(({ method }) => method === "DELETE");
+    assert.equal(probes.length, 2);
+  });
+
   describe("mount options", () => {
     it("sends requesterPays with every request, and the storage class with uploads", async () => {
       const ufs = await open({ ...owner, requesterPays: "true", storageClass: "STANDARD" });

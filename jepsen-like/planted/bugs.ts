@@ -151,7 +151,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "writes a deleted file back to the UFS",
-      file: "src/master/state/writeback/queue.ts",
+      file: "src/master/state/writeback/queue-rows.ts",
       find: 'inode.persistence !== "none" || inode.persistedVersion > 0 || inode.persistOp !== undefined',
       replace: 'inode.persistence === "persisted" || inode.persistedVersion > 0',
     },

@@ -31,6 +31,8 @@ import {
  * the directory may have to wait this long.
  */
 const maxPromiseMs = 1000;
+/** In a directory that is due for a sync, promises start at this length and grow by this factor. */
+const slowStart = { firstMs: 16, factor: 4 };
 /**
  * Extra time to keep a lease after a kernel cache entry should have expired. The entry takes time
  * to reach the kernel, and the kernel's clock is coarse.
@@ -81,6 +83,8 @@ interface Lease {
   expiringFromMs: number;
   usedMs: number;
   usedExclusivelyMs: number;
+  /** The latest limit of `slowStart`, and when it was set. */
+  ramp?: { readonly ms: number; readonly atMs: number };
 }
 
 export class LeaseTable {
@@ -191,7 +195,15 @@ export class LeaseTable {
   /** Like `promise`, for metadata that was not taken from the listing and does not expire with it. */
   promiseUnlisted(directory: InodeId, wantedMs: number): number {
     const leftMs = this.remainingMs(directory) - promiseSlackMs;
-    return this.#promise(directory, Math.min(wantedMs, leftMs));
+    if (leftMs <= 0) return 0;
+    // A walk lists a directory right after its lookup. If that sync finds a change, it waits for
+    // this very promise, so only repeated use earns a long one.
+    const lease = this.#leases.get(this.#leased(directory))!;
+    const { ramp, freshUntilMs, usedMs: nowMs } = lease;
+    const isRepeated = ramp !== undefined && nowMs - ramp.atMs < ramp.ms + maxPromiseMs;
+    const ms = isRepeated ? Math.min(ramp.ms * slowStart.factor, maxPromiseMs) : slowStart.firstMs;
+    lease.ramp = { ms, atMs: nowMs };
+    return this.#promise(directory, Math.min(wantedMs, leftMs, Math.max(ms, freshUntilMs - nowMs)));
   }
 
   #promise(directory: InodeId, wantedMs: number): number {

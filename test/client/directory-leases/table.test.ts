@@ -142,6 +142,17 @@ describe("the lease table", () => {
     assert.equal(table.promise(directory, 1000), 1000);
   });
 
+  it("promises little to a walk that enters a directory which is due for a sync", () => {
+    const promises = (count: number) =>
+      Array.from({ length: count }, () => table.promiseUnlisted(directory, 1000));
+    grant(1);
+    assert.deepEqual(promises(1), [1000]);
+    grant(2, { freshForMs: 0 });
+    assert.deepEqual(promises(5), [16, 64, 256, 1000, 1000]);
+    clock.advance(2100);
+    assert.deepEqual(promises(1), [16]);
+  });
+
   it("waits for the hooks before a downgrade", async () => {
     let finish = () => {};
     table.beforeRelease(() => new Promise((resolve) => (finish = resolve)));

@@ -16,9 +16,7 @@ const limits = {
   },
   archive: {
     bucket: 1.5,
-
-    log: 5, // Target: 1.4
-
+    log: 1.5, // Target: 1.4, which leaves too little room for periodic entries.
     fuse: 10,
   },
   deferredArchive: {

@@ -9,6 +9,7 @@ import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../..
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
 import type { StateEvent } from "../state/core/context.ts";
+import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
 import { fileRemovedBy, mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
 import {
@@ -265,7 +266,7 @@ export class WritebackQueue {
   /**
    * Cancels the uploads that a new operation makes obsolete. Once a change to a file has cancelled
    * an upload, the next upload is allowed to finish. Otherwise a constantly written file would
-   * never be persisted.
+   * never be persisted. For the same reason, a saved file's successor does not cancel its upload.
    */
   #cancelSuperseded(queue: MountState, later: WritebackOp): void {
     for (const { op, cancel } of queue.writeback.started) {
@@ -274,7 +275,7 @@ export class WritebackQueue {
       if (isChangeOf(op.action.inode, later.action)) {
         if (queue.interrupted.has(op.action.inode)) continue;
         queue.interrupted.add(op.action.inode);
-      }
+      } else if (standsForRename(op) && later.action.kind !== "delete") continue;
       cancel.abort();
     }
   }
@@ -309,7 +310,10 @@ export class WritebackQueue {
       (pacer.isInBurst || (mountOf(reader, op.mountId)?.pendingOps ?? 0) > inFlightPerMount);
     const dueMs = this.#notBeforeMs(op);
     if (op.action.kind === "delete") deletes?.expect(dueMs);
-    writeback.put(op, dueMs, isBusy && isSmall(reader, op));
+    // If a file is saved often, the next save would supersede every upload that waits for a batch.
+    const previous = writeback.latestAt(targetPathOf(op));
+    const isSavedAgain = previous !== undefined && [previous, op].some(standsForRename);
+    writeback.put(op, dueMs, isBusy && !isSavedAgain && isSmall(reader, op));
   }
 
   #notBeforeMs(op: WritebackOp): number {
@@ -467,6 +471,11 @@ export class WritebackQueue {
     }
     this.#planRound();
   }
+}
+
+/** Whether an operation uploads a file that was written under another name. */
+function standsForRename({ formerPaths = [] }: WritebackOp): boolean {
+  return formerPaths.length > 0;
 }
 
 /** Whether an operation updates the file's content or attributes. */

@@ -5,6 +5,7 @@ import type { InodeId } from "../../../src/lib/ids.ts";
 import { pathsOf } from "../../../src/master/writeback/mount-queue.ts";
 import type { CommandOf } from "../../../src/rpc/protocol/commands.ts";
 import { isHidden } from "../../support/fakes/memory-ufs.ts";
+import { turn } from "../../support/manual-clock.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
 import { World } from "../support/writeback-world.ts";
@@ -162,6 +163,45 @@ describe("merging of write-back operations", () => {
         assert.equal(content(path), world.contentOf(old));
       });
     }
+  });
+
+  for (const uploadMs of [0, 1200]) {
+    it(`stores a file that is saved twice a second, if an upload takes ${uploadMs} ms`, async () => {
+      // Only the leaders of even terms delay operations.
+      world.newLeader();
+      write("f");
+      await drain();
+      world.execute = async (_, run) => {
+        await new Promise<void>((resolve) => void world.clock.after(uploadMs, resolve));
+        return run();
+      };
+      const random = seededRandom(1);
+      const versions = new Set<string | undefined>();
+      for (let ms = 0; ms < 20_000; ms += 10) {
+        if (ms % 500 === 0) {
+          const file = write(`tmp${ms}`);
+          rename(`tmp${ms}`, "f");
+          if (ms % 1000 === 0) set(file, { mode: 0o640 });
+        }
+        await turn();
+        for (let left = world.steps.size; left > 0; left--) world.steps.runOne(random);
+        world.land();
+        world.pass(10);
+        versions.add(content("f"));
+      }
+      assert.ok(versions.size > 3, `the UFS has had ${versions.size} versions`);
+    });
+  }
+
+  it("opens a new directory only after the one above it is private", async () => {
+    const outer = mkdir("d");
+    set(outer, { mode: 0o755 });
+    await drain();
+    const inner = mkdir("e", outer);
+    write("f", inner);
+    set(outer, { mode: 0o700 });
+    set(inner, { mode: 0o755 });
+    assert.deepEqual((await drain()).slice(-2), ["setAttributes d", "setAttributes d/e"]);
   });
 
   it("creates a directory with its final attributes, and updates them together", async () => {

@@ -135,6 +135,8 @@ export function mergeAttributes(context: Context, id: InodeId, change: Attribute
   const inode = inodeOf(context.state, id)!;
   const op = mergeableCreations(context, inode)?.[0] ?? mergeableUpdate(context, inode, change);
   if (op === undefined || !isCurrent(op, inode)) return false;
+  const changesRights = (change.mode ?? change.uid ?? change.gid) !== undefined;
+  if (op.action.kind === "mkdir" && changesRights && precedesUpdateAbove(context, op)) return false;
   let { action } = op;
   // Uploads and symbolic links take their attributes from the inode when they start.
   if (action.kind === "mkdir" || action.kind === "setAttributes") {
@@ -149,6 +151,14 @@ export function mergeAttributes(context: Context, id: InodeId, change: Attribute
   }
   putOp(context, { ...op, action, revision: (op.revision ?? 0) + 1 });
   return true;
+}
+
+/** Returns whether a directory above has a later attribute update, which may make it private. */
+function precedesUpdateAbove({ state }: Context, { id, directories }: WritebackOp): boolean {
+  let above = inodeOf(state, directories[0]!);
+  while (above !== undefined && (above.attributesOp ?? 0) < id)
+    above = above.link && inodeOf(state, above.link.parent);
+  return above !== undefined;
 }
 
 /** Returns a directory's latest attribute update, if it can take the change too. */

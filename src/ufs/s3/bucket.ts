@@ -109,7 +109,11 @@ export class Bucket extends ObjectStore {
 
   override async enforces(condition: PutCondition): Promise<boolean> {
     // A condition on one key says nothing about a directory of that name.
-    return (await this.#probe.enforces(condition)) && !this.mayHaveDirectories();
+    if (!(await this.#probe.enforces(condition)) || this.mayHaveDirectories()) return false;
+    // Ceph ignores If-None-Match from the moment that versioning is turned on, which no earlier
+    // probe can show. It does not always name itself.
+    const kind = this.serverKind();
+    return condition === "ifMatch" || kind === "aws" || kind === "minio";
   }
 
   override async listsEmptyPrefixes(operation: string): Promise<boolean> {

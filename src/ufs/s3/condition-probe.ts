@@ -25,32 +25,9 @@ export class ConditionProbe {
   readonly #connection: MultipartUploadsOptions;
   #enforced: Promise<readonly PutCondition[]> | undefined;
   #expiresMs = Infinity;
-  #hasVersions = false;
-  /** The object of the latest probe. */
-  #key: string | undefined;
 
   constructor(connection: MultipartUploadsOptions) {
     this.#connection = connection;
-    connection.client.middlewareStack.add(
-      (next, { commandName }) =>
-        async (args) => {
-          const result = await next(args);
-          if (commandName === "PutObjectCommand")
-            this.#noticeVersion(
-              args.input as { Key?: string },
-              result.output as { VersionId?: string },
-            );
-          return result;
-        },
-      { step: "initialize", name: "noticeVersioning" },
-    );
-  }
-
-  /** Ceph ignores If-None-Match once versioning is turned on, so an earlier probe proves nothing. */
-  #noticeVersion({ Key }: { Key?: string }, { VersionId }: { VersionId?: string }): void {
-    if (this.#hasVersions || !VersionId || VersionId === "null") return;
-    this.#hasVersions = true;
-    if (Key !== this.#key) this.#enforced = undefined;
   }
 
   /** Probes the server on first use. Never rejects. */
@@ -66,7 +43,6 @@ export class ConditionProbe {
     const { sdk, client, bucket: Bucket, root, nowMs } = this.#connection;
     // The sweeper deletes a name of this form if it is left behind.
     const Key = `${below(root)}${temporaryPrefix}${randomBytes(8).toString("hex")}`;
-    this.#key = Key;
     const control = { abortSignal: timeoutSignal(probeTimeoutMs) };
     const put = (condition: Condition) =>
       client.send(

@@ -280,12 +280,8 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
     const create = (path: string) => ufs.write(path, chunksOf("new"), { size: 3, expected: null });
     await create("before");
     await s3.putBucketVersioning({ Bucket, VersioningConfiguration: { Status: "Enabled" } });
-    await create("after");
     await putOutside("f", {});
     await assert.rejects(create("f"), { code: "Conflict" });
-    await create("last");
-    const probes = tap.requests.filter(({ method }) => method === "DELETE");
-    assert.equal(probes.length, 2);
   });
 
   describe("mount options", () => {

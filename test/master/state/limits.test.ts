@@ -200,8 +200,8 @@ describe("command validation", () => {
   it("truncates values quoted in errors", () => {
     const machine = Machine.make();
     const name = "n".repeat(100_000);
-    const detail = machine.refused("NotFound", { kind: "rmdir", parent: rootInodeId, name });
-    assert.ok(detail.length <= 1001);
+    const detail = machine.refused("NotFound", { kind: "removeUser", name });
+    assert.equal(detail.length, 1001);
   });
 
   it("makes a partial overwrite independent of object size", () => {

@@ -83,7 +83,8 @@ describe("migration policies", () => {
     const work = await workOf(context, machine.pending()[0]!, () => Promise.resolve(undefined));
     assert.ok(work?.action.kind === "migrate");
     const { size, mtime } = machine.at("/u/sub/deep");
-    assert.deepEqual(work.action.base?.object, { fingerprint: "hot:deep", size, mtime });
+    const expected = { fingerprint: "hot:deep", size, mtime, writtenSec: undefined };
+    assert.deepEqual(work.action.base?.object, expected);
   });
 
   it("change nothing in a dry run", () => {

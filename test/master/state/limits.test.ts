@@ -199,8 +199,9 @@ describe("command validation", () => {
 
   it("truncates values quoted in errors", () => {
     const machine = Machine.make();
-    const name = "n".repeat(100_000);
-    const detail = machine.refused("NotFound", { kind: "removeUser", name });
+    const uri = `https://host/${"n".repeat(1000)}`;
+    const mount = { parent: rootInodeId, name: "m", uri, readOnly: false, options: {} };
+    const detail = machine.refused("InvalidArgument", { kind: "mount", ...mount });
     assert.equal(detail.length, 1001);
   });
 

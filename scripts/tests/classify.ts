@@ -62,12 +62,6 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
   scenarios: ["scenarios/"],
 };
 
-/** These rotate, because `mount` would otherwise not fit in CI's time. */
-const longMountFiles = [
-  "test/integration/fuse/data-sets.test.ts",
-  "test/integration/fuse/outages.test.ts",
-];
-
 const suitesByTags = [
   "engines",
   "browser",
@@ -115,7 +109,6 @@ export function suiteOf({ file, title }: { file: string; title: string }): strin
 }
 
 function subjectOf(file: string): string | undefined {
-  if (longMountFiles.includes(file)) return "cluster";
   if (file.endsWith(".sim.test.ts")) return "simulation";
   for (const [suite, prefixes] of Object.entries(subjects)) {
     if (prefixes.some((prefix) => file.startsWith(`test/${prefix}`))) return suite;

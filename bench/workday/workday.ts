@@ -1,6 +1,6 @@
 /**
  * `workday`: real programs on a mount of a MinIO bucket 30 ms away, on the cluster of `weir start`.
- * Systems run one after the other. Each starts anew for each user, and then makes all its runs.
+ * Systems run one after the other. Each starts again for each user, and then makes all its runs.
  */
 import { execFile, execFileSync } from "node:child_process";
 import { chmod, chown, mkdir, mkdtemp, readFile, rm } from "node:fs/promises";

@@ -429,7 +429,7 @@ for (const [title, open] of Object.entries(stores)) {
     });
 
     it("keeps a file and a directory that have the same name", async () => {
-      // In a bucket, only a repeated attempt would notice the other kind of entry.
+      // In a bucket, only a repeated upload would notice the directory. On Ceph, mkdir looks first.
       if (open === bucket) {
         world.execute = (_, run) => {
           const once = run();
@@ -440,8 +440,8 @@ for (const [title, open] of Object.entries(stores)) {
       mkdir("d");
       const files = { "d~/x": write("d/x"), "f~": write("f") };
       for (const path of ["d", "f/x"]) await outside(path);
-      const both = { "d/x": files["d~/x"], "%S3%d%": "theirs", "%S3%f%": files["f~"] };
-      if (open === bucket) await expect({ ...both, "f/x": "theirs" }, []);
+      const both = { "d~/x": files["d~/x"], d: "theirs", "%S3%f%": files["f~"] };
+      if (open === bucket) await expect({ ...both, "f/x": "theirs" }, ["copy"]);
       else await expect({ ...files, d: "theirs", "f/x": "theirs" }, ["copy", "copy"]);
     });
 

@@ -251,7 +251,7 @@ describe("deferred changes", function () {
     }
   });
 
-  it("check the UFS for a new name in a directory that Weir did not create", async () => {
+  it("check the UFS before an append creates a name in a directory that Weir did not create", async () => {
     const { files, client, lease, put } = await mount({ deferCommits: true });
     const outside = await mkdtemp(join(cluster.directory, "outside-"));
     await other.mounts.add("/outside", `file://${outside}`);
@@ -260,7 +260,9 @@ describe("deferred changes", function () {
     await put(inode, "free", "ours");
     await assert.rejects(client.stat("/outside/free"), { code: "NotFound" });
     await writeFile(join(outside, "taken"), "theirs");
-    await assert.rejects(files.create(inode, "taken", owner), { code: "AlreadyExists" });
+    const handle = await files.create(inode, "taken", { ...owner, exclusive: false, append: true });
+    assert.equal(handle.size, "theirs".length);
+    await handle.close();
     await files.close();
   });
 

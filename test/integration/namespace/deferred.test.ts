@@ -260,7 +260,8 @@ describe("deferred changes", function () {
     await put(inode, "free", "ours");
     await assert.rejects(client.stat("/outside/free"), { code: "NotFound" });
     await writeFile(join(outside, "taken"), "theirs");
-    const handle = await files.create(inode, "taken", { ...owner, exclusive: false, append: true });
+    const options = { ...owner, exclusive: false, append: true, keepsContent: true };
+    const handle = await files.create(inode, "taken", options);
     assert.equal(handle.size, "theirs".length);
     await handle.close();
     await files.close();

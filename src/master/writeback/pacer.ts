@@ -4,16 +4,18 @@
  * commands of a batch then wait to share a log entry with a client's command. None of this state is
  * replicated.
  *
- * A mergeable operation also waits outside a burst, because a chmod or rename often follows.
+ * A mergeable operation also waits outside a burst, because a chmod or rename often follows. In a
+ * fast burst, a mount's operations wait longer, to leave the CPUs to the program (yield-window.ts).
  *
  * Invariants
- * 1. An operation's start is delayed by at most `maxHoldMs + mergeWindowMs`. Once it is older than
- *    `maxDelayMs`, its Raft commands are delayed only if it shares a batch with other operations,
- *    so delays do not accumulate along a chain of dependent operations.
+ * 1. Unless it yields, an operation's start is delayed by at most `maxHoldMs + mergeWindowMs`. Once
+ *    it is older than `maxDelayMs`, its Raft commands are delayed only if it shares a batch with
+ *    other operations, so delays do not accumulate along a chain of dependent operations.
  * 2. All delays end when the burst pauses, or when a caller waits for write-back.
  */
 import type { Clock } from "../../lib/clock.ts";
-import type { WritebackOpId } from "../../lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../lib/ids.ts";
+import { type Hold, maxOps, type QueuedChange, YieldWindow } from "./yield-window.ts";
 
 /** This many operations in quick succession count as a burst. A pause of `burstGapMs` ends it. */
 const burstOps = 6;
@@ -31,11 +33,6 @@ const maxDelayMs = 5000;
  * is already older than `maxDelayMs`.
  */
 const delayPerOpMs = 25;
-/**
- * Maximum number of delayed operations. It is below `fullQueue`, the write-back queue length at
- * which a recursive delete pauses, so that delays never stall such a delete.
- */
-const maxHeldOps = 4096;
 
 export interface PacerOptions {
   readonly clock: Clock;
@@ -62,6 +59,7 @@ export class WritebackPacer {
   #lastDueMs = -Infinity;
   #cancelTimer: (() => void) | undefined;
   readonly #commits = new Set<() => void>();
+  readonly #windows = new Map<MountId, YieldWindow>();
 
   constructor(options: PacerOptions) {
     this.#options = options;
@@ -79,9 +77,22 @@ export class WritebackPacer {
     return this.#held[0]?.id ?? Infinity;
   }
 
+  /** Returns the operations of a mount that yield to a program now. No event reports the end. */
+  yieldOf(mount: MountId): Hold | undefined {
+    const hold = this.#windows.get(mount)?.holdAt(this.#options.clock.monotonicMs());
+    return hold !== undefined && this.#options.mayDelay() ? hold : undefined;
+  }
+
+  unmounted(mount: MountId): void {
+    this.#windows.delete(mount);
+  }
+
   /** Records a newly queued operation. Ids must increase. */
-  queued(id: WritebackOpId, isMergeable = false): void {
+  queued(mount: MountId, change: QueuedChange & { readonly isMergeable: boolean }): void {
+    const { id, isMergeable } = change;
     const nowMs = this.#options.clock.monotonicMs();
+    if (!this.#windows.has(mount)) this.#windows.set(mount, new YieldWindow());
+    this.#windows.get(mount)!.queued(nowMs, change);
     const gapMs = nowMs - this.#lastMs;
     this.#count = gapMs < burstGapMs ? this.#count + 1 : 1;
     this.#quietMs = this.isInBurst
@@ -93,7 +104,7 @@ export class WritebackPacer {
     if (isMergeable) this.#lastDueMs = nowMs + mergeWindowMs;
     this.#held.push({ id, dueMs: isMergeable ? this.#lastDueMs : nowMs });
     if (this.#held.length === 1) this.#holdUntil(nowMs + maxHoldMs);
-    else if (this.#held.length >= maxHeldOps) this.#release();
+    else if (this.#held.length >= maxOps) this.#release();
   }
 
   /** Returns how long a ready delete may wait for others to join its batch (delete-window.ts). */
@@ -104,7 +115,9 @@ export class WritebackPacer {
 
   /** Stops delaying the operations queued so far. Returns those that were waiting to start. */
   hurry(): readonly WritebackOpId[] {
-    const held = this.#held.map(({ id }) => id);
+    const nowMs = this.#options.clock.monotonicMs();
+    const yielding = [...this.#windows.values()].flatMap((window) => window.release(nowMs));
+    const held = [...new Set([...yielding, ...this.#held.map(({ id }) => id)])];
     this.#awaitedId = this.#lastId;
     if (held.length > 0) this.#release();
     this.commitNow();

@@ -11,7 +11,7 @@ import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/
 import type { StateEvent } from "../state/core/context.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
-import { fileRemovedBy, mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
+import { fileRemovedBy, inodeOf, mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";
 import {
   type AttemptOptions,
   type MountProgress,
@@ -129,6 +129,7 @@ export class WritebackQueue {
         for (const mount of this.#queues.keys()) this.retryNow(mount);
       } else if (event.kind === "unmounted") {
         this.#queues.delete(event.mount);
+        this.#options.pacer?.unmounted(event.mount);
       } else if (event.kind === "treeOpCancelled") {
         this.#cancelMigrations(event.treeOp);
       }
@@ -232,10 +233,16 @@ export class WritebackQueue {
 
   #queued(mount: MountId, id: WritebackOpId): void {
     const queue = this.#queueOf(mount);
-    const op = this.#options.reader.read(writebackOp, writebackOpKey(mount, id));
-    this.#options.pacer?.queued(id, op?.mergeable !== undefined);
+    const { reader, pacer } = this.#options;
+    const op = reader.read(writebackOp, writebackOpKey(mount, id));
+    pacer?.queued(mount, {
+      id,
+      isMergeable: op?.mergeable !== undefined,
+      size: op?.action.kind === "persist" ? (inodeOf(reader, op.action.inode)?.size ?? 0) : 0,
+      pendingOps: mountOf(reader, mount)?.pendingOps ?? 0,
+    });
     // Its client waits, and so for the creation of its directory too.
-    if (op?.isConditional === true) this.#options.pacer?.hurry();
+    if (op?.isConditional === true) pacer?.hurry();
     if (op !== undefined) this.#cancelSuperseded(queue, op);
     if (queue.late === undefined) this.#append(queue, op);
     else queue.late.push(id);
@@ -337,14 +344,16 @@ export class WritebackQueue {
   }
 
   #round(): void {
-    const { clock, endingElsewhere } = this.#options;
+    const { clock, endingElsewhere, pacer } = this.#options;
     const now = clock.monotonicMs();
     const ending = endingElsewhere();
     // Poll, because no event signals when workers finish the operations that an earlier leader
     // started.
     let nextMs = ending === undefined || ending.size > 0 ? now + fencePauseMs : Infinity;
     for (const [mount, queue] of this.#queues) {
-      nextMs = Math.min(nextMs, this.#start(queue, now, ending), this.#startSuperseded(queue, now));
+      const { from = Infinity, untilMs = Infinity } = pacer?.yieldOf(mount) ?? {};
+      const dueMs = this.#start(queue, now, ending, Math.min(from, pacer?.heldFrom ?? Infinity));
+      nextMs = Math.min(nextMs, untilMs, dueMs, this.#startSuperseded(queue, now));
       if (queue.writeback.hasUnchecked) this.#planRound();
       if (!queue.complete && queue.writeback.isLow) void this.#refill(mount, queue);
     }
@@ -354,21 +363,20 @@ export class WritebackQueue {
   }
 
   /** Starts the ready operations and returns the time at which the next delayed one is due. */
-  #start(queue: MountState, now: number, ending: ReadonlySet<WritebackOpId> | undefined): number {
+  #start(queue: MountState, now: number, ending: ReadonlySet<WritebackOpId> | undefined, heldFrom: number): number {
     const { writeback, isUfsUnreachable } = queue;
     const max =
       ending === undefined ? 0 : isUfsUnreachable ? inFlightUnreachable : inFlightPerMount;
     const barred = ending ?? new Set();
-    for (const pending of writeback.startReady(now, max, barred, this.#options.pacer?.heldFrom))
+    for (const pending of writeback.startReady(now, max, barred, heldFrom))
       void this.#attempts.execute(pending);
     if (ending === undefined) return writeback.pausedUntilMs;
-    const deletesMs = this.#startDeletes(queue, now, barred);
-    this.#startSmall(queue, now, barred);
+    const deletesMs = this.#startDeletes(queue, now, barred, heldFrom);
+    this.#startSmall(queue, now, barred, heldFrom);
     return Math.min(deletesMs, writeback.pausedUntilMs);
   }
 
-  #startSmall(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): void {
-    const heldFrom = this.#options.pacer?.heldFrom ?? Infinity;
+  #startSmall(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>, heldFrom: number): void {
     while (queue.batches < batchesPerMount) {
       const batch = queue.writeback.startSmall(now, opsPerBatch, barred, heldFrom);
       if (batch.length === 0) return;
@@ -396,7 +404,7 @@ export class WritebackQueue {
   }
 
   /** Starts batches of deletes. Returns when to check again on those that wait for a larger one. */
-  #startDeletes(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>): number {
+  #startDeletes(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>, heldFrom: number): number {
     const { writeback } = queue;
     const { pacer } = this.#options;
     while (queue.removals < removalsPerMount) {
@@ -404,7 +412,7 @@ export class WritebackQueue {
       const maxWaitMs = (oldest && pacer?.deleteWindowMs(oldest)) ?? 0;
       if (queue.deletes?.holds(now, { count, maxWaitMs }, queue.removals > 0) === true)
         return now + heldDeletesPauseMs;
-      const started = writeback.startDeletes(now, deletesPerTask, barred, pacer?.heldFrom);
+      const started = writeback.startDeletes(now, deletesPerTask, barred, heldFrom);
       if (started.length === 0) break;
       const directories = started.filter(({ op }) => !isFileDelete(op));
       for (const batch of batchesOf(directories, opsPerBatch))

@@ -1,16 +1,24 @@
 import assert from "node:assert/strict";
-import type { WritebackOpId } from "../../../src/lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../../src/lib/ids.ts";
 import { WritebackPacer } from "../../../src/master/writeback/pacer.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
+
+const mount = 1 as MountId;
 
 function afterOps(count: number, { gapMs = 0, mayDelay = true, isMergeable = false } = {}) {
   const clock = new ManualClock();
   const pacer = new WritebackPacer({ clock, mayDelay: () => mayDelay, onRelease: () => undefined });
-  for (let id = 1; id <= count; id++) {
-    clock.advance(gapMs);
-    pacer.queued(id as WritebackOpId, isMergeable);
-  }
-  return { clock, pacer };
+  let lastId = 0;
+  /** Queues more operations, and returns the first one that yields. */
+  const queue = (more: number, { size = 0, pendingOps = 1 } = {}) => {
+    for (let i = 0; i < more; i++) {
+      clock.advance(gapMs);
+      pacer.queued(mount, { id: ++lastId as WritebackOpId, isMergeable, size, pendingOps });
+    }
+    return pacer.yieldOf(mount)?.from;
+  };
+  queue(count);
+  return { clock, pacer, queue };
 }
 
 const isPending = (commit: Promise<void>) =>
@@ -62,5 +70,51 @@ describe("WritebackPacer", () => {
     assert.deepEqual(pacer.hurry(), [6, 7]);
     assert.equal(await isPending(commit), false);
     assert.equal(await isPending(pacer.untilCommit(op, 0)), false);
+  });
+});
+
+describe("write-back beside a busy program", () => {
+  it("yields on the program's mount until it pauses", () => {
+    const { clock, pacer, queue } = afterOps(2000, { gapMs: 10 });
+    assert.equal(queue(0), 18);
+    assert.equal(pacer.yieldOf(2 as MountId), undefined);
+    clock.advance(600);
+    assert.equal(queue(0), undefined);
+  });
+
+  it("does not yield to a trickle, or when delays are not allowed", () => {
+    assert.equal(afterOps(100, { gapMs: 100 }).queue(0), undefined);
+    assert.equal(afterOps(100, { mayDelay: false }).queue(0), undefined);
+  });
+
+  it("yields for 30 s, and again only once it has caught up in a pause", () => {
+    const { clock, queue } = afterOps(3017, { gapMs: 10 });
+    assert.equal(queue(0), 18);
+    for (let i = 0; i < 5000; i++) assert.equal(queue(1), undefined);
+    clock.advance(5000);
+    assert.equal(queue(100, { pendingOps: 1000 }), undefined);
+    clock.advance(5000);
+    assert.equal(queue(100), 8117 + 18);
+  });
+
+  it("stops a backlog for the next program, within the same 30 s", () => {
+    const { clock, queue } = afterOps(1000, { gapMs: 10 });
+    clock.advance(5000);
+    assert.equal(queue(1500, { pendingOps: 900 }), 18);
+    assert.equal(queue(100, { pendingOps: 900 }), undefined);
+  });
+
+  it("stops yielding at 4,096 operations or 256 MiB", () => {
+    assert.equal(afterOps(20).queue(1, { pendingOps: 4096 }), undefined);
+    assert.equal(afterOps(20).queue(255, { size: 1024 ** 2 }), 17);
+    assert.equal(afterOps(20).queue(260, { size: 1024 ** 2 }), undefined);
+  });
+
+  it("proceeds up to a large upload or an awaited operation", () => {
+    const { pacer, queue } = afterOps(20, { gapMs: 10 });
+    queue(1, { size: 1024 ** 3 });
+    assert.equal(queue(1000), 22);
+    assert.equal(pacer.hurry().length, 1000);
+    assert.equal(queue(1), 1022);
   });
 });

@@ -216,6 +216,7 @@ export class RaftCore {
     }
     const index = (state.log.lastIndex + 1) as Index;
     state.unappliedBytes += payload.length;
+    state.stream.proposed(payload.length);
     state.appendToLog({ index, term: state.term, kind: "command", payload });
     return { ok: true, index, term: state.term };
   }

@@ -14,6 +14,7 @@ import { GracePeriod } from "./election/grace-period.ts";
 import { hasQuorum, isVoter, membersOf } from "./membership/configuration.ts";
 import { ConfigurationHistory } from "./membership/configuration-history.ts";
 import { ForwardedReads } from "./reads/forwarded-reads.ts";
+import { EntryStream } from "./replication/entry-stream.ts";
 import { Log } from "./replication/log.ts";
 import type { Progress } from "./replication/progress.ts";
 import { ReadQueue, type ReadResult } from "./reads/read-index.ts";
@@ -156,6 +157,7 @@ export class State {
 
   // State used only by the leader.
   progress = new Map<NodeId, Progress>();
+  stream = new EntryStream();
   heartbeatElapsed = 0;
   /** Index of the no-op that began this leader term. */
   termStart: Index = zeroIndex;

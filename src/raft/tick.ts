@@ -41,6 +41,7 @@ function tickLeader(state: State): void {
   if (state.transferTarget !== undefined && ++state.transferElapsed >= electionTicks) {
     state.transferTarget = undefined;
   }
+  state.stream.tick(state.commitIndex);
   for (const progress of state.progress.values()) {
     progress.tick(state.log.lastIndex, electionTicks);
   }

@@ -22,8 +22,8 @@ export const raftMutants: readonly Mutant[] = [
   {
     name: "commits an entry from an earlier term by counting replicas",
     file: "src/raft/replication/replication.ts",
-    find: "if (index > state.commitIndex && state.log.termAt(index) === state.term) state.commitTo(index);",
-    replace: "if (index > state.commitIndex) state.commitTo(index);",
+    find: "if (index > state.commitIndex && state.log.termAt(index) === state.term) {",
+    replace: "if (index > state.commitIndex) {",
     suites: coreSuites,
   },
   {

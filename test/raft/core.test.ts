@@ -523,26 +523,61 @@ describe("raft core", () => {
         }
       });
 
-      it("commits with four messages, and announces the last entry within two ticks", () => {
+      it("commits with two messages, and tells everybody within two ticks of the end", () => {
+        commit();
         const log = (cluster.log = []);
         for (let i = 0; i < 10; i++) commit();
-        assert.deepEqual([log.length, lagOf("n2")], [40, 1]);
+        assert.equal(log.length, 20);
         cluster.tick(2);
-        assert.equal(lagOf("n2"), 0);
+        assert.deepEqual([lagOf("n2"), lagOf("n3")], [0, 0]);
       });
 
-      it("delays no read of a follower", () => {
-        commit();
-        cluster.drop = ({ kind, from }) => kind === "appendReply" && from === "n2";
-        commit();
-        cluster.core("n2").step({ kind: "read", id: 1 });
-        cluster.drop = ({ kind, from }) => kind === "heartbeatReply" && from === "n2";
-        cluster.settle();
-        assert.equal(lagOf("n2"), 1);
-        receive(cluster.core("n1"), ack("n2", 1, cluster.core("n1").commitIndex));
-        cluster.settle();
-        assert.equal(lagOf("n2"), 0);
+      it("keeps every follower within a heartbeat interval", () => {
+        for (let i = 0; i < 100; i++) {
+          commit();
+          cluster.tick(1);
+          assert.ok(lagOf("n2") <= 3 && lagOf("n3") <= 3);
+        }
+        assert.equal(cluster.core("n1").role, "leader");
       });
+
+      it("withholds no large entry", () => {
+        commit();
+        cluster.core("n1").propose(Buffer.alloc(32 * 1024));
+        cluster.settle();
+        assert.equal(new Set(cluster.ids.map((id) => cluster.core(id).lastIndex)).size, 1);
+      });
+
+      for (const id of ["n2", "n3"]) {
+        it(`delays no read of ${id}`, () => {
+          commit();
+          commit();
+          cluster.core(id).step({ kind: "read", id: 1 });
+          cluster.settle();
+          assert.equal(lagOf(id), 0);
+        });
+
+        it(`commits within two ticks when ${id} stalls, and at once afterwards`, () => {
+          const leader = cluster.core("n1");
+          commit();
+          cluster.drop = ({ to }) => to === id;
+          commit();
+          cluster.tick(2);
+          for (let i = 0; i < 20; i++) {
+            assert.equal(leader.commitIndex, leader.lastIndex);
+            cluster.tick(1);
+            commit();
+          }
+        });
+
+        it(`transfers leadership to ${id} at once`, () => {
+          commit();
+          commit();
+          cluster.core("n1").transfer(cluster.core(id).id);
+          cluster.settle();
+          assert.equal(cluster.core(id).role, "leader");
+        });
+      }
     });
 
     it("bounds the bytes that are in flight to a follower, not only the appends", () => {

@@ -1,5 +1,6 @@
 /** Transitions between the follower, pre-candidate, candidate and leader roles. */
 import { assert } from "../../lib/assert.ts";
+import { EntryStream } from "../replication/entry-stream.ts";
 import { Progress } from "../replication/progress.ts";
 import type { State } from "../state.ts";
 import type { Index, NodeId, Term } from "../types.ts";
@@ -44,6 +45,7 @@ export function becomeLeader(state: State): void {
   state.role = "leader";
   state.leader = state.id;
   state.heartbeatElapsed = 0;
+  state.stream = new EntryStream();
   state.grace.heard();
   const next = (state.log.lastIndex + 1) as Index;
   for (const id of state.others) {

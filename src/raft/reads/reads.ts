@@ -62,12 +62,7 @@ export function confirmReads(state: State): void {
   );
   for (const { reader, index } of state.reads.confirm(token)) {
     const { from, id } = reader;
-    if (from === undefined) {
-      state.readResults.push({ id, index });
-      continue;
-    }
-    state.sendNow(from, { kind: "readReply", request: id, index });
-    const progress = state.progress.get(from);
-    if (progress !== undefined) progress.readIndex = index;
+    if (from === undefined) state.readResults.push({ id, index });
+    else state.sendNow(from, { kind: "readReply", request: id, index });
   }
 }

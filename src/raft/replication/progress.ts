@@ -31,11 +31,10 @@ export class Progress {
   readToken = 0;
   /** Highest commit index sent to the follower. */
   commitSent = 0;
-  /** Highest read index given to the follower. Its reads wait until it has applied that entry. */
-  readIndex = 0;
-  /** The number of consecutive ticks during which `match` has advanced. */
-  busyTicks = 0;
-  #matchAtTick = 0;
+  /** Whether the last commit did not need this follower, so that new entries wait for a flush. */
+  isSpare = false;
+  /** The value of `match` at the last heartbeat round. */
+  matchAtHeartbeat = 0;
   /** Ticks until a failed snapshot may be retried. */
   retryTicks = 0;
   /** For a removed member, the ticks until the leader stops sending to it. */
@@ -70,8 +69,6 @@ export class Progress {
   tick(lastIndex: Index, electionTicks: number): void {
     if (this.silentTicks < Number.MAX_SAFE_INTEGER) this.silentTicks++;
     if (this.retryTicks > 0) this.retryTicks--;
-    this.busyTicks = this.match > this.#matchAtTick ? this.busyTicks + 1 : 0;
-    this.#matchAtTick = this.match;
     const isFollowing = this.state === "replicate" && this.isActive(electionTicks);
     this.#roundTicks++;
     const isQuick = this.#roundTicks < electionTicks;

@@ -19,9 +19,6 @@ type Heartbeat = Extract<Message, { kind: "heartbeat" }>;
 type CommitNotice = Extract<Message, { kind: "commitNotice" }>;
 type HeartbeatReply = Extract<Message, { kind: "heartbeatReply" }>;
 
-/** After entries in this many consecutive ticks, the leader expects another one soon. */
-const streamTicks = 5;
-
 // Message handling on followers
 
 /** Handles AppendEntries. A successful reply is sent only once the entries are durable. */
@@ -170,7 +167,14 @@ export function startReads(state: State): void {
 export function broadcastHeartbeat(state: State): void {
   state.heartbeatElapsed = 0;
   if (state.commitIndex >= state.termStart) state.reads.startRound(state.commitIndex);
-  for (const progress of state.progress.values()) sendHeartbeat(state, progress);
+  flushStream(state);
+  // Appends and their replies do the work of heartbeats for a follower that keeps up with a stream.
+  const isOptional = state.stream.mayWithhold && !state.reads.isInFlight;
+  for (const progress of state.progress.values()) {
+    const keepsUp = progress.state === "replicate" && progress.match > progress.matchAtHeartbeat;
+    progress.matchAtHeartbeat = progress.match;
+    if (!isOptional || !keepsUp) sendHeartbeat(state, progress);
+  }
   confirmReads(state);
 }
 
@@ -182,15 +186,11 @@ function sendHeartbeat(state: State, progress: Progress): void {
 
 /**
  * Sends a new commit index ahead of the next heartbeat, because follower reads wait for it. Notices
- * get no reply. During a stream of entries, the next append carries the index instead, which saves
- * every follower one of three wake-ups per entry. The last notice is then up to two ticks late.
+ * get no reply.
  */
 function sendCommitNotice(state: State, progress: Progress): void {
   const commit = commitFor(state, progress);
   if (commit <= progress.commitSent) return;
-  const isAwaited =
-    Math.max(progress.readIndex, state.configurations.activeIndex) > progress.commitSent;
-  if (progress.busyTicks >= streamTicks && !isAwaited) return;
   progress.commitSent = commit;
   state.sendNow(progress.id, { kind: "commitNotice", commit });
 }
@@ -200,11 +200,21 @@ function sendCommitNotice(state: State, progress: Progress): void {
  * later entries may differ from the leader's and must not be committed.
  */
 function commitFor(state: State, progress: Progress): Index {
-  return Math.min(progress.match, state.commitIndex) as Index;
+  return Math.min(progress.match, state.stream.flushedCommit) as Index;
+}
+
+/** Releases the entries and the commit index that were withheld (see entry-stream.ts). */
+function flushStream(state: State): void {
+  state.stream.flush({ lastIndex: state.log.lastIndex, commitIndex: state.commitIndex });
+  for (const progress of state.progress.values()) progress.isSpare = false;
 }
 
 /** Fills each follower's send window and notifies idle followers of a new commit index. */
 export function sendAppends(state: State): void {
+  const { stream, configurations, transferTarget } = state;
+  const isUrgent =
+    transferTarget !== undefined || configurations.activeIndex > stream.flushedCommit;
+  if (isUrgent || !stream.mayWithhold) flushStream(state);
   for (const progress of state.progress.values()) {
     if (progress.state === "snapshot") continue;
     if (progress.state === "probe") {
@@ -213,7 +223,7 @@ export function sendAppends(state: State): void {
       continue;
     }
     while (
-      progress.next <= state.log.lastIndex &&
+      progress.next <= (progress.isSpare ? stream.flushedIndex : state.log.lastIndex) &&
       progress.inflight.length < state.maxInflight &&
       progress.inflightBytes < state.maxInflightBytes
     ) {
@@ -252,13 +262,14 @@ function sendAppend(state: State, progress: Progress, entries: readonly Entry[])
     progress.becomeProbe();
     return;
   }
-  progress.commitSent = Math.min(prevIndex + entries.length, state.commitIndex);
+  const commit = state.stream.flushedCommit as Index;
+  progress.commitSent = Math.min(prevIndex + entries.length, commit);
   state.sendNow(progress.id, {
     kind: "append",
     prevIndex,
     prevTerm,
     entries,
-    commit: state.commitIndex,
+    commit,
   });
 }
 
@@ -270,7 +281,21 @@ export function advanceCommit(state: State): void {
   const index = quorumValue(state.configuration, (id) =>
     id === state.id ? state.durableIndex : (state.progress.get(id)?.match ?? 0),
   );
-  if (index > state.commitIndex && state.log.termAt(index) === state.term) state.commitTo(index);
+  if (index > state.commitIndex && state.log.termAt(index) === state.term) {
+    state.commitTo(index);
+    markSpares(state);
+  }
+}
+
+/** Keeps the first followers that form a quorum with the leader, and marks the others as spare. */
+function markSpares(state: State): void {
+  const { voters } = state.configuration;
+  let needed = Math.floor(voters.length / 2);
+  for (const progress of state.progress.values()) {
+    progress.isSpare =
+      needed === 0 || progress.match < state.commitIndex || !voters.includes(progress.id);
+    if (!progress.isSpare) needed--;
+  }
 }
 
 // Snapshots

@@ -92,9 +92,17 @@ export function allowsCreate(
 
 type Rights = Pick<BlockToken, "mode" | "owner" | "grants">;
 
-const keyOf = oncePerSecret((secret) =>
-  createSecretKey(Buffer.from(hkdfSync("sha256", secret, "", "weir block tokens", 32))),
-);
+/** Remembers the last signature, because consecutive checks usually concern the same token. */
+const signerFor = oncePerSecret((secret) => {
+  const key = createSecretKey(Buffer.from(hkdfSync("sha256", secret, "", "weir block tokens", 32)));
+  let last: { message: Buffer; signature: string } | undefined;
+  return (message: Buffer): string => {
+    if (last?.message.equals(message) !== true) {
+      last = { message, signature: createHmac("sha256", key).update(message).digest("base64") };
+    }
+    return last.signature;
+  };
+});
 
 /** Signs and verifies block tokens. */
 export class BlockTokens {
@@ -181,7 +189,7 @@ export class BlockTokens {
   }
 
   #sign(token: Infer<typeof claims>, secret: ClusterSecret): string {
-    return createHmac("sha256", keyOf(secret)).update(encode(claims, token)).digest("base64");
+    return signerFor(secret)(encode(claims, token));
   }
 }
 

@@ -99,6 +99,7 @@ export class Pack {
   #hasFailedSync = false;
   /** Exists only during calls, because a worker can have millions of packs. */
   #batches: Batches | undefined;
+  #memoryFile: Promise<TierFile> | undefined;
 
   /**
    * Pass `fileBytes` to open an existing pack file. All its data counts as garbage until `adopt`
@@ -260,15 +261,31 @@ export class Pack {
     });
   }
 
+  /**
+   * Shares one descriptor until the event loop turns, so that a record's data and slot take one
+   * open, and the response does not wait for the close. Writes to memory never span a turn.
+   */
+  #openForTurn(open: () => Promise<TierFile>): Promise<TierFile> {
+    if (this.#memoryFile !== undefined) return this.#memoryFile;
+    const opening = (this.#memoryFile = open());
+    setImmediate(() => {
+      this.#memoryFile = undefined;
+      // The writer has reported a failed open, and closing a file in memory cannot lose data.
+      opening.then((file) => file.close()).catch(() => undefined);
+    });
+    return opening;
+  }
+
   async #withFile(change: (file: TierFile) => Promise<void>): Promise<void> {
     const { directory } = this.#packs;
     try {
-      const file = await directory.openForPieces(this.path, this.#exists ? "r+" : "w+");
+      const open = () => directory.openForPieces(this.path, this.#exists ? "r+" : "w+");
+      const file = await (directory.persistent ? open() : this.#openForTurn(open));
       this.#exists = true;
       try {
         await change(file);
       } finally {
-        await file.close();
+        if (directory.persistent) await file.close();
       }
     } catch (error) {
       this.seal();

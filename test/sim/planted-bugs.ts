@@ -99,7 +99,7 @@ export const plantedBugs = {
   "applies something else than the others": {
     claim: /holds another state/u,
     entry: (entry, id) =>
-      id === "n1" && entry.index % 50 === 49
+      id === "n1" && entry.kind === "command" && entry.index % 50 === 49
         ? { ...entry, payload: Buffer.from([...entry.payload, 1]) }
         : entry,
   },

@@ -28,17 +28,14 @@ export function postOpAttributesOf(
   for (const [index, command] of commands.entries()) {
     const result = results[index];
     if (result?.ok !== true) continue;
-    if (commands.length > maxCommands) {
-      // Even for a bulk request, return the parent directory's status, because a FUSE mount needs
-      // it to create the next file.
-      if (command.kind === "createFile") touched.add(command.parent);
-      continue;
-    }
+    // Even a bulk request gets the directories, because a mount needs them for its next change.
+    const entries = entriesOf(command);
+    for (const { parent } of entries) touched.add(parent);
+    if (commands.length > maxCommands) continue;
     const made = result.status?.inode;
     if (made !== undefined) touched.add(made);
-    const [entry, another] = entriesOf(command);
+    const [entry, another] = entries;
     if (entry === undefined || another !== undefined) continue;
-    touched.add(entry.parent);
     if (made !== undefined && edgeOf(metastore, entry.parent, entry.name)?.child === made) {
       named.push(index);
     }

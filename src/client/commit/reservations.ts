@@ -15,10 +15,16 @@ import type { Session } from "../session/session.ts";
 import type { ReservedInode } from "./operations.ts";
 
 /**
- * Age at which an access token is renewed. Once a token is two seconds old, workers check it with
- * the masters, which costs an extra request.
+ * Ages at which an access token is renewed in the background, and no longer used. Once a token is
+ * two seconds old, workers check it with the masters, which costs an extra request.
  */
-const tokenAgeMs = 1200;
+const renewalAgeMs = 1200;
+const maxAgeMs = 1600;
+
+interface RequestedToken {
+  readonly value: Promise<BlockToken | undefined>;
+  readonly askedMs: number;
+}
 
 interface Reservation {
   readonly session: SessionId;
@@ -27,7 +33,8 @@ interface Reservation {
   next: number;
   readonly end: number;
   readonly unsettled: Set<InodeId>;
-  token?: { readonly value: Promise<BlockToken | undefined>; readonly askedMs: number };
+  token?: RequestedToken;
+  previousToken?: RequestedToken | undefined;
 }
 
 interface ReservationOptions {
@@ -91,15 +98,19 @@ export class Reservations {
       );
     }
     const askedMs = clock.monotonicMs();
-    if (held.token === undefined || askedMs - held.token.askedMs > tokenAgeMs) {
+    if (held.token === undefined || askedMs - held.token.askedMs > renewalAgeMs) {
       const call = masters.call(
         masterApi.reservationToken,
         { writeId },
         { deadlineMs, idempotent: true },
       );
+      held.previousToken = held.token;
       held.token = { value: call.then(({ token }) => token), askedMs };
+      // A failure is reported to the callers that use this token, and there may be none.
+      held.token.value.catch(() => undefined);
     }
-    return held.token.value;
+    const { token, previousToken = token } = held;
+    return (askedMs - previousToken.askedMs < maxAgeMs ? previousToken : token).value;
   }
 
   async #reserve(): Promise<void> {

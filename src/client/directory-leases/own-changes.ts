@@ -19,12 +19,15 @@ type Change =
   /** A directory entry was added or replaced, or removed if `status` is undefined. */
   | { kind: "name"; directory: InodeId; name: string; status?: FileStatus | undefined }
   | { kind: "status"; inode: InodeId; status: FileStatus | undefined }
+  /** A file has lost its other names, so the lease of `directory` covers it if `name` is left. */
+  | { kind: "lastName"; directory: InodeId; name: string; status: FileStatus }
   /** Anything may have changed in the directory, or in all directories. */
   | { kind: "unknown"; directory?: InodeId };
 
 export type ChangeLog = { readonly change: Change; readonly position: number }[];
 
 const maxTracked = 20_000;
+const maxLinks = 256;
 
 /** Commands that do not invalidate anything cached under a directory lease. */
 const harmless: ReadonlySet<ClientCommand["kind"]> = new Set([
@@ -51,6 +54,8 @@ export class OwnChanges {
     this.#floor = Math.max(this.#floor, position);
   });
   #floor = 0;
+  /** The newest name of recently linked files. Git publishes a file by a link and an unlink. */
+  readonly #links = lru<InodeId, { directory: InodeId; name: string }>(maxLinks);
 
   /**
    * `capacity` limits the total number of cached names. A listing that would exceed it is dropped.
@@ -73,6 +78,16 @@ export class OwnChanges {
       }
       this.#record(change, position);
     }
+    if (result.ok && result.status !== undefined)
+      this.#trackLinks(command, result.status, position);
+  }
+
+  #trackLinks(command: ClientCommand, status: FileStatus, position: number): void {
+    if (command.kind === "link")
+      this.#links.set(status.inode, { directory: command.parent, name: command.name });
+    const link = command.kind === "unlink" ? this.#links.get(status.inode) : undefined;
+    if (link !== undefined && status.nlink === 1 && this.#isLatest(status.inode, position))
+      this.#record({ kind: "lastName", ...link, status }, position);
   }
 
   /** Returns whether this client may have changed the directory after log position `position`. */
@@ -126,8 +141,13 @@ export class OwnChanges {
       return;
     }
     const { directory, name, status } = change;
-    listing.self.update(undefined, position);
     const former = listing.entries.get(name);
+    if (change.kind === "lastName") {
+      if (former?.inode === change.status.inode)
+        listings.set(listing, name, change.status, position);
+      return;
+    }
+    listing.self.update(undefined, position);
     if (former !== undefined) listings.of(former.inode)?.self.update(undefined, position);
     if (status === undefined) listings.remove(listing, name);
     else if (listings.size >= this.#capacity) listings.drop(directory);

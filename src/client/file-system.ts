@@ -152,6 +152,8 @@ export interface CreateOptions extends Ownership {
    * in the UFS, even if it was missing there within the sync interval.
    */
   readonly keepsContent?: boolean | undefined;
+  /** Hints at a temporary or lock file, which a flush may complete even while it is empty. */
+  readonly isTemporary?: boolean | undefined;
   readonly writeType?: WriteType | undefined;
   readonly writeReplicas?: number | undefined;
   readonly append?: boolean | undefined;

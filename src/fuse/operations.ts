@@ -35,10 +35,13 @@ const flagBits = {
   accessMode: 0o3,
   readOnly: 0,
   writeOnly: 1,
+  readWrite: 2,
   exclusive: 0o200,
   truncate: 0o1000,
   append: 0o2000,
 };
+/** The flags of mkstemp(3) and of Git's lock files. No shell redirection uses both. */
+const temporaryFlags = flagBits.exclusive | flagBits.readWrite;
 const renameFlags = { noReplace: 1, exchange: 2 };
 const xattrFlags = { create: 1, replace: 2 };
 /** fallocate(2): FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE. */
@@ -232,6 +235,7 @@ export class PosixOperations {
       append,
       exclusive: true,
       keepsContent: (flags & (flagBits.exclusive | flagBits.truncate)) === 0,
+      isTemporary: (flags & temporaryFlags) === temporaryFlags,
       followsTruncation: true,
     };
     for (let attempt = 1; ; attempt++) {

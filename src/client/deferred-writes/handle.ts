@@ -110,6 +110,8 @@ export class DeferredHandle implements FileHandle {
     // file`, the shell closes a duplicate descriptor before `cmd` writes anything, and that close
     // must not cause an empty file to be written to the UFS.
     if (file !== undefined && (file.status.size > 0 || file.hasFinalTime)) this.#finish();
+    // A draft would cost an empty lock file three more log entries.
+    if (file?.creation.options.isTemporary === true && !this.#closesAtOnce) this.#finish();
     if (!this.#closesAtOnce) await (await this.#committed()).flush(isLastClose);
   }
 

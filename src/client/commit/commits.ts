@@ -289,6 +289,7 @@ function describe(operation: Operation): string {
   switch (operation.kind) {
     case "createFile":
     case "createNode":
+    case "link":
       return `Cannot create "${operation.name}" in directory ${operation.parent}`;
     case "unlink":
     case "rmdir":

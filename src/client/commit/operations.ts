@@ -51,7 +51,7 @@ export interface NewNode extends NewEntry {
  */
 type PlainCommand = Extract<
   ClientCommand,
-  { kind: "unlink" | "rmdir" | "rename" | "setAttributes" }
+  { kind: "link" | "unlink" | "rmdir" | "rename" | "setAttributes" }
 >;
 
 export type Operation = NewFile | NewNode | PlainCommand;

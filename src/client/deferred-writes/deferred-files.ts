@@ -1,8 +1,8 @@
 /**
  * A file system layer that saves round trips by delaying changes to directories on which this
  * client has an exclusive lease. A new small file is buffered in memory and sent to the masters in
- * one command when it is closed. With the `fuse.deferCommits` setting, close, mkdir, unlink and
- * rename return at once and are committed from a queue. See docs/internals/deferred.md.
+ * one command when it is closed. With the `fuse.deferCommits` setting, close, mkdir, link, unlink
+ * and rename return at once and are committed from a queue. See docs/internals/deferred.md.
  *
  * Invariant: a change that cannot be deferred first commits the deferred changes that it depends on
  * (with `fuse.deferCommits`, the whole queue), and then runs as it would without this layer.
@@ -151,14 +151,17 @@ export class DeferredFiles extends OverlaidFiles {
   override async unlink(parent: InodeId, name: string): Promise<void> {
     const target = this.pending.incomplete.size > 0 ? await this.lookup(parent, name) : undefined;
     const guard = this.pending.guardRemoval(target?.inode);
-    await this.#queuePlanner?.prepare(parent);
+    await this.#queuePlanner?.prepareRemoval(parent);
     guard();
     if (this.#enqueue(this.#queuePlanner?.remove("unlink", { parent, name }))) return;
     await this.#direct([parent], () => this.client.unlink(parent, name), guard);
   }
 
   override async rmdir(parent: InodeId, name: string): Promise<void> {
-    await this.#queuePlanner?.prepare(parent);
+    await this.#queuePlanner?.prepareRemoval(parent);
+    const child = this.#queuePlanner?.child({ parent, name });
+    if (typeof child === "number" && this.client.leases!.holds(child, "shared"))
+      await this.#queuePlanner?.prepareRemoval(child);
     if (this.#enqueue(this.#queuePlanner?.remove("rmdir", { parent, name }))) return;
     await this.#direct("all", () => this.client.rmdir(parent, name));
   }
@@ -195,10 +198,10 @@ export class DeferredFiles extends OverlaidFiles {
   override async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     const file = this.#ownFile(inode);
     if (file?.setAttributes(changes) === true) return file.status;
-    const queued = await this.#enqueueChange(inode, (planner) =>
-      planner.setAttributes(inode, changes),
-    );
-    return queued ?? this.#direct([inode], () => this.client.setAttributes(inode, changes));
+    const local =
+      this.#planner?.unchangedByChown(inode, changes) ??
+      (await this.#enqueueChange(inode, (planner) => planner.setAttributes(inode, changes)));
+    return local ?? this.#direct([inode], () => this.client.setAttributes(inode, changes));
   }
 
   override async update(inode: InodeId, change: InodeUpdate): Promise<FileStatus> {
@@ -214,8 +217,10 @@ export class DeferredFiles extends OverlaidFiles {
     return this.#direct([parent], () => this.client.makeNode(parent, name, options));
   }
 
-  override link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
-    return this.#direct([inode, parent], () => this.client.link(inode, parent, name));
+  override async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
+    await this.#queuePlanner?.prepare(parent);
+    const queued = this.#enqueue(this.#queuePlanner?.link(inode, { parent, name }));
+    return queued ?? this.#direct([inode, parent], () => this.client.link(inode, parent, name));
   }
 
   override truncate(
@@ -273,7 +278,7 @@ export class DeferredFiles extends OverlaidFiles {
     inode: InodeId,
     plan: (planner: Planner) => Plan | undefined,
   ): Promise<FileStatus | undefined> {
-    if (this.pending.queue.isFull) await this.pending.queue.wait();
+    if (this.pending.queue.isFull) await this.pending.queue.waitForRoom();
     // If the inode is a directory, queue the creation of its buffered files first. Creating them
     // later could be denied by the new mode, or would overwrite the new mtime.
     this.pending.queueOpenFiles([inode]);

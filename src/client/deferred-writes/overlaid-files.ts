@@ -110,7 +110,14 @@ export abstract class OverlaidFiles extends DerivedFiles {
     // Most programs call fstat(2) on a new file. Its first write invalidates the size and times.
     const file = files.get(status.inode);
     if (file?.isBuffering !== true || file.status.size > 0) return 0;
-    return this.client.leases!.table.promise(file.creation.effects.created!.parent, wantedMs);
+    return this.#promise(file.creation.effects.created!.parent, wantedMs);
+  }
+
+  override keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number {
+    const isQueued = this.pending.overlay.originOf(status.inode) !== undefined;
+    return isQueued
+      ? this.#promise(status.inode, wantedMs)
+      : super.keepName(parent, name, status, wantedMs);
   }
 
   protected override outward(status: FileStatus): FileStatus {
@@ -127,11 +134,23 @@ export abstract class OverlaidFiles extends DerivedFiles {
     return status.hasXattrs === true ? this.pending.files.get(inode)?.xattrs : new Map();
   }
 
-  /** Returns whether a lease covers the directory, or the one in which its creation is queued. */
   #isLeased(directory: InodeId): boolean {
+    return (
+      (this.client.leases?.table.remainingMs(this.#committed(directory), "exclusive") ?? 0) > 0
+    );
+  }
+
+  #promise(directory: InodeId, wantedMs: number): number {
+    return this.client.leases!.table.promiseBelow(this.#committed(directory), {
+      directory,
+      wantedMs,
+    });
+  }
+
+  /** Returns the directory or, while its creation is queued, the ancestor whose lease covers it. */
+  #committed(directory: InodeId): InodeId {
     const origin = this.pending.overlay.originOf(directory);
-    if (origin !== undefined) return this.#isLeased(origin.parent);
-    return (this.client.leases?.table.remainingMs(directory, "exclusive") ?? 0) > 0;
+    return origin === undefined ? directory : this.#committed(origin.parent);
   }
 
   #may(status: FileStatus, access: number): boolean {

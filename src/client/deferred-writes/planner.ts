@@ -30,6 +30,7 @@ import {
   mayCreate,
   type NewAttributes,
   pathBytesOf,
+  restatesOwner,
   statusOfNew,
   withAttributes,
   withEntries,
@@ -56,12 +57,13 @@ export class Planner {
   /** Leases a directory that is about to change, if that is likely to pay off. */
   async prepare(directory: InodeId): Promise<void> {
     const { overlay, queue, demand } = this.#pending;
-    if (queue.isFull) await queue.wait();
+    if (queue.isFull) await queue.waitForRoom();
     if (overlay.has(directory)) return;
     if (!this.#leases.holds(directory, "exclusive")) {
       // Acquiring a lease requires listing the directory, so wait until it has seen several
       // changes. The larger the directory, the more changes are required.
-      const changes = demand.get(directory) ?? (queue.isOrdered ? 1 : 0);
+      const wasExclusive = this.#leases.table.termsOf(directory) !== undefined;
+      const changes = demand.get(directory) ?? (queue.isOrdered || wasExclusive ? 1 : 0);
       demand.set(directory, changes + 1);
       if (changes === 0) return;
       const status = await this.#client.getStatus(directory);
@@ -72,6 +74,12 @@ export class Planner {
       if (!(await this.#leases.acquire(directory, "exclusive"))) return;
     }
     if (this.#status(directory) === undefined) await this.#client.getStatus(directory);
+  }
+
+  /** Calls `prepare` on a directory that is about to be removed or to lose an entry. */
+  async prepareRemoval(directory: InodeId): Promise<void> {
+    if (!this.#pending.overlay.has(directory)) await this.#leases.trees.beforeRemovalIn(directory);
+    await this.prepare(directory);
   }
 
   /**
@@ -113,6 +121,23 @@ export class Planner {
     };
   }
 
+  /** Plans a second name for a file whose creation is still queued. */
+  link(inode: InodeId, place: PathPlace): Plan | undefined {
+    const origin = this.#pending.overlay.originOf(inode);
+    const [file, parent] = [this.#status(inode), this.#directory(place.parent)];
+    if (origin === undefined || this.#terms(origin.parent)?.spansDisks !== false) return undefined;
+    if (file === undefined || parent?.mountId !== file.mountId || this.#isInUse(inode))
+      return undefined;
+    if (!isSingleFile(file) || !isOwner(this.#caller, file)) return undefined;
+    if (this.child(place) !== "absent" || !this.#mayName(place)) return undefined;
+    const now = this.#pending.now(parent, file);
+    return {
+      operation: { kind: "link", inode, ...place, seenAt: now },
+      statuses: [{ ...file, nlink: 2, ctime: now }, withEntries(parent, 1, "file", now)],
+      names: [{ child: inode, ...place }],
+    };
+  }
+
   remove(kind: "unlink" | "rmdir", place: PathPlace): Plan | undefined {
     const child = this.#removable(place);
     if (child === undefined || (child.kind === "directory") !== (kind === "rmdir"))
@@ -122,12 +147,13 @@ export class Planner {
     const parent = this.#status(place.parent);
     if (parent === undefined) return undefined;
     const now = this.#pending.now(parent, child);
+    const nlink = kind === "rmdir" ? 0 : child.nlink - 1;
     return {
       operation:
         kind === "rmdir"
           ? { kind, ...place, seenAt: now }
           : { kind, ...place, held: false, expected: versionOf(child), seenAt: now },
-      statuses: [{ ...child, nlink: 0, ctime: now }, withEntries(parent, -1, child.kind, now)],
+      statuses: [{ ...child, nlink, ctime: now }, withEntries(parent, -1, child.kind, now)],
       names: [{ child: "absent", ...place }],
     };
   }
@@ -137,14 +163,12 @@ export class Planner {
     const [moved, replaced] = [this.#removable(source), this.#removable(target)];
     if (from === undefined || to?.mountId !== from.mountId || options.exchange === true)
       return undefined;
-    if (moved === undefined || !isUnpersistedFile(moved) || !this.#mayName(target))
-      return undefined;
+    if (to.inode !== from.inode && this.#terms(to.inode)?.spansDisks !== false) return undefined;
+    if (moved === undefined || !isSingleFile(moved) || !this.#mayName(target)) return undefined;
     const isAllowed =
       replaced === undefined
         ? this.child(target) === "absent"
-        : options.noReplace !== true &&
-          replaced.inode !== moved.inode &&
-          isUnpersistedFile(replaced);
+        : options.noReplace !== true && replaced.inode !== moved.inode && isSingleFile(replaced);
     if (!isAllowed) return undefined;
     const now = this.#pending.now(from, to, moved);
     const left = withEntries(from, -1, "file", now);
@@ -212,6 +236,18 @@ export class Planner {
       : undefined;
   }
 
+  /**
+   * Returns a new directory's status if a chown would only advance a ctime that was just set. `cp -a`
+   * makes that call on every directory. An older one may have another owner in the UFS by now.
+   */
+  unchangedByChown(inode: InodeId, changes: AttributeChanges): FileStatus | undefined {
+    const status = this.#directory(inode);
+    if (status === undefined || this.#leases.table.needsUfsCheck(inode)) return undefined;
+    const isSame =
+      isOwner(this.#caller, status) && restatesOwner(status, changes, this.#pending.now());
+    return isSame ? status : undefined;
+  }
+
   #status(inode: InodeId): FileStatus | undefined {
     const predicted = this.#pending.overlay.status(inode);
     if (predicted !== undefined) return predicted;
@@ -254,7 +290,8 @@ export class Planner {
     if (child === undefined || this.#isInUse(inode)) return undefined;
     if ((child.lineageId ?? child.draft) !== undefined) return undefined;
     if (child.attributesPending === true && this.#caller !== "superuser") return undefined;
-    if (child.kind !== "directory" && child.nlink !== 1) return undefined;
+    // No lease covers a file with several names, but no other client knows a new one.
+    if (child.kind !== "directory" && child.nlink !== 1 && !isNew) return undefined;
     return isDeniedBySticky(this.#caller, parent, child) ? undefined : child;
   }
 
@@ -268,12 +305,8 @@ export class Planner {
   }
 }
 
-/**
- * Only renames of unpersisted files can be deferred. Before a persisted file is renamed or
- * replaced, the masters must check it against the UFS.
- */
-function isUnpersistedFile({ kind, persistence }: FileStatus): boolean {
-  return kind === "file" && persistence !== "persisted";
+function isSingleFile({ kind, nlink }: FileStatus): boolean {
+  return kind === "file" && nlink === 1;
 }
 
 function versionOf({ inode, version }: FileStatus) {

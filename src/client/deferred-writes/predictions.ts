@@ -15,6 +15,7 @@ import {
   isEquivalentToMode,
   modeOfAcl,
 } from "../../rpc/inode-rules/acl.ts";
+import { isLater, minus } from "../../rpc/inode-rules/relatime.ts";
 import { type Actor, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { AttributeChanges, Ownership } from "../file-system.ts";
@@ -22,6 +23,8 @@ import type { InodeUpdate } from "../metadata/inode-updates.ts";
 
 const setIdBits = setUserId | setGroupId;
 const reservedPrefixes = [temporaryPrefix, markPrefix, escapePrefix];
+/** Less than a second, the step in which many programs compare timestamps. */
+const ctimeStepMs = 500;
 const greatestId = 2 ** 32 - 2;
 /**
  * The limit on directory depth is measured in path bytes. Each name counts as at least this many.
@@ -118,6 +121,17 @@ export function withAttributes(
   if (!mayChown) return undefined;
   const newMode = changes.mode === undefined ? mode : chmodMode(caller, mode & 0o7777, gid);
   return { ...status, mode: newMode, uid, gid, atime, mtime, ctime: now };
+}
+
+/** Returns whether `changes` only repeat the owner, within `ctimeStepMs` of the last change. */
+export function restatesOwner(
+  status: FileStatus,
+  changes: AttributeChanges,
+  now: Timestamp,
+): boolean {
+  const { uid = status.uid, gid = status.gid, mode, atime, mtime, touch } = changes;
+  if ((mode ?? atime ?? mtime ?? touch) !== undefined) return false;
+  return uid === status.uid && gid === status.gid && isLater(status.ctime, minus(now, ctimeStepMs));
 }
 
 /** Returns the chmod that equals an update, if that sets an ACL which only restates a mode. */

@@ -116,11 +116,20 @@ export class CommitQueue {
    * Waits until the queued changes, or those that touch `inodes`, have been committed or failed.
    * @throws WeirError `DeadlineExceeded` if an ordered queue makes no progress; it keeps trying
    */
-  async wait(inodes?: readonly InodeId[]): Promise<void> {
+  wait(inodes?: readonly InodeId[]): Promise<void> {
     const awaited = this.#changes.filter(
       ({ effects }) =>
         inodes === undefined || effects.statuses.some(({ inode }) => inodes.includes(inode)),
     );
+    return this.#waitFor(awaited);
+  }
+
+  /** Waits until the queue is not full, so that a program can go on while the rest is committed. */
+  async waitForRoom(): Promise<void> {
+    while (this.isFull) await this.#waitFor(this.#changes.slice(0, 1));
+  }
+
+  async #waitFor(awaited: readonly Queued[]): Promise<void> {
     if (!this.isOrdered || awaited.length === 0) {
       for (const { ended } of awaited) await ended;
       return;

@@ -21,6 +21,7 @@ import type { Entry, Listing } from "./listings.ts";
 import { PageLoader, pageSize } from "./page-loader.ts";
 import { isSameState, PathLeases } from "./path-leases.ts";
 import type { LeaseTable } from "./table.ts";
+import { TreeLeases } from "./tree-leases.ts";
 
 const listAccess = permission.read | permission.execute;
 /** Maximum number of directory listing pages that one `acquire` call fetches. */
@@ -34,6 +35,7 @@ const sortedPerMiss = 100;
 export class DirectoryLeases {
   readonly table: LeaseTable;
   readonly paths: PathLeases;
+  readonly trees: TreeLeases;
   readonly #options: InodeClientOptions;
   readonly #holder: LeaseHolder;
   readonly #loader: PageLoader;
@@ -46,6 +48,7 @@ export class DirectoryLeases {
   constructor(options: InodeClientOptions, holder: LeaseHolder, caller: Actor | "unknown") {
     this.table = holder.table;
     this.paths = new PathLeases(options, holder);
+    this.trees = new TreeLeases(options, holder);
     this.#options = options;
     this.#holder = holder;
     this.#loader = new PageLoader(options, holder);

@@ -219,6 +219,17 @@ export class LeaseTable {
     return ms;
   }
 
+  /** Like `promise`, and also binds the lease that a new `directory` below `leased` will get. */
+  promiseBelow(
+    leased: InodeId,
+    { directory, wantedMs }: { directory: InodeId; wantedMs: number },
+  ): number {
+    const ms = this.promise(leased, wantedMs);
+    const untilMs = [leased, directory].map((each) => this.#promisedUntilMs.get(each) ?? 0);
+    if (ms > 0) this.#promisedUntilMs.set(directory, Math.max(...untilMs));
+    return ms;
+  }
+
   /** Adds a hook that is awaited before each release or downgrade. Its errors are ignored. */
   beforeRelease(hook: (directory: InodeId) => Promise<void>): void {
     this.#hooks.push(hook);

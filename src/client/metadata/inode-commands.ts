@@ -449,7 +449,7 @@ export abstract class InodeCommands extends InodeMetadata {
     if (command.kind === "setAttributes" && command.atime !== undefined) {
       this.shared.atimes.forget(command.inode);
     }
-    if (command.kind === "create" || command.kind === "createFile") {
+    if (command.kind === "create" || command.kind === "createFile" || command.kind === "link") {
       this.#cacheNewName(command.parent, command.name, status!, at);
     } else if (command.kind === "unlink" || command.kind === "rmdir") {
       this.#invalidateName(command.parent, command.name, at.index, status?.inode);

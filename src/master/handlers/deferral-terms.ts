@@ -5,6 +5,7 @@
 import { maxKeyBytes } from "../../lib/s3-limits.ts";
 import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
 import type { Inode } from "../state/core/model.ts";
+import { mountOf } from "../state/core/queries.ts";
 import { Depths, maxDepth } from "../state/namespace/depths.ts";
 import { hasImmutablePaths } from "../state/policies/immutable.ts";
 import { keyBytesOf } from "../state/writeback/ufs-limits.ts";
@@ -23,5 +24,6 @@ export function deferralTermsOf(
   return {
     roomBytes: Math.max(0, Math.min(maxDepth - depth, maxKeyBytes - keyBytes)),
     mayHaveImmutables: hasImmutablePaths(metastore),
+    spansDisks: mountOf(metastore, mountId)?.disks?.some(({ path }) => path !== "") === true,
   };
 }

@@ -168,7 +168,7 @@ export const clientCommands = {
     exclusive: boolean,
     properties: clientProperties,
   }),
-  link: returning(["status"], { inode, parent: inode, name }),
+  link: returning(["status"], { inode, parent: inode, name, seenAt }),
   /**
    * Removes a directory entry. The client sets `held` if it still has the file open; the data is
    * then kept until the client sends `release`.

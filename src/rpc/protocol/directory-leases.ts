@@ -65,6 +65,8 @@ const deferralTerms = struct({
    * cached attributes.
    */
   mayHaveImmutables: boolean,
+  /** Whether the UFS has several disks, between which a file cannot be moved or linked. */
+  spansDisks: boolean,
 });
 export type DeferralTerms = Infer<typeof deferralTerms>;
 

@@ -16,10 +16,25 @@ const limits = {
   },
   archive: {
     bucket: 1.5,
-    log: 1.5, // Target: 1.4, which leaves too little room for periodic entries.
+    log: 1.4,
     fuse: 10,
   },
   deferredArchive: {
+    log: 0.2,
+    fuse: 10,
+  },
+  // Per object, most of which need a directory too.
+  gitAdd: {
+    log: 4.8,
+  },
+  deferredGitAdd: {
+    log: 1,
+  },
+  // Per run, for the creation and removal of index.lock.
+  gitStatus: {
+    log: 3.5,
+  },
+  deferredRemove: {
     log: 0.2,
   },
   git: {
@@ -30,6 +45,8 @@ const limits = {
   },
   remove: {
     bucket: 0.2,
+    log: 1.2,
+    master: 1.3,
   },
   // The first walk reads each directory's marker, which is one name in eleven.
   firstWalk: {
@@ -107,6 +124,30 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
     );
     assertCosts(costs, await namesIn("work/.git"), limits.git);
     await assertStored();
+  });
+
+  async function assertGitAdd(option: string, limit: Limits): Promise<void> {
+    await site.enterNewBucket(option);
+    await site.sh(`cp -a ${part} work; git init -q --template= work`);
+    assertCosts(await site.costsOf(() => site.sh("git -C work add .")), 60, limit);
+    await assertStored();
+  }
+
+  it("stay within the log limits for git add and status [needs: programs]", async () => {
+    await assertGitAdd("defaults", limits.gitAdd);
+    const costs = await site.costsOf(() =>
+      site.sh("for i in $(seq 10); do git -C work status; done"),
+    );
+    assertCosts(costs, 10, limits.gitStatus);
+  });
+
+  it("stay within the log limits for git add and rm -rf with defer_commits [needs: programs]", async () => {
+    await assertGitAdd("defer_commits", limits.deferredGitAdd);
+    const names = await namesIn("work");
+    // Idle exclusive leases are downgraded within this time.
+    await sleep(8000);
+    assertCosts(await site.costsOf(() => site.sh("rm -rf work")), names, limits.deferredRemove);
+    assert.deepEqual(await site.bucket.keys(), []);
   });
 
   it("stay within the limit for rsync -a [needs: programs]", async () => {

@@ -132,6 +132,24 @@ describe("deferred changes", function () {
     });
   }
 
+  it("queue the link and unlink of a new file, and its rename once it is persisted", async () => {
+    const { client, files, put, directory, lease } = await mount({ deferCommits: true });
+    const { top, path } = await directory();
+    await put(top, "tmp", "text");
+    const { inode } = await files.link((await files.lookup(top, "tmp")).inode, top, "a");
+    await files.unlink(top, "tmp");
+    await assert.rejects(client.stat(`${path}/a`), { code: "NotFound" });
+    const { ctime } = await files.getStatus(inode);
+    await files.syncDirectory(top);
+    assert.deepEqual(client.inodes.leases!.status(inode)?.ctime, ctime);
+    await client.inodes.waitPersisted(inode);
+    await lease(top);
+    await files.rename({ parent: top, name: "a" }, { parent: top, name: "b" });
+    await assert.rejects(client.stat(`${path}/b`), { code: "NotFound" });
+    assert.equal(await read(`${path}/b`), "text");
+    await files.close();
+  });
+
   it("keep both files if the name was taken after the lease was lost", async () => {
     const { create, directory } = await mount({ isDeaf: true });
     const { top, path } = await directory();

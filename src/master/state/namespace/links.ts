@@ -187,7 +187,8 @@ export function addLink(context: Context, child: Inode, link: Link): void {
 export function addHardLink(context: Context, file: Inode, link: Link): void {
   addLink(context, file, link);
   countHardLink(context, file.mountId, 1);
-  const linked = patchInode(context, file.id, { nlink: file.nlink + 1, ctime: context.wallTime });
+  const ctime = context.seenAt ?? context.wallTime;
+  const linked = patchInode(context, file.id, { nlink: file.nlink + 1, ctime });
   if (ufsMayHold(linked)) queueHardLink(context, linked, link);
 }
 

@@ -363,7 +363,12 @@ export class WritebackQueue {
   }
 
   /** Starts the ready operations and returns the time at which the next delayed one is due. */
-  #start(queue: MountState, now: number, ending: ReadonlySet<WritebackOpId> | undefined, heldFrom: number): number {
+  #start(
+    queue: MountState,
+    now: number,
+    ending: ReadonlySet<WritebackOpId> | undefined,
+    heldFrom: number,
+  ): number {
     const { writeback, isUfsUnreachable } = queue;
     const max =
       ending === undefined ? 0 : isUfsUnreachable ? inFlightUnreachable : inFlightPerMount;
@@ -376,7 +381,12 @@ export class WritebackQueue {
     return Math.min(deletesMs, writeback.pausedUntilMs);
   }
 
-  #startSmall(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>, heldFrom: number): void {
+  #startSmall(
+    queue: MountState,
+    now: number,
+    barred: ReadonlySet<WritebackOpId>,
+    heldFrom: number,
+  ): void {
     while (queue.batches < batchesPerMount) {
       const batch = queue.writeback.startSmall(now, opsPerBatch, barred, heldFrom);
       if (batch.length === 0) return;
@@ -404,7 +414,12 @@ export class WritebackQueue {
   }
 
   /** Starts batches of deletes. Returns when to check again on those that wait for a larger one. */
-  #startDeletes(queue: MountState, now: number, barred: ReadonlySet<WritebackOpId>, heldFrom: number): number {
+  #startDeletes(
+    queue: MountState,
+    now: number,
+    barred: ReadonlySet<WritebackOpId>,
+    heldFrom: number,
+  ): number {
     const { writeback } = queue;
     const { pacer } = this.#options;
     while (queue.removals < removalsPerMount) {

@@ -84,14 +84,6 @@ export class Retries {
   }
 }
 
-/**
- * Returns how long to wait after S3 throttles a direct GET (s3/quick-get.ts), before the request is
- * retried through the SDK.
- */
-export function throttledPauseMs(): number {
-  return drawn(throttling.firstPauseMs, Math.random());
-}
-
 /** Returns a delay between half of `longestMs` and all of it. `random` is in [0, 1). */
 function drawn(longestMs: number, random: number): number {
   return Math.ceil(longestMs * (0.5 + random / 2));

@@ -3,7 +3,7 @@
  * with the `operation` argument. A lookup of a missing object returns undefined.
  */
 import type { Readable } from "node:stream";
-import type { S3Client } from "@aws-sdk/client-s3";
+import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
@@ -15,6 +15,7 @@ import {
   requirePermit,
   s3Error,
 } from "../errors.ts";
+import type { StoreClock } from "../object-store/clock.ts";
 import { below, toMetadata } from "../object-store/keys.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
@@ -40,14 +41,21 @@ import {
 } from "../object-store/store.ts";
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { ConditionProbe } from "./condition-probe.ts";
+import { DirectSender } from "./direct.ts";
+import {
+  deleteRequest,
+  getRequest,
+  headRequest,
+  listRequest,
+  putRequest,
+} from "./direct-requests.ts";
 import { type Assumed, Fence, type Guard } from "./fence.ts";
-import { reportingDate, type Sdk } from "./middleware.ts";
+import { encrypted, reportingDate, type Sdk } from "./middleware.ts";
 import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
-import { QuickGet } from "./quick-get.ts";
-import { headOf, toPage } from "./responses.ts";
+import { toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { upload } from "./upload.ts";
 
@@ -77,9 +85,13 @@ export class Bucket extends ObjectStore {
    */
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
-  #quick: QuickGet | undefined;
+  readonly #direct: DirectSender;
 
-  constructor(options: MultipartUploadsOptions & PropertiesOptions, bucketOptions: BucketOptions) {
+  constructor(
+    options: MultipartUploadsOptions & PropertiesOptions,
+    bucketOptions: BucketOptions,
+    clock?: StoreClock,
+  ) {
     super();
     const isMinio = () => this.serverKind() === "minio";
     this.options = bucketOptions;
@@ -90,6 +102,7 @@ export class Bucket extends ObjectStore {
     this.#probe = new ConditionProbe(options);
     this.#sdk = options.sdk;
     this.#client = options.client;
+    this.#direct = new DirectSender(options.client, clock);
     this.#name = options.bucket;
     this.#nowMs = options.nowMs;
     this.#uploads = new MultipartUploads(options, bucketOptions);
@@ -134,12 +147,18 @@ export class Bucket extends ObjectStore {
     this.#client.destroy();
   }
 
+  /** Changes or refuses a request for this kind of server. */
+  protected adapt<Input extends PutObjectCommandInput>(input: Input): Input {
+    return input;
+  }
+
+  readonly #adaptPut = (input: PutObjectCommandInput) => this.adapt(encrypted(input, this.options));
+
   async head(key: string, operation: string, signal?: AbortSignal): Promise<Head | undefined> {
     try {
-      return await this.#client.send(
-        new this.#sdk.HeadObjectCommand({ Bucket: this.#name, Key: key }),
-        signal === undefined ? {} : { abortSignal: signal },
-      );
+      const input = this.adapt({ Bucket: this.#name, Key: key });
+      const command = () => new this.#sdk.HeadObjectCommand(input);
+      return (await this.#direct.send(headRequest(key), command, signal)) ?? undefined;
     } catch (thrown) {
       if (isNoSuchObject(thrown)) return undefined;
       throw s3Error(thrown, operation, signal);
@@ -171,29 +190,16 @@ export class Bucket extends ObjectStore {
     const etag = conditionOf(fingerprint);
     const ifMatch = etag === undefined ? undefined : `"${etag}"`;
     // Some servers return the same dummy ETag for every object, so versions must be told apart by
-    // size and mtime. The `QuickGet` fast path does not return those, so use the SDK instead.
-    const isQuick = fingerprint === undefined || etag !== undefined;
+    // size and mtime.
+    const mustCompare = fingerprint !== undefined && etag === undefined;
     try {
-      const found = isQuick
-        ? await (this.#quick ??= new QuickGet(this.#client)).get({ key, range, ifMatch }, signal)
-        : undefined;
-      if (found !== undefined) {
-        onAttributes?.(statOf(headOf(found.body.headers), this.options));
-        return { chunks: found.body, length: found.length, fingerprint: fingerprintOf(found.etag) };
-      }
-      const response = await this.#client.send(
-        new this.#sdk.GetObjectCommand({
-          Bucket: this.#name,
-          Key: key,
-          Range: range,
-          IfMatch: ifMatch,
-        }),
-        signal === undefined ? {} : { abortSignal: signal },
-      );
-      const body = response.Body as unknown as Readable;
+      const input = this.adapt({ Bucket: this.#name, Key: key, Range: range, IfMatch: ifMatch });
+      const command = () => new this.#sdk.GetObjectCommand(input);
+      const response = await this.#direct.send(getRequest(input), command, signal);
+      const body = response.Body as Readable;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const print = objectFingerprint({ ...response, ContentLength: all });
-      if (!isQuick && !objectMatchesFingerprint(print, fingerprint)) {
+      if (mustCompare && !objectMatchesFingerprint(print, fingerprint)) {
         body.destroy();
         throw new WeirError("Stale", `Cannot read "${key}": it has changed`);
       }
@@ -222,6 +228,8 @@ export class Bucket extends ObjectStore {
     const target = {
       sdk,
       client,
+      direct: this.#direct,
+      adapt: this.#adaptPut,
       bucket,
       key,
       properties,
@@ -305,7 +313,10 @@ export class Bucket extends ObjectStore {
   async putEmpty(key: string, metadata: Record<string, string>, operation: string): Promise<void> {
     const object = { Bucket: this.#name, Key: key, Metadata: metadata, Body: Buffer.alloc(0) };
     await this.#run(operation, undefined, () =>
-      this.#client.send(new this.#sdk.PutObjectCommand(object)),
+      this.#direct.send(
+        putRequest(this.#adaptPut(object), {}),
+        () => new this.#sdk.PutObjectCommand(object),
+      ),
     );
   }
 
@@ -382,11 +393,11 @@ export class Bucket extends ObjectStore {
     const isMissing = () => this.head(key, operation).then((head) => !head, ignoreRefusal);
     if (fingerprint === undefined && (await isMissing())) return;
     const send = (IfMatch?: string) =>
-      this.#run(operation, undefined, () =>
-        this.#client.send(
-          new this.#sdk.DeleteObjectCommand({ Bucket: this.#name, Key: key, IfMatch }),
-        ),
-      );
+      this.#run(operation, undefined, () => {
+        const input = this.adapt({ Bucket: this.#name, Key: key, IfMatch });
+        const command = () => new this.#sdk.DeleteObjectCommand(input);
+        return this.#direct.send(deleteRequest(input), command);
+      });
     try {
       await send(conditionOf(fingerprint));
     } catch (thrown) {
@@ -424,25 +435,22 @@ export class Bucket extends ObjectStore {
   }
 
   async list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {
+    const input = {
+      Bucket: this.#name,
+      Prefix: range.prefix,
+      Delimiter: range.delimiter,
+      StartAfter: range.startAfter,
+      ContinuationToken: range.token,
+      MaxKeys: Math.min(range.limit, pageLimit),
+      EncodingType: "url",
+    } as const;
+    const command = () => new this.#sdk.ListObjectsV2Command(input);
     const page = await this.#run(operation, signal, async () =>
       toPage(
-        await this.#client
-          .send(
-            new this.#sdk.ListObjectsV2Command({
-              Bucket: this.#name,
-              Prefix: range.prefix,
-              Delimiter: range.delimiter,
-              StartAfter: range.startAfter,
-              ContinuationToken: range.token,
-              MaxKeys: Math.min(range.limit, pageLimit),
-              EncodingType: "url",
-            }),
-            signal === undefined ? {} : { abortSignal: signal },
-          )
-          .catch((thrown: unknown) => {
-            if (!isImpossibleKey(thrown) || range.prefix === below(this.root)) throw thrown;
-            return { $metadata: {} };
-          }),
+        await this.#direct.send(listRequest(input), command, signal).catch((thrown: unknown) => {
+          if (!isImpossibleKey(thrown) || range.prefix === below(this.root)) throw thrown;
+          return {};
+        }),
       ),
     );
     // S3 sends empty pages while it skips delete markers. Callers would take one for the end.

@@ -1,6 +1,6 @@
 /**
- * AWS SDK middleware that applies to every S3 request. The fast read path (quick-get.ts) bypasses
- * the SDK, but retries through it after any error.
+ * AWS SDK middleware. Ordinary requests (direct.ts) pass through it only after an error, so a change
+ * to requests or to successful responses must be made there too.
  */
 import { createHash } from "node:crypto";
 import { Readable } from "node:stream";
@@ -31,6 +31,11 @@ export function createsObject(commandName: string | undefined): boolean {
   return /^(PutObject|CopyObject|CreateMultipartUpload)Command$/.test(commandName ?? "");
 }
 
+/** Returns a value by which credentials can be compared. */
+export function identityOf(key: Awaited<ReturnType<S3Client["config"]["credentials"]>>): string {
+  return [key.accessKeyId, key.secretAccessKey, key.sessionToken].join();
+}
+
 /**
  * Reloads credentials when the server rejects a request, and repeats it if they have changed. The
  * SDK renews only credentials that state an expiry time, which those in ~/.aws/credentials do not.
@@ -38,10 +43,7 @@ export function createsObject(commandName: string | undefined): boolean {
 export function reloadRejectedCredentials(client: S3Client): void {
   let reloadedMs = -Infinity;
   let reloading: Promise<unknown> | undefined;
-  const current = async () => {
-    const { accessKeyId, secretAccessKey, sessionToken } = await client.config.credentials();
-    return [accessKeyId, secretAccessKey, sessionToken].join();
-  };
+  const current = async () => identityOf(await client.config.credentials());
   client.middlewareStack.add(
     (next) => async (args) => {
       const used = await current();
@@ -108,19 +110,26 @@ export function recognizeMissingKeys(sdk: Sdk, client: S3Client): void {
  * Requests server-side encryption for every new object, including Weir's internal ones, because
  * bucket policies often reject unencrypted uploads.
  */
-export function encryptObjects(client: S3Client, { sse, sseKmsKeyId }: BucketOptions): void {
+export function encryptObjects(client: S3Client, options: BucketOptions): void {
   client.middlewareStack.add(
-    (next, context) => (args) => {
-      const input = args.input as PutObjectCommandInput;
-      // Keep an object's existing KMS key unless the mount names another one. The key controls who
-      // can read the object, so the mount's default encryption must not replace it.
-      const keepsKey = input.SSEKMSKeyId !== undefined && sseKmsKeyId === undefined;
-      if (!createsObject(context.commandName) || keepsKey) return next(args);
-      const encrypted = { ...input, ServerSideEncryption: sse, SSEKMSKeyId: sseKmsKeyId };
-      return next({ ...args, input: encrypted });
-    },
+    (next, context) => (args) =>
+      createsObject(context.commandName)
+        ? next({ ...args, input: encrypted(args.input as PutObjectCommandInput, options) })
+        : next(args),
     { step: "initialize", name: "encryptObjects" },
   );
+}
+
+/** Adds the mount's server-side encryption, if any, to a request that creates an object. */
+export function encrypted(
+  input: PutObjectCommandInput,
+  { sse, sseKmsKeyId }: BucketOptions,
+): PutObjectCommandInput {
+  // Keep an object's existing KMS key unless the mount names another one. The key controls who
+  // can read the object, so the mount's default encryption must not replace it.
+  const keepsKey = input.SSEKMSKeyId !== undefined && sseKmsKeyId === undefined;
+  if (sse === undefined || keepsKey) return input;
+  return { ...input, ServerSideEncryption: sse, SSEKMSKeyId: sseKmsKeyId };
 }
 
 const partCommands = /^(UploadPart|UploadPartCopy|CompleteMultipartUpload)Command$/;
@@ -179,6 +188,14 @@ export function measureClock(client: S3Client, clock: StoreClock): void {
   );
 }
 
+export function reportDate(
+  { date = "" }: HttpRequest["headers"],
+  onDate: ((sec: number) => void) | undefined,
+): void {
+  const dateMs = Date.parse(date);
+  if (dateMs >= 0) onDate?.(Math.floor(dateMs / 1000));
+}
+
 /** Makes a command pass the `Date` of its successful response to `onDate`, in seconds. */
 export function reportingDate<C extends { readonly middlewareStack: object }>(
   command: C,
@@ -188,9 +205,7 @@ export function reportingDate<C extends { readonly middlewareStack: object }>(
   (command.middlewareStack as S3Client["middlewareStack"]).add(
     (next) => async (args) => {
       const result = await next(args);
-      const { date = "" } = (result.response as Pick<HttpRequest, "headers">).headers;
-      const dateMs = Date.parse(date);
-      if (dateMs >= 0) onDate(Math.floor(dateMs / 1000));
+      reportDate((result.response as Pick<HttpRequest, "headers">).headers, onDate);
       return result;
     },
     { step: "build" },
@@ -248,7 +263,7 @@ export function sendMetadataAsUtf8(client: S3Client): void {
   );
 }
 
-const hashStepBytes = 1024 * 1024;
+export const hashStepBytes = 1024 * 1024;
 
 /**
  * Computes the hash that a request's signature covers in steps. The SDK would hash a whole part at

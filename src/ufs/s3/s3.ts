@@ -34,6 +34,7 @@ export async function openS3(
   const s3Bucket = new SeaweedAwareBucket(
     { sdk, client, bucket, root: prefix, nowMs, warn },
     bucketOptions,
+    storeClock,
   );
   if (storeClock !== undefined) measureClock(client, storeClock);
   const store = withEncryption(s3Bucket, hiddenKey, options, mountRefusal(uri));

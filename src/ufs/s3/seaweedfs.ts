@@ -32,16 +32,17 @@ const metadataParameter = /; weir-metadata="([^"]*)"$/;
 export class SeaweedAwareBucket extends Bucket {
   readonly #removed: RemovedDirectories;
 
-  constructor(...[connection, options]: ConstructorParameters<typeof Bucket>) {
-    super(connection, options);
+  constructor(...[connection, options, clock]: ConstructorParameters<typeof Bucket>) {
+    super(connection, options, clock);
     this.#removed = new RemovedDirectories(connection, this);
     connection.client.middlewareStack.add(
-      (next) => (args) =>
-        next(
-          this.#isSeaweed ? { ...args, input: adapted(args.input as PutObjectCommandInput) } : args,
-        ),
+      (next) => (args) => next({ ...args, input: this.adapt(args.input as PutObjectCommandInput) }),
       { step: "initialize", name: "adaptToSeaweedFs" },
     );
+  }
+
+  protected override adapt<Input extends PutObjectCommandInput>(input: Input): Input {
+    return this.#isSeaweed ? adapted(input) : input;
   }
 
   get #isSeaweed(): boolean {
@@ -139,7 +140,7 @@ function requireUnambiguous(key: string): void {
 }
 
 /** Checks the key of any request, and encodes the metadata of a new marker. */
-function adapted(input: PutObjectCommandInput): PutObjectCommandInput {
+function adapted<Input extends PutObjectCommandInput>(input: Input): Input {
   const { Key = "", Metadata, ContentType = unknownType } = input;
   requireUnambiguous(Key);
   if (!Key.endsWith("/") || Metadata === undefined) return input;

@@ -1,6 +1,6 @@
 /** Uploads a stream as one object: a single PUT up to 16 MiB, a multipart upload above that. */
 import { createHash } from "node:crypto";
-import type { CompletedPart, S3Client } from "@aws-sdk/client-s3";
+import type { CompletedPart, PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { isNoSuchObject, refuseIfAborted } from "../errors.ts";
 import {
   digestOf,
@@ -13,6 +13,8 @@ import {
 } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import { fingerprintOf } from "../object-store/responses.ts";
+import type { DirectSender } from "./direct.ts";
+import { putRequest } from "./direct-requests.ts";
 import type { Assumed, Condition, Fence } from "./fence.ts";
 import { reportingDate, type Sdk } from "./middleware.ts";
 import { completing, type MultipartUploads, type OpenUpload } from "./multipart.ts";
@@ -23,6 +25,9 @@ const eachAttempt = { step: "deserialize" } as const;
 export interface Upload extends PartOptions {
   readonly sdk: Sdk;
   readonly client: S3Client;
+  readonly direct: DirectSender;
+  /** Changes a direct request as the client's middleware would. */
+  readonly adapt: (input: PutObjectCommandInput) => PutObjectCommandInput;
   readonly bucket: string;
   readonly key: string;
   readonly properties: ObjectProperties;
@@ -50,12 +55,17 @@ export function upload(
 }
 
 function uploadWhole(upload: Upload, body: Buffer): Promise<string | undefined> {
-  const { client, bucket, key, properties } = upload;
+  const { direct, bucket, key, properties, signal, onWritten } = upload;
   return upload.fence.put({ ...upload, look: upload.check }, async (condition) => {
     const object = { ...properties, Bucket: bucket, Key: key, Body: body, ...condition };
-    const command = reportingDate(new upload.sdk.PutObjectCommand(object), upload.onWritten);
-    command.middlewareStack.add(unlessCancelled(upload), eachAttempt);
-    const made = await withGrace(upload.signal, (options) => client.send(command, options));
+    const beforeSend = () => refuseIfAborted(signal, upload.operation);
+    const request = putRequest(upload.adapt(object), { beforeSend, onDate: onWritten });
+    const command = () => {
+      const put = reportingDate(new upload.sdk.PutObjectCommand(object), onWritten);
+      put.middlewareStack.add(unlessCancelled(upload), eachAttempt);
+      return put;
+    };
+    const made = await withGrace(signal, (late) => direct.send(request, command, late.abortSignal));
     return made.ETag;
   });
 }

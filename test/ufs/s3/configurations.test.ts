@@ -145,7 +145,7 @@ describe("buckets as they are configured in practice [needs: s3]", function () {
     });
   }
 
-  /** The second read takes the path of ufs/s3/quick-get.ts. */
+  /** The second read takes the path of ufs/s3/direct.ts. */
   async function readTwice(ufs: UnderFileSystem, path: string) {
     for (let i = 0; i < 2; i++) assert.equal(String(await readWhole(ufs, path)), "old");
   }

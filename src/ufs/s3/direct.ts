@@ -1,0 +1,188 @@
+/**
+ * Sends ordinary requests without the SDK's middleware, which dominates the CPU cost of small
+ * objects. It uses the address of an earlier SDK request, and the SDK's credentials and connections.
+ *
+ * Invariant: the server sees no request that the SDK would not have sent. An error or an unusual
+ * response is handed to the SDK as the outcome of its first attempt, so the SDK alone decides on
+ * retries, regions, clock skew and error codes.
+ */
+import { createHash } from "node:crypto";
+import type { IncomingMessage } from "node:http";
+import { Readable } from "node:stream";
+import { Sha256 } from "@aws-sdk/checksums/sha";
+import type { S3Client } from "@aws-sdk/client-s3";
+import { SignatureV4 } from "@smithy/signature-v4";
+import type { StoreClock } from "../object-store/clock.ts";
+import type { DirectRequest, Headers } from "./direct-requests.ts";
+import { identityOf, requestPayerHeader } from "./middleware.ts";
+
+/** The fields of the SDK's HTTP request that all requests to a bucket share. */
+interface Address {
+  readonly protocol: string;
+  readonly hostname: string;
+  readonly port?: number;
+  readonly path: string;
+  readonly headers: Headers;
+}
+
+interface Template {
+  readonly address: Address;
+  readonly region: string;
+  readonly isSigned: boolean;
+}
+
+interface Response {
+  readonly statusCode: number;
+  readonly headers: Headers;
+  body: Readable;
+}
+
+interface SendOptions {
+  readonly abortSignal?: AbortSignal;
+}
+
+/** An SDK command with this output. */
+interface Command<Output> {
+  readonly middlewareStack: object;
+  resolveMiddleware(...args: never[]): (args: never) => Promise<{ output: Output }>;
+}
+
+const emptySha256 = createHash("sha256").digest("hex");
+/** With these, a server rejects a request for its region, credentials or time, unexecuted. */
+const rejections = new Set([301, 307, 400, 401, 403]);
+/** The SDK adjusts its clock offset a little with every response. */
+const clockStepMs = 60_000;
+
+export class DirectSender {
+  readonly #client: S3Client;
+  readonly #clock: StoreClock | undefined;
+  #template: Template | undefined;
+
+  constructor(client: S3Client, clock?: StoreClock) {
+    this.#client = client;
+    this.#clock = clock;
+    client.middlewareStack.add(
+      (next) => async (args) => {
+        const region = await client.config.region();
+        const result = await next(args);
+        const { Key = "" } = args.input as { readonly Key?: string };
+        this.#template = templateOf(args.request as Address, Key, region) ?? this.#template;
+        return result;
+      },
+      // This step sees each attempt after it has been signed, and errors as exceptions.
+      { step: "finalizeRequest", priority: "low" },
+    );
+  }
+
+  /**
+   * Sends `request`, or else the equivalent `command`.
+   * @throws the SDK's errors
+   */
+  async send<Output>(
+    request: DirectRequest<Output> | undefined,
+    command: () => Command<NoInfer<Output>>,
+    signal?: AbortSignal,
+  ): Promise<Output> {
+    const options = signal === undefined ? {} : { abortSignal: signal };
+    const template = this.#template;
+    if (template === undefined || request === undefined || request.key === "")
+      return this.#sendCommand(command(), options);
+    const { config } = this.#client;
+    const credentials = await config.credentials();
+    const offsetMs = config.systemClockOffset;
+    const { region, isSigned } = template;
+    const signing = { service: "s3", region, credentials, sha256: Sha256, uriEscapePath: false };
+    const plain = httpRequestOf(template, request);
+    const signed = isSigned
+      ? await new SignatureV4(signing).sign(plain, { signingDate: new Date(Date.now() + offsetMs) })
+      : plain;
+    request.beforeSend?.();
+    let response: Response;
+    try {
+      const onResponse = this.#clock?.measure();
+      response = (await config.requestHandler.handle(signed, options)).response as Response;
+      const { statusCode, headers, body } = response;
+      onResponse?.(headers);
+      const streamed = request.stream?.(statusCode, headers, body as IncomingMessage);
+      if (streamed !== undefined) return streamed;
+      const bytes = await bytesOf(body);
+      const output = request.decode?.(statusCode, headers, bytes.toString());
+      if (output !== undefined) return output;
+      response.body = Readable.from([bytes], { objectMode: false });
+    } catch (thrown) {
+      return this.#sendCommand(command(), options, () => Promise.reject(thrown as Error));
+    }
+    // The SDK repeats a rejected request only if it sees the cause change. Another request may have
+    // corrected it already.
+    const isCorrected =
+      rejections.has(response.statusCode) &&
+      (region !== (await config.region()) ||
+        Math.abs(config.systemClockOffset - offsetMs) > clockStepMs ||
+        identityOf(credentials) !== identityOf(await config.credentials()));
+    const outcome = isCorrected ? undefined : () => Promise.resolve(response);
+    return this.#sendCommand(command(), options, outcome);
+  }
+
+  /** Runs a command. `firstOutcome` takes the place of its first HTTP request. */
+  #sendCommand<Output>(
+    command: Command<Output>,
+    options: SendOptions,
+    firstOutcome?: () => Promise<Response>,
+  ): Promise<Output> {
+    let attempts = 0;
+    if (firstOutcome !== undefined) {
+      (command.middlewareStack as S3Client["middlewareStack"]).add(
+        (next) => async (args) =>
+          attempts++ === 0 ? { response: await firstOutcome() } : next(args),
+        { step: "deserialize", priority: "low" },
+      );
+    }
+    return this.#client.send(command as never, options) as Promise<Output>;
+  }
+}
+
+/** Returns undefined for another signing scheme, such as that of S3 Express. */
+function templateOf(request: Address, key: string, region: string): Template | undefined {
+  const { protocol, hostname, port, path, headers } = request;
+  const { authorization, host = "", [requestPayerHeader]: payer } = headers;
+  const ending = pathOf(key);
+  if (!path.endsWith(`/${ending}`)) return undefined;
+  if (authorization?.includes(`/${region}/s3/aws4_request`) === false) return undefined;
+  const address = {
+    protocol,
+    hostname,
+    ...(port !== undefined && { port }),
+    path: path.slice(0, path.length - ending.length),
+    headers: {
+      host,
+      "user-agent": headers["user-agent"] ?? "",
+      ...(payer !== undefined && { [requestPayerHeader]: payer }),
+    },
+  };
+  return { address, region, isSigned: authorization !== undefined };
+}
+
+function httpRequestOf({ address, isSigned }: Template, request: DirectRequest<unknown>) {
+  const { method, key = "", query, body } = request;
+  const hash = body === undefined ? emptySha256 : createHash("sha256").update(body).digest("hex");
+  const headers = { ...address.headers, ...request.headers };
+  if (isSigned) headers["x-amz-content-sha256"] = hash;
+  return { ...address, method, path: address.path + pathOf(key), query, headers, body };
+}
+
+/** Reads a body. The `buffer` of node:stream/consumers would build a Blob, which is slow. */
+function bytesOf(body: Readable): Promise<Buffer> {
+  return new Promise((resolve, reject) => {
+    const chunks: Buffer[] = [];
+    if (body.destroyed) reject(body.errored ?? new Error("aborted"));
+    body.on("data", (chunk: Buffer) => chunks.push(chunk));
+    body.on("error", reject).on("end", () => resolve(Buffer.concat(chunks)));
+  });
+}
+
+/** Percent-encodes a key, including all of RFC 3986's reserved characters except slashes. */
+function pathOf(key: string): string {
+  return encodeURIComponent(key)
+    .replace(/[!'()*]/g, (char) => `%${char.charCodeAt(0).toString(16).toUpperCase()}`)
+    .replaceAll("%2F", "/");
+}

@@ -93,6 +93,8 @@ export class WritebackQueue {
    */
   #roundPlanned = true;
   #cancelTimer: (() => void) | undefined;
+  /** Monotonic time for which the last round has set the timer. */
+  #nextRoundMs = Infinity;
 
   constructor(options: WritebackQueueOptions) {
     this.#options = options;
@@ -246,7 +248,17 @@ export class WritebackQueue {
     if (op !== undefined) this.#cancelSuperseded(queue, op);
     if (queue.late === undefined) this.#append(queue, op);
     else queue.late.push(id);
-    this.#planRound();
+    this.#planRoundFor(mount, id);
+  }
+
+  /** Plans a round, unless the operation yields until after the next one. */
+  #planRoundFor(mount: MountId, id: WritebackOpId): void {
+    if (this.#roundPlanned) return;
+    const pending = this.#queueOf(mount).writeback.get(id);
+    const mayYield =
+      pending === undefined || pending.isBatchable || pending.op.mergeable !== undefined;
+    const hold = mayYield ? this.#options.pacer?.yieldOf(mount) : undefined;
+    if (hold === undefined || id < hold.from || this.#nextRoundMs > hold.untilMs) this.#planRound();
   }
 
   /**
@@ -267,7 +279,7 @@ export class WritebackQueue {
       const staysBatched = former.isBatchable && isSmall(this.#options.reader, op);
       writeback.put(op, this.#notBeforeMs(op), staysBatched);
     }
-    this.#planRound();
+    this.#planRoundFor(mount, id);
   }
 
   /**
@@ -358,6 +370,7 @@ export class WritebackQueue {
       if (!queue.complete && queue.writeback.isLow) void this.#refill(mount, queue);
     }
     this.#cancelTimer?.();
+    this.#nextRoundMs = nextMs;
     this.#cancelTimer =
       nextMs === Infinity ? undefined : clock.after(nextMs - now, () => this.#planRound());
   }

@@ -3,6 +3,7 @@ import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { InodeId, WritebackOpId, WorkerId } from "../../../src/lib/ids.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { WritebackPacer } from "../../../src/master/writeback/pacer.ts";
 import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
@@ -30,7 +31,7 @@ describe("WritebackQueue", () => {
 
   afterEach(() => fixture.end());
 
-  function makeQueue() {
+  function makeQueue(pacer?: WritebackPacer) {
     const { machine, dispatcher, propose, clock, leaderTerm, locations, registry } = fixture;
     const layouts = new Layouts({
       reader: machine.state,
@@ -39,6 +40,7 @@ describe("WritebackQueue", () => {
       silentMs: (worker) => registry.silentMs(worker),
     });
     const queue = new WritebackQueue({
+      pacer,
       resync: () => undefined,
       reader: machine.state,
       dispatcher,
@@ -94,6 +96,32 @@ describe("WritebackQueue", () => {
     assert.equal(machine.at("/before").persistence, "persisted");
     assert.equal(machine.at("/after").persistence, "persisted");
   });
+
+  for (const event of ["it pauses", "somebody waits"]) {
+    it(`yields to a busy program until ${event}`, async () => {
+      const { machine, clock } = fixture;
+      recorder(({ taskId, op, others }) => {
+        const batch = others && [{}, ...others.map(() => ({}))];
+        return { kind: "ufsDone", taskId, op, fingerprint: undefined, batch };
+      });
+      const onRelease = () => queue.resume();
+      const pacer: WritebackPacer = new WritebackPacer({ clock, mayDelay: () => true, onRelease });
+      const queue = makeQueue(pacer);
+      for (let i = 0; i < 400; i++) {
+        clock.advance(10);
+        machine.mkdir(`/${i}`);
+        pacer.commitNow();
+        await turn();
+      }
+      assert.equal(machine.pending().length, 400 - 17);
+      // The short delay ends first.
+      clock.advance(300);
+      await turn();
+      if (event === "it pauses") clock.advance(300);
+      else pacer.hurry();
+      await drained();
+    });
+  }
 
   it("orders new operations after the inherited ones that it is still reading", async () => {
     const { machine } = fixture;

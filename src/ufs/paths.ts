@@ -130,17 +130,21 @@ export function hashOf(name: string): string {
   return createHash("sha256").update(name, "latin1").digest("hex").slice(0, 32);
 }
 
+/** Most paths are ASCII, which needs no conversion. */
+const nonAscii = /[\u0080-\uffff]/;
+
 /** Encodes text as UTF-8 in a latin1 string. `textOf` is the inverse. */
 export function latin1Of(text: string): string {
-  return Buffer.from(text, "utf8").toString("latin1");
+  return nonAscii.test(text) ? Buffer.from(text, "utf8").toString("latin1") : text;
 }
 
 export function textOf(latin1: string): string {
-  return Buffer.from(latin1, "latin1").toString("utf8");
+  return nonAscii.test(latin1) ? Buffer.from(latin1, "latin1").toString("utf8") : latin1;
 }
 
 /** Like `textOf`, but returns undefined for invalid UTF-8. */
 export function validTextOf(latin1: string): string | undefined {
+  if (!nonAscii.test(latin1)) return latin1;
   return isUtf8(Buffer.from(latin1, "latin1")) ? textOf(latin1) : undefined;
 }
 

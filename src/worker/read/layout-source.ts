@@ -125,7 +125,8 @@ export async function* readRangeOf(
       locations: segment.locations.filter((worker) => worker !== own),
     })),
   };
-  const units = lru<string, Uint8Array>(unitsHeld);
+  // A single segment reads no unit twice, and a cache is costly to create for each small file.
+  const units = layout.segments.length > 1 ? lru<string, Uint8Array>(unitsHeld) : undefined;
   /** The error of the latest local or UFS read. */
   let failure: unknown;
   const pieces = new ObjectPieces(layout, range, (request) => readHere(request, options, signal));
@@ -157,12 +158,12 @@ export async function* readRangeOf(
       }
       const start = offset - (offset % unitBytes);
       const name = `${block}.${start}`;
-      let unit = units.get(name);
+      let unit = units?.get(name);
       if (unit === undefined) {
         const whole = { ...base, offset: start, length: Math.min(unitBytes, blockLength - start) };
         unit = await here(whole);
         if (unit === undefined) return undefined;
-        units.set(name, unit);
+        units?.set(name, unit);
       }
       const piece = unit.subarray(offset - start, offset - start + length);
       return piece.length === 0 ? undefined : piece;

@@ -39,3 +39,8 @@ function percent(byte: string): string {
 
 /** The option of an S3 mount that names the SQS queue with its bucket notifications. */
 export const queueOption = "sqsQueueUrl";
+
+/** Compares store times. The `Date` of a write's response can fall into the following second. */
+export function isRecordedSecond(knownSec: number | undefined, writtenSec: number): boolean {
+  return knownSec === writtenSec || knownSec === writtenSec + 1;
+}

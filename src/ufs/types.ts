@@ -53,6 +53,8 @@ export interface UfsStat {
   readonly directoryId?: string | undefined;
   /** When an object store wrote the object, by its own clock, in whole seconds since the epoch. */
   readonly writtenSec?: number | undefined;
+  /** For a directory: the `writtenSec` of the marker from which its rights were read. */
+  readonly markerSec?: number | undefined;
   /** The object's stored mtime is later than its time of writing, so `utimes` has set it. */
   readonly isPostdated?: true;
   /** No stored mtime is known for the object, so `mtime` is its time of writing. */
@@ -123,8 +125,11 @@ export interface ListOptions {
 }
 
 export interface TreeOptions extends Pick<ListOptions, "signal" | "onProgress"> {
-  /** The directories to report, by UFS path, with their stamps from an earlier listing. */
-  readonly directories: readonly { readonly path: string; readonly stamp: string | undefined }[];
+  /** The directories to report, by UFS path, with the `markerSec` of their known rights. */
+  readonly directories: readonly {
+    readonly path: string;
+    readonly markerSec?: number | undefined;
+  }[];
   /** Maximum number of list requests. */
   readonly maxPages: number;
 }
@@ -135,9 +140,7 @@ export interface TreeDirectory {
   readonly entries: readonly UfsListEntry[];
   /** Undefined for the root. */
   readonly hasMarker: boolean | undefined;
-  /** Changes whenever `self` does. Undefined if the store cannot guarantee that. */
-  readonly stamp: string | undefined;
-  /** The directory's own status, unless the caller has passed its current stamp. */
+  /** The directory's own status, unless its marker still has the given time. */
   readonly self: UfsListEntry | undefined;
 }
 
@@ -340,7 +343,7 @@ export interface CreateOptions extends OperationControl {
   readonly onProgress?: (() => void) | undefined;
 }
 
-export interface MkdirOptions extends OperationControl {
+export interface MkdirOptions extends Conditional {
   /**
    * Null makes an object store fail with `Conflict` if the directory has a marker. It may then overlook
    * a file of the same name.
@@ -420,7 +423,8 @@ export interface UnderFileSystem {
   list(path: string, options: ListOptions): Promise<UfsPage>;
   /**
    * Lists directories at and below `path` with one recursive listing, and omits the missing ones.
-   * Returns undefined if the tree is too large, or the server cannot list trees.
+   * Returns undefined if the tree is too large.
+   * @throws WeirError `NotSupported` if the server cannot list trees
    */
   listTree?(path: string, options: TreeOptions): Promise<readonly TreeDirectory[] | undefined>;
   /** Returns a path's status, or undefined if it is missing. */

@@ -167,7 +167,7 @@ export class AttributeLoader {
           paths.flatMap((path) => found.get(path) ?? []),
         );
         const entry = paths.length === 1 ? await this.#syncIfChanged(inode, best) : best;
-        if (entry?.kind === "directory") loader.freshness.rights.set(inode.id, startedAtMs);
+        if (entry?.kind === "directory") loader.freshness.noteRights(inode.id, startedAtMs, entry);
         // An inode missing from the UFS keeps its placeholder attributes, which grant no access.
         const { mode, uid, gid, mtime } = entry ?? inode;
         const now = inodeOf(reader, inode.id) ?? inode;

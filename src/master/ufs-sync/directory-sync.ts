@@ -129,7 +129,7 @@ export class DirectorySync {
           continue;
         }
         run.counts.names += listing.entries.length;
-        if (listing.self !== undefined) freshness.rights.set(directory, startedAtMs);
+        if (listing.self !== undefined) freshness.noteRights(directory, startedAtMs, listing.self);
         if (upTo === undefined) {
           freshness.listings.set(directory, startedAtMs);
           freshness.cursors.delete(directory);
@@ -214,15 +214,19 @@ export class DirectorySync {
     await propose([{ kind: "loadAttributes", inodes }], signal);
   }
 
-  #noteLookup(run: SyncRun, name: string, { self }: Listing): void {
+  #noteLookup(run: SyncRun, name: string, { self, entries }: Listing): void {
     const { directory, startedAtMs, withSelf } = run;
     const { reader, freshness } = this.#options;
     freshness.noteName(directory, name, startedAtMs);
-    if (self !== undefined || withSelf === true) freshness.rights.set(directory, startedAtMs);
+    if (self !== undefined || withSelf === true) freshness.noteRights(directory, startedAtMs, self);
     const edge = edgeOf(reader, directory, name);
     // The root of a mount has the rights of another UFS than the one that was asked.
     if (edge?.kind === "directory" && inodeOf(reader, edge.child)?.mountPoint === false)
-      freshness.rights.set(edge.child, startedAtMs);
+      freshness.noteRights(
+        edge.child,
+        startedAtMs,
+        entries.find((each) => each.name === name),
+      );
   }
 
   #known(directory: InodeId, name: string): Known[] {

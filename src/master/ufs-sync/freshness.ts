@@ -7,10 +7,13 @@
 import { lru } from "../../lib/collections/lru.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { Inode } from "../state/core/model.ts";
 
 const maxDirectories = 100_000;
 const maxNames = 200_000;
+/** After this long, the second of a marker's time is over, also by a clock that is a little off. */
+const settledMs = 5000;
 
 /** The part of a large directory that is loaded so far. */
 interface Cursor {
@@ -25,6 +28,15 @@ export class Freshness {
   readonly rights = lru<InodeId, number>(maxDirectories);
   readonly cursors = lru<InodeId, Cursor>(maxDirectories);
   readonly #names = lru<string, number>(maxNames);
+  /** The status that was read from each directory's marker. It holds while `markerSec` does. */
+  readonly markers = lru<InodeId, UfsEntry>(maxDirectories);
+
+  /** Records that a directory's own status was compared with `seen`. */
+  noteRights(directory: InodeId, atMs: number, seen: UfsEntry | undefined): void {
+    this.rights.set(directory, atMs);
+    if (seen?.markerSec === undefined || seen.hasGuessedRights === true) return;
+    if (Date.now() - 1000 * seen.markerSec >= settledMs) this.markers.set(directory, seen);
+  }
 
   noteName(directory: InodeId, name: string, atMs: number): void {
     const key = `${directory}/${name}`;

@@ -60,8 +60,6 @@ export class TreeRefresh {
   readonly #demand = lru<InodeId, { count: number; firstAtMs: number; last: InodeId }>(maxTracked);
   /** The `listedAtMs` that each directory had when it was counted, so that it counts once. */
   readonly #counted = lru<InodeId, number>(maxTracked);
-  /** Each directory's own status, which holds for as long as its marker has this stamp. */
-  readonly #markers = lru<InodeId, { stamp: string; self: UfsEntry }>(maxTracked);
 
   constructor(options: TreeRefreshOptions) {
     this.#options = options;
@@ -125,18 +123,27 @@ export class TreeRefresh {
 
   async #refresh(top: Inode, startedAtMs: number): Promise<void> {
     const { lister, freshness, leaderTerm, isSyncing } = this.#options;
-    const markers = new Map((await this.#loadedIn(top)).map((id) => [id, this.#markers.get(id)]));
-    const directories = Array.from(markers, ([id, marker]) => ({ id, stamp: marker?.stamp }));
+    const markers = new Map((await this.#loadedIn(top)).map((id) => [id, this.#knownMarker(id)]));
+    const directories = Array.from(markers, ([id, { markerSec }]) => ({ id, markerSec }));
     const request = { directories, maxPages: pagesOf(top) + 1 };
     for (const [id, listed] of await lister.listTree(top.id, request, leaderTerm.signal)) {
-      const { stamp, self = markers.get(id)?.self } = listed;
-      if (self === undefined || self.hasGuessedRights === true) continue;
-      if (stamp !== undefined) this.#markers.set(id, { stamp, self });
+      const { self = markers.get(id)!.self } = listed;
+      if (self?.hasGuessedRights === true) continue;
       // A running sync may still apply an older listing.
       if (isSyncing(id) || !(await this.#isUnchanged(id, listed, self))) continue;
-      for (const times of [freshness.listings, freshness.rights])
-        times.set(id, Math.max(startedAtMs, times.get(id) ?? 0));
+      freshness.listings.set(id, Math.max(startedAtMs, freshness.listings.get(id) ?? 0));
+      freshness.noteRights(id, Math.max(startedAtMs, freshness.rights.get(id) ?? 0), listed.self);
     }
+  }
+
+  /** Returns the latest marker that Weir has read, as `self`, or has written with the base rights. */
+  #knownMarker(id: InodeId): { markerSec: number | undefined; self?: UfsEntry } {
+    const { reader, freshness } = this.#options;
+    const self = freshness.markers.get(id);
+    const markerSec = inodeOf(reader, id)?.baseRights?.markerSec;
+    return self && self.markerSec! >= (markerSec ?? 0)
+      ? { markerSec: self.markerSec, self }
+      : { markerSec };
   }
 
   /** Returns the directories of a tree that expire and are completely known. */
@@ -156,7 +163,11 @@ export class TreeRefresh {
     return found;
   }
 
-  async #isUnchanged(parent: InodeId, listed: ListedDirectory, self: UfsEntry): Promise<boolean> {
+  async #isUnchanged(
+    parent: InodeId,
+    listed: ListedDirectory,
+    self: UfsEntry | undefined,
+  ): Promise<boolean> {
     const { reader } = this.#options;
     const entries = entriesByName(listed);
     for (let after: string | undefined; ; ) {
@@ -177,8 +188,8 @@ export class TreeRefresh {
     for (const name of entries.keys())
       if (reader.get(tombstoneKey(parent, name)) === undefined) return false;
     const directory = inodeOf(reader, parent);
-    if (directory === undefined || showsOtherRights(reader, directory, directory.link, self))
-      return false;
+    if (directory === undefined) return false;
+    if (self && showsOtherRights(reader, directory, directory.link, self)) return false;
     // mkdir writes a marker without recording that.
     const hasMarker = directory.hasMarker ?? directory.isImplicit !== true;
     return (listed.hasMarker ?? hasMarker) === hasMarker;

@@ -61,7 +61,7 @@ export type ListedDirectory = NonNullable<
 
 /** See `TreeOptions` in ufs/types.ts. */
 interface TreeRequest {
-  readonly directories: readonly { readonly id: InodeId; readonly stamp: string | undefined }[];
+  readonly directories: readonly { readonly id: InodeId; readonly markerSec: number | undefined }[];
   readonly maxPages: number;
 }
 

@@ -345,6 +345,7 @@ export function done(
     skipped,
     rights,
     lacksTags,
+    markerSec: result.markerSec,
   };
 }
 

@@ -3,6 +3,7 @@
  * ETag, such as the `_SUCCESS` of another job. Times of the store are compared only with times of
  * the store, and mtimes only for equality, so no clock of Weir takes part.
  */
+import { isRecordedSecond } from "../../lib/s3-limits.ts";
 import { type BaseVersion, isStoredAs, type ObjectVersion } from "../protocol/conflicts.ts";
 import type { Timestamp } from "../protocol/namespace.ts";
 
@@ -24,8 +25,7 @@ export function isExpectedVersion(base: BaseVersion, found: ObjectTimes): boolea
   // A file system's fingerprint changes with every write, and only Weir writes links to a bucket.
   if (writtenSec === undefined || target !== undefined) return true;
   const matches = ({ mtime, writtenSec: knownSec }: ObjectVersion) => {
-    // The `Date` of an upload's response can fall into the second after the object's time.
-    if (knownSec === writtenSec || knownSec === writtenSec + 1) return true;
+    if (isRecordedSecond(knownSec, writtenSec)) return true;
     if (found.isWriteTime === true) return false;
     // Copies of another program's object, and copies of those, keep the original's time.
     if (found.isCopiedTime === true) return found.mtime.sec <= (knownSec ?? mtime.sec);

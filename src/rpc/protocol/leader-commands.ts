@@ -53,10 +53,11 @@ export const ufsEntry = struct({
   hasGuessedRights: appended(boolean),
   /** If a lookup named a `known` fingerprint, and this is Weir's copy of it: that fingerprint. */
   copyOf: appended(text),
-  /** Set for the objects of an object store. `UfsStat` describes these three fields. */
+  /** Set for the objects of an object store. `UfsStat` describes these four fields. */
   writtenSec: appended(unsigned()),
   isWriteTime: appended(boolean),
   isCopiedTime: appended(boolean),
+  markerSec: appended(unsigned()),
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 
@@ -299,6 +300,8 @@ export const leaderCommands = {
     rights: appended(rights),
     /** The uploaded object was not seen to have the client's tags. */
     lacksTags: appended(boolean),
+    /** The store's time of the directory marker that the operation wrote. */
+    markerSec: appended(unsigned()),
   },
   /** Adds local disks to those on which a mount must stay. */
   recordDisks: { mount: mountId, disks: localDisks },

@@ -263,7 +263,7 @@ export const task = union({
     taskId: unsigned(),
     mount: mountTarget,
     path: name,
-    directories: list(struct({ path: name, stamp: optional(text) })),
+    directories: list(struct({ path: name, markerSec: appended(unsigned()) })),
     maxPages: unsigned(),
   },
   writebackOp: {
@@ -451,6 +451,8 @@ const batchOutcome = struct({
   rights: appended(rights),
   /** The uploaded object was not seen to have the client's tags. */
   lacksTags: appended(boolean),
+  /** The store's time of the directory marker that the operation wrote. */
+  markerSec: appended(unsigned()),
   error: appended(struct({ code: text, message: text })),
 });
 export type BatchOutcome = Infer<typeof batchOutcome>;
@@ -475,14 +477,13 @@ export const taskResult = union({
   },
   listedTree: {
     taskId: unsigned(),
-    /** See `TreeDirectory` in ufs/types.ts. Absent if the tree cannot be listed at once. */
+    /** See `TreeDirectory` in ufs/types.ts. Absent if the tree is too large. */
     directories: optional(
       list(
         struct({
           path: name,
           entries: list(ufsEntry),
           hasMarker: optional(boolean),
-          stamp: optional(text),
           self: optional(ufsEntry),
         }),
       ),
@@ -515,6 +516,8 @@ export const taskResult = union({
     rights: appended(rights),
     /** The uploaded object was not seen to have the client's tags. */
     lacksTags: appended(boolean),
+    /** The store's time of the directory marker that the operation wrote. */
+    markerSec: appended(unsigned()),
     /** For a task with `others`: the result of each operation, in order. */
     batch: appended(list(batchOutcome)),
   },

@@ -149,8 +149,8 @@ export class Container extends ObjectStore {
     const blob = blobAt(this.#client, key, operation);
     const { tags, ...settings } = creationOptions(upload.properties);
     const parts = { ...upload, memory: this.memory, operation };
-    const commit = async (send: ConditionalRequest<{ etag?: string }>) => {
-      const { etag } = await this.#replace(key, upload, operation, (options) =>
+    const commit = async (send: ConditionalRequest<{ etag?: string; lastModified?: Date }>) => {
+      const { etag, lastModified } = await this.#replace(key, upload, operation, (options) =>
         send({ ...options, ...(tags && { tags }) }),
       ).catch(async (thrown: unknown) => {
         // Tags need a permission of their own, whose absence must not keep data from the UFS.
@@ -159,6 +159,7 @@ export class Container extends ObjectStore {
         await this.properties.setTags(key, tags, operation);
         return untagged;
       });
+      if (lastModified) upload.onWritten?.(Math.floor(lastModified.getTime() / 1000));
       return fingerprintOf(etag!);
     };
     try {
@@ -174,12 +175,18 @@ export class Container extends ObjectStore {
     }
   }
 
-  async putEmpty(key: string, Metadata: Record<string, string>, operation: string): Promise<void> {
+  async putEmpty(
+    key: string,
+    Metadata: Record<string, string>,
+    operation: string,
+    onWritten?: Conditional["onWritten"],
+  ): Promise<void> {
     const blob = blobAt(this.#client, key, operation);
     const settings = creationOptions({ Metadata });
-    await request(operation, undefined, (options) =>
+    const { lastModified } = await request(operation, undefined, (options) =>
       blob.upload("", 0, { ...options, ...settings }),
     );
+    if (lastModified) onWritten?.(Math.floor(lastModified.getTime() / 1000));
   }
 
   async copy(

@@ -324,7 +324,9 @@ export class GcsBucket extends ObjectStore {
     let seen = await look();
     for (let attempt = 1; attempt <= attempts; attempt++) {
       try {
-        return fingerprintAt(key, (await send(seen?.generation ?? 0, seen)).generation);
+        const { generation, timeCreated } = await send(seen?.generation ?? 0, seen);
+        if (timeCreated) call.onWritten?.(Math.floor(Date.parse(timeCreated) / 1000));
+        return fingerprintAt(key, generation);
       } catch (thrown) {
         if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
         const now = await look();

@@ -457,7 +457,8 @@ export class ObjectFileSystem implements UnderFileSystem {
     const head = await this.#store.head(key, operation);
     if (control.expected === null && head !== undefined) throw conflictError(operation);
     requirePermit(control, operation);
-    if (head === undefined) await this.#store.putEmpty(key, toMetadata(attributes), operation);
+    if (head === undefined)
+      await this.#store.putEmpty(key, toMetadata(attributes), operation, control.onWritten);
     else await setObjectAttributes(this.#store, { key, head }, attributes, control, operation);
   }
 

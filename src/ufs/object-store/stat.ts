@@ -133,6 +133,7 @@ async function statDirectory(
     hasDefaultRights: (attributes.mode ?? attributes.uid ?? attributes.gid) === undefined,
     mtime: attributes.mtime ?? timestampOf(marker?.LastModified),
     hasMarker: marker !== undefined && !marker.ContentLength,
+    ...(marker?.LastModified && { markerSec: Math.max(0, timestampOf(marker.LastModified).sec) }),
     ...(marker?.lacksMetadata && { lacksMetadata: true, hasGuessedRights: true }),
   };
 }

@@ -70,6 +70,7 @@ export abstract class ObjectStore {
     key: string,
     metadata: Record<string, string>,
     operation: string,
+    onWritten?: Conditional["onWritten"],
   ): Promise<void>;
   /**
    * Copies the object version described by `head` within the bucket. `given` overrides its

@@ -1,19 +1,18 @@
 /** Lists many directories at once, by listing their common prefix without a delimiter. */
 import pMap from "p-map";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { isRecordedSecond } from "../../lib/s3-limits.ts";
 import { joinPath, latin1Of } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type { TreeDirectory, TreeOptions, UfsListEntry } from "../types.ts";
-import { below } from "./keys.ts";
+import { below, timestampOf } from "./keys.ts";
 import { asListed, entriesOf, type Parts } from "./listing.ts";
 import { nameOf } from "./names.ts";
 import type { ListedObject } from "./responses.ts";
 import { statKey } from "./stat.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
-
-/** After this long, the second of an object's time is over, also by a clock that is a little off. */
-const settledMs = 5000;
 
 interface Prefix extends Parts {
   readonly key: string;
@@ -34,12 +33,13 @@ export async function listTreeBelow(
   let pageCount = 0;
   for await (const { keys, token } of pagesOf(fetch, (page) => page.token)) {
     // The kind of server may be known only from this response.
-    if (store.mayHaveDirectories()) return undefined;
+    if (store.mayHaveDirectories())
+      throw new WeirError("NotSupported", `${operation}: a recursive listing may omit directories`);
     if (++pageCount >= maxPages && token !== undefined) return undefined;
     for (const object of keys) addObject(prefixes, top, object, store.unsafeNames());
     onProgress?.();
   }
-  const describe = async ({ path, stamp: knownStamp }: TreeOptions["directories"][number]) => {
+  const describe = async ({ path, markerSec }: TreeOptions["directories"][number]) => {
     const prefix = prefixes.get(path);
     if (prefix === undefined) return [];
     const { key, marker, objects } = prefix;
@@ -50,14 +50,12 @@ export async function listTreeBelow(
       entries.push(await asListed(store, entry, object, operation));
       if (entries.at(-1)!.kind === "symlink") onProgress?.();
     }
-    const stamp = marker && stampOf(store, marker);
-    const stat =
-      stamp === undefined || stamp !== knownStamp
-        ? await statKey(store, { key, isObject: false }, marker ? "marked" : "unmarked", operation)
-        : undefined;
+    const stat = isUnchanged(store, marker, markerSec)
+      ? undefined
+      : await statKey(store, { key, isObject: false }, marker ? "marked" : "unmarked", operation);
     onProgress?.();
     const hasMarker = key === store.root ? undefined : marker?.size === 0;
-    return [{ path, entries, hasMarker, stamp, self: stat && { ...stat, name: "" } }];
+    return [{ path, entries, hasMarker, self: stat && { ...stat, name: "" } }];
   };
   return (await pMap(directories, describe, { ...requestConcurrency, signal })).flat();
 }
@@ -89,12 +87,12 @@ function addObject(
   }
 }
 
-/**
- * Returns a value that any later change of the marker's metadata will change. The ETag is not
- * enough, because all markers are empty, and a time in whole seconds only once its second is over.
- */
-function stampOf(store: ObjectStore, { etag, modified }: ListedObject): string | undefined {
-  if (modified === undefined || store.options.updatesInPlace === true) return undefined;
-  const ms = modified.getTime();
-  return ms % 1000 !== 0 || Date.now() - ms >= settledMs ? `${etag} ${ms}` : undefined;
+/** Compares a marker's time. Its ETag tells nothing, because all markers are empty. */
+function isUnchanged(
+  store: ObjectStore,
+  marker: ListedObject | undefined,
+  knownSec: number | undefined,
+): boolean {
+  if (marker?.modified === undefined || store.options.updatesInPlace === true) return false;
+  return isRecordedSecond(knownSec, timestampOf(marker.modified).sec);
 }

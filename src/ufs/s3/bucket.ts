@@ -310,12 +310,16 @@ export class Bucket extends ObjectStore {
     return (send) => this.#copyFence.put({ ...options, look, assumed, operation }, send);
   }
 
-  async putEmpty(key: string, metadata: Record<string, string>, operation: string): Promise<void> {
+  async putEmpty(
+    key: string,
+    metadata: Record<string, string>,
+    operation: string,
+    onWritten?: PutOptions["onWritten"],
+  ): Promise<void> {
     const object = { Bucket: this.#name, Key: key, Metadata: metadata, Body: Buffer.alloc(0) };
     await this.#run(operation, undefined, () =>
-      this.#direct.send(
-        putRequest(this.#adaptPut(object), {}),
-        () => new this.#sdk.PutObjectCommand(object),
+      this.#direct.send(putRequest(this.#adaptPut(object), { onDate: onWritten }), () =>
+        reportingDate(new this.#sdk.PutObjectCommand(object), onWritten),
       ),
     );
   }

@@ -119,10 +119,7 @@ export class TaskExecutor {
       }
       case "listTree": {
         const { mounts } = this.#options;
-        let directories = await mounts.use(task.mount).listTree?.(task.path, { ...task, signal });
-        // This host's clock has decided whether a marker is old enough to have a stamp.
-        if (mounts.wrongClockOf(task.mount.id) !== undefined)
-          directories = directories?.map((each) => ({ ...each, stamp: undefined }));
+        const directories = await mounts.use(task.mount).listTree?.(task.path, { ...task, signal });
         return { kind: "listedTree", taskId, directories };
       }
       case "writebackOp": {

@@ -37,7 +37,7 @@ import { mayActFirst } from "./act-first.ts";
 import { BaseChecks, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
-import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
+import { areSameRights, pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
 import { moveDirectory, moveRemaining } from "./denied-files.ts";
@@ -154,9 +154,11 @@ export class WritebackExecutor {
         const { mode, uid, gid, mtime, acls, hasMarker } = action;
         if (!actsFirst && (await this.#checks.isOthersDirectory(action.path, action)))
           return occupied(action.path);
-        const control = { ...attempt, ...(actsFirst && { expected: null }) };
+        const { written, onWritten } = storeTime();
+        const control = { ...attempt, onWritten, ...(actsFirst && { expected: null }) };
         await ufs.mkdir(action.path, { mode, uid, gid, mtime, acls, hasMarker }, control);
-        return { rights: await this.#checks.storedRights(action.path, action) };
+        const rights = await this.#checks.storedRights(action.path, action);
+        return { rights, ...markerTime(written) };
       }
       case "symlink": {
         const { path, target, base, attributes } = action;
@@ -567,13 +569,18 @@ export class WritebackExecutor {
       : { ...seen, ...written, ...(mtime && !isIgnored && { mtime }) };
     const stored = versionOf({ ...now, fingerprint: fingerprint ?? seen.fingerprint });
     const isCopied = seen.hasHardLinks === true && mtime !== undefined;
-    if ((mode ?? uid ?? gid) === undefined && !isCopied) return { fingerprint, stored };
+    const marker = hasMarker && markerTime(written);
+    if ((mode ?? uid ?? gid) === undefined && !isCopied) {
+      const { baseRights: rights } = action;
+      const hasBaseRights = marker && rights && areSameRights(rights, seen);
+      return { fingerprint, stored, ...(hasBaseRights && { rights, ...marker }) };
+    }
     const rights = await this.#checks.storedRights(
       path,
       afterChange(seen, action),
       stored && fingerprint,
     );
-    return { fingerprint, stored, rights };
+    return { fingerprint, stored, rights, ...marker };
   }
 
   /**
@@ -608,6 +615,11 @@ function mayHaveBucket(ufs: UnderFileSystem): boolean {
 function storeTime() {
   const written: { writtenSec?: number } = {};
   return { written, onWritten: (sec: number) => void (written.writtenSec = sec) };
+}
+
+/** Reports when a marker was written, so that a listing of its tree need not read it. */
+function markerTime({ writtenSec }: { writtenSec?: number }): Outcome | undefined {
+  return writtenSec === undefined ? undefined : { markerSec: writtenSec };
 }
 
 function isRewritten(seen: Seen, base: BaseVersion | undefined): boolean {

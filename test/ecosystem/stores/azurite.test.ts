@@ -6,6 +6,7 @@ import { describeContract } from "./support/contract.ts";
 import { describeRefusals, objectStoreProbes } from "./support/probes.ts";
 import { describeScenario, fullSizes } from "./support/scenario.ts";
 import { type TestStore, useStore } from "./support/store.ts";
+import { describeTrees } from "./support/trees.ts";
 
 async function start(): Promise<TestStore> {
   const azurite = await Azurite.start();
@@ -37,6 +38,7 @@ async function start(): Promise<TestStore> {
 describe("Azurite [needs: fuse]", () => {
   const store = useStore(start);
   describeContract(store, { encodedNames: unsafeInAzure });
+  describeTrees(store);
   describeRefusals(store, {
     ...objectStoreProbes,
     "the kind of account": ({ query }) => query.includes("restype=account"),

@@ -3,9 +3,11 @@ import { describeContract } from "./support/contract.ts";
 import { s3Store } from "./support/s3-store.ts";
 import { describeScenario, fullSizes } from "./support/scenario.ts";
 import { useStore } from "./support/store.ts";
+import { describeTrees } from "./support/trees.ts";
 
 describe("Ceph [needs: fuse] [needs: s3]", () => {
   const store = useStore(async () => s3Store(await s3Server()));
   describeContract(store);
+  describeTrees(store);
   describeScenario(store, fullSizes);
 });

@@ -4,6 +4,7 @@ import { describeContract } from "./support/contract.ts";
 import { describeRefusals, objectStoreProbes } from "./support/probes.ts";
 import { describeScenario, fullSizes } from "./support/scenario.ts";
 import { type TestStore, useStore } from "./support/store.ts";
+import { describeTrees } from "./support/trees.ts";
 
 async function start(): Promise<TestStore> {
   const gcs = await startFakeGcs();
@@ -29,6 +30,7 @@ async function start(): Promise<TestStore> {
 describe("fake-gcs-server [needs: fuse]", () => {
   const store = useStore(start);
   describeContract(store, { encodedNames: /[\r\n]/ });
+  describeTrees(store, { updatesInPlace: true });
   describeRefusals(store, objectStoreProbes);
   describeScenario(store, fullSizes);
 });

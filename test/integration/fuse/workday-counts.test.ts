@@ -48,17 +48,19 @@ const limits = {
     log: 1.2,
     master: 1.3,
   },
-  // The first walk reads each directory's marker, which is one name in eleven.
-  firstWalk: {
-    bucket: 0.14, // Target: 0.05
-  },
   walk: {
     bucket: 0.05,
+  },
+  // Less than one request per directory, which is one name in eleven.
+  aged: {
+    bucket: 0.08,
   },
   stat: {
     fuse: 0.05,
   },
 } satisfies Record<string, Limits>;
+
+const syncIntervalMs = 15_000;
 
 /** With the bucket's directory above it, this puts a copied tree at depth 8. */
 const deep = "team/project/env/lib/python3/site-packages";
@@ -165,7 +167,6 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
   });
 
   it("stay within the limit for a walk after the sync interval", async () => {
-    const syncIntervalMs = 15_000;
     const path = await site.enterNewBucket();
     await site.sh(`cp -r ${tree} copy`);
     for (const name of ["firstWalk", "walk"] as const) {
@@ -176,10 +177,37 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
         await sleep(syncIntervalMs + 1000);
         assert.match(await site.sh("find copy -printf '%f %s\\n'"), new RegExp(`^${name} 3$`, "m"));
       });
-      assertCosts(costs, await namesIn(tree), limits[name]);
+      assertCosts(costs, await namesIn(tree), limits.walk);
+      assert.equal(costs.bucket.get("HEAD"), 1, "only the new file is unknown");
+      assert.ok(costs.log.get("entries")! < 25, "there is a log entry for each directory");
     }
     await site.client.policies.clear(path);
   });
+
+  /** Runs a script after the sync interval, and limits the requests that it can have waited for. */
+  async function assertAged(prepare: string, script: string): Promise<void> {
+    const path = await site.enterNewBucket();
+    await site.sh(prepare);
+    const names = await namesIn("copy");
+    const costs = await site.costsOf(async () => {
+      await site.client.policies.set(path, { syncIntervalMs });
+      await sleep(syncIntervalMs + 1000);
+      await site.sh(script);
+    });
+    assertCosts(costs, names, limits.aged);
+    await site.client.policies.clear(path);
+  }
+
+  it("stay within the limit for rm -rf after the sync interval", async () => {
+    await assertAged(`cp -a ${tree} copy`, "rm -rf copy");
+    assert.deepEqual(await site.bucket.keys(), []);
+  });
+
+  it("stay within the limit for git status after the sync interval [needs: programs]", () =>
+    assertAged(
+      `cp -r ${tree} copy; cd copy; git init -q; git add -N .`,
+      "cd copy; git --no-optional-locks status",
+    ));
 
   it("stay within the limit for a repeated stat", async () => {
     const calls = 5000;

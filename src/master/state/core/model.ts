@@ -510,9 +510,10 @@ export const inode = struct({
   hasMarker: appended(boolean),
   /**
    * Except for regular files: the rights that Weir last saw or left on the UFS entry, and the log
-   * index at that time (mounts/ufs-rights.ts).
+   * index at that time (mounts/ufs-rights.ts). If Weir wrote them to a directory marker, `markerSec`
+   * is the store's time of that write.
    */
-  baseRights: appended(struct({ rights, index: unsigned() })),
+  baseRights: appended(struct({ rights, index: unsigned(), markerSec: appended(unsigned()) })),
   /** Queued operations with a lower id must not change the rights of the inode's UFS entry. */
   rightsFromOp: appended(unsigned<WritebackOpId>()),
   /** The last version whose object got default headers, because it had none to inherit. */

@@ -161,14 +161,17 @@ export interface Sighting {
   readonly link: Link | undefined;
   readonly rights: Rights;
   readonly index: number;
+  /** See `Inode.baseRights`. */
+  readonly markerSec?: number | undefined;
 }
 
 export function setBaseRights(
   context: Context,
   inode: Inode,
-  { link, rights, index }: Sighting,
+  { link, rights, index, markerSec }: Sighting,
 ): void {
-  if (inode.kind !== "file") patchInternal(context, inode.id, { baseRights: { rights, index } });
+  const baseRights = { rights, index, ...(markerSec !== undefined && { markerSec }) };
+  if (inode.kind !== "file") patchInternal(context, inode.id, { baseRights });
   else if (link !== undefined) patchBase(context, link, { rights });
 }
 

@@ -71,7 +71,8 @@ function finish(
   if (done.error === undefined) advanceBase(context, op, done);
   const node = op.action.inode && inodeOf(context.state, op.action.inode);
   if (done.rights !== undefined && node !== undefined && node.kind !== "file") {
-    setBaseRights(context, node, { link: undefined, rights: done.rights, index: context.index });
+    const { rights, markerSec } = done;
+    setBaseRights(context, node, { link: undefined, rights, markerSec, index: context.index });
   }
   dequeueOp(context, op);
   // The target name may have been removed while the operation ran, as after a failed overwrite. If

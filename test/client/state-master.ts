@@ -107,11 +107,14 @@ export class StateMaster {
       awaitsObject: () => false,
     };
     // There is no UFS here.
-    const revalidation = { namesFor: () => [], checkOpened: () => Promise.resolve() };
+    const observer = {
+      namesToCheck: () => [],
+      isUnlisted: () => false,
+      checkOpened: () => Promise.resolve(),
+    };
     const services = {
       layouts,
-      revalidation,
-      loader: { isUnlisted: () => false },
+      observer,
       writebackDelay: { flush: () => [] },
     };
     const appliedIndex = () => machine.index;

@@ -189,11 +189,11 @@ export async function freshen(
   signal: AbortSignal,
 ): Promise<void> {
   if (parts.leading() === undefined && (await isFreshAtLeader(parts, directory, name))) return;
-  const { loader } = await parts.leader(signal);
+  const { observer } = await parts.leader(signal);
   const sinceMs = syncNeededSinceMs(parts, directory, name);
   if (sinceMs === undefined) return;
   const maxAgeMs = parts.leadership.clusterTimeMs() - sinceMs;
-  await waitForUfs(signal, loader.freshen(directory, { name, maxAgeMs }, signal));
+  await waitForUfs(signal, observer.freshen(directory, { name, maxAgeMs }, signal));
 }
 
 /** Returns true if a directory, or its entry `name`, needs no UFS sync, which is the common case. */
@@ -215,7 +215,7 @@ export async function isFreshAtLeader(
 /** Returns when cached metadata was compared with the UFS, as far as this master knows. */
 export function freshnessOf(parts: MasterParts): Freshness | undefined {
   const leader = parts.leading();
-  return leader === undefined ? parts.follower.freshness.freshness : leader.loader.freshness;
+  return leader === undefined ? parts.follower.freshness.freshness : leader.observer.freshness;
 }
 
 /**
@@ -252,13 +252,13 @@ export function refreshAhead(
   { isLookup = false } = {},
 ): void {
   const { metastore, config } = parts;
-  const loader = parts.leading()?.loader;
-  if (loader === undefined || (!directory.mountPoint && directory.persistence !== "persisted"))
+  const observer = parts.leading()?.observer;
+  if (observer === undefined || (!directory.mountPoint && directory.persistence !== "persisted"))
     return;
   const { intervalMs } = syncIntervalOf(metastore, directory.id, config.master.syncIntervalMs);
   const sinceMs = nowMsOf(parts) - refreshAheadShare * intervalMs;
-  const atMs = listedAtMs(directory, loader.freshness) ?? directory.createdAtMs ?? Infinity;
-  if (intervalMs > 0 && atMs < sinceMs) loader.trees.noteDue(directory, { sinceMs, isLookup });
+  const atMs = listedAtMs(directory, observer.freshness) ?? directory.createdAtMs ?? Infinity;
+  if (intervalMs > 0 && atMs < sinceMs) observer.trees.noteDue(directory, { sinceMs, isLookup });
 }
 
 /** Returns `freshSinceMs` as of now. */

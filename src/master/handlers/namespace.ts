@@ -81,7 +81,7 @@ import {
   requireAccess,
   requireSuperuser,
 } from "../auth/read-permissions.ts";
-import { nameOfCleanFile } from "../ufs-sync/revalidation.ts";
+import { nameOfCleanFile } from "../ufs-sync/write-checks.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./block-tokens.ts";
@@ -277,7 +277,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
         inodeOf(metastore, directory)?.loaded === false
           ? await waitForUfs(
               signal,
-              (await parts.leader(signal)).loader.loadPast(directory, after, signal),
+              (await parts.leader(signal)).observer.loadPast(directory, after, signal),
             )
           : undefined;
       leaseId ??= await acquireForListing(parts, request, { signal, principal });
@@ -537,9 +537,9 @@ async function syncChangedFile(
   const link = primaryLinkOf(metastore, inode);
   if (link === undefined) return;
   if (isInDataSet(metastore, inode)) throw changedInDataSet(metastore, inode);
-  const { loader } = await parts.leader(signal);
+  const { observer } = await parts.leader(signal);
   try {
-    await waitForUfs(signal, loader.syncName(link.parent, link.name, signal));
+    await waitForUfs(signal, observer.syncName(link.parent, link.name, signal));
   } catch (thrown) {
     if (signal.aborted) throw thrown;
     const { message } = toWeirError(thrown, "Cannot query the UFS");
@@ -570,8 +570,8 @@ async function revalidateOpened(
   signal: AbortSignal,
 ): Promise<void> {
   if (nameOfCleanFile(parts.metastore, inode) === undefined) return;
-  const { revalidation } = await parts.leader(signal);
-  if (!(await waitForUfs(signal, revalidation.checkOpened(inode, signal)))) throw noInode(inode);
+  const { observer } = await parts.leader(signal);
+  if (!(await waitForUfs(signal, observer.checkOpened(inode, signal)))) throw noInode(inode);
 }
 
 /** Syncs each component of a path whose sync interval has elapsed. */
@@ -601,11 +601,11 @@ function whenLoaded<T>(
 
 async function known(parts: MasterParts, find: () => Found, signal: AbortSignal): Promise<Found> {
   for (let asked: UnloadedName | undefined; ; ) {
-    const { loader, attributes } = await parts.leader(signal);
+    const { observer } = await parts.leader(signal);
     const found = find();
     const pending = pendingIn(found);
     if (pending !== undefined) {
-      await attributes.loadWithReadAhead(pending, signal);
+      await observer.loadWithReadAhead(pending, signal);
       continue;
     }
     if (found.found || found.unloaded === undefined) return found;
@@ -613,9 +613,9 @@ async function known(parts: MasterParts, find: () => Found, signal: AbortSignal)
     if (directory === asked?.directory && name === asked.name) return found;
     asked = found.unloaded;
     // A lookup returns final attributes, which no entry may have before its ancestors.
-    await attributes.load([directory], signal);
+    await observer.loadAttributes([directory], signal);
     const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
-    await loader.loadName(directory, name, signal, { sinceMs, isAncestor });
+    await observer.loadName(directory, name, signal, { sinceMs, isAncestor });
   }
 }
 
@@ -632,7 +632,7 @@ async function loadAttributes(
   signal: AbortSignal,
 ): Promise<void> {
   if (!inodes.some((inode) => hasPendingAttributes(parts.metastore, inode))) return;
-  await waitForUfs(signal, (await parts.leader(signal)).attributes.load(inodes, signal));
+  await waitForUfs(signal, (await parts.leader(signal)).observer.loadAttributes(inodes, signal));
 }
 
 /** Drops a file's surplus cached replicas and returns how many were dropped. */

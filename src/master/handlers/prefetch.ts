@@ -90,13 +90,16 @@ async function partitionsOf(
   }
   const { metastore } = parts;
   const { samples, after, reads, maxBytes } = partitions;
-  const { attributes, loader } = await parts.leader(signal);
+  const { observer } = await parts.leader(signal);
   for (const inode of [after, ...samples]) requireReachable(metastore, caller, inode, "first");
   const mount = mountOf(metastore, existingInode(metastore, after).mountId);
   // Do not prefetch from a local UFS: its latency is so low that prefetching gains little.
   if (mount === undefined || mount.uri.startsWith("file:")) return [];
   const load = (directory: InodeId) =>
-    Promise.all([attributes.load([directory], signal), loader.loadFirstPage(directory, signal)]);
+    Promise.all([
+      observer.loadAttributes([directory], signal),
+      observer.loadFirstPage(directory, signal),
+    ]);
   const walk = { reader: metastore, caller, load };
   if (!(await hasAtMost(walk, samples, reads * filesPerRead))) return undefined;
   const chosen: Inode[] = [];

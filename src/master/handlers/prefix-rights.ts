@@ -63,14 +63,14 @@ export async function preservePrefixRights(
 
 async function preserveBelow(parts: MasterParts, after: Inode, signal: AbortSignal): Promise<void> {
   const { metastore, proposer } = parts;
-  const { loader, attributes } = await parts.leader(signal);
+  const { observer } = await parts.leader(signal);
   // Prefixes at the top level inherit nothing when they are loaded. They get mode 0755.
   const inherits = !after.mountPoint;
-  if (inherits) await loader.load(after.id, signal);
+  if (inherits) await observer.load(after.id, signal);
   for (let last: string | undefined; ; ) {
     const page = await namesBelow(metastore, after.id, pageLength, last);
     const directories = page.filter(({ kind }) => kind === "directory").map(({ child }) => child);
-    if (inherits) await attributes.load(directories, signal);
+    if (inherits) await observer.loadAttributes(directories, signal);
     const inodes = directories.filter((id) => {
       const child = inodeOf(metastore, id);
       if (child?.hasMarker !== false) return false;

@@ -6,7 +6,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { listedAtMs } from "../ufs-sync/freshness.ts";
-import { knownProperties } from "../ufs-sync/property-loader.ts";
+import { knownProperties } from "../ufs-sync/properties.ts";
 import { type MasterParts, nowMsOf } from "./context.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
 
@@ -34,7 +34,7 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
     // Syncing a directory expires the properties of its entries.
     // A follower may not know of the latest sync, so it serves only properties that never expire.
     const leader = parts.leading();
-    const syncedAtMs = leader ? listedAtMs(directory, leader.loader.freshness) : Infinity;
+    const syncedAtMs = leader ? listedAtMs(directory, leader.observer.freshness) : Infinity;
     const freshness = { nowMs, sinceMs: Math.max(dueMs, syncedAtMs ?? -Infinity) };
     const known = knownProperties(metastore, inode, freshness);
     if (known !== undefined) return { ...found, properties: known };
@@ -42,7 +42,7 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
       await parts.leader(signal);
       continue;
     }
-    const properties = await leader.properties.load(inode, freshness, signal);
+    const properties = await leader.observer.propertiesOf(inode, freshness, signal);
     const now = inodeOf(metastore, inode.id);
     const isSame = now?.persistedVersion === inode.persistedVersion && now.nlink > 0;
     if (isSame && now.link?.name === inode.link?.name) return { ...found, properties };

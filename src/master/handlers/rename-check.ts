@@ -21,7 +21,7 @@ import type { Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, may, mountOf } from "../state/core/queries.ts";
 import { extraKeyBytes, keyBytesOf, keyBytesOfName } from "../state/writeback/ufs-limits.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
+import type { UfsObserver } from "../ufs-sync/observer.ts";
 import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
@@ -86,7 +86,7 @@ export function movesBlockedDirectory(
 
 /** @throws WeirError `NameTooLong` if a key below one of the directories would be too long */
 export async function checkDescendantKeys(
-  { reader, loader }: { readonly reader: StateReader; readonly loader: DirectoryLoader },
+  { reader, observer }: { readonly reader: StateReader; readonly observer: UfsObserver },
   moved: readonly MovedDirectory[],
 ): Promise<void> {
   if (moved.length === 0) return;
@@ -95,7 +95,7 @@ export async function checkDescendantKeys(
   for (let next = stack.pop(); next !== undefined && !timeout.aborted; next = stack.pop()) {
     const { directory, isUnion } = next;
     // If the UFS is unreachable, check only the entries already loaded instead of failing.
-    await loader.load(directory, timeout).catch(() => undefined);
+    await observer.load(directory, timeout).catch(() => undefined);
     for await (const page of namePages(reader, directory, pageLength)) {
       for (const { name, child, kind } of page) {
         const keyBytes = next.keyBytes + 1 + keyBytesOfName(name);

@@ -126,7 +126,7 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
     checkLeaseCount(request);
     const isReady =
       isKnownOwner(parts, call.principal, request.session) &&
-      parts.leading()?.revalidation.namesFor(request.commands).length === 0 &&
+      parts.leading()?.observer.namesToCheck(request.commands).length === 0 &&
       !endsWriteback(request) &&
       !deletesJob(request) &&
       directoriesOf(parts, request.commands).length === 0 &&
@@ -243,17 +243,17 @@ async function mutateWhenReady(
   const leaderTerm = await leadership.whenLeading(signal);
   if (!(await ownsSession(parts, call, received.session))) throw expired(received.session);
   if (isDecided(metastore, received)) return await proposer.submit(received, signal);
-  const { revalidation, inputs } = await parts.leader(signal);
+  const { observer, inputs } = await parts.leader(signal);
   // Delete unused input manifests (lists of the files that a job read) first. Until its manifest is
   // gone, a recently deleted job still counts as a reader of other jobs' outputs.
   if (deletesJob(received)) await inputs.sweep();
-  const names = revalidation.namesFor(received.commands);
+  const names = observer.namesToCheck(received.commands);
   const hasName = (command: Command) => {
     const change = descriptorOf(command).attributes?.(command);
     return change !== undefined && primaryLinkOf(metastore, change.inode) !== undefined;
   };
   const hadName = received.commands.map(hasName);
-  await waitForUfs(signal, Promise.all(names.map((name) => revalidation.check(name, signal))));
+  await waitForUfs(signal, Promise.all(names.map((name) => observer.check(name, signal))));
   // A chmod by path must not succeed on a file that has just turned out to be replaced.
   const place = received.commands.findIndex(
     (command, i) => hadName[i] === true && !hasName(command),
@@ -305,7 +305,7 @@ function directoriesOf(
 function unlistedOf(parts: MasterParts, commands: readonly Command[]): InodeId[] {
   return commands
     .flatMap((command) => directoriesWorthListing(parts.metastore, command))
-    .filter((directory) => parts.leading()?.loader.isUnlisted(directory) === true);
+    .filter((directory) => parts.leading()?.observer.isUnlisted(directory) === true);
 }
 
 type Absent = NonNullable<Request["absent"]>;
@@ -317,23 +317,23 @@ async function loadForCommands(
   signal: AbortSignal,
 ): Promise<Absent> {
   const { metastore } = parts;
-  const { loader, attributes, revalidation } = await parts.leader(signal);
+  const { observer } = await parts.leader(signal);
   for (const id of unlistedOf(parts, commands)) {
     const mountId = inodeOf(metastore, id)?.mountId;
     if (mountId === undefined) continue;
-    await revalidation.ifReachable(mountId, (limit) => loader.loadFirstPage(id, limit), signal);
+    await observer.waits.attempt({ mountId }, (limit) => observer.loadFirstPage(id, limit), signal);
   }
   const unknown = commands.flatMap((command) => unknownNames(metastore, command));
   const areLacking = await Promise.all(
-    unknown.map(({ directory, name }) => loader.lacks(directory, name, signal)),
+    unknown.map(({ directory, name }) => observer.lacks(directory, name, signal)),
   );
   const absent = unknown.filter((_, place) => areLacking[place]);
   for (let round = 0; round < loadRounds; round++) {
     const unloaded = directoriesOf(parts, commands, absent);
     if (unloaded.length === 0) break;
-    await Promise.all(unloaded.map((directory) => loader.load(directory, signal)));
+    await Promise.all(unloaded.map((directory) => observer.load(directory, signal)));
   }
-  await attributes.load(pendingAttributesOf(metastore, commands), signal);
+  await observer.loadAttributes(pendingAttributesOf(metastore, commands), signal);
   return absent;
 }
 
@@ -359,13 +359,13 @@ async function checkAgainstUfs(
   for (const [place, command] of commands.entries()) {
     const ufs = caller === "superuser" ? ufsToCheck(parts.metastore, command) : undefined;
     const moved = lengthenedDirectories(parts.metastore, command, caller);
-    const { dispatcher, loader, writeback } = await parts.leader(signal);
+    const { dispatcher, observer, writeback } = await parts.leader(signal);
     if (movesBlockedDirectory(parts.metastore, writeback, command)) {
       const detail = "the UFS denies an earlier change in the directory; see weir status";
       return refused(request, { place, code: "PermissionDenied", detail });
     }
     try {
-      await checkDescendantKeys({ reader: parts.metastore, loader }, moved);
+      await checkDescendantKeys({ reader: parts.metastore, observer }, moved);
       if (ufs === undefined) continue;
       const { rootRights, disks } = await checkUfs(
         { reader: parts.metastore, dispatcher },

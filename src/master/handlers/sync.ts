@@ -10,7 +10,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
-import { noCounts } from "../ufs-sync/directory-sync.ts";
+import { noCounts } from "../ufs-sync/flights.ts";
 import { maxEventsPerCall } from "../../rpc/protocol/notifications.ts";
 import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { directoriesBelow } from "../reads/listings.ts";
@@ -35,8 +35,8 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
   const { metastore, config, leadership } = parts;
 
   server.handle(masterApi.freshness, async ({ queries }, { signal }) => {
-    const { loader, leaderTerm } = await parts.leader(signal);
-    const { freshness } = loader;
+    const { observer, leaderTerm } = await parts.leader(signal);
+    const { freshness } = observer;
     return {
       term: leaderTerm.term,
       clusterTimeMs: parts.leadership.clusterTimeMs(),
@@ -51,7 +51,7 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
 
   server.handle(masterApi.syncDirectory, async (request, { signal }) => {
     const { directory, caller } = request;
-    const { loader } = await confirmedLeader(parts, signal);
+    const { observer } = await confirmedLeader(parts, signal);
     const requested = request.since ?? leadership.clusterTimeMs();
     const { loaded } = directoryFor(parts, caller, directory);
     if (requested < 0 && loaded) return { since: requested, done: true, ...noCounts() };
@@ -59,14 +59,14 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     // age.
     const since = Math.max(requested, 0);
     const waitMs = Math.min(request.waitMs, maxWaitMs);
-    const synced = await loader.sync(directory, { since, waitMs }, signal);
+    const synced = await observer.sync(directory, { since, waitMs }, signal);
     return { since, done: synced.isDone, ...synced.counts };
   });
 
   server.handle(masterApi.syncName, async ({ parent, name, caller }, { signal }) => {
-    const { loader } = await confirmedLeader(parts, signal);
+    const { observer } = await confirmedLeader(parts, signal);
     directoryFor(parts, caller, parent);
-    return loader.syncName(parent, name, signal);
+    return observer.syncName(parent, name, signal);
   });
 
   server.handle(masterApi.notifyChanges, async ({ events }, { signal }) => {
@@ -79,11 +79,11 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.checkName, async ({ parent, name, caller }, { signal }) => {
-    const { revalidation } = await confirmedLeader(parts, signal);
+    const { observer } = await confirmedLeader(parts, signal);
     const directory = existingInode(metastore, parent);
     const needed = permission.write | permission.execute;
     requireAccess(metastore, caller, directory, needed, `Cannot create in directory ${parent}`);
-    await waitForUfs(signal, revalidation.checkNew({ parent, name }, signal));
+    await waitForUfs(signal, observer.checkNew({ parent, name }, signal));
     return { isFree: directory.loaded && edgeOf(metastore, parent, name) === undefined };
   });
 
@@ -94,7 +94,7 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
       throw new WeirError("InvalidArgument", `${operation}: expected at most ${maxObserved}`);
     }
     const leader = await confirmedLeader(parts, signal);
-    await leader.attributes.load([parent], signal);
+    await leader.observer.loadAttributes([parent], signal);
     requireAccess(
       metastore,
       caller,
@@ -106,7 +106,10 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     const isUsable = (name: string) => isValidName(name) && !name.startsWith(temporaryPrefix);
     if (!below.every(isUsable)) return { observed: [] };
     return {
-      observed: await leader.names.observe({ ...request, names: names.filter(isUsable) }, signal),
+      observed: await leader.observer.observeNames(
+        { ...request, names: names.filter(isUsable) },
+        signal,
+      ),
     };
   });
 
@@ -123,8 +126,8 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
   });
 
   server.handle(masterApi.syncInterval, async ({ directory, caller }, { signal }) => {
-    const { loader } = await confirmedLeader(parts, signal);
-    const syncedAtMs = listedAtMs(directoryFor(parts, caller, directory), loader.freshness);
+    const { observer } = await confirmedLeader(parts, signal);
+    const syncedAtMs = listedAtMs(directoryFor(parts, caller, directory), observer.freshness);
     const interval = syncIntervalOf(metastore, directory, config.master.syncIntervalMs);
     const nowMs = leadership.clusterTimeMs();
     const ageMs = syncedAtMs === undefined ? undefined : Math.max(0, nowMs - syncedAtMs);

@@ -4,7 +4,7 @@ import type { PointReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
-import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
+import type { UfsObserver } from "../ufs-sync/observer.ts";
 import { pageLength } from "../ufs-sync/ufs-lister.ts";
 import { anyName } from "./key-paths.ts";
 
@@ -18,7 +18,7 @@ export type CheckResult = "checked" | "uncached" | "deferred" | "unbounded";
 
 export interface CheckSources {
   readonly reader: PointReader;
-  readonly loader: DirectoryLoader;
+  readonly observer: UfsObserver;
   readonly appliedIndex: () => number;
 }
 
@@ -32,9 +32,9 @@ export async function checkPath(
   { root, path, sinceMs }: { root: InodeId; path: string; sinceMs: number },
   signal: AbortSignal,
 ): Promise<{ result: CheckResult; emptied?: string }> {
-  const { reader, loader } = sources;
+  const { reader, observer } = sources;
   // A request that was sent before the change would undo this check, if it were applied later.
-  const earlier = linksTo(reader, root, path).flatMap((link) => loader.requestsFor(link));
+  const earlier = linksTo(reader, root, path).flatMap((link) => observer.requestsFor(link));
   if (earlier.length > 0) await abortable(Promise.all(earlier), signal, "Cannot check a key");
   const above = linksTo(reader, root, path);
   const link = above.pop();
@@ -59,18 +59,18 @@ function linksTo(reader: PointReader, root: InodeId, path: string): Link[] {
 }
 
 async function checkLink(
-  { reader, loader, appliedIndex }: CheckSources,
+  { reader, observer, appliedIndex }: CheckSources,
   { parent, name }: Link,
   sinceMs: number,
   signal: AbortSignal,
 ): Promise<CheckResult> {
   const directory = inodeOf(reader, parent);
   if (directory === undefined) return "uncached";
-  if (loader.isMoving(parent)) return "deferred";
+  if (observer.isMoving(parent)) return "deferred";
   if (name === anyName) {
-    if (loader.isUnlisted(parent) && directory.childCount === 0) return "uncached";
+    if (observer.isUnlisted(parent) && directory.childCount === 0) return "uncached";
     if (!directory.loaded || directory.childCount > pageLength) return "unbounded";
-    await loader.syncNow(parent, signal);
+    await observer.syncNow(parent, signal);
     return "checked";
   }
   const index = appliedIndex();
@@ -78,14 +78,14 @@ async function checkLink(
   const isBusy = () => {
     const edge = edgeOf(reader, parent, name);
     if (edge && inodeOf(reader, edge.child)?.lease !== undefined) return true;
-    return name !== "" && !loader.changedNames.isUnchanged(parent, name, index);
+    return name !== "" && !observer.changedNames.isUnchanged(parent, name, index);
   };
   if (isBusy()) return "deferred";
   const isCached =
     name === ""
       ? directory.mountPoint || directory.hasMarker !== undefined
-      : loader.isCached(parent, name);
+      : observer.isCached(parent, name);
   if (!isCached) return "uncached";
-  const end = await loader.recheck({ parent, name }, sinceMs, signal);
+  const end = await observer.recheck({ parent, name }, sinceMs, signal);
   return end === "unsure" || isBusy() ? "deferred" : "checked";
 }

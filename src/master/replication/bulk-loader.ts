@@ -18,7 +18,7 @@ import type { Layouts } from "../reads/layouts.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, may, primaryLinkOf } from "../state/core/queries.ts";
-import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
+import type { LoadAttributes } from "../ufs-sync/attributes.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { allOf, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";

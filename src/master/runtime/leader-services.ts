@@ -8,7 +8,6 @@ import type { Worker } from "../state/core/model.ts";
 import { acceptsNewReplicas, workerOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
-import { AttributeLoader } from "../ufs-sync/attribute-loader.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
 import { JoinedObjects } from "../writeback/joined-objects.ts";
 import { CacheLookup } from "../replication/cache-lookup.ts";
@@ -22,7 +21,7 @@ import { BulkLoader } from "../replication/bulk-loader.ts";
 import { Replicator } from "../replication/replicator.ts";
 import { pendingChangesAt } from "../writeback/pending-changes.ts";
 import { runDataJob } from "../tree-ops/data-job.ts";
-import { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
+import { UfsObserver } from "../ufs-sync/observer.ts";
 import { reclaimEarly } from "../gc/early-reclaim.ts";
 import { fencedOps } from "../writeback/fence.ts";
 import { BlockFileCollector } from "../gc/block-file-gc.ts";
@@ -48,7 +47,6 @@ import { Watches } from "../lineage/logs/watches.ts";
 import { RecoveryService } from "../lineage/recovery/recovery.ts";
 import { withRedactedError } from "../lineage/visibility.ts";
 import { Releases } from "../workers/releases.ts";
-import { Revalidation } from "../ufs-sync/revalidation.ts";
 import { Spiller } from "../writeback/spiller.ts";
 import { LeftoverSweeper } from "../gc/leftover-sweeper.ts";
 import { StagingObjects } from "../writeback/staging-objects.ts";
@@ -64,8 +62,6 @@ import { UfsChecks } from "../problems/ufs-checks.ts";
 import { UfsFreeSpace } from "../workers/ufs-free-space.ts";
 import type { RecallTimers } from "../directory-leases/recall-timers.ts";
 import { LeaseRecalls } from "../directory-leases/recalls.ts";
-import { PropertyLoader } from "../ufs-sync/property-loader.ts";
-import { NameObserver } from "../ufs-sync/name-observer.ts";
 import { isAbsent } from "../workers/process-probe.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
@@ -107,10 +103,7 @@ export class LeaderServices {
   readonly leaderTerm: LeaderTerm;
   readonly dispatcher: TaskDispatcher;
   readonly bulkLoader: BulkLoader;
-  readonly attributes: AttributeLoader;
-  readonly properties: PropertyLoader;
-  readonly loader: DirectoryLoader;
-  readonly revalidation: Revalidation;
+  readonly observer: UfsObserver;
   readonly hints: ChangeHints;
   readonly queues: QueuePolling;
   readonly leases: LeaseRecalls;
@@ -126,7 +119,6 @@ export class LeaderServices {
   readonly replicas: Replicator;
   readonly staging: StagingObjects;
   readonly spiller: Spiller;
-  readonly names: NameObserver;
   readonly ufsChecks: UfsChecks;
   readonly ufsFreeSpace: UfsFreeSpace;
   readonly stepFailures: StepFailures;
@@ -178,10 +170,13 @@ export class LeaderServices {
     this.#pacer = pacer;
     proposer.onClientRequest = () => pacer.commitNow();
     leaderTerm.signal.addEventListener("abort", () => (proposer.onClientRequest = undefined));
-    const renamesOf = moves.renamesOf.bind(moves);
-    const syncing = { ...shared, renamesOf, syncWaitMs: config.master.syncWaitMs };
-    this.loader = new DirectoryLoader({
-      ...syncing,
+    this.observer = new UfsObserver({
+      ...shared,
+      syncIntervalMs: config.master.syncIntervalMs,
+      syncWaitMs: config.master.syncWaitMs,
+      renamesOf: (mount) => moves.renamesOf(mount),
+      latestOpAt: (mount, path) => this.writeback.latestAt(mount, path),
+      hurry: (inode) => void this.hurryWriteback(inode),
       moveOf: (mount, path) => {
         const move = moves.moveOf(mount, path);
         // The UFS directory cannot be listed until this rename or delete is written back, so stop
@@ -190,18 +185,8 @@ export class LeaderServices {
         return move;
       },
     });
-    const loading = { ...syncing, loader: this.loader };
-    this.attributes = new AttributeLoader(loading);
-    this.properties = new PropertyLoader(loading);
-    this.revalidation = new Revalidation({ ...loading, config: config.master });
-    this.hints = new ChangeHints(loading);
+    this.hints = new ChangeHints({ ...shared, observer: this.observer });
     this.queues = new QueuePolling(shared);
-    this.names = new NameObserver({
-      ...loading,
-      revalidation: this.revalidation,
-      latestOpAt: (mount, path) => this.writeback.latestAt(mount, path),
-      hurry: (inode) => void this.hurryWriteback(inode),
-    });
     const layouts = new Layouts({
       ...shared,
       pendingRenames: (file) => moves.renamesOf(file.mountId),
@@ -216,8 +201,7 @@ export class LeaderServices {
     });
     this.inputs = new InputExpander({
       ...shared,
-      loader: this.loader,
-      attributes: this.attributes,
+      observer: this.observer,
       leases: this.leases,
       hash: hasher.hash.bind(hasher),
       syncIntervalMs: config.master.syncIntervalMs,
@@ -276,10 +260,10 @@ export class LeaderServices {
       compareInputs: (lineage) => this.inputs.changes(lineage, "superuser", leaderTerm.signal),
       sync: async (directory, name) => {
         if (isInDataSet(reader, directory)) return;
-        if (name === undefined) await this.loader.syncNow(directory, leaderTerm.signal);
-        else await this.loader.syncName(directory, name, leaderTerm.signal);
+        if (name === undefined) await this.observer.syncNow(directory, leaderTerm.signal);
+        else await this.observer.syncName(directory, name, leaderTerm.signal);
       },
-      loadAttributes: (inodes) => this.attributes.load(inodes, leaderTerm.signal),
+      loadAttributes: (inodes) => this.observer.loadAttributes(inodes, leaderTerm.signal),
       untilMayRun: (lineage) => this.checkpoints.untilMayRun(lineage),
       mayGetSpace: () => this.checkpoints.mayFreeSpace(),
       writeReplicasFor: (lineage, durationMs) =>
@@ -318,7 +302,7 @@ export class LeaderServices {
       ...shared,
       pacer,
       resync: (mountId, path) =>
-        resync({ reader, loader: this.loader }, { mountId, path }, leaderTerm.signal),
+        resync({ reader, observer: this.observer }, { mountId, path }, leaderTerm.signal),
       layoutOf: (op) => layouts.layoutToPersist(op),
       onUploaded: (layout) => joinedObjects.uploaded(layout),
       // Redact job details from a recovery error, because it is shown to every user who waits for
@@ -333,9 +317,9 @@ export class LeaderServices {
     });
     const stopListening = registry.onUfsRecovered((mount) => {
       this.writeback.retryNow(mount);
-      this.revalidation.resume(mount);
+      this.observer.waits.resume(mount);
     });
-    const load = (directory: InodeId, signal: AbortSignal) => this.loader.load(directory, signal);
+    const load = (directory: InodeId, signal: AbortSignal) => this.observer.load(directory, signal);
     void scheduleDataPolicies(shared);
     const reachable = () =>
       workersOf(reader).filter(
@@ -372,7 +356,7 @@ export class LeaderServices {
         freeBytes: quotaOf(tiers) - registry.dirtyBytes(id),
         media: tiers.map(({ medium }) => medium),
       }));
-    const loadAttributes = this.attributes.load;
+    const loadAttributes = this.observer.loadAttributes;
     this.bulkLoader = new BulkLoader({ ...shared, layouts, loadAttributes, targets });
     this.replicas = new Replicator({
       ...shared,
@@ -390,8 +374,8 @@ export class LeaderServices {
       ...shared,
       onStepFailure,
       isBacklogStuck,
-      load: (directory, signal) => this.loader.loadSinceMove(directory, signal),
-      loadAttributes: this.attributes.load,
+      load: (directory, signal) => this.observer.loadSinceMove(directory, signal),
+      loadAttributes: this.observer.loadAttributes,
       runDataJob: (id, signal) =>
         runDataJob(id, signal, {
           ...shared,
@@ -399,7 +383,7 @@ export class LeaderServices {
           load,
           isInformed,
           onStepFailure,
-          loadAttributes: this.attributes.load,
+          loadAttributes: this.observer.loadAttributes,
           copier,
           bulkLoader: this.bulkLoader,
           workers: () => staying().length,
@@ -471,7 +455,7 @@ export class LeaderServices {
     this.leases.applied(applied?.changes.leaseRecalls);
     const events = applied?.events ?? [];
     if (events.length === 0) return;
-    this.loader.changedNames.applied(events, index);
+    this.observer.changedNames.applied(events, index);
     this.#writebackDelay.applied(events);
     this.writeback.applied(events);
     this.#treeOps.applied(events);

@@ -23,7 +23,7 @@ export interface AttributeChange {
   readonly isAcl?: boolean;
 }
 
-/** The checks for changes made outside Weir that a command can ask for (revalidation.ts). */
+/** The checks for changes made outside Weir that a command can ask for (write-checks.ts). */
 export interface UfsChecks {
   name(link: Link): void;
   /** Like `name`, unless Weir has compared the name with the UFS within the sync interval. */

@@ -22,7 +22,7 @@ import type { Command } from "../../rpc/protocol/commands.ts";
 import { type FilesDone, maxFailures, maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import { saturatingAdd } from "../state/tree-ops/progress.ts";
-import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
+import type { LoadAttributes } from "../ufs-sync/attributes.ts";
 import { FileActions, type FileActionsOptions } from "./file-actions.ts";
 import {
   directoriesBelow,

@@ -15,7 +15,7 @@ import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { TreeOp } from "../state/core/model.ts";
 import { edgeOf, inodeOf, may, treeOpOf } from "../state/core/queries.ts";
-import type { LoadAttributes } from "../ufs-sync/attribute-loader.ts";
+import type { LoadAttributes } from "../ufs-sync/attributes.ts";
 import { directoriesBelow, namePages } from "../reads/listings.ts";
 import { type BacklogOptions, untilUfsCatchesUp } from "../writeback/backlog.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";

@@ -6,9 +6,10 @@
  */
 import pMap from "p-map";
 import type { InodeId } from "../../lib/ids.ts";
-import type { StateReader } from "../metastore/types.ts";
 import { directoriesBelow } from "../reads/listings.ts";
 import { inodeOf } from "../state/core/queries.ts";
+import type { SyncContext } from "./context.ts";
+import { joinListing } from "./listings.ts";
 import { pageLength } from "./ufs-lister.ts";
 
 export interface PrefetchBudget {
@@ -21,20 +22,14 @@ const defaultBudget: PrefetchBudget = { directories: 256, names: 4096 };
 /** Directories that are listed concurrently, so that their listings are journaled in batches. */
 const concurrency = 8;
 
-interface ListingPrefetchOptions {
-  readonly reader: StateReader;
-  readonly budget: PrefetchBudget | undefined;
-  /** Loads a page of a directory, and returns the number of its names. Never rejects. */
-  readonly loadPage: (directory: InodeId) => Promise<number>;
-  readonly signal: AbortSignal;
-}
-
 export class ListingPrefetch {
-  readonly #options: ListingPrefetchOptions;
+  readonly #sync: SyncContext;
+  readonly #budget: PrefetchBudget;
   #isRunning = false;
 
-  constructor(options: ListingPrefetchOptions) {
-    this.#options = options;
+  constructor(sync: SyncContext, budget = defaultBudget) {
+    this.#sync = sync;
+    this.#budget = budget;
   }
 
   start(directory: InodeId): void {
@@ -48,7 +43,8 @@ export class ListingPrefetch {
   }
 
   async #run(top: InodeId): Promise<void> {
-    const { budget = defaultBudget, loadPage, signal } = this.#options;
+    const budget = this.#budget;
+    const { signal } = this.#sync.leaderTerm;
     let { directories, names } = budget;
     let level = await this.#unloadedBelow(top, budget.directories);
     while (level.length > 0 && directories > 0 && names > 0 && !signal.aborted) {
@@ -56,8 +52,9 @@ export class ListingPrefetch {
       const load = async (next: InodeId) => {
         if (directories === 0 || names <= 0 || signal.aborted) return;
         directories--;
-        const count = await loadPage(next);
-        names -= count;
+        const { ended, counts } = joinListing(this.#sync, next, false);
+        await ended.catch(() => undefined);
+        names -= counts.names;
         below.push(...(await this.#unloadedBelow(next, budget.directories)));
       };
       await pMap(level, load, { concurrency });
@@ -67,7 +64,7 @@ export class ListingPrefetch {
 
   /** Returns subdirectories that are not loaded yet, among the first `pageLength` entries. */
   async #unloadedBelow(directory: InodeId, limit: number): Promise<InodeId[]> {
-    const { reader } = this.#options;
+    const { reader } = this.#sync;
     const { directories } = await directoriesBelow(reader, directory, pageLength);
     return directories
       .map(({ child }) => child)

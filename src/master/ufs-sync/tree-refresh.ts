@@ -1,6 +1,7 @@
 /**
  * Revalidates the loaded directories of a tree in a bucket with one recursive listing. A tree is
- * listed once enough of its directories are due to pay for that (the ski rental rule).
+ * listed once enough of its directories are due to pay for that (the ski rental rule). Where there
+ * is no such listing, as in a union, its directories are synced concurrently, at a higher price.
  *
  * Invariants
  * 1. The listing only confirms directories that equal the metastore, as of its start. It proposes
@@ -8,22 +9,25 @@
  * 2. Only the use of a directory starts a listing. There is no timer.
  * 3. A listing ends one page after the size that the metastore expects.
  */
+import pMap from "p-map";
 import { lru } from "../../lib/collections/lru.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { hasCode } from "../../lib/errors.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { StateReader } from "../metastore/types.ts";
 import { directoriesBelow, namesBelow, yieldBeforeListing } from "../reads/listings.ts";
-import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { baseKey, inodeKey, tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, inodeOf, isInSubtree, mountOf } from "../state/core/queries.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { isObjectStore } from "../state/mounts/object-stores.ts";
+import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
 import { noUsage } from "../state/quotas/usage.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
-import { type Freshness, listedAtMs } from "./freshness.ts";
-import { type ListedDirectory, pageLength, type UfsLister } from "./ufs-lister.ts";
+import { isFresh, isMoving, type SyncContext } from "./context.ts";
+import { listedAtMs } from "./freshness.ts";
+import { listSince } from "./listings.ts";
+import { type ListedDirectory, pageLength } from "./ufs-lister.ts";
 
 /** A larger tree is refreshed by its subtrees. */
 const maxNames = 16_000;
@@ -32,37 +36,29 @@ const maxDirectories = 2000;
 const markersPerPage = 64;
 /** Any number of objects can be below a directory that is not loaded. */
 const maxUnloadedShare = 0.1;
-/** Backoff for a tree whose listing has failed or was longer than expected. */
-const backoffMs = 600_000;
+/** Without a recursive listing, each due directory pays for listing this many ahead. */
+const directoriesPerUse = 8;
+const concurrency = 8;
+/** How long to do without a recursive listing after one was refused, or longer than expected. */
+const refusalMs = 600_000;
+/** The part of `syncWaitMs` that a reader spends on a tree. The rest is for its own directory. */
+const waitShare = 0.5;
 const maxTracked = 100_000;
-
-interface TreeRefreshOptions extends Pick<LeaderContext, "leaderTerm" | "logger"> {
-  readonly reader: StateReader;
-  readonly lister: UfsLister;
-  readonly freshness: Freshness;
-  readonly clusterTimeMs: () => number;
-  readonly isSyncing: (directory: InodeId) => boolean;
-}
-
-export interface TreeListing {
-  readonly startedAtMs: number;
-  /** Never rejects. */
-  readonly ended: Promise<void>;
-}
 
 /** All times are cluster times. */
 export class TreeRefresh {
-  readonly #options: TreeRefreshOptions;
-  /** The latest listing of each tree, unless it has failed. */
-  readonly #listings = lru<InodeId, TreeListing>(maxTracked);
-  readonly #backoffUntilMs = lru<InodeId, number>(maxTracked);
+  readonly #sync: SyncContext;
+  /** When the latest refresh of each tree began, unless it has failed. */
+  readonly #startedAtMs = lru<InodeId, number>(maxTracked);
+  readonly #refusedUntilMs = lru<InodeId, number>(maxTracked);
+  readonly #unsupportedMounts = new Set<MountId>();
   /** How many directories of each tree have been due since `firstAtMs`, and the last of them. */
   readonly #demand = lru<InodeId, { count: number; firstAtMs: number; last: InodeId }>(maxTracked);
   /** The `listedAtMs` that each directory had when it was counted, so that it counts once. */
   readonly #counted = lru<InodeId, number>(maxTracked);
 
-  constructor(options: TreeRefreshOptions) {
-    this.#options = options;
+  constructor(sync: SyncContext) {
+    this.#sync = sync;
   }
 
   /**
@@ -70,19 +66,19 @@ export class TreeRefresh {
    * largest tree around it that is paid for. The lookups along one path count as one use.
    */
   noteDue(directory: Inode, { sinceMs, isLookup }: { sinceMs: number; isLookup: boolean }): void {
-    const { reader, freshness, clusterTimeMs } = this.#options;
+    const { reader, freshness, flights, waits, clusterTimeMs, logger } = this.#sync;
     const { id } = directory;
     const atMs = listedAtMs(directory, freshness) ?? 0;
     if (!directory.loaded || this.#counted.get(id) === atMs) return;
     const mount = mountOf(reader, directory.mountId);
-    if (!isObjectStore(mount) || mount!.layers !== undefined) return;
+    if ((!isObjectStore(mount) && !mount?.layers) || waits.isSilent(directory.mountId)) return;
     this.#counted.set(id, atMs);
-    if (this.listingOf(directory, sinceMs) !== undefined) return;
+    if (this.#refreshOf(directory, sinceMs) !== undefined) return;
     const nowMs = clusterTimeMs();
     let paid: Inode | undefined;
     for (const top of this.#treesAround(directory)) {
-      const price = priceOf(top);
-      if (price === undefined || nowMs < (this.#backoffUntilMs.get(top.id) ?? 0)) continue;
+      const price = priceOf(top, this.#isRecursive(top));
+      if (price === undefined) continue;
       let demand = this.#demand.get(top.id);
       if (demand === undefined || demand.firstAtMs <= sinceMs)
         this.#demand.set(top.id, (demand = { count: 1, firstAtMs: nowMs, last: id }));
@@ -90,20 +86,41 @@ export class TreeRefresh {
       demand.last = id;
       if (demand.count >= price) paid = top;
     }
-    if (paid !== undefined) this.#start(paid, nowMs);
+    if (paid === undefined) return;
+    const { id: top } = paid;
+    const refresh = this.#isRecursive(paid)
+      ? flights.add("tree", top, { ended: this.#listAtOnce(paid, nowMs) }).ended
+      : this.#listSingly(paid, directory, sinceMs);
+    this.#demand.delete(top);
+    this.#startedAtMs.set(top, nowMs);
+    // A failure needs no backoff, because the next refresh must be paid for again.
+    refresh.catch((error: unknown) => {
+      this.#startedAtMs.delete(top);
+      logger.debug({ directory: top, error: String(error) }, "cannot list a tree");
+    });
   }
 
-  /** Returns a listing that includes the directory, and has begun at or after `sinceMs`. */
-  listingOf(directory: Inode, sinceMs: number): TreeListing | undefined {
+  /** Waits briefly for a listing that may confirm a directory as of `sinceMs`, if one is running. */
+  waitFor(directory: Inode, sinceMs: number): Promise<unknown> | undefined {
+    const { flights, waits, syncWaitMs, clusterTimeMs, leaderTerm } = this.#sync;
+    const tree = this.#refreshOf(directory, sinceMs);
+    if (tree === undefined || waits.isSilent(directory.mountId)) return undefined;
+    const ended = flights.ends("tree", tree.id).at(-1);
+    const leftMs = tree.startedAtMs + waitShare * syncWaitMs - clusterTimeMs();
+    return ended && leftMs > 0 ? waits.within(leftMs, () => ended, leaderTerm.signal) : undefined;
+  }
+
+  /** Returns a refresh that includes the directory, and has begun at or after `sinceMs`. */
+  #refreshOf(directory: Inode, sinceMs: number) {
     for (const { id } of this.#treesAround(directory)) {
-      const listing = this.#listings.get(id);
-      if (listing !== undefined && listing.startedAtMs >= sinceMs) return listing;
+      const startedAtMs = this.#startedAtMs.get(id);
+      if (startedAtMs !== undefined && startedAtMs >= sinceMs) return { id, startedAtMs };
     }
     return undefined;
   }
 
   *#treesAround({ id, mountId }: Inode): Iterable<Inode> {
-    const { reader } = this.#options;
+    const { reader } = this.#sync;
     for (const each of ancestorsOf(reader, id)) {
       const top = inodeOf(reader, each);
       if (top?.mountId !== mountId || !top.loaded) return;
@@ -111,26 +128,47 @@ export class TreeRefresh {
     }
   }
 
-  #start(top: Inode, startedAtMs: number): void {
-    const ended = this.#refresh(top, startedAtMs).catch((error: unknown) => {
-      this.#listings.delete(top.id);
-      this.#backoffUntilMs.set(top.id, startedAtMs + backoffMs);
-      this.#options.logger.debug({ directory: top.id, error: String(error) }, "cannot list a tree");
-    });
-    this.#demand.delete(top.id);
-    this.#listings.set(top.id, { startedAtMs, ended });
+  #isRecursive({ id, mountId }: Inode): boolean {
+    const { reader, clusterTimeMs } = this.#sync;
+    if (mountOf(reader, mountId)?.layers || this.#unsupportedMounts.has(mountId)) return false;
+    return clusterTimeMs() >= (this.#refusedUntilMs.get(id) ?? 0);
   }
 
-  async #refresh(top: Inode, startedAtMs: number): Promise<void> {
-    const { lister, freshness, leaderTerm, isSyncing } = this.#options;
+  /** Syncs the due directories of a tree. Skips those with another sync interval than `used`. */
+  async #listSingly(top: Inode, used: Inode, sinceMs: number): Promise<void> {
+    const sync = this.#sync;
+    const intervalOf = (id: InodeId) =>
+      syncIntervalOf(sync.reader, id, sync.syncIntervalMs).intervalMs;
+    const intervalMs = intervalOf(used.id);
+    const list = async (id: InodeId) => {
+      if (isFresh(sync, id, undefined, sinceMs) || intervalOf(id) !== intervalMs) return;
+      if (!isMoving(sync, id)) await listSince(sync, id, sinceMs);
+    };
+    await pMap(await this.#loadedIn(top), list, { concurrency });
+  }
+
+  async #listAtOnce(top: Inode, startedAtMs: number): Promise<void> {
+    const { lister, freshness, leaderTerm, flights } = this.#sync;
     const markers = new Map((await this.#loadedIn(top)).map((id) => [id, this.#knownMarker(id)]));
     const directories = Array.from(markers, ([id, { markerSec }]) => ({ id, markerSec }));
     const request = { directories, maxPages: pagesOf(top) + 1 };
-    for (const [id, listed] of await lister.listTree(top.id, request, leaderTerm.signal)) {
+    const tree = await lister
+      .listTree(top.id, request, leaderTerm.signal)
+      .catch((error: unknown) => {
+        if (hasCode(error, "NotSupported")) this.#unsupportedMounts.add(top.mountId);
+        else if (!hasCode(error, "PermissionDenied")) throw error;
+        return undefined;
+      });
+    if (tree === undefined) {
+      this.#startedAtMs.delete(top.id);
+      this.#refusedUntilMs.set(top.id, startedAtMs + refusalMs);
+      return;
+    }
+    for (const [id, listed] of tree) {
       const { self = markers.get(id)!.self } = listed;
       if (self?.hasGuessedRights === true) continue;
       // A running sync may still apply an older listing.
-      if (isSyncing(id) || !(await this.#isUnchanged(id, listed, self))) continue;
+      if (flights.get("listing", id) || !(await this.#isUnchanged(id, listed, self))) continue;
       freshness.listings.set(id, Math.max(startedAtMs, freshness.listings.get(id) ?? 0));
       freshness.noteRights(id, Math.max(startedAtMs, freshness.rights.get(id) ?? 0), listed.self);
     }
@@ -138,7 +176,7 @@ export class TreeRefresh {
 
   /** Returns the latest marker that Weir has read, as `self`, or has written with the base rights. */
   #knownMarker(id: InodeId): { markerSec: number | undefined; self?: UfsEntry } {
-    const { reader, freshness } = this.#options;
+    const { reader, freshness } = this.#sync;
     const self = freshness.markers.get(id);
     const markerSec = inodeOf(reader, id)?.baseRights?.markerSec;
     return self && self.markerSec! >= (markerSec ?? 0)
@@ -148,7 +186,7 @@ export class TreeRefresh {
 
   /** Returns the directories of a tree that expire and are completely known. */
   async #loadedIn(top: Inode): Promise<InodeId[]> {
-    const { reader } = this.#options;
+    const { reader } = this.#sync;
     const found = [top.id];
     for (const id of found) {
       await yieldBeforeListing(reader, id, maxNames);
@@ -168,7 +206,7 @@ export class TreeRefresh {
     listed: ListedDirectory,
     self: UfsEntry | undefined,
   ): Promise<boolean> {
-    const { reader } = this.#options;
+    const { reader } = this.#sync;
     const entries = entriesByName(listed);
     for (let after: string | undefined; ; ) {
       await yieldBeforeListing(reader, parent, pageLength);
@@ -201,10 +239,12 @@ function pagesOf({ usage = noUsage }: Inode): number {
 }
 
 /** Returns how many due directories pay for listing a tree, or undefined if it is never listed. */
-function priceOf(top: Inode): number | undefined {
+function priceOf(top: Inode, isRecursive: boolean): number | undefined {
   const { files, directories, unloadedDirectories } = top.usage ?? noUsage;
   if (directories === 0 || directories > maxDirectories || files + directories > maxNames)
     return undefined;
   if (unloadedDirectories > maxUnloadedShare * directories) return undefined;
-  return 1 + pagesOf(top) + Math.floor(directories / markersPerPage);
+  return (
+    1 + pagesOf(top) + Math.floor(directories / (isRecursive ? markersPerPage : directoriesPerUse))
+  );
 }

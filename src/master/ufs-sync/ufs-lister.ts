@@ -1,23 +1,24 @@
-/** Sends the requests of all metadata loaders to a UFS, through a worker. */
+/** Sends the observer's requests to a UFS, through a worker. */
 import { withTimeout } from "../../lib/abort.ts";
 import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
+import { isEscaped } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
-import type { Mount, WritebackOp } from "../state/core/model.ts";
-import { bucketObjectOf } from "../state/mounts/object-stores.ts";
-import { edgeOf, inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
-import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
-import { isEscaped } from "../../lib/escaped-names.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
+import type { Mount, WritebackOp } from "../state/core/model.ts";
+import { edgeOf, inodeOf, mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
 import { disksWith } from "../state/mounts/disks.ts";
+import { bucketObjectOf } from "../state/mounts/object-stores.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { nameOf } from "../state/writeback/conflicts.ts";
-import { runListing } from "./disk-workers.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { runListing } from "./disk-workers.ts";
 import { remainingNames, withRemaining } from "./remaining-entries.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import type { WaitPolicy } from "./wait-policy.ts";
 
 /** Names per page. */
 export const pageLength = 1000;
@@ -27,11 +28,7 @@ const lookupTimeoutMs = 60_000;
 const movePauseMs = 20;
 /** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
 const moveTimeoutMs = 600_000;
-/** A directory that is not loaded yet is waited for during this much of a remote UFS's outage. */
-const outageWaitMs = 20_000;
 const outagePauseMs = 1000;
-/** A failure that comes this long after the previous one belongs to another outage. */
-const outageGapMs = 60_000;
 
 /**
  * One page of a UFS listing, with the log index that this master had applied when it requested the
@@ -81,13 +78,14 @@ export interface UfsListerOptions {
   readonly dispatcher: TaskDispatcher;
   readonly propose: Propose;
   readonly clock: Clock;
+  readonly waits: WaitPolicy;
   /**
    * Returns a pending rename or deletion of the directory or an ancestor, which a listing must wait
    * for. Pending changes below the directory do not matter, because a sync skips their names.
    */
   readonly moveOf: (mount: MountId, path: string) => WritebackOp | undefined;
-  /** Returns the mount's queued renames. Default: none. */
-  readonly renamesOf?: (mount: MountId) => readonly WritebackOp[];
+  /** Returns the mount's queued renames, in order. */
+  readonly renamesOf: (mount: MountId) => readonly WritebackOp[];
 }
 
 /** A directory's location in a UFS. */
@@ -98,8 +96,6 @@ interface UfsLocation {
 
 export class UfsLister {
   readonly #options: UfsListerOptions;
-  /** Monotonic times of the first and the latest failed listing of each unreachable UFS. */
-  readonly #outages = new Map<MountId, { readonly firstMs: number; readonly lastMs: number }>();
 
   constructor(options: UfsListerOptions) {
     this.#options = options;
@@ -187,13 +183,14 @@ export class UfsLister {
 
   /**
    * Lists directories at and below `top` at once. Omits those that are missing or being moved.
-   * @throws WeirError the UFS's error; `NotSupported` if the tree cannot be listed within `maxPages`
+   * Returns undefined if the tree has more than `maxPages`.
+   * @throws WeirError the UFS's error; `NotSupported` if its server cannot list trees
    */
   async listTree(
     top: InodeId,
     request: TreeRequest,
     signal: AbortSignal,
-  ): Promise<[InodeId, ListedDirectory][]> {
+  ): Promise<[InodeId, ListedDirectory][] | undefined> {
     const location = this.#steadyLocationOf(top);
     if (location === undefined) return [];
     this.#checkWorkers();
@@ -212,10 +209,8 @@ export class UfsLister {
     const result = await this.#run(task, signal);
     const operation = `Cannot list the tree "${mount.uri}/${path}"`;
     if (result.kind !== "listedTree") throw failureOf(result, operation);
-    if (result.directories === undefined)
-      throw new WeirError("NotSupported", `${operation} with ${request.maxPages} requests`);
     const ids = new Map(directories.map((each) => [each.path, each.id]));
-    return result.directories.flatMap((listed): [InodeId, ListedDirectory][] => {
+    return result.directories?.flatMap((listed): [InodeId, ListedDirectory][] => {
       const id = ids.get(listed.path)!;
       return this.#steadyLocationOf(id)?.path === listed.path ? [[id, listed]] : [];
     });
@@ -279,18 +274,12 @@ export class UfsLister {
    * a long outage must not delay every caller.
    */
   #awaitsOutage(directory: InodeId, mount: Mount, result: TaskResult): boolean {
-    if (result.kind !== "failed" || result.code !== "Unavailable") {
-      this.#outages.delete(mount.id);
-      return false;
-    }
-    const { reader, clock } = this.#options;
-    const lastMs = clock.monotonicMs();
-    const known = this.#outages.get(mount.id);
-    const firstMs = known && lastMs - known.lastMs < outageGapMs ? known.firstMs : lastMs;
-    this.#outages.set(mount.id, { firstMs, lastMs });
+    const { reader, waits } = this.#options;
+    const isUnavailable = result.kind === "failed" && result.code === "Unavailable";
+    if (!waits.noteListing(mount.id, { isUnavailable })) return false;
     const isRemote = (mount.layers ?? [mount]).some(({ uri }) => !uri.startsWith("file:"));
     const isLoaded = inodeOf(reader, directory)?.loaded !== false;
-    return isRemote && !isLoaded && lastMs - firstMs < outageWaitMs;
+    return isRemote && !isLoaded;
   }
 
   /** Looks up the requested entries that a rename of the directory has not been able to move. */
@@ -299,8 +288,8 @@ export class UfsLister {
     { after = "", only }: ListRequest,
     signal: AbortSignal,
   ): Promise<UfsEntry[]> {
-    const paths = remainingNames(this.#options.renamesOf?.(mount.id) ?? [], path).filter(
-      ({ name }) => (only === undefined ? name > after : name === only),
+    const paths = remainingNames(this.#options.renamesOf(mount.id), path).filter(({ name }) =>
+      only === undefined ? name > after : name === only,
     );
     const entries = await this.statPaths(
       mount,

@@ -10,7 +10,7 @@ import { conflictPrefix, treeOpIdsKey } from "../state/core/keys.ts";
 import { conflict, treeOpIds, type WritebackOp } from "../state/core/model.ts";
 import { ancestorsOf, mountOf, nextId, pathOf, treeOpOf } from "../state/core/queries.ts";
 import { prefixRange, type StateReader } from "../metastore/types.ts";
-import type { DirectoryLoader } from "../ufs-sync/directory-loader.ts";
+import type { UfsObserver } from "../ufs-sync/observer.ts";
 import { pendingWritebackOps } from "../reads/listings.ts";
 
 const pageLength = 1000;
@@ -41,7 +41,7 @@ export async function conflictCommand(
  * Errors are ignored, because the next sync of the directory has the same effect.
  */
 export function resync(
-  { reader, loader }: { readonly reader: StateReader; readonly loader: DirectoryLoader },
+  { reader, observer }: { readonly reader: StateReader; readonly observer: UfsObserver },
   { mountId, path }: { readonly mountId: MountId; readonly path: string },
   signal: AbortSignal,
 ): void {
@@ -54,7 +54,7 @@ export function resync(
     const op = treeOpOf(reader, id);
     return op?.state === "running" && op.work.kind === "remove" && above.has(op.root);
   });
-  if (!isBeingRemoved) loader.syncName(link.parent, link.name, signal).catch(() => undefined);
+  if (!isBeingRemoved) observer.syncName(link.parent, link.name, signal).catch(() => undefined);
 }
 
 const details: Readonly<Record<ConflictKind, (name: string) => string>> = {

@@ -46,7 +46,7 @@ class Served {
       raft: { readIndex: () => Promise.resolve(0) },
       machine: { appliedIndex: 0, waitApplied: () => Promise.resolve() },
       locations: { blockFilesOf: () => [] },
-      leading: () => ({ layouts, loader: {} }),
+      leading: () => ({ layouts, observer: {} }),
       leader: () =>
         Promise.resolve({
           layouts,

@@ -44,8 +44,7 @@ describe("a mount with an unreadable UFS", () => {
       leader: () =>
         Promise.resolve({
           dispatcher,
-          attributes: { load: async () => undefined },
-          revalidation: { namesFor: () => [] },
+          observer: { loadAttributes: async () => undefined, namesToCheck: () => [] },
         }),
       leading: () => undefined,
     } as unknown as MasterParts;

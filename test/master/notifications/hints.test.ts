@@ -3,16 +3,17 @@ import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { ChangeHints, maxHints } from "../../../src/master/notifications/hints.ts";
-import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
+import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { entryOf } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
+import { syncDefaults } from "../support/sync-options.ts";
 
 describe("ChangeHints", () => {
   const never = new AbortController().signal;
   let fixture: LeaderFixture;
-  let loader: DirectoryLoader;
+  let observer: UfsObserver;
   let hints: ChangeHints;
   let root: InodeId;
   /** The fingerprints of the objects, by name. */
@@ -32,8 +33,8 @@ describe("ChangeHints", () => {
       clusterTimeMs: () => clock.monotonicMs(),
       logger: silentLogger,
     };
-    loader = new DirectoryLoader({ ...shared, moveOf: () => undefined, syncWaitMs: 1000 });
-    hints = new ChangeHints({ ...shared, loader });
+    observer = new UfsObserver({ ...shared, moveOf: () => undefined, ...syncDefaults });
+    hints = new ChangeHints({ ...shared, observer });
     const store = { uri: "s3://b/p", readOnly: false, options: {} };
     root = machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...store }).status!.inode;
     fixture.worker("lister", list);
@@ -78,7 +79,7 @@ describe("ChangeHints", () => {
   }
 
   it("looks a repeated key up once, and proposes nothing for a forged one", async () => {
-    await loader.load(root, never);
+    await observer.load(root, never);
     fixture.proposed.length = asked.length = 0;
     notify(...Array.from({ length: 1000 }, () => "forged"));
     await run();
@@ -88,7 +89,7 @@ describe("ChangeHints", () => {
   it("asks nothing about uncached, hidden or foreign keys", async () => {
     notify("never/seen");
     await run();
-    await loader.load(root, never);
+    await observer.load(root, never);
     notify(".weir-tmp-staging/x", "a/.weir-tmp-old-1");
     hints.notify([
       { bucket: "b", key: "p2/a", isRemoval: false },
@@ -99,8 +100,8 @@ describe("ChangeHints", () => {
   });
 
   for (const [what, start] of Object.entries({
-    "a first listing": () => loader.load(root, never),
-    "a lookup": () => loader.syncName(root, "a", never),
+    "a first listing": () => observer.load(root, never),
+    "a lookup": () => observer.syncName(root, "a", never),
   })) {
     it(`is not undone by ${what} that began before the change`, async () => {
       const release = holdNext();
@@ -117,7 +118,7 @@ describe("ChangeHints", () => {
   }
 
   it("ends up with the bucket's state, however changes, events and lookups overlap [slow]", async () => {
-    await loader.load(root, never);
+    await observer.load(root, never);
     const name = fc.constantFrom("a", "b");
     const kind = fc.constantFrom("put", "delete", "deliver", "forge", "run", "hold", "list");
     let version = 0;
@@ -133,7 +134,7 @@ describe("ChangeHints", () => {
           if (step === "deliver") notify(...unsent.splice(-1));
           if (step === "forge") notify(key);
           if (step === "hold") releases.unshift(holdNext());
-          if (step === "list") void loader.syncNow(root, never);
+          if (step === "list") void observer.syncNow(root, never);
           await run(step === "run" ? 4 : 1);
         }
         notify(...unsent);
@@ -148,7 +149,7 @@ describe("ChangeHints", () => {
 
   it("checks a name again after its queued write-back", async () => {
     objects.set("a", "old");
-    await loader.load(root, never);
+    await observer.load(root, never);
     fixture.machine.done({ kind: "unlink", parent: root, name: "a", held: false });
     objects.set("a", "written after the delete");
     notify("a");
@@ -160,7 +161,7 @@ describe("ChangeHints", () => {
   });
 
   it("outlasts an outage of the bucket", async () => {
-    await loader.load(root, never);
+    await observer.load(root, never);
     isDown = true;
     objects.set("a", "new");
     notify("a");

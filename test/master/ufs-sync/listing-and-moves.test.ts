@@ -2,17 +2,17 @@
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import { silentLogger } from "../../../src/lib/logger.ts";
-import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
+import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
 import { entryOf, nameOf, parentOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
+import { syncDefaults } from "../support/sync-options.ts";
 
 describe("a listing during directory renames", () => {
   let fixture: LeaderFixture;
   let machine: ObservedMachine;
-  let loader: DirectoryLoader;
+  let observer: UfsObserver;
   /** Entries of each UFS directory. Subdirectory names end with a slash. */
   let store: Record<string, readonly string[]>;
   /** Paths requested from the UFS. */
@@ -25,7 +25,7 @@ describe("a listing during directory renames", () => {
     const moves = new PendingMoves(machine.state);
     machine.onApplied = ({ events }) => moves.applied(events);
     const { dispatcher, propose, leaderTerm, clock } = fixture;
-    loader = new DirectoryLoader({
+    observer = new UfsObserver({
       reader: machine.state,
       appliedIndex: () => machine.index,
       dispatcher,
@@ -34,8 +34,7 @@ describe("a listing during directory renames", () => {
       leaderTerm,
       clock,
       clusterTimeMs: () => clock.monotonicMs(),
-      logger: silentLogger,
-      syncWaitMs: 1000,
+      ...syncDefaults,
       ahead: { directories: 0, names: 0 },
     });
     store = { "": ["a/"], a: ["x"] };
@@ -50,7 +49,7 @@ describe("a listing during directory renames", () => {
         ? { kind: "failed", taskId, code: "NotFound", message: "nothing there" }
         : { kind: "listed", taskId, entries, last: true };
     });
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
   });
 
   afterEach(() => fixture.end());
@@ -58,7 +57,7 @@ describe("a listing during directory renames", () => {
   function sync(path: string) {
     fixture.clock.advance(1);
     const now = { since: fixture.clock.monotonicMs(), waitMs: 60_000_000 };
-    return loader.sync(machine.at(path).id, now, never);
+    return observer.sync(machine.at(path).id, now, never);
   }
 
   function move(from: string, to: string): void {
@@ -82,7 +81,7 @@ describe("a listing during directory renames", () => {
 
   it("uses the new path after waiting for renames", async () => {
     move("/a", "/b");
-    const load = loader.load(machine.at("/b").id, never);
+    const load = observer.load(machine.at("/b").id, never);
     await turn();
     move("/b", "/c");
     store = { "": ["c/"], c: ["x"] };

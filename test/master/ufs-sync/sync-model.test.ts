@@ -6,9 +6,8 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import { silentLogger } from "../../../src/lib/logger.ts";
-import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
-import type { SyncCounts } from "../../../src/master/ufs-sync/directory-sync.ts";
+import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
+import type { SyncCounts } from "../../../src/master/ufs-sync/flights.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import { isSuperseded } from "../../../src/master/state/writeback/superseded.ts";
 import { isPrimaryLink, movesPath } from "../../../src/master/state/core/queries.ts";
@@ -17,6 +16,7 @@ import type { UfsEntry } from "../../../src/rpc/protocol/leader-commands.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { createCommand, entryOf, nameOf, parentOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
+import { syncDefaults } from "../support/sync-options.ts";
 
 type ListTask = Extract<Task, { kind: "listDirectory" }>;
 
@@ -48,7 +48,7 @@ async function turn(): Promise<void> {
 
 class World {
   readonly fixture = new LeaderFixture(ObservedMachine.start({ rootLoaded: false }));
-  readonly loader: DirectoryLoader;
+  readonly observer: UfsObserver;
   /** Fingerprints of UFS files by path. */
   readonly store = new Map<string, string>();
   /** Paths created or renamed through Weir and not changed externally since. */
@@ -66,7 +66,7 @@ class World {
 
   constructor() {
     const { machine, dispatcher, propose, leaderTerm, clock } = this.fixture;
-    this.loader = new DirectoryLoader({
+    this.observer = new UfsObserver({
       reader: machine.state,
       appliedIndex: () => machine.index,
       dispatcher,
@@ -75,11 +75,10 @@ class World {
       leaderTerm,
       clock,
       clusterTimeMs: () => ++this.#now,
-      logger: silentLogger,
-      syncWaitMs: 1000,
+      ...syncDefaults,
       ahead: { directories: 0, names: 0 },
     });
-    machine.onApplied = ({ events }) => this.loader.changedNames.applied(events, machine.index);
+    machine.onApplied = ({ events }) => this.observer.changedNames.applied(events, machine.index);
     this.fixture.worker(
       "lister",
       (task) =>
@@ -143,12 +142,12 @@ class World {
       case "sync": {
         const directory = machine.at(of.directory).id;
         const since = this.#now + 1;
-        void this.loader.sync(directory, { since, waitMs: 1000 }, never).catch(ignored);
+        void this.observer.sync(directory, { since, waitMs: 1000 }, never).catch(ignored);
         break;
       }
       case "syncName": {
         const directory = machine.at(parentOf(of.path)).id;
-        void this.loader.syncName(directory, nameOf(of.path), never).catch(ignored);
+        void this.observer.syncName(directory, nameOf(of.path), never).catch(ignored);
         break;
       }
       case "execute":
@@ -306,7 +305,11 @@ class World {
       for (const directory of ["/", "/s"]) {
         const { id } = machine.at(directory);
         const since = this.#now + 1;
-        const { counts, isDone } = await this.loader.sync(id, { since, waitMs: 60_000_000 }, never);
+        const { counts, isDone } = await this.observer.sync(
+          id,
+          { since, waitMs: 60_000_000 },
+          never,
+        );
         assert(isDone);
         done.push(counts);
       }
@@ -347,8 +350,11 @@ describe("a UFS changed both externally and through Weir", function () {
         const world = new World();
         try {
           world.isQuiet = true;
-          await world.loader.load(rootInodeId, new AbortController().signal);
-          await world.loader.load(world.fixture.machine.at("/s").id, new AbortController().signal);
+          await world.observer.load(rootInodeId, new AbortController().signal);
+          await world.observer.load(
+            world.fixture.machine.at("/s").id,
+            new AbortController().signal,
+          );
           world.isQuiet = false;
           for (const each of steps) await world.take(each);
           await world.settle();

@@ -14,14 +14,9 @@ import { CreateBucketCommand, S3Client } from "@aws-sdk/client-s3";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { findConflicts } from "../../../src/master/writeback/conflicts.ts";
-import { ChangedNames } from "../../../src/master/ufs-sync/changed-names.ts";
-import { Freshness } from "../../../src/master/ufs-sync/freshness.ts";
-import { DirectorySync, noCounts } from "../../../src/master/ufs-sync/directory-sync.ts";
-import {
-  Revalidation,
-  type RevalidationOptions,
-} from "../../../src/master/ufs-sync/revalidation.ts";
-import { UfsLister } from "../../../src/master/ufs-sync/ufs-lister.ts";
+import { createContext } from "../../../src/master/ufs-sync/context.ts";
+import { noCounts } from "../../../src/master/ufs-sync/flights.ts";
+import { namesToCheck } from "../../../src/master/ufs-sync/write-checks.ts";
 import { conflictName } from "../../../src/master/state/writeback/conflicts.ts";
 import { conflict } from "../../../src/master/state/core/model.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -31,6 +26,7 @@ import { s3Server } from "../../support/servers/s3-server.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { commitCommand, createCommand, pageOf } from "../state/machine-fixture.ts";
 import { layerNames, World } from "../support/writeback-world.ts";
+import { syncDefaults } from "../support/sync-options.ts";
 
 let directory: string;
 
@@ -467,26 +463,28 @@ for (const [title, open] of Object.entries(stores)) {
     });
 
     /** Syncs the top directory, or one name in it. */
-    const sync = async (name?: string) => {
+    const syncContext = () => {
       const { machine, leader, clock } = world;
-      const reader = machine.state;
-      const syncer = new DirectorySync({
-        freshness: new Freshness(),
-        reader,
-        lister: new UfsLister({
-          reader,
-          clock,
-          dispatcher: leader.dispatcher,
-          appliedIndex: () => machine.index,
-          moveOf: () => undefined,
-          propose: (commands) => world.propose(leader, commands),
-        }),
-        changed: new ChangedNames(reader),
+      return createContext({
+        ...syncDefaults,
+        reader: machine.state,
+        clock,
+        leaderTerm: { signal: AbortSignal.any([]) },
+        dispatcher: leader.dispatcher,
+        appliedIndex: () => machine.index,
+        clusterTimeMs: () => 0,
+        moveOf: () => undefined,
         propose: (commands) => world.propose(leader, commands),
       });
-      const run = { directory: world.top, startedAtMs: 0, counts: noCounts(), onPage: () => true };
+    };
+    const sync = async (name?: string) => {
+      const { reconciler } = syncContext();
+      const run = { directory: world.top, startedAtMs: 0, counts: noCounts() };
       const signal = AbortSignal.any([]);
-      const work = name === undefined ? syncer.run(run, signal) : syncer.one(run, name, signal);
+      const work =
+        name === undefined
+          ? reconciler.list(run, signal)
+          : reconciler.lookUp({ parent: world.top, name }, {}, signal);
       let isOver = false;
       await Promise.all([work.finally(() => (isOver = true)), world.runUntil(() => isOver)]);
     };
@@ -717,9 +715,7 @@ for (const [title, open] of Object.entries(stores)) {
         mode: 0o600,
         ...unchanged,
       } as const;
-      const options: Partial<RevalidationOptions> = { reader: world.machine.state };
-      for (const { name } of new Revalidation(options as RevalidationOptions).namesFor([chmod]))
-        await sync(name);
+      for (const { name } of namesToCheck(syncContext(), [chmod])) await sync(name);
       world.machine.done(chmod);
       await expect({ a: "theirs" }, []);
       assert.equal((await ufs.stat("a"))?.mode, 0o600);

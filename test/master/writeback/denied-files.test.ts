@@ -17,6 +17,8 @@ import { S3Tap } from "../../support/servers/s3-tap.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
 import { layerNames, World } from "../support/writeback-world.ts";
+import { WaitPolicy } from "../../../src/master/ufs-sync/wait-policy.ts";
+import { syncDefaults } from "../support/sync-options.ts";
 
 for (const kind of ["a bucket", "a union's write layer", "a union's lower layer"] as const) {
   describe(`an archived object in ${kind} [needs: s3]`, function () {
@@ -121,6 +123,7 @@ for (const kind of ["a bucket", "a union's write layer", "a union's lower layer"
     async function namesIn(path: string): Promise<string[]> {
       const { machine, leader, clock, moves } = world;
       const lister = new UfsLister({
+        waits: new WaitPolicy({ ...syncDefaults, clock }),
         reader: machine.state,
         clock,
         dispatcher: leader.dispatcher,

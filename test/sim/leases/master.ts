@@ -147,9 +147,11 @@ export class Master {
   #serve(): void {
     const { metastore, leadership, proposer, feed, host: clock } = this;
     const withoutUfs = {
-      revalidation: { namesFor: () => [] },
-      attributes: { load: () => undefined },
-      loader: { isUnlisted: () => false },
+      observer: {
+        namesToCheck: () => [],
+        loadAttributes: () => undefined,
+        isUnlisted: () => false,
+      },
     };
     const leading = () =>
       this.#leases && { ...withoutUfs, leases: this.#leases, leaderTerm: leadership.leaderTerm };

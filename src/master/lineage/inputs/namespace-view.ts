@@ -14,13 +14,11 @@ import { isInDataSet } from "../../state/mounts/data-sets.ts";
 import { hasPendingAttributes } from "../../state/mounts/pending-attributes.ts";
 import { freshSinceMs } from "../../state/mounts/sync-interval.ts";
 import { pathSteps } from "../../state/namespace/path-walk.ts";
-import type { AttributeLoader } from "../../ufs-sync/attribute-loader.ts";
-import type { DirectoryLoader } from "../../ufs-sync/directory-loader.ts";
+import type { UfsObserver } from "../../ufs-sync/observer.ts";
 
 export interface NamespaceViewOptions {
   readonly reader: StateReader;
-  readonly loader: Pick<DirectoryLoader, "load" | "loadName" | "freshen">;
-  readonly attributes: Pick<AttributeLoader, "load">;
+  readonly observer: Pick<UfsObserver, "load" | "loadName" | "loadAttributes" | "freshen">;
   readonly leases: Pick<LeaseRecalls, "recall">;
   readonly syncIntervalMs: number;
   readonly clusterTimeMs: () => number;
@@ -74,7 +72,7 @@ export class NamespaceView {
 
   /** Brings a directory, or only its entry `name`, up to date. */
   async sync(directory: InodeId, name?: string, isAncestor?: boolean): Promise<void> {
-    const { reader, loader, leases, syncIntervalMs, clusterTimeMs } = this.#options;
+    const { reader, observer, leases, syncIntervalMs, clusterTimeMs } = this.#options;
     const signal = this.#signal;
     await this.rest();
     const recalls = recallsFor(reader, readClaims(reader, [directory]), undefined);
@@ -86,16 +84,17 @@ export class NamespaceView {
     if (!isInDataSet(reader, directory)) await this.#revalidate(directory, name);
     const nowMs = clusterTimeMs();
     const sinceMs = freshSinceMs(reader, inode, syncIntervalMs, nowMs);
-    await loader.freshen(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
-    if (name !== undefined) await loader.loadName(directory, name, signal, { sinceMs, isAncestor });
-    else if (!inode.loaded) await loader.load(directory, signal);
+    await observer.freshen(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
+    if (name !== undefined)
+      await observer.loadName(directory, name, signal, { sinceMs, isAncestor });
+    else if (!inode.loaded) await observer.load(directory, signal);
   }
 
   async #revalidate(directory: InodeId, name: string | undefined): Promise<void> {
-    const { loader, clusterTimeMs, notBeforeMs } = this.#options;
+    const { observer, clusterTimeMs, notBeforeMs } = this.#options;
     if (this.ufsError !== undefined) return;
     const request = { name, maxAgeMs: clusterTimeMs() - notBeforeMs, isStrict: true };
-    await loader.freshen(directory, request, this.#signal).catch((thrown: unknown) => {
+    await observer.freshen(directory, request, this.#signal).catch((thrown: unknown) => {
       const { code } = toWeirError(thrown, "Cannot sync a directory");
       if (this.#signal.aborted || code === "NotLeader") throw thrown;
       // Report only the code. The message may name UFS addresses, which are not for all users.
@@ -110,6 +109,6 @@ export class NamespaceView {
   async loadAttributes(inodes: readonly InodeId[]): Promise<void> {
     if (this.caller === "superuser") return;
     const pending = inodes.filter((inode) => hasPendingAttributes(this.reader, inode));
-    if (pending.length > 0) await this.#options.attributes.load(pending, this.#signal);
+    if (pending.length > 0) await this.#options.observer.loadAttributes(pending, this.#signal);
   }
 }

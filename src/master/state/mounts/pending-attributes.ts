@@ -1,6 +1,6 @@
 /**
  * Lazy loading of attributes. An S3 listing does not include POSIX mode, owner or mtime, so listed
- * inodes are flagged `attributesPending` until first use (master/ufs-sync/attribute-loader.ts).
+ * inodes are flagged `attributesPending` until first use (master/ufs-sync/attributes.ts).
  *
  * Invariants
  * 1. A flagged inode is accessible only to root, so a permission check that forgets to load the

@@ -1,6 +1,6 @@
 /**
  * Tracks the headers and tags that S3 clients set, until they reach a bucket. From then on the
- * bucket is authoritative (master/ufs-sync/property-loader.ts). For any other UFS, the inode is.
+ * bucket is authoritative (master/ufs-sync/properties.ts). For any other UFS, the inode is.
  *
  * Invariants
  * 1. An inode accepts only properties that every writable bucket of its mount can store.

@@ -39,8 +39,12 @@ export class World {
       if (commands[0]!.kind === "persist") this.machine.settle();
       return results;
     },
-    loader: { load: nothing, loadName: nothing, freshen: (_, { name }) => this.beforeRead(name) },
-    attributes: { load: nothing },
+    observer: {
+      load: nothing,
+      loadAttributes: nothing,
+      loadName: nothing,
+      freshen: (_, { name }) => this.beforeRead(name),
+    },
     leases: { recall: nothing },
     hash: async (inodes) => {
       const { state } = this.machine;

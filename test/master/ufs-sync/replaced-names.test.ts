@@ -1,7 +1,7 @@
 /** Tests that looking up names reveals nothing about a private directory. */
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import { NameObserver } from "../../../src/master/ufs-sync/name-observer.ts";
+import { observeNames } from "../../../src/master/ufs-sync/replaced-names.ts";
 import { cacheOnly, entryOf, Machine } from "../state/machine-fixture.ts";
 
 describe("observing a name in a private directory", () => {
@@ -9,14 +9,15 @@ describe("observing a name in a private directory", () => {
     const machine = Machine.make();
     machine.mkdir("/d", { mode: 0o700 });
     machine.create("/d/f", cacheOnly);
-    const observer = new NameObserver({
+    const sync = {
       reader: machine.state,
-      loader: { lister: { listAt: () => Promise.resolve({ entries: [entryOf("f")] }) } },
+      lister: { listAt: () => Promise.resolve({ entries: [entryOf("f")] }) },
       renamesOf: () => [],
       latestOpAt: () => undefined,
-    } as unknown as ConstructorParameters<typeof NameObserver>[0]);
+    } as unknown as Parameters<typeof observeNames>[0];
     const observeAs = (uid: number) =>
-      observer.observe(
+      observeNames(
+        sync,
         {
           parent: rootInodeId,
           below: ["d"],

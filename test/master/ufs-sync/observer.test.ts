@@ -1,19 +1,19 @@
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import { DirectoryLoader } from "../../../src/master/ufs-sync/directory-loader.ts";
-import { silentLogger } from "../../../src/lib/logger.ts";
+import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
 import { entryOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
+import { syncDefaults } from "../support/sync-options.ts";
 
 type ListTask = Extract<Task, { kind: "listDirectory" }>;
 
-describe("DirectoryLoader", () => {
+describe("UfsObserver", () => {
   let fixture: LeaderFixture;
-  let loader: DirectoryLoader;
+  let observer: UfsObserver;
   let move: WritebackOp | undefined;
   const never = new AbortController().signal;
 
@@ -21,7 +21,7 @@ describe("DirectoryLoader", () => {
     fixture = new LeaderFixture(ObservedMachine.start({ rootLoaded: false }));
     move = undefined;
     const { machine, dispatcher, propose, leaderTerm } = fixture;
-    loader = new DirectoryLoader({
+    observer = new UfsObserver({
       reader: machine.state,
       appliedIndex: () => machine.index,
       dispatcher,
@@ -30,8 +30,7 @@ describe("DirectoryLoader", () => {
       leaderTerm,
       clock: fixture.clock,
       clusterTimeMs: () => Math.floor(fixture.clock.monotonicMs()),
-      logger: silentLogger,
-      syncWaitMs: 1000,
+      ...syncDefaults,
       ahead: { directories: 20, names: 1000 },
     });
   });
@@ -55,7 +54,7 @@ describe("DirectoryLoader", () => {
       const entries = names.slice(from, from + 3).map((name) => entryOf(name));
       return { kind: "listed", taskId, entries, last: from + 3 >= names.length };
     });
-    await Promise.all([1, 2, 3].map(() => loader.load(rootInodeId, never)));
+    await Promise.all([1, 2, 3].map(() => observer.load(rootInodeId, never)));
     assert.deepEqual(asked, [undefined, "c"]);
     assert(fixture.machine.at("/").loaded);
     assert(names.every((name) => fixture.machine.exists(`/${name}`)));
@@ -69,19 +68,19 @@ describe("DirectoryLoader", () => {
         ? { kind: "failed", taskId, code: "Unavailable", message: "connection refused" }
         : { kind: "listed", taskId, entries: [], last: true },
     );
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     const loadBucket = async (name: string) => {
       const bucket = { uri: `s3://${name}`, readOnly: false, options: {} };
       const { status } = machine.done({ kind: "mount", parent: rootInodeId, name, ...bucket });
       const ticking = setInterval(() => clock.advance(500), 1);
-      await loader.load(status!.inode, never).finally(() => clearInterval(ticking));
+      await observer.load(status!.inode, never).finally(() => clearInterval(ticking));
     };
     failures = 2;
     await loadBucket("short");
     failures = Infinity;
     await assert.rejects(loadBucket("long"), { code: "Unavailable" });
     asked.length = 0;
-    await assert.rejects(loader.load(machine.at("/long").id, never), { code: "Unavailable" });
+    await assert.rejects(observer.load(machine.at("/long").id, never), { code: "Unavailable" });
     assert.equal(asked.length, 1);
   });
 
@@ -94,10 +93,10 @@ describe("DirectoryLoader", () => {
       const entries = ["a", "b", "c"].map((name) => entryOf(name, { kind: "directory" }));
       return { kind: "listed", taskId: task.taskId, entries, last: true };
     });
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     await eventually("a walk below", () => fixture.machine.exists("/a/b/a"));
     await eventually("the end of the budget", () => directories === 21);
-    await loader.load(fixture.machine.at("/a").id, never);
+    await observer.load(fixture.machine.at("/a").id, never);
     assert.equal(directories, 21, "what was loaded ahead was listed again");
   });
 
@@ -121,7 +120,7 @@ describe("DirectoryLoader", () => {
       }
       return { kind: "listed", taskId, entries: [entryOf("here")], last: true };
     });
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     assert.equal(asked.length, 2);
     assert(machine.exists("/here"));
     assert(!machine.exists("/gone"));
@@ -129,7 +128,7 @@ describe("DirectoryLoader", () => {
 
   it("syncs a directory that write-back changes during every listing", async () => {
     const { machine } = fixture;
-    machine.onApplied = ({ events }) => loader.changedNames.applied(events, machine.index);
+    machine.onApplied = ({ events }) => observer.changedNames.applied(events, machine.index);
     const page = { directory: rootInodeId, listedAtIndex: machine.index, last: true };
     machine.done({ kind: "loadPage", ...page, entries: [entryOf("gone")] });
     const asked = lister(({ taskId }) => {
@@ -138,7 +137,7 @@ describe("DirectoryLoader", () => {
       machine.settle();
       return { kind: "listed", taskId, entries: [entryOf("gone"), entryOf("theirs")], last: true };
     });
-    await loader.freshen(rootInodeId, { maxAgeMs: 0 }, never);
+    await observer.freshen(rootInodeId, { maxAgeMs: 0 }, never);
     assert.equal(asked.length, 1);
     assert(machine.exists("/theirs") && machine.exists("/new1") && !machine.exists("/gone"));
   });
@@ -149,10 +148,10 @@ describe("DirectoryLoader", () => {
       if (machine.exists("/m")) machine.done({ kind: "unmount", parent: rootInodeId, name: "m" });
       return { kind: "listed", taskId, entries: [entryOf("a")], last: true };
     });
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     const store = { uri: "file:///m", readOnly: false, options: {} };
     machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...store });
-    await loader.load(machine.at("/m").id, never);
+    await observer.load(machine.at("/m").id, never);
     assert(!machine.exists("/m"));
   });
 
@@ -163,7 +162,7 @@ describe("DirectoryLoader", () => {
         ? { kind: "failed", taskId, code: "PermissionDenied", message: "the bucket is closed" }
         : { kind: "listed", taskId, entries: [], last: true },
     );
-    const loads = [1, 2].map(() => loader.load(rootInodeId, never));
+    const loads = [1, 2].map(() => observer.load(rootInodeId, never));
     for (const load of loads) {
       await assert.rejects(load, (error) => {
         assert(hasCode(error, "PermissionDenied"));
@@ -172,14 +171,14 @@ describe("DirectoryLoader", () => {
       });
     }
     fail = false;
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     assert(fixture.machine.at("/").loaded);
   });
 
   it("waits for pending renames", async () => {
     move = { moves: true } as WritebackOp;
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
-    const load = loader.load(rootInodeId, never);
+    const load = observer.load(rootInodeId, never);
     await new Promise((resolve) => setImmediate(resolve));
     assert.equal(asked.length, 0);
     move = undefined;
@@ -197,8 +196,8 @@ describe("DirectoryLoader", () => {
         }),
     );
     const caller = new AbortController();
-    const impatient = loader.load(rootInodeId, caller.signal);
-    const patient = loader.load(rootInodeId, never);
+    const impatient = observer.load(rootInodeId, caller.signal);
+    const patient = observer.load(rootInodeId, never);
     caller.abort();
     await assert.rejects(impatient, (error) => hasCode(error, "Cancelled"));
     await new Promise((resolve) => setImmediate(() => setImmediate(resolve)));
@@ -249,9 +248,9 @@ describe("DirectoryLoader", () => {
       const entries = behind.slice(0, 100);
       return { kind: "listed", taskId, entries, last: entries.length === behind.length };
     });
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     await Promise.all(
-      [...sizes.keys()].map((name) => loader.load(machine.at(`/${name}`).id, never)),
+      [...sizes.keys()].map((name) => observer.load(machine.at(`/${name}`).id, never)),
     );
     for (const [name, count] of sizes) assert.equal(machine.at(`/${name}`).childCount, count);
     // The root, two small directories, and five pages of the large one.
@@ -263,7 +262,7 @@ describe("DirectoryLoader", () => {
     const names = Array.from({ length: 600 }, (_, i) => `f${String(i).padStart(3, "0")}`);
     const entries = names.map((name) => entryOf(name));
     lister(({ taskId }) => ({ kind: "listed", taskId, entries, last: true }));
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     const parts = fixture.proposed.map((command) => {
       assert(command.kind === "loadPage");
       return [command.entries.length, command.last];
@@ -279,10 +278,10 @@ describe("DirectoryLoader", () => {
   it("A13: looks up one of two million names without a full listing", async () => {
     const asked = large(2_000_000);
     const { machine } = fixture;
-    await loader.loadName(rootInodeId, "n1234567", never);
+    await observer.loadName(rootInodeId, "n1234567", never);
     assert(machine.exists("/n1234567"));
-    await loader.loadName(rootInodeId, "n1999999", never);
-    await loader.loadName(rootInodeId, "none", never);
+    await observer.loadName(rootInodeId, "n1999999", never);
+    await observer.loadName(rootInodeId, "none", never);
     assert(!machine.exists("/none") && !machine.at("/").loaded);
     assert.deepEqual(asked, { pages: 1, alone: ["n1234567", "n1999999", "none"] });
     assert(machine.at("/").childCount <= 1002);
@@ -290,16 +289,16 @@ describe("DirectoryLoader", () => {
 
   it("lists one further page of a large directory for every 64 lookups", async () => {
     const asked = large(2_000_000);
-    for (let i = 0; i < 150; i++) await loader.loadName(rootInodeId, `n${1_000_000 + i}`, never);
+    for (let i = 0; i < 150; i++) await observer.loadName(rootInodeId, `n${1_000_000 + i}`, never);
     assert.deepEqual([asked.pages, asked.alone.length], [3, 150]);
   });
 
   it("revalidates single names of a large directory until many are in use", async () => {
     const asked = large(2000);
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     fixture.clock.advance(51);
     const freshen = (i: number) =>
-      loader.freshen(rootInodeId, { name: `n000${1000 + i}`, maxAgeMs: 50 }, never);
+      observer.freshen(rootInodeId, { name: `n000${1000 + i}`, maxAgeMs: 50 }, never);
     for (let i = 0; i < 31; i++) await Promise.all([freshen(i), freshen(i)]);
     assert.deepEqual([asked.pages, asked.alone.length], [2, 31]);
     await freshen(31);
@@ -308,47 +307,47 @@ describe("DirectoryLoader", () => {
 
   it("does not let a name outlast the rights of its directory", async () => {
     const asked = large(2000);
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     for (const name of ["n0000001", "n0000002", "n0000002"]) {
       fixture.clock.advance(name.endsWith("1") ? 51 : 30);
-      await loader.freshen(rootInodeId, { name, maxAgeMs: 50 }, never);
+      await observer.freshen(rootInodeId, { name, maxAgeMs: 50 }, never);
     }
     assert.deepEqual(asked.alone, ["n0000001", "n0000002", "n0000002"]);
   });
 
   it("A13: confirms absent names without a full listing, unless many are requested", async () => {
     const asked = large(2_000_000);
-    assert.equal(await loader.lacks(rootInodeId, "n1234567", never), false);
-    assert.equal(await loader.lacks(rootInodeId, "new", never), true);
+    assert.equal(await observer.lacks(rootInodeId, "n1234567", never), false);
+    assert.equal(await observer.lacks(rootInodeId, "new", never), true);
     assert.equal(asked.pages, 1);
-    for (let i = 0; i < 100; i++) await loader.lacks(rootInodeId, `new${String(i)}`, never);
+    for (let i = 0; i < 100; i++) await observer.lacks(rootInodeId, `new${String(i)}`, never);
     await eventually("the other names", () => asked.pages > 1);
   });
 
   it("A13: returns the first of two million names as they arrive", async () => {
     const asked = large(2_000_000);
-    assert.equal(await loader.loadPast(rootInodeId, undefined, never), "n0000999");
+    assert.equal(await observer.loadPast(rootInodeId, undefined, never), "n0000999");
     assert(asked.pages <= 2, "who reads the first page waits for no other");
-    const upTo = await loader.loadPast(rootInodeId, "n0000999", never);
+    const upTo = await observer.loadPast(rootInodeId, "n0000999", never);
     assert(upTo !== undefined && upTo >= "n0001999");
     assert(asked.pages <= 4);
   });
 
   it("does not begin a listing with pages that lookups loaded long ago", async () => {
     const asked = large(2000);
-    await loader.loadFirstPage(rootInodeId, never);
-    await loader.freshen(rootInodeId, { maxAgeMs: 50 }, never);
-    assert(!loader.isUnlisted(rootInodeId), "the page is young enough");
+    await observer.loadFirstPage(rootInodeId, never);
+    await observer.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    assert(!observer.isUnlisted(rootInodeId), "the page is young enough");
     fixture.clock.advance(51);
-    await loader.freshen(rootInodeId, { maxAgeMs: 50 }, never);
-    await loader.load(rootInodeId, never);
+    await observer.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    await observer.load(rootInodeId, never);
     assert.equal(asked.pages, 3);
   });
 
   it("shares one listing among callers each time a directory is stale", async () => {
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
-    await loader.load(rootInodeId, never);
-    const look = () => loader.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    await observer.load(rootInodeId, never);
+    const look = () => observer.freshen(rootInodeId, { maxAgeMs: 50 }, never);
     await look();
     assert.equal(asked.length, 1, "it is young enough");
     fixture.clock.advance(51);
@@ -359,11 +358,11 @@ describe("DirectoryLoader", () => {
   it("commits nothing for a listing that shows no change", async () => {
     const entries = [entryOf("a"), entryOf("d", { kind: "directory" })];
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries, last: true }));
-    await loader.loadName(rootInodeId, "a", never);
+    await observer.loadName(rootInodeId, "a", never);
     fixture.proposed.length = 0;
     fixture.clock.advance(51);
     for (const name of [undefined, "a", "missing"]) {
-      await loader.freshen(rootInodeId, { name, maxAgeMs: 50 }, never);
+      await observer.freshen(rootInodeId, { name, maxAgeMs: 50 }, never);
     }
     assert.deepEqual([asked.length, fixture.proposed], [2, []]);
   });
@@ -379,9 +378,9 @@ describe("DirectoryLoader", () => {
       if (only !== undefined) return { kind: "listed", taskId, entries, last: false };
       return { kind: "listed", taskId, entries, last: after !== undefined };
     });
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     fixture.clock.advance(10);
-    await loader.freshen(rootInodeId, { maxAgeMs: 0 }, never);
+    await observer.freshen(rootInodeId, { maxAgeMs: 0 }, never);
     for (const name of ["a", "b", "caf\xe9", "x:y", "z"]) {
       assert(fixture.machine.exists(`/${name}`), name);
     }
@@ -396,11 +395,11 @@ describe("DirectoryLoader", () => {
         ? { kind: "failed", taskId, code: "Unavailable", message: "the store is away" }
         : { kind: "listed", taskId, entries: [entryOf("a")], last: true };
     });
-    await loader.load(rootInodeId, never);
+    await observer.load(rootInodeId, never);
     isSlow = true;
     fixture.clock.advance(10);
     let isAnswered = false;
-    const look = loader.freshen(rootInodeId, { maxAgeMs: 0 }, never).then(() => {
+    const look = observer.freshen(rootInodeId, { maxAgeMs: 0 }, never).then(() => {
       isAnswered = true;
     });
     await eventually("the store to be asked", () => answer !== undefined);
@@ -421,8 +420,8 @@ describe("DirectoryLoader", () => {
       const entries = isRoot ? [entryOf("d", { kind: "directory" })] : [];
       return { kind: "listed", taskId, entries, last: true };
     });
-    await loader.load(rootInodeId, never);
-    await loader.load(machine.at("/d").id, never);
+    await observer.load(rootInodeId, never);
+    await observer.load(machine.at("/d").id, never);
     clock.advance(10);
     isHung = true;
     for (const [i, [path, waitMs]] of (
@@ -431,7 +430,7 @@ describe("DirectoryLoader", () => {
         ["/d", 100],
       ] as const
     ).entries()) {
-      const look = loader.freshen(machine.at(path).id, { maxAgeMs: 0 }, never);
+      const look = observer.freshen(machine.at(path).id, { maxAgeMs: 0 }, never);
       await eventually("the store to be asked", () => held.length > i);
       clock.advance(waitMs);
       await look;
@@ -446,19 +445,19 @@ describe("DirectoryLoader", () => {
       const entries = path === "" ? [entryOf("d", { kind: "directory" })] : [entryOf("a")];
       return { kind: "listed", taskId, entries, last: true };
     });
-    await loader.load(rootInodeId, never);
-    await loader.load(fixture.machine.at("/d").id, never);
+    await observer.load(rootInodeId, never);
+    await observer.load(fixture.machine.at("/d").id, never);
     isAway = true;
     const now = { since: fixture.clock.monotonicMs() + 1, waitMs: 1000 };
     fixture.clock.advance(2);
     for (const path of ["/", "/d"]) {
-      const sync = loader.sync(fixture.machine.at(path).id, now, never);
+      const sync = observer.sync(fixture.machine.at(path).id, now, never);
       await assert.rejects(sync, (error) => hasCode(error, "Unavailable"));
     }
     assert(fixture.machine.exists("/d/a"));
   });
 
   it("says how to start a worker when there is none", async () => {
-    await assert.rejects(loader.load(rootInodeId, never), /start one with: weir worker/);
+    await assert.rejects(observer.load(rootInodeId, never), /start one with: weir worker/);
   });
 });

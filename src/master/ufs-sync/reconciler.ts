@@ -1,6 +1,6 @@
 /**
- * Syncs one directory with its UFS. A worker lists it page by page, and the leader compares each
- * page with the same name range in the metastore and proposes the differences.
+ * Turns observations of a UFS into proposals. A worker lists a page or looks up a name, and the
+ * leader compares the result with the same name range in the metastore and proposes the differences.
  *
  * Invariants
  * 1. Pages are applied one by one in name order, so all names up to a page's last one are loaded.
@@ -12,27 +12,29 @@
 import pMap from "p-map";
 import { backoffMs } from "../../lib/backoff.ts";
 import { sleep } from "../../lib/clock.ts";
-import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
+import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { namesBelow } from "../reads/listings.ts";
+import type { Propose } from "../runtime/leader-loop.ts";
 import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
-import type { Link } from "../state/core/model.ts";
+import type { Inode, Link } from "../state/core/model.ts";
+import { edgeOf, inodeOf, primaryLinkOf } from "../state/core/queries.ts";
+import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
-import { edgeOf, inodeOf } from "../state/core/queries.ts";
+import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
-import type { StateReader } from "../metastore/types.ts";
+import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
-import { namesBelow } from "../reads/listings.ts";
+import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
 import type { Freshness } from "./freshness.ts";
 import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
-import type { Propose } from "../runtime/leader-loop.ts";
-import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
 
 /** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
@@ -40,21 +42,6 @@ const namesPerCommand = 250;
 const lookups = { concurrency: 16 };
 /** Maximum retries of a page that is rejected as stale. */
 const maxStaleRetries = 20;
-
-/** Entry counts from a directory sync. */
-export interface SyncCounts {
-  /** Entries listed by the UFS. */
-  names: number;
-  added: number;
-  changed: number;
-  removed: number;
-  /** Entries missing from the UFS that were retained because removing them would lose data. */
-  kept: number;
-}
-
-export function noCounts(): SyncCounts {
-  return { names: 0, added: 0, changed: 0, removed: 0, kept: 0 };
-}
 
 /** Parameters and progress of one directory sync. */
 export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
@@ -69,21 +56,24 @@ export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
   /** Leaves the loaded entries as they are, except for a file that hides a directory. */
   readonly addsOnly?: boolean | undefined;
   /** Called when all entries up to this name are loaded. Returning false stops the sync. */
-  onPage(upTo: string): boolean;
+  onPage?(upTo: string): boolean;
 }
 
-/** How a sync ended: complete, stopped early, or because the directory does not exist. */
-export type SyncEnd = "whole" | "partial" | "gone";
+type LookupOptions = Partial<
+  Pick<SyncRun, "counts" | "hint" | "withSelf" | "addsOnly" | "keepsMissing">
+>;
 
 /** Result of a single-name sync. `unsure` means that the directory was moved meanwhile. */
 export type NameEnd = "known" | "unsure";
 
-interface DirectorySyncOptions {
+interface ReconcilerOptions {
   readonly reader: StateReader;
   readonly lister: UfsLister;
   readonly changed: ChangedNames;
   readonly freshness: Freshness;
+  readonly flights: Flights;
   readonly propose: Propose;
+  readonly clusterTimeMs: () => number;
 }
 
 /** A directory entry in the metastore. */
@@ -99,12 +89,10 @@ interface Difference {
   readonly omitsChanged?: true;
 }
 
-export class DirectorySync {
-  readonly #options: DirectorySyncOptions;
-  /** The UFS requests that are not applied yet, by `directory` or `directory/name`. */
-  readonly #requests = new Map<string, Set<Promise<void>>>();
+export class Reconciler {
+  readonly #options: ReconcilerOptions;
 
-  constructor(options: DirectorySyncOptions) {
+  constructor(options: ReconcilerOptions) {
     this.#options = options;
   }
 
@@ -112,61 +100,73 @@ export class DirectorySync {
    * Syncs a directory.
    * @throws WeirError the UFS's error; `Stale` after too many retries; the reason of `signal`
    */
-  async run(run: SyncRun, signal: AbortSignal): Promise<SyncEnd> {
-    const { freshness } = this.#options;
+  async list(run: SyncRun, signal: AbortSignal): Promise<SyncEnd> {
+    const { freshness, flights, lister } = this.#options;
     const { directory, startedAtMs } = run;
     let { after } = run;
     let retries = 0;
-    for (;;) {
-      const end = this.#begin(`${directory}`);
-      try {
-        const listing = await this.#options.lister.list(directory, { after }, signal);
-        if (listing === undefined) return "gone";
-        const { upTo } = listing;
-        const isStale = await this.#applyListing(run, listing, after, signal);
-        if (isStale) {
-          await this.#backOff(directory, retries++, signal);
-          continue;
-        }
-        run.counts.names += listing.entries.length;
-        if (listing.self !== undefined) freshness.noteRights(directory, startedAtMs, listing.self);
-        if (upTo === undefined) {
-          freshness.listings.set(directory, startedAtMs);
-          freshness.cursors.delete(directory);
-          return listing.isGone ? "gone" : "whole";
-        }
-        if (!run.onPage(upTo)) return "partial";
-        retries = 0;
-        after = upTo;
-      } finally {
-        end();
+    const syncPage = async (): Promise<SyncEnd | undefined> => {
+      const listing = await lister.list(directory, { after }, signal);
+      if (listing === undefined) return "gone";
+      const isStale = await this.#applyListing(run, listing, after, signal);
+      if (isStale) {
+        await this.#backOff(directory, retries++, signal);
+        return undefined;
       }
+      run.counts.names += listing.entries.length;
+      if (listing.self !== undefined) freshness.noteRights(directory, startedAtMs, listing.self);
+      retries = 0;
+      after = listing.upTo;
+      if (after !== undefined) return run.onPage?.(after) === false ? "partial" : undefined;
+      freshness.listings.set(directory, startedAtMs);
+      freshness.cursors.delete(directory);
+      return listing.isGone ? "gone" : "whole";
+    };
+    for (;;) {
+      const end = await flights.add("page", directory, { ended: syncPage() }).ended;
+      if (end !== undefined) return end;
     }
   }
 
-  /** Syncs a single name. Throws the same errors as `run`. */
-  one(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
-    return this.#one(run, name, signal).finally(this.#begin(`${run.directory}/${name}`));
+  /** Syncs a single name, or with an empty name the directory's own status. Throws as `list`. */
+  lookUp(link: Link, options: LookupOptions, signal: AbortSignal): Promise<NameEnd> {
+    const { flights, clusterTimeMs } = this.#options;
+    const run = { directory: link.parent, startedAtMs: clusterTimeMs(), counts: noCounts() };
+    const ended = this.#one({ ...run, ...options }, link.name, signal);
+    return flights.add("name", nameKey(link), { ended }).ended;
   }
 
-  /** Returns a promise for each running request that may show the name. They never reject. */
-  requestsFor({ parent, name }: Link): Promise<void>[] {
-    return [`${parent}`, `${parent}/${name}`].flatMap((key) => [
-      ...(this.#requests.get(key) ?? []),
-    ]);
+  /**
+   * Syncs an inode whose object has turned out to be replaced, so that it does not mix the two.
+   * Returns false in a data set, which keeps the old version and must show nothing of the new one.
+   */
+  async adoptReplacement(inode: InodeId, signal: AbortSignal): Promise<boolean> {
+    const { reader } = this.#options;
+    if (isInDataSet(reader, inode)) return false;
+    const link = primaryLinkOf(reader, inode);
+    if (link !== undefined) await this.lookUp(link, {}, signal);
+    return true;
   }
 
-  /** Registers a request, and returns the function that ends it. */
-  #begin(key: string): () => void {
-    let resolve: () => void;
-    const ended = new Promise<void>((each) => (resolve = each));
-    const running = this.#requests.get(key) ?? new Set();
-    this.#requests.set(key, running.add(ended));
-    return () => {
-      running.delete(ended);
-      if (running.size === 0) this.#requests.delete(key);
-      resolve();
-    };
+  /**
+   * Replaces placeholder attributes with those of a request that began at `startedAtMs`. An inode
+   * without an entry keeps its placeholders, which grant no access.
+   */
+  async storeAttributes(
+    seen: readonly { inode: Inode; entry: UfsEntry | undefined }[],
+    startedAtMs: number,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { reader, freshness, propose } = this.#options;
+    const inodes = seen.map(({ inode, entry }) => {
+      if (entry?.kind === "directory") freshness.noteRights(inode.id, startedAtMs, entry);
+      const { mode, uid, gid, mtime } = entry ?? inode;
+      const { acls, hasMarker, hasGuessedRights } = entry ?? {};
+      const now = inodeOf(reader, inode.id) ?? inode;
+      const { version } = now.source?.fingerprint === entry?.fingerprint ? now : inode;
+      return { inode: inode.id, version, mode, uid, gid, mtime, acls, hasMarker, hasGuessedRights };
+    });
+    await propose([{ kind: "loadAttributes", inodes }], signal);
   }
 
   async #one(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
@@ -185,7 +185,7 @@ export class DirectorySync {
       if (!isStale) {
         const isCompared = listing.isSteady && run.keepsMissing !== true && run.addsOnly !== true;
         if (isCompared) {
-          await this.#keepAttributes(run.directory, name, listing, signal);
+          await this.#keepAttributes(run, name, listing, signal);
           this.#noteLookup(run, name, listing);
         }
         return listing.isSteady ? "known" : "unsure";
@@ -196,22 +196,22 @@ export class DirectorySync {
 
   /** Stores the attributes of a subdirectory that was only listed before, which saves a request. */
   async #keepAttributes(
-    directory: InodeId,
+    { directory, startedAtMs }: SyncRun,
     name: string,
     { entries }: Listing,
     signal: AbortSignal,
   ): Promise<void> {
-    const { reader, propose } = this.#options;
+    const { reader } = this.#options;
     const entry = entries.find((each) => each.name === name);
     const edge = edgeOf(reader, directory, name);
     if (entry?.kind !== "directory" || entry.attributesPending === true) return;
     if (edge?.kind !== "directory" || !hasPendingAttributes(reader, edge.child)) return;
     if (hasPendingAttributes(reader, directory)) return;
-    const { mode, uid, gid, mtime, acls, hasMarker, hasGuessedRights } = entry;
-    const inodes = [
-      { inode: edge.child, mode, uid, gid, mtime, acls, hasMarker, hasGuessedRights },
-    ];
-    await propose([{ kind: "loadAttributes", inodes }], signal);
+    await this.storeAttributes(
+      [{ inode: inodeOf(reader, edge.child)!, entry }],
+      startedAtMs,
+      signal,
+    );
   }
 
   #noteLookup(run: SyncRun, name: string, { self, entries }: Listing): void {
@@ -305,7 +305,7 @@ export class DirectorySync {
       }
       // A name that is escaped in its S3 key may appear on another page of the listing, so look it
       // up in the UFS before treating it as deleted.
-      if (mayListOutOfOrder(name)) entry ??= await this.#lookUp(run.directory, name, signal);
+      if (mayListOutOfOrder(name)) entry ??= await this.#entryOf(run.directory, name, signal);
       listed.delete(name);
       const inode = inodeOf(reader, child);
       if (inode === undefined) continue;
@@ -323,12 +323,16 @@ export class DirectorySync {
       if (entry !== undefined) difference.entries.push(entry);
       else difference.missing.push({ name, inode: child });
     }
-    const exact = await pMap(inexact, (name) => this.#lookUp(run.directory, name, signal), lookups);
+    const exact = await pMap(
+      inexact,
+      (name) => this.#entryOf(run.directory, name, signal),
+      lookups,
+    );
     difference.entries.push(...exact.filter((entry) => entry !== undefined));
     // A refusal can be permanent, so stop at the first batch in which none has ended.
     while (guessed.length > 0) {
       const found = await pMap(guessed.splice(0, lookups.concurrency), (name) =>
-        this.#lookUp(run.directory, name, signal).catch(() => undefined),
+        this.#entryOf(run.directory, name, signal).catch(() => undefined),
       );
       const shown = found.flatMap((entry) => (entry && !entry.hasGuessedRights ? [entry] : []));
       if (shown.length === 0) break;
@@ -345,7 +349,7 @@ export class DirectorySync {
     return this.#options.reader.get(arrivalKey(directory, name)) !== undefined;
   }
 
-  async #lookUp(
+  async #entryOf(
     directory: InodeId,
     name: string,
     signal: AbortSignal,
@@ -357,7 +361,7 @@ export class DirectorySync {
   async #runBelow(above: SyncRun, directory: InodeId, signal: AbortSignal): Promise<void> {
     const { startedAtMs, counts } = above;
     const names = counts.names;
-    await this.run({ directory, startedAtMs, counts, onPage: () => true }, signal);
+    await this.list({ directory, startedAtMs, counts }, signal);
     counts.names = names;
   }
 

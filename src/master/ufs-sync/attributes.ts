@@ -1,0 +1,158 @@
+/**
+ * Fetches the mode, owner and mtime of objects, which a bucket listing does not include. Concurrent
+ * requests share worker tasks and log entries, and a scan such as `ls -l` gets read-ahead.
+ */
+import { WeirError } from "../../lib/errors.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
+import { namesBelow } from "../reads/listings.ts";
+import { abortable } from "../runtime/signals.ts";
+import type { Inode } from "../state/core/model.ts";
+import { ancestorsOf, inodeOf, mountOf, primaryLinkOf, workersOf } from "../state/core/queries.ts";
+import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
+import { requestsOfBatch } from "../workers/task-dispatcher.ts";
+import { type MountQueue, possiblePaths, type SyncContext } from "./context.ts";
+
+const inodesPerTask = 64;
+/**
+ * Limit for the UFS requests in flight, per mount and live worker. It is below the dispatcher's, so
+ * that lookups need not queue behind a scan.
+ */
+const requestsPerWorker = 48;
+const maxReadAhead = 128;
+/**
+ * Maximum attempts to fetch an inode's attributes. A fetch must be repeated if a rename moves the
+ * UFS object while it is in flight, or if a prefix's task overtakes that of its parent.
+ */
+const maxAttempts = 10;
+const operation = "Cannot read attributes from the UFS";
+
+/**
+ * Resolves once the real attributes of all the inodes have been loaded from the UFS.
+ * @throws WeirError the UFS's error
+ */
+export type LoadAttributes = (inodes: readonly InodeId[], signal: AbortSignal) => Promise<void>;
+
+/** Loads the attributes of the inodes and of their ancestors, which permission checks need. */
+export async function loadAttributes(
+  sync: SyncContext,
+  inodes: readonly InodeId[],
+  signal: AbortSignal,
+): Promise<void> {
+  const { reader } = sync;
+  const isPending = (inode: InodeId) => hasPendingAttributes(reader, inode);
+  // Parents come first, because a directory without a marker inherits their rights.
+  const needed = new Set(
+    inodes.filter(isPending).flatMap((id) => [...ancestorsOf(reader, id)].reverse()),
+  );
+  for (let attempt = 0; ; attempt++) {
+    const pending = [...needed].filter(isPending);
+    if (pending.length === 0) return;
+    if (attempt === maxAttempts) {
+      throw new WeirError("Unavailable", `${operation}: the file is being moved, try again`);
+    }
+    await abortable(Promise.all(pending.map((id) => enqueue(sync, id))), signal, operation);
+  }
+}
+
+/**
+ * Like `loadAttributes`, but also prefetches the attributes of the following directory entries. The number
+ * prefetched doubles as long as requests arrive in directory order.
+ */
+export async function loadWithReadAhead(
+  sync: SyncContext,
+  inode: InodeId,
+  signal: AbortSignal,
+): Promise<void> {
+  const { reader } = sync;
+  const link = primaryLinkOf(reader, inode);
+  if (link === undefined || sync.flights.get("attributes", inode))
+    return loadAttributes(sync, [inode], signal);
+  const scan = sync.scans.get(link.parent);
+  const count = scan?.next === inode ? scan.count : 1;
+  const following = await namesBelow(reader, link.parent, count, link.name);
+  const ahead = following.map(({ child }) => child);
+  const next = ahead.length === count ? ahead.pop() : undefined;
+  if (next !== undefined)
+    sync.scans.set(link.parent, { next, count: Math.min(2 * count, maxReadAhead) });
+  const loading = loadAttributes(sync, [inode], signal);
+  loadAttributes(sync, ahead, sync.leaderTerm.signal).catch(() => undefined);
+  await loading;
+}
+
+function enqueue(sync: SyncContext, inode: InodeId): Promise<void> {
+  return sync.flights.share("attributes", inode, () => {
+    const { mountId } = inodeOf(sync.reader, inode)!;
+    const queue = sync.queues.get(mountId) ?? { waiting: [], runningRequests: 0 };
+    sync.queues.set(mountId, queue);
+    if (queue.waiting.length === 0) queueMicrotask(() => drain(sync, mountId, queue));
+    return { ended: new Promise<void>((settle) => queue.waiting.push({ inode, settle })) };
+  }).ended;
+}
+
+function drain(sync: SyncContext, mountId: MountId, queue: MountQueue): void {
+  const live = workersOf(sync.reader).filter(({ state }) => state === "live");
+  const limit = requestsPerWorker * Math.max(1, live.length);
+  while (queue.waiting.length > 0 && queue.runningRequests < limit) {
+    const batch = queue.waiting.splice(0, inodesPerTask);
+    const requests = requestsOfBatch(batch.length);
+    queue.runningRequests += requests;
+    const end = fetchBatch(
+      sync,
+      mountId,
+      batch.map(({ inode }) => inode),
+    );
+    for (const { settle } of batch) settle(end);
+    const next = () => {
+      queue.runningRequests -= requests;
+      drain(sync, mountId, queue);
+    };
+    end.then(next, next);
+  }
+}
+
+async function fetchBatch(
+  sync: SyncContext,
+  mountId: MountId,
+  ids: readonly InodeId[],
+): Promise<void> {
+  const { reader, renamesOf, lister, reconciler } = sync;
+  const { signal } = sync.leaderTerm;
+  const startedAtMs = sync.clusterTimeMs();
+  const renames = renamesOf(mountId);
+  const asked = ids
+    .flatMap((id) => inodeOf(reader, id) ?? [])
+    .map((inode) => ({ inode, paths: possiblePaths(reader, inode, renames) }));
+  const wanted = asked.flatMap(({ inode, paths }) =>
+    paths.map((path) => ({ path, isDirectory: inode.kind === "directory" })),
+  );
+  const mount = mountOf(reader, mountId);
+  const entries = await lister.statPaths(mount, wanted, operation, signal);
+  const found = new Map(entries.map((entry) => [entry.name, entry]));
+  const renamesNow = renamesOf(mountId);
+  const loaded = asked
+    .filter(({ inode, paths }) => possiblePaths(reader, inode, renamesNow)[0] === paths[0])
+    .map(async ({ inode, paths }) => {
+      const best = bestEntry(
+        inode,
+        paths.flatMap((path) => found.get(path) ?? []),
+      );
+      const isSame =
+        best !== undefined &&
+        (inode.kind !== "file" || best.fingerprint === inode.source?.fingerprint);
+      const applies =
+        isSame || paths.length !== 1 || (await reconciler.adoptReplacement(inode.id, signal));
+      return { inode, entry: applies ? best : undefined };
+    });
+  await reconciler.storeAttributes(await Promise.all(loaded), startedAtMs, signal);
+}
+
+/**
+ * Picks the UFS entry to take attributes from. While an S3 directory is being renamed it exists at
+ * both paths. Prefer the entry that has an mtime, because that path currently has the directory
+ * marker object, which stores the attributes.
+ */
+function bestEntry({ kind }: Inode, entries: readonly UfsEntry[]): UfsEntry | undefined {
+  const alike = entries.filter((entry) => entry.kind === kind);
+  return alike.find(({ mtime }) => mtime.sec !== 0) ?? alike[0];
+}

@@ -1,0 +1,119 @@
+/**
+ * Finds out about single names. A name is looked up by itself, until its directory has had enough
+ * lookups to pay for a listing (lookup-history.ts).
+ *
+ * Invariant: a caller that needs one name waits for at most one page of a listing.
+ */
+import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { abortable } from "../runtime/signals.ts";
+import { edgeOf, inodeOf } from "../state/core/queries.ts";
+import { mayHideDirectory } from "../state/mounts/object-stores.ts";
+import {
+  hasOldRights,
+  isFresh,
+  isMoving,
+  isUnknown,
+  isUnlisted,
+  isUnloaded,
+  type SyncContext,
+} from "./context.ts";
+import { nameKey } from "./flights.ts";
+import { joinListing, listSince, loadFirstPage } from "./listings.ts";
+import { pageLength } from "./ufs-lister.ts";
+import { stoppedWaiting } from "./wait-policy.ts";
+
+/**
+ * Creating a file in a directory that is not fully loaded costs a UFS lookup. After this many
+ * creations, the whole directory is loaded in the background.
+ */
+const maxCreations = 100;
+/** A lookup is repeated if its directory was renamed meanwhile. */
+const maxLookups = 3;
+
+export type NameOptions = Partial<{ sinceMs: number; isAncestor: boolean | undefined }>;
+
+/** Implements `UfsObserver.loadName`. */
+export async function loadName(
+  sync: SyncContext,
+  directory: InodeId,
+  name: string,
+  signal: AbortSignal,
+  { sinceMs = -Infinity, isAncestor }: NameOptions = {},
+): Promise<void> {
+  const link = { parent: directory, name };
+  const mayHide = () =>
+    isAncestor === true &&
+    mayHideDirectory(sync.reader, { directory, name }) &&
+    !isMoving(sync, directory);
+  const running = sync.flights.ends("name", nameKey(link));
+  if (running.length > 0 && (isUnknown(sync, directory, name) || mayHide()))
+    await abortable(Promise.all(running), signal, stoppedWaiting);
+  if (mayHide()) await sync.reconciler.lookUp(link, { hint: "known", addsOnly: true }, signal);
+  if (!isUnknown(sync, directory, name)) return;
+  // Only a listing tells reliably under which name an unusual key is shown.
+  const isUnusual = mayListOutOfOrder(name) && isUnlisted(sync, directory);
+  if (isUnusual || shouldList(sync, directory, -Infinity)) {
+    if (isUnlisted(sync, directory)) await loadFirstPage(sync, directory, signal);
+    else joinListing(sync, directory, false);
+  }
+  for (let count = 0; count < maxLookups && isUnknown(sync, directory, name); count++) {
+    const inode = inodeOf(sync.reader, directory)!;
+    const withSelf = hasOldRights(sync, directory, sinceMs);
+    const hint = isAncestor ? "unknown" : sync.history.hintFor(inode);
+    const end = await sync.reconciler.lookUp(link, { hint, withSelf }, signal);
+    if (end === "unsure") continue;
+    sync.history.record(inode, name);
+    return;
+  }
+}
+
+/** Implements `UfsObserver.lacks`. */
+export async function lacks(
+  sync: SyncContext,
+  directory: InodeId,
+  name: string,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const isOpen = () =>
+    isUnloaded(sync, directory) && edgeOf(sync.reader, directory, name) === undefined;
+  // Further changes are likely to follow, and need no lookups in a loaded directory.
+  if (isOpen()) await loadFirstPage(sync, directory, signal);
+  if (!isOpen()) return false;
+  const creations = (sync.creations.get(directory) ?? 0) + 1;
+  sync.creations.set(directory, creations);
+  if (creations > maxCreations) joinListing(sync, directory, true);
+  return (
+    (await sync.reconciler.lookUp({ parent: directory, name }, {}, signal)) === "known" && isOpen()
+  );
+}
+
+/** Compares a known name with the UFS, unless that has happened since cluster time `since`. */
+export async function freshenName(
+  sync: SyncContext,
+  directory: InodeId,
+  name: string,
+  since: number,
+): Promise<unknown> {
+  const { reader, leaderTerm } = sync;
+  const link = { parent: directory, name };
+  const running = sync.flights.ends("name", nameKey(link));
+  if (running.length > 0) await Promise.all(running);
+  if (isFresh(sync, directory, name, since)) return undefined;
+  if (shouldList(sync, directory, since)) {
+    const { loaded, childCount } = inodeOf(reader, directory)!;
+    if (loaded && childCount <= pageLength) return listSince(sync, directory, since);
+    joinListing(sync, directory, loaded);
+  }
+  const withSelf = hasOldRights(sync, directory, since);
+  return sync.reconciler.lookUp(link, { hint: "known", withSelf }, leaderTerm.signal);
+}
+
+/** Counts a lookup, and returns whether the directory is being listed or should be now. */
+function shouldList(sync: SyncContext, directory: InodeId, sinceMs: number): boolean {
+  if (sync.flights.get("listing", directory)) return true;
+  const { reader, clusterTimeMs } = sync;
+  const inode = inodeOf(reader, directory)!;
+  const isLarge = inode.loaded ? inode.childCount > pageLength : !isUnlisted(sync, directory);
+  return sync.history.paysForListing(inode, { isLarge, nowMs: clusterTimeMs(), sinceMs });
+}

@@ -1,0 +1,151 @@
+/**
+ * Decides how long a caller waits for a UFS, and what a failure means for the next caller.
+ *
+ * Invariants
+ * 1. A caller that can go on with cached metadata waits at most `syncWaitMs`, and gets no error.
+ * 2. After a failure or a timeout, further such callers skip the same work for a while.
+ */
+import { linkAbort } from "../../lib/abort.ts";
+import { lru } from "../../lib/collections/lru.ts";
+import { toWeirError } from "../../lib/errors.ts";
+import type { MountId } from "../../lib/ids.ts";
+import type { LeaderContext } from "../runtime/leader-loop.ts";
+import { abortable } from "../runtime/signals.ts";
+
+/** Backoff after a failed refresh. */
+const refreshBackoffMs = 2000;
+/** After a failed check, the checks on its mount pause for this many times as long as it took. */
+const checkBackoffFactor = 4;
+/** How long a reader waits while the mount's UFS is known not to respond. */
+const silentWaitMs = 100;
+/** A caller that has nothing cached waits for this much of an outage. */
+const outageWaitMs = 20_000;
+/** A failure that comes this long after the previous one belongs to another outage. */
+const outageGapMs = 60_000;
+const maxPaused = 10_000;
+
+export const stoppedWaiting = "Stopped waiting for metadata from the UFS";
+
+interface WaitPolicyOptions extends Pick<LeaderContext, "clock" | "logger"> {
+  readonly syncWaitMs: number;
+}
+
+interface OptionalWork {
+  readonly mountId: MountId;
+  /**
+   * Names the metadata that a reader wants refreshed, which goes on after the reader's timeout.
+   * Absent for a check before a change, which is cancelled then.
+   */
+  readonly refreshes?: string;
+  /** Returns true if the work is slow only because there is much of it. */
+  readonly hasProgress?: () => boolean;
+}
+
+/** All times are monotonic. */
+export class WaitPolicy {
+  readonly #options: WaitPolicyOptions;
+  readonly #pausedUntilMs = lru<MountId | string, number>(maxPaused);
+  /**
+   * Mounts on which a refresh received nothing in time, and nothing has succeeded since. Without
+   * this, a path lookup would wait in full for each of its directories.
+   */
+  readonly #silentMounts = new Set<MountId>();
+  /** The first and the latest failed listing of each unreachable UFS. */
+  readonly #outages = new Map<MountId, { readonly firstMs: number; readonly lastMs: number }>();
+
+  constructor(options: WaitPolicyOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the result of `work`, or undefined if it fails, takes too long or is paused. The signal
+   * that it is given aborts if the caller stops waiting. Rejects only if `signal` aborts.
+   */
+  async attempt<T>(
+    { mountId, refreshes, hasProgress }: OptionalWork,
+    work: (signal: AbortSignal) => Promise<T>,
+    signal: AbortSignal,
+  ): Promise<T | undefined> {
+    const { clock, logger, syncWaitMs } = this.#options;
+    const [key, isRefresh] = [refreshes ?? mountId, refreshes !== undefined];
+    const startMs = clock.monotonicMs();
+    if (startMs < (this.#pausedUntilMs.get(key) ?? 0)) return undefined;
+    const pause = () => {
+      const nowMs = clock.monotonicMs();
+      const pauseMs = isRefresh ? refreshBackoffMs : checkBackoffFactor * (nowMs - startMs);
+      this.#pausedUntilMs.set(key, nowMs + pauseMs);
+    };
+    let isEnded = false;
+    const run = async (limit: AbortSignal) => {
+      try {
+        const result = await work(limit);
+        this.#silentMounts.delete(mountId);
+        if (isRefresh) this.#pausedUntilMs.delete(key);
+        return result;
+      } catch (thrown) {
+        if (isRefresh || !signal.aborted) pause();
+        const { code, message: error } = toWeirError(thrown, "Cannot read the UFS");
+        const level = isRefresh && code !== "NotLeader" ? "warn" : "debug";
+        logger[level]({ mountId, refreshes, error }, "UFS sync failed; serving cached metadata");
+        return undefined;
+      } finally {
+        isEnded = true;
+      }
+    };
+    const isBrief = isRefresh && this.isSilent(mountId);
+    const result = await this.within(
+      Math.min(syncWaitMs, isBrief ? silentWaitMs : Infinity),
+      run,
+      signal,
+    );
+    if (isEnded) return result;
+    if (isRefresh) {
+      this.#pausedUntilMs.set(key, Infinity);
+      if (hasProgress?.() !== true) this.#silentMounts.add(mountId);
+    } else pause();
+    return undefined;
+  }
+
+  /** Returns the result of `work`, or undefined after `waitMs`, when its signal aborts. */
+  async within<T>(
+    waitMs: number,
+    work: (signal: AbortSignal) => Promise<T>,
+    signal: AbortSignal,
+  ): Promise<T | undefined> {
+    const limit = new AbortController();
+    const cancel = this.#options.clock.after(waitMs, () => limit.abort());
+    const unlink = linkAbort(signal, limit);
+    try {
+      return await abortable(work(limit.signal), limit.signal, stoppedWaiting);
+    } catch (thrown) {
+      if (!limit.signal.aborted || signal.aborted) throw thrown;
+      return undefined;
+    } finally {
+      unlink();
+      cancel();
+    }
+  }
+
+  isSilent(mountId: MountId): boolean {
+    return this.#silentMounts.has(mountId);
+  }
+
+  /** Records a listing's outcome. Returns true during an outage that is still worth waiting out. */
+  noteListing(mountId: MountId, { isUnavailable }: { isUnavailable: boolean }): boolean {
+    if (!isUnavailable) {
+      this.#outages.delete(mountId);
+      return false;
+    }
+    const lastMs = this.#options.clock.monotonicMs();
+    const known = this.#outages.get(mountId);
+    const firstMs = known && lastMs - known.lastMs < outageGapMs ? known.firstMs : lastMs;
+    this.#outages.set(mountId, { firstMs, lastMs });
+    return lastMs - firstMs < outageWaitMs;
+  }
+
+  /** Makes callers wait in full again for a mount whose UFS responds. */
+  resume(mountId: MountId): void {
+    this.#pausedUntilMs.delete(mountId);
+    this.#silentMounts.delete(mountId);
+  }
+}

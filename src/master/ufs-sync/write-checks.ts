@@ -1,0 +1,157 @@
+/**
+ * Checks a name against the UFS just before its file is modified, so that an append continues from
+ * the latest content. Changes that keep no content, such as an exclusive create or a rename, trust
+ * what Weir has learned within the sync interval.
+ *
+ * This is best effort. If the UFS or all workers are unavailable, the change goes ahead. Write-back
+ * still does not overwrite an outside change, because it uses conditional writes.
+ */
+import type { InodeId } from "../../lib/ids.ts";
+import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import type { Command } from "../../rpc/protocol/commands.ts";
+import type { PointReader } from "../metastore/types.ts";
+import type { UfsChecks } from "../state/command-descriptor.ts";
+import { descriptorOf } from "../state/command-table.ts";
+import { tombstoneKey } from "../state/core/keys.ts";
+import type { Link } from "../state/core/model.ts";
+import { edgeOf, inodeOf, linksOf, mountOf, primaryLinkOf } from "../state/core/queries.ts";
+import { isRefreshable } from "../state/mounts/load-commands.ts";
+import { freshSinceMs } from "../state/mounts/sync-interval.ts";
+import { isValidName } from "../state/namespace/links.ts";
+import { isMoving, type SyncContext } from "./context.ts";
+import { isFreshSince } from "./freshness.ts";
+
+/** An append skips its UFS check if the file was checked at open less than this long ago. */
+const openIsRecentMs = 1000;
+/**
+ * Maximum number of a file's hard links to check against the UFS when it is opened. External
+ * changes to the remaining links are detected during write-back.
+ */
+const maxCheckedLinks = 16;
+
+/** An empty `name` stands for the directory `parent` itself. */
+export interface NameToCheck extends Link {
+  /**
+   * Keep the entry even if it was deleted from the UFS, so that writes to the open file survive.
+   */
+  readonly keepsMissing?: boolean;
+}
+
+/**
+ * Returns the directory entry to compare with the UFS before a file is modified. Returns undefined
+ * if the file has changes that are not in the UFS yet.
+ */
+export function nameOfCleanFile(reader: PointReader, inode: InodeId): Link | undefined {
+  const file = inodeOf(reader, inode);
+  return file !== undefined && isRefreshable(file) ? primaryLinkOf(reader, inode) : undefined;
+}
+
+/** Returns the names to check before the commands are proposed. */
+export function namesToCheck(sync: SyncContext, commands: readonly Command[]): NameToCheck[] {
+  const names: NameToCheck[] = [];
+  const { reader, clock } = sync;
+  const check: UfsChecks = {
+    name: (link) => add(sync, names, link),
+    expiredName: (link) => add(sync, names, link, { trustsFresh: true }),
+    file: (inode) => addFile(sync, names, inode),
+    directory: (inode) => addDirectory(sync, names, inode),
+    append: (inode) => {
+      const ageMs = clock.monotonicMs() - (sync.openedMs.get(inode) ?? -Infinity);
+      if (ageMs >= openIsRecentMs) addFile(sync, names, inode);
+    },
+  };
+  for (const command of commands) {
+    const { revalidates, attributes } = descriptorOf(command);
+    revalidates?.(check, command, reader);
+    if (attributes === undefined) continue;
+    const { inode, mode, uid, gid, mtime, touch, isAcl } = attributes(command);
+    const setsRights = isAcl === true || (mode ?? uid ?? gid) !== undefined;
+    if (setsRights || mtime !== undefined || touch === true) check.file(inode);
+    if (setsRights) check.directory(inode);
+  }
+  return names;
+}
+
+/**
+ * Checks the UFS for a name that a client wants to create locally and commit later. This is the
+ * check that a create with `keepsContent` gets before it is proposed.
+ */
+export async function checkNew(sync: SyncContext, link: Link, signal: AbortSignal): Promise<void> {
+  const names: NameToCheck[] = [];
+  add(sync, names, link);
+  for (const name of names) await checkName(sync, name, signal);
+}
+
+/**
+ * Refreshes a file's metadata from the UFS when it is opened for writing. Returns false if one of
+ * its names turned out to be gone.
+ */
+export async function checkOpened(
+  sync: SyncContext,
+  inode: InodeId,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const { reader, clock } = sync;
+  const links = linksOf(reader, inode);
+  await Promise.all(links.slice(0, maxCheckedLinks).map((link) => checkName(sync, link, signal)));
+  sync.openedMs.set(inode, clock.monotonicMs());
+  return linksOf(reader, inode).length >= Math.max(1, links.length);
+}
+
+/** Looks a name up, unless its directory is being renamed. Rejects only if `signal` aborts. */
+export async function checkName(
+  sync: SyncContext,
+  { keepsMissing, ...link }: NameToCheck,
+  signal: AbortSignal,
+): Promise<void> {
+  const { reader, waits, reconciler } = sync;
+  const mountId = inodeOf(reader, link.parent)?.mountId;
+  if (mountId === undefined || mountOf(reader, mountId)?.readOnly !== false) return;
+  if (isMoving(sync, link.parent)) return;
+  await waits.attempt(
+    { mountId },
+    (limit) => reconciler.lookUp(link, { keepsMissing }, limit),
+    signal,
+  );
+}
+
+/** Adds a check of a directory's own rights, which decide who may change or move it. */
+function addDirectory(sync: SyncContext, names: NameToCheck[], id: InodeId | undefined): void {
+  const { reader } = sync;
+  const directory = id && inodeOf(reader, id);
+  if (directory?.kind !== "directory" || directory.attributesOp !== undefined) return;
+  if (isObjectStoreUri(mountOf(reader, directory.mountId)?.uri ?? "")) return;
+  if (directory.mountPoint || directory.persistence === "persisted")
+    names.push({ parent: directory.id, name: "" });
+}
+
+function addFile(sync: SyncContext, names: NameToCheck[], inode: InodeId): void {
+  const { reader } = sync;
+  const link = nameOfCleanFile(reader, inode);
+  if (link !== undefined)
+    names.push({ ...link, keepsMissing: inodeOf(reader, inode)?.nlink === 1 });
+}
+
+function add(
+  sync: SyncContext,
+  names: NameToCheck[],
+  { parent, name }: Link,
+  { trustsFresh = false } = {},
+): void {
+  const { reader, freshness, syncIntervalMs, clusterTimeMs } = sync;
+  const directory = inodeOf(reader, parent);
+  if (directory?.kind !== "directory") return;
+  const sinceMs = freshSinceMs(reader, directory, syncIntervalMs, clusterTimeMs());
+  const isOwn = directory.createdAtMs !== undefined && directory.createdAtMs >= sinceMs;
+  if (!isValidName(name)) return;
+  if (trustsFresh && isFreshSince(directory, { name, sinceMs }, freshness)) return;
+  const edge = edgeOf(reader, parent, name);
+  // A name that is not in the metastore needs no check in two cases. If its directory is not
+  // loaded, `lacks` queries the UFS anyway. If the name has a tombstone, write-back
+  // is about to delete the UFS entry.
+  const isNeeded =
+    edge === undefined
+      ? !isOwn && directory.loaded && reader.get(tombstoneKey(parent, name)) === undefined
+      : nameOfCleanFile(reader, edge.child) !== undefined;
+  if (isNeeded) names.push({ parent, name });
+}

@@ -1,0 +1,133 @@
+import assert from "node:assert/strict";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
+import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
+import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
+import { eventually } from "../../support/eventually.ts";
+import { entryOf } from "../state/machine-fixture.ts";
+import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
+import { syncDefaults } from "../support/sync-options.ts";
+
+describe("Refreshing an expired tree", () => {
+  const never = new AbortController().signal;
+  const leaves = [..."abcdefghijkl"];
+  const maxAgeMs = syncDefaults.syncIntervalMs;
+  let fixture: LeaderFixture;
+  let observer: UfsObserver;
+  /** The listed directories, with `*` for a tree. */
+  let asked: string[];
+  /** How the next listing of a tree ends. */
+  let fault: "Unavailable" | "NotSupported" | "PermissionDenied" | "oversized" | undefined;
+  let held: (() => void)[] | undefined;
+
+  const entriesAt = (path: string) =>
+    path === "" ? leaves.map((name) => entryOf(name, { kind: "directory" })) : [];
+  const idOf = (name: string) => fixture.machine.at(`/m/${name}`).id;
+  async function walk(names: Iterable<string>): Promise<void> {
+    for (const name of names) await observer.freshen(idOf(name), { maxAgeMs }, never);
+  }
+
+  async function list(task: Task): Promise<TaskResult> {
+    assert(task.kind === "listDirectory" || task.kind === "listTree");
+    const { taskId } = task;
+    asked.push(task.kind === "listTree" ? "*" : task.path);
+    if (held) await new Promise<void>((resolve) => held!.push(resolve));
+    if (task.kind === "listDirectory")
+      return { kind: "listed", taskId, entries: entriesAt(task.path), last: true };
+    const code = fault;
+    fault = undefined;
+    if (code === "oversized") return { kind: "listedTree", taskId, directories: undefined };
+    if (code !== undefined) return { kind: "failed", taskId, code, message: "no" };
+    const unmarked = { hasMarker: undefined, self: undefined };
+    const directories = task.directories.map(({ path }) => ({
+      ...unmarked,
+      path,
+      entries: entriesAt(path),
+    }));
+    return { kind: "listedTree", taskId, directories };
+  }
+
+  async function mount(more = {}): Promise<void> {
+    [asked, fault, held] = [[], undefined, undefined];
+    fixture = new LeaderFixture(ObservedMachine.start());
+    const { machine, dispatcher, propose, leaderTerm, clock } = fixture;
+    observer = new UfsObserver({
+      ...syncDefaults,
+      reader: machine.state,
+      appliedIndex: () => machine.index,
+      dispatcher,
+      propose,
+      moveOf: () => undefined,
+      leaderTerm,
+      clock,
+      clusterTimeMs: () => Math.floor(clock.monotonicMs()),
+      ahead: { directories: 0, names: 0 },
+    });
+    fixture.worker("lister", list);
+    const store = { uri: "s3://b", readOnly: false, options: {}, ...more };
+    machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...store });
+    await observer.load(machine.at("/m").id, never);
+    for (const name of leaves) await observer.load(idOf(name), never);
+    clock.advance(maxAgeMs + 1);
+    asked = [];
+  }
+
+  afterEach(() => {
+    for (const release of held ?? []) release();
+    return fixture.end();
+  });
+
+  it("lists it again soon after a failure", async () => {
+    await mount();
+    fault = "Unavailable";
+    await walk(leaves);
+    assert.deepEqual(asked, [..."a*bc*"]);
+  });
+
+  for (const reason of ["oversized", "NotSupported", "PermissionDenied"] as const) {
+    it(`lists its directories ahead of a walk after the result ${reason}`, async () => {
+      await mount();
+      fault = reason;
+      await walk("abcde");
+      await eventually("the last directory", () => asked.includes("l"));
+      await walk(leaves);
+      assert.deepEqual(asked.sort(), ["", "*", ...leaves]);
+    });
+  }
+
+  it("lists a union's directories concurrently, but none that never expires", async () => {
+    const layers = ["hot", "cold"].map((name) => ({
+      name,
+      uri: `s3://${name}`,
+      readOnly: false,
+      options: {},
+    }));
+    await mount({ uri: "", layers, writeLayer: "hot" });
+    fixture.machine.done({
+      kind: "setPathPolicy",
+      inode: idOf("d"),
+      policy: { ...noPolicy, syncIntervalMs: -1 },
+    });
+    await walk("ab");
+    held = [];
+    const reading = walk("c");
+    await eventually("concurrent listings", () => held!.length >= 4);
+    for (const release of held) release();
+    held = undefined;
+    await reading;
+    await eventually("the last directory", () => asked.includes("l"));
+    assert.deepEqual(asked.sort(), ["", ...leaves.filter((name) => name !== "d")]);
+  });
+
+  it("lets a reader wait for the tree and its own directory within one limit", async () => {
+    await mount();
+    await walk("a");
+    held = [];
+    const reading = walk("b");
+    for (const request of "*b") {
+      await eventually(`the request ${request}`, () => asked.includes(request));
+      fixture.clock.advance(syncDefaults.syncWaitMs / 2);
+    }
+    await reading;
+  });
+});

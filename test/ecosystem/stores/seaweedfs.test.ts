@@ -39,6 +39,14 @@ describe("SeaweedFS's S3 gateway [needs: fuse]", () => {
     assert.equal(String(await bucket.get("secret")), "theirs");
   });
 
+  it("declines to list a tree, so that its directories are listed singly", async () => {
+    const ufs = await openUfs({ ...(await store().createBucket()).target(), readOnly: false });
+    await assert.rejects(ufs.listTree!("", { directories: [], maxPages: 1 }), {
+      code: "NotSupported",
+    });
+    await ufs.close();
+  });
+
   it("moves a directory's mode to a target that files have reached first", async () => {
     const ufs = await openUfs({ ...(await store().createBucket()).target(), readOnly: false });
     await ufs.mkdir("d", { mode: 0o700 });

@@ -7,7 +7,7 @@ import { randomBytes } from "node:crypto";
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { assertCosts, CountedMount, type Limits } from "../support/counted-mount.ts";
+import { assertCosts, type Costs, CountedMount, type Limits } from "../support/counted-mount.ts";
 
 /** Per file or directory, or per call for `stat`. */
 const limits = {
@@ -50,10 +50,11 @@ const limits = {
   },
   walk: {
     bucket: 0.05,
+    // A lease for each directory, and periodic entries.
+    log: 0.3,
   },
-  // Less than one request per directory, which is one name in eleven.
   aged: {
-    bucket: 0.08,
+    bucket: 0.2,
   },
   stat: {
     fuse: 0.05,
@@ -70,6 +71,12 @@ async function writeTree(path: string, [fanOut = 0, ...below]: readonly number[]
   await mkdir(path);
   for (let i = 0; i < 10; i++) await writeFile(join(path, `${i}.py`), randomBytes(256 << (i % 6)));
   for (let i = 0; i < fanOut; i++) await writeTree(join(path, `d${i}`), below);
+}
+
+/** Asserts that most of the tree's 25 directories were neither listed singly nor had their marker read. */
+function assertFewSingleSyncs({ bucket }: Costs): void {
+  for (const kind of ["LIST", "HEAD/"])
+    assert.ok((bucket.get(kind) ?? 0) <= 12, `${kind} ${bucket.get(kind)}`);
 }
 
 describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", function () {
@@ -179,7 +186,7 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
       });
       assertCosts(costs, await namesIn(tree), limits.walk);
       assert.equal(costs.bucket.get("HEAD"), 1, "only the new file is unknown");
-      assert.ok(costs.log.get("entries")! < 25, "there is a log entry for each directory");
+      assertFewSingleSyncs(costs);
     }
     await site.client.policies.clear(path);
   });
@@ -195,6 +202,7 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
       await site.sh(script);
     });
     assertCosts(costs, names, limits.aged);
+    assertFewSingleSyncs(costs);
     await site.client.policies.clear(path);
   }
 

@@ -309,6 +309,7 @@ describe("A lookup in a bucket [needs: s3]", function () {
       await eventually("write-back", async () => (await admin.writeback.count()) === 0);
       await age(6000);
       assert.deepEqual(pagesIn(await costOf(walk)), ["page", "probe"]);
+      await put("top/own/", "", { "weir-mode": "700" });
       await put("top/d1/new");
       await put("top/d2/f", "12");
       await sdk.send(new library.DeleteObjectCommand({ Bucket, Key: keyOf("top/d3/f") }));
@@ -325,11 +326,21 @@ describe("A lookup in a bucket [needs: s3]", function () {
         .flatMap(
           ({ path, query }) => /top\/(\w+)/.exec(path + decodeURIComponent(query))?.[1] ?? [],
         );
-      assert.deepEqual([...new Set(named)].sort(), ["d1", "d2", "d3", "d4"]);
+      assert.deepEqual([...new Set(named)].sort(), ["d1", "d2", "d3", "d4", "own"]);
       await resolve("top/d1/new");
       assert.equal((await resolve("top/d2/f")).status.size, 2);
       await assertMissing("top/d3/f");
-      await assert.rejects(list(inodes.get("top/d4")!, user), { code: "PermissionDenied" });
+      for (const path of ["top/d4", "top/own"])
+        await assert.rejects(list(inodes.get(path)!, user), { code: "PermissionDenied" });
+    });
+
+    it("does not read the markers again that a sync has read", async () => {
+      // A marker is remembered only once its second is surely over.
+      await sleep(5000);
+      await admin.sync(root, { recursive: true });
+      await age(6000);
+      const heads = (await costOf(walk)).filter((kind) => kind === "HEAD");
+      assert.ok(heads.length <= 1, "only the mount's root is unknown");
     });
 
     it("does not list the tree for one path", async () => {

@@ -10,6 +10,7 @@ import { Level } from "level";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { ScanCache, tableOf } from "./cache/scan-cache.ts";
 import { Checkpoint } from "./snapshot/checkpoint.ts";
 import { HeldFiles } from "./leveldb/held-files.ts";
 import { findCorruption } from "./leveldb/check.ts";
@@ -67,6 +68,9 @@ export class Database {
   readonly #level: Ldb;
   readonly #rows: StoredRows;
   readonly #order = new WriteOrder();
+  readonly #scans = new ScanCache((range, limit) =>
+    this.#cursor(range, { limit, highWaterMarkBytes: 65_536 }),
+  );
   /** Whether snapshots are read on worker threads. */
   readonly #hasThreads: boolean;
   /** The log position and state hash after the last batch. */
@@ -163,9 +167,16 @@ export class Database {
       hashRow(key, value, scratchHash);
       batch.put(keyBytes(key), rowWithChecksum(value, scratchHash));
     };
+    const tables = new Set<string>();
     return {
-      put: (key, value, hash) => void batch.put(keyBytes(key), rowWithChecksum(value, hash)),
-      delete: (key) => void batch.del(keyBytes(key)),
+      put: (key, value, hash) => {
+        tables.add(tableOf(key));
+        batch.put(keyBytes(key), rowWithChecksum(value, hash));
+      },
+      delete: (key) => {
+        tables.add(tableOf(key));
+        batch.del(keyBytes(key));
+      },
       write: async (place) => {
         putInternal(appliedKey, appliedValue(place));
         putInternal(hashKey, bytesOf(place.hash));
@@ -173,6 +184,7 @@ export class Database {
         try {
           await this.#order.write(async () => {
             await batch.write({ sync: true });
+            this.#scans.invalidate(tables);
             this.#written = place;
           });
           this.#files?.wake();
@@ -185,7 +197,7 @@ export class Database {
 
   /** Opens a cursor over up to `limit` rows of a range. A long-lived cursor blocks writes. */
   open(range: KeyRange, limit: number): Cursor {
-    return this.#cursor(range, { limit, highWaterMarkBytes: 65_536 });
+    return this.#scans.open(range, limit);
   }
 
   /** Opens a descending cursor, tuned for reading only a few rows. */

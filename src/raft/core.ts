@@ -28,7 +28,7 @@ import { read, sendReadRequests } from "./reads/reads.ts";
 import { receive } from "./receive.ts";
 import { onSnapshotDone, sendAppends, startReads } from "./replication/replication.ts";
 import { type CoreOptions, type Persist, State } from "./state.ts";
-import { onStalled, tick } from "./tick.ts";
+import { deferrableTicks, onStalled, tick } from "./tick.ts";
 import { resign, startTransfer, type TransferStarted } from "./election/transfer.ts";
 import type { Configuration, Entry, Index, Message, NodeId, Role, Term } from "./types.ts";
 
@@ -162,6 +162,11 @@ export class RaftCore {
   get isChangingMembers(): boolean {
     return isChanging(this.#state);
   }
+  /** How many of the next ticks may be delivered late, with the next input or the tick after them. */
+  get deferrableTicks(): number {
+    return deferrableTicks(this.#state);
+  }
+
   /** The ticks by which recent delays have extended the election timeout. */
   get graceTicks(): number {
     return this.#state.grace.ticks;

@@ -20,6 +20,21 @@ export function tick(state: State, hold: boolean): void {
   else tickOthers(state, hold);
 }
 
+/**
+ * Returns how many of the next ticks cause no heartbeat, replication or change of role. It is at most
+ * a heartbeat interval, because a stall during those ticks goes unnoticed.
+ */
+export function deferrableTicks(state: State): number {
+  const { heartbeatTicks } = state;
+  if (state.leader === undefined) return 0;
+  if (state.role !== "leader")
+    return Math.max(0, Math.min(heartbeatTicks, state.electionTimeout - 1) - state.electionElapsed);
+  for (const progress of state.progress.values()) {
+    if (progress.commitSent < state.log.lastIndex || !progress.isActive(heartbeatTicks)) return 0;
+  }
+  return Math.max(0, heartbeatTicks - 1 - state.heartbeatElapsed);
+}
+
 /** Handles a stall of this process, in which it missed `ticks` ticks. */
 export function onStalled(state: State, ticks: number): void {
   state.grace.stalled(ticks);

@@ -3,7 +3,7 @@
  * after socket reads, so messages that arrive together are batched.
  *
  * Invariants
- * 1. Received messages reach the core before a pending tick.
+ * 1. Received messages reach the core before a pending tick, unless that tick was deferrable.
  * 2. No output is executed after an error.
  */
 import { assert } from "../../lib/assert.ts";
@@ -227,6 +227,8 @@ export class Driver {
 
   #cycle(): void {
     const { core } = this;
+    const tickedMs = this.#tickedMs;
+    this.#runDeferredTicks();
     const inbox = this.#inbox;
     this.#inbox = [];
     for (const message of inbox) core.step({ kind: "receive", message });
@@ -244,8 +246,17 @@ export class Driver {
     // cycle.
     this.#isCycleDue = false;
     this.#execute(core.take());
+    // Only now does the persister know of a log reset, which a compaction must not overtake.
+    if (this.#tickedMs !== tickedMs) this.#compact();
     this.#reportChange();
     this.#options.onTurn?.();
+    this.#ticker.schedule(this.#overdueTicks > 0 ? 0 : core.deferrableTicks);
+  }
+
+  #runDeferredTicks(): void {
+    const ticks = this.#ticker.takeDeferred();
+    this.#tickedMs += ticks * this.#options.tickMs;
+    for (let i = 0; i < ticks; i++) this.core.step({ kind: "tick" });
   }
 
   #tick(): void {
@@ -269,7 +280,6 @@ export class Driver {
       core.step({ kind: "transfer", to: undefined });
     }
     core.step({ kind: "tick", hold: isOverdue });
-    this.#compact();
   }
 
   #reportMissedTicks(): void {

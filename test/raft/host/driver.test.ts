@@ -136,6 +136,32 @@ describe("raft host", () => {
     assert.equal(core.role, "follower");
   });
 
+  it("runs once per heartbeat while idle, and campaigns at the same tick as without deferral", () => {
+    for (let seed = 1; seed <= 20; seed++) {
+      const [deferring, plain] = [true, false].map((defers) => {
+        const loop = new HandLoop();
+        const core = makeCore({
+          voters: ["n1", "n2", "n3"],
+          hardState: { term: 1 as Term, vote: undefined },
+          random: seededRandom(seed),
+          heartbeatTicks: 3,
+        });
+        if (!defers) Object.defineProperty(core, "deferrableTicks", { value: 0 });
+        let turns = 0;
+        const { driver } = drive(core, loop, { onTurn: () => turns++ });
+        loop.run(1 + (seed % 9));
+        for (let i = 0; i < 50; i++) {
+          driver.receive(heartbeat);
+          loop.run(30);
+        }
+        const idleTurns = turns;
+        while (core.role === "follower" && loop.nowMs < 5000) loop.run(1);
+        return { idleTurns, campaignMs: loop.nowMs };
+      });
+      assert.deepEqual(deferring, { idleTurns: 50, campaignMs: plain!.campaignMs });
+    }
+  });
+
   it("sends an acknowledgement only after the entries are durable", async () => {
     const loop = new HandLoop();
     const journal = await initialized();
@@ -275,6 +301,21 @@ describe("raft host", () => {
     // A follower that is a few entries behind needs no snapshot.
     assert.deepEqual(core.entries(1, 21), entries);
     await driver.stop();
+  });
+
+  it("resets the journal before compacting it, if a tick coincides with a snapshot", async () => {
+    const loop = new HandLoop();
+    const journal = await initialized();
+    const machine = new ListMachine();
+    const { driver, fatal } = drive(follower(), loop, { journal, machine });
+    await machine.apply([entry(1, 1), entry(2, 1)]);
+    machine.flush();
+    journal.diskFull = true;
+    driver.step({ kind: "installed", index: 2 as Index, term: 1 as Term, from: undefined });
+    loop.nowMs += 10;
+    loop.turn();
+    await driver.stop();
+    assert.deepEqual([fatal, journal.state.baseIndex], [[], 2]);
   });
 
   it("steps and answers while the state machine is busy", async () => {

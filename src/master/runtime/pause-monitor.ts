@@ -7,8 +7,9 @@
 import type { Clock } from "../../lib/clock.ts";
 import { type CpuWaits, cpuWaits } from "./cpu-waits.ts";
 
-/** Sampling intervals. Sampling slows down when nobody reads the result, to save CPU. */
-const intervalMs = { watched: 5, unwatched: 50 };
+const intervalMs = 5;
+/** Sampling is costly, so it ends this long after the result was last read. */
+const watchedMs = 10_000;
 /**
  * Length of one measurement window. CPU steal time (time taken by the hypervisor) is sampled once
  * per window.
@@ -34,19 +35,21 @@ export class PauseMonitor {
    */
   readonly #windows: Window[] = [];
   #askedMs = Number.NEGATIVE_INFINITY;
-  #cancel: () => void;
+  /** Cancels the next sample. Undefined while nobody is watching. */
+  #cancel: (() => void) | undefined;
 
   constructor(clock: Clock, waits = cpuWaits()) {
     this.#clock = clock;
     this.#waits = waits;
-    const nowMs = clock.monotonicMs();
-    this.#openWindow(nowMs);
-    this.#cancel = this.#sample(nowMs, waits.queuedMs());
   }
 
-  /** The longest pause of the last two to three seconds. Reading it raises the sampling rate. */
+  /** The longest pause in the last two to three seconds of sampling. Reading it starts sampling. */
   get longestMs(): number {
     this.#askedMs = this.#clock.monotonicMs();
+    if (this.#cancel === undefined) {
+      this.#openWindow(this.#askedMs);
+      this.#cancel = this.#sample(this.#askedMs, this.#waits.queuedMs());
+    }
     return Math.round(Math.max(...this.#windows.map(({ pauseMs }) => pauseMs)));
   }
 
@@ -63,22 +66,20 @@ export class PauseMonitor {
   }
 
   close(): void {
-    this.#cancel();
+    this.#cancel?.();
     this.#waits.close();
   }
 
   #sample(beforeMs: number, queuedBeforeMs: number): () => void {
-    const inMs =
-      beforeMs - this.#askedMs < rememberedMs ? intervalMs.watched : intervalMs.unwatched;
-    return this.#clock.after(inMs, () => {
+    return this.#clock.after(intervalMs, () => {
       const nowMs = this.#clock.monotonicMs();
       const queuedMs = this.#waits.queuedMs();
-      const pauseMs = nowMs - beforeMs - inMs;
+      const pauseMs = nowMs - beforeMs - intervalMs;
       const window = this.#windows.at(-1)!;
       window.pauseMs = Math.max(window.pauseMs, pauseMs);
       window.turnMs = Math.max(window.turnMs, pauseMs - (queuedMs - queuedBeforeMs));
       if (nowMs - window.beganMs >= windowMs) this.#openWindow(nowMs);
-      this.#cancel = this.#sample(nowMs, queuedMs);
+      this.#cancel = nowMs - this.#askedMs < watchedMs ? this.#sample(nowMs, queuedMs) : undefined;
     });
   }
 

@@ -88,6 +88,21 @@ describe("Pauses on a virtual machine", () => {
     assert.deepEqual(toldOf([100, 90], { lateMs: 150 }), { pauseMs: 120, turnMs: 120 });
   });
 
+  it("are sampled only while somebody reads them", () => {
+    const clock = new ManualClock();
+    let samples = 0;
+    const waits = { queuedMs: () => samples++, stolenMs: () => [], close: () => undefined };
+    const pauses = new PauseMonitor(clock, waits);
+    const isSampling = () => {
+      samples = 0;
+      clock.advance(60_000);
+      return samples > 0;
+    };
+    assert.equal(isSampling(), false);
+    assert.equal(pauses.longestMs, 0);
+    assert.deepEqual([isSampling(), isSampling()], [true, false]);
+  });
+
   it("have per-CPU steal time only on Linux", () => {
     const waits = cpuWaits();
     const stolenMs = waits.stolenMs();

@@ -61,7 +61,8 @@ export const clusterMethods = {
       hashIndex: unsigned(),
       /**
        * Longest event loop stall in the last two to three seconds. Sent only `withPauses`, because
-       * asking makes the master sample its event loop 200 times per second.
+       * asking makes the master sample its event loop 200 times per second. It does not sample
+       * otherwise, so ignore the first response.
        */
       longestPauseMs: appended(unsigned()),
       /**

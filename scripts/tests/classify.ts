@@ -30,6 +30,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
   ],
   counts: [
     "integration/reads/counts/",
+    "integration/cluster/idle.",
     "integration/fuse/leased-reads.",
     "integration/fuse/small-writes.",
     "integration/fuse/workday-counts.",

@@ -85,14 +85,19 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
   }): Promise<void> {
     const { toleranceMs, maxGraceMs, outageMs } = limits;
     let leaderlessSinceMs: number | undefined;
+    let leader: RpcClient | undefined;
     while (!this.#isClosed) {
-      const candidates = [...new Set([...this.#masters.each, this.#masters.leader])];
+      // A leader steps down without a quorum, so the others have nothing to add while it answers.
+      const known = leader === undefined ? this.#masters.each : [leader];
+      const candidates = [...new Set([...known, this.#masters.leader])];
       try {
-        this.#masters.noteLeader(await Promise.any(candidates.map((each) => this.#probe(each))));
+        leader = await Promise.any(candidates.map((each) => this.#probe(each)));
+        this.#masters.noteLeader(leader);
         leaderlessSinceMs = undefined;
         this.hasSeenLeader = true;
         this.#enter("present");
       } catch (error) {
+        leader = undefined;
         const nowMs = systemClock.monotonicMs();
         leaderlessSinceMs ??= nowMs;
         const { errors } = error as AggregateError;

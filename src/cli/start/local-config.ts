@@ -80,7 +80,6 @@ export function localConfigText(
       ...settings.master,
     },
     worker: {
-      heartbeatMs: 500,
       blockSizeBytes: sizes.blockSizeBytes,
       ...settings.worker,
       // Each worker starts its own server, on a free port.

@@ -53,7 +53,8 @@ export const feedSilenceMs = 1000;
 const confirmIntervalMs = 300;
 /** The interval after `idleAfterMs` without use of a cache. It still keeps directory leases valid. */
 const idleIntervalMs = 2000;
-export const idleAfterMs = 30_000;
+/** By then, every cache entry that relies on frequent confirmations has expired. */
+export const idleAfterMs = 10_000;
 /** The shortest interval, at which urgent topics are sent. */
 const urgentIntervalMs = 25;
 const retryPauseMs = 200;

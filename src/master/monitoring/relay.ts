@@ -24,7 +24,7 @@ import type { CallContext } from "../../rpc/tcp/server.ts";
 import { hasRole } from "../../security/principal.ts";
 import { abortable } from "../runtime/signals.ts";
 
-const downAfterMs = 3 * relayPollMs;
+const downAfterMs = relayPollMs + 5000;
 /**
  * A process that has not polled for this long is no longer listed. Waiting for its connection to
  * close is not enough, because a host that loses power never closes it.

@@ -7,6 +7,7 @@ import { rootInodeId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
   type Traffic,
+  trafficKeys,
   trafficOf,
   type TrafficReport,
   maxReportedCount,
@@ -48,6 +49,9 @@ const recopyMs = 3000;
  */
 const stallMs = 2500;
 const backlogMs = 200;
+/** After this long without traffic, a follower fetches the history only every `idleCopyMs`. */
+const idleAfterMs = 10_000;
+const idleCopyMs = 5000;
 
 /** Returns how many metadata operations a call performed for a client. */
 export function metadataOpsOf({ method, request, result, principal }: CallOutcome): number {
@@ -69,6 +73,9 @@ export class Statistics {
   readonly #reporter: TrafficReporter;
   #leader: RpcClient | undefined;
   #copiedUntilMs = 0;
+  #copiedAtMs = Number.NEGATIVE_INFINITY;
+  /** When this master, as a follower, last saw any traffic. */
+  #busyAtMs: number;
   #awakeAtMs: number;
   #resumedAtMs = Number.NEGATIVE_INFINITY;
 
@@ -77,7 +84,7 @@ export class Statistics {
     this.#parts = parts;
     this.#link = link;
     this.mounts = new MountTotals(parts.metastore, parts.clock.wallMs());
-    this.#awakeAtMs = parts.clock.monotonicMs();
+    this.#awakeAtMs = this.#busyAtMs = parts.clock.monotonicMs();
     this.#reporter = new TrafficReporter(
       () => ({ metadataOps: metadataOps() }),
       (report) => this.#everySecond(report),
@@ -119,7 +126,11 @@ export class Statistics {
     const isLeader = this.#parts.leading() !== undefined;
     // The leader records its report even with no traffic, so that an idle cluster has samples too.
     if (isLeader || own.traffic.metadataOps > 0) await this.#add(own);
-    if (isLeader) return;
+    if (!isLeader) await this.#copyIfDue(this.#awakeAtMs);
+  }
+
+  async #copyIfDue(nowMs: number): Promise<void> {
+    if (nowMs - this.#busyAtMs > idleAfterMs && nowMs - this.#copiedAtMs < idleCopyMs) return;
     const request = { afterMs: Math.max(0, this.#copiedUntilMs - recopyMs) };
     const limits = { deadlineMs: reportDeadlineMs };
     const { samples, mounts } = await this.#connectLeader().call(
@@ -130,10 +141,14 @@ export class Statistics {
     this.#history.copy(samples);
     if (mounts !== undefined) this.mounts.copy(mounts);
     this.#copiedUntilMs = samples.at(-1)?.timeMs ?? 0;
+    this.#copiedAtMs = nowMs;
+    if (samples.some(({ traffic }) => trafficKeys.some((key) => traffic[key] > 0)))
+      this.#busyAtMs = nowMs;
   }
 
   async #add(report: TrafficReport, signal?: AbortSignal): Promise<void> {
     if (this.#parts.leading() === undefined) {
+      this.#busyAtMs = this.#awakeAtMs;
       const limits = { deadlineMs: reportDeadlineMs, signal };
       await this.#connectLeader().call(masterApi.reportTraffic, report, limits);
       return;

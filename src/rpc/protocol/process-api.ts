@@ -140,4 +140,4 @@ export type RelayedResult = Infer<typeof relayedResult>;
  * Long-poll timeout of `pollRelay`, by which gateways and mounts fetch diagnostic requests from a
  * master.
  */
-export const relayPollMs = 5000;
+export const relayPollMs = 10_000;

@@ -16,7 +16,6 @@ import type { BlockStore } from "../storage/block-store.ts";
 const pageSize = 500;
 /** The masters limit the rate of all sweeps, so a request may have to wait for its turn. */
 const deadlineMs = 60_000;
-const pollMs = 250;
 const retryMs = 2000;
 /** Finds data that was still loading when it was announced. */
 const sweepEveryMs = 60 * 60_000;
@@ -31,7 +30,8 @@ export class OrphanedData {
   /** The log index up to which announcements were received, or are covered by a sweep. */
   obsoleteAfter: number | undefined;
   readonly #options: OrphanedDataOptions;
-  #sweepAtMs = Infinity;
+  /** Aborted to request a sweep. */
+  #pause = new AbortController();
 
   constructor(options: OrphanedDataOptions) {
     this.#options = options;
@@ -40,19 +40,18 @@ export class OrphanedData {
   /** Handles the leader's announcement. */
   async take({ blockFiles, upTo, hasGap }: NonNullable<HeartbeatReply["obsolete"]>): Promise<void> {
     this.obsoleteAfter = upTo;
-    if (hasGap) this.#sweepAtMs = 0;
+    if (hasGap) this.#pause.abort();
     for (const id of blockFiles) await this.#drop(id);
   }
 
   /** Sweeps whenever that is due, until `signal` aborts. Never rejects. */
   async run(signal: AbortSignal): Promise<void> {
     await this.#options.blockStore.scanned;
+    signal.addEventListener("abort", () => this.#pause.abort(), { once: true });
     while (!signal.aborted) {
-      if (performance.now() >= this.#sweepAtMs) {
-        this.#sweepAtMs = performance.now() + sweepEveryMs;
-        await this.#sweep(signal);
-      }
-      await sleep(pollMs, signal).catch(() => undefined);
+      await sleep(sweepEveryMs, this.#pause.signal).catch(() => undefined);
+      this.#pause = new AbortController();
+      if (!signal.aborted) await this.#sweep(signal);
     }
   }
 

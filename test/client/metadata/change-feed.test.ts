@@ -138,7 +138,7 @@ describe("the change feed of a client", () => {
     cache.putStatus(status(2), { ...now(), index: index + 1 });
     await change({ links: [[directory, inode]] });
     assert(!isCached());
-    await pass(16_000, 100);
+    await pass(20_000, 100);
     assert.equal(first.feed.topicCount, 0);
   });
 
@@ -254,7 +254,7 @@ describe("the change feed of a client", () => {
   it("confirms three times a second, and every two seconds while idle", async () => {
     await pass(2990, 10);
     assert.equal(first.asked, 10);
-    await pass(30_000);
+    await pass(10_000);
     first.asked = 0;
     await pass(10_000);
     assert.equal(first.asked, 5);

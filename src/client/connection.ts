@@ -131,12 +131,11 @@ export async function openConnection(options: ClientOptions): Promise<Connection
   const capacity = leasedPerCacheEntry * config.client.cacheEntries;
   const leaseHolder =
     options.leases === true
-      ? new LeaseHolder({ masters, session, clock, capacity, watches })
+      ? new LeaseHolder({ masters, session, cache, clock, capacity, watches })
       : undefined;
   if (leaseHolder !== undefined) {
     session.observe(leaseHolder);
     session.whenExpired(() => leaseHolder.onExpired());
-    cache.onStatus = (status, index) => leaseHolder.onStatus(status, index);
   }
   const security = masters.credentials && {
     credentials: masters.credentials,

@@ -71,7 +71,7 @@ export class DataSets {
           from: config.client.reads,
         },
       );
-      // The cache passes the status on to the holder, which begins the listing.
+      // This begins the listing.
       cache.putStatus(status, { index, requestedAtMs });
     } catch (error) {
       // After any other error the caller goes on without a lease, and its own request reports it.

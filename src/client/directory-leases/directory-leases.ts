@@ -10,14 +10,14 @@ import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
-import { type Actor, type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
 import { minLocalFileBytes } from "../file-system.ts";
 import { isMoved, type Layouts } from "../read/layouts.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { missesPerPage } from "./demand.ts";
 import { type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
-import type { Entry, Listing } from "./listings.ts";
+import type { Entry, Listing } from "../metadata/listings.ts";
 import { PageLoader, pageSize } from "./page-loader.ts";
 import { isSameState, PathLeases } from "./path-leases.ts";
 import type { LeaseTable } from "./table.ts";
@@ -87,10 +87,7 @@ export class DirectoryLeases {
    * undefined if the cache cannot tell.
    */
   child(directory: InodeId, name: string): InodeId | "absent" | undefined {
-    if (name === "." || name === ".." || name.length > maxNameBytes) return undefined;
-    const listing = this.#listing(directory, permission.execute);
-    if (listing?.decides(name) !== true) return listing?.found.get(name)?.inode;
-    return listing.entries.get(name)?.inode ?? "absent";
+    return this.#listing(directory, permission.execute)?.child(name);
   }
 
   /** Returns whether the directory is cached under the lease of a data set. */
@@ -114,7 +111,7 @@ export class DirectoryLeases {
    * change without the directory lease being recalled, so they may be outdated.
    */
   status(inode: InodeId): FileStatus | undefined {
-    return this.#entry(inode)?.status;
+    return this.#options.cache.leased(inode)?.status;
   }
 
   /**
@@ -228,7 +225,7 @@ export class DirectoryLeases {
     const isInDataSet = entry.listing.dataSet !== undefined;
     const isLarge = status.size > maxLeasedOpenBytes;
     if ((isLarge && !isInDataSet) || !this.#may(status, permission.read)) return undefined;
-    if (this.#entry(inode) === undefined) return "missing";
+    if (this.#options.cache.leased(inode) === undefined) return "missing";
     if (status.size === 0) return status;
     const cached = layouts.cached(status, 0);
     const layout = cached ?? entry.layout;
@@ -271,20 +268,9 @@ export class DirectoryLeases {
     await this.#loader.load(directory, request).catch(() => undefined);
   }
 
-  #entry(inode: InodeId): Entry | undefined {
-    const entry = this.#holder.listings.covered(inode);
-    if (entry === undefined || entry.state === "unknown") return undefined;
-    const { directory } = entry.listing;
-    // A directory's own attributes are valid for as long as its lease. Its entries also expire when
-    // the directory is due for a sync with the UFS.
-    const ms = directory === inode ? this.table.remainingMs(inode) : this.table.freshMs(directory);
-    return ms > 0 ? entry : undefined;
-  }
-
   #listing(directory: InodeId, access: number): Listing | undefined {
-    const listing = this.#holder.listings.of(directory);
-    if (listing === undefined || this.table.freshMs(directory) === 0) return undefined;
-    listing.isUsed = true;
+    const listing = this.#options.cache.listing(directory);
+    if (listing === undefined) return undefined;
     return this.#caller === "superuser" || this.#may(listing.self.status, access)
       ? listing
       : undefined;

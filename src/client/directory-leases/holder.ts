@@ -13,12 +13,14 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { type LeaseRelease, maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type FileLayout, type FileStatus, fileStatus } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, fileStatus } from "../../rpc/protocol/namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { ChangeListener } from "../metadata/change-feed.ts";
 import type { Mutated, SentRequest, Session, SessionObserver } from "../session/session.ts";
 import { Demand } from "./demand.ts";
-import { Listings, positionOfRead } from "./listings.ts";
+import type { MetadataCache } from "../metadata/cache.ts";
+import { type Listing, type Listings, positionOfRead } from "../metadata/listings.ts";
+import type { Leases } from "../metadata/validity.ts";
 import { isHarmless, OwnChanges } from "./own-changes.ts";
 import { LeaseTable } from "./table.ts";
 import { directoryTopic } from "../../rpc/protocol/master/feed.ts";
@@ -44,15 +46,16 @@ export const maxLeasedOpenBytes = 1024 ** 2;
 interface HolderOptions {
   readonly masters: Pick<MasterConnection, "call">;
   readonly session: Pick<Session, "current" | "mutate">;
+  readonly cache: MetadataCache;
   readonly clock: Clock;
   /** Maximum total number of entries in the cached directory listings. */
   readonly capacity: number;
   readonly watches?: Watches;
 }
 
-export class LeaseHolder implements ChangeListener, SessionObserver {
+export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
   readonly table: LeaseTable;
-  readonly listings = new Listings((status, position) => this.#watch(status, position));
+  readonly listings: Listings;
   readonly ownChanges: OwnChanges;
   readonly demand: Demand;
   /** The request in flight for the next page of each directory's listing. */
@@ -68,7 +71,9 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
   #droppedUnusedMs = 0;
 
   constructor(options: HolderOptions) {
-    const { masters, session, clock, capacity } = options;
+    const { masters, session, cache, clock, capacity } = options;
+    this.listings = cache.listings;
+    cache.useLeases(this);
     this.#options = options;
     this.ownChanges = new OwnChanges(this.listings, capacity);
     this.demand = new Demand(clock);
@@ -111,27 +116,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
     return isLeased || this.table.size < maxLeasesPerSession;
   }
 
-  /**
-   * Updates the cached attributes with a status that a master returned at Raft log index `index`.
-   * Returns true for a file that is cached under a data set's lease, and so needs no other cache.
-   */
-  onStatus(status: FileStatus, index: number): boolean {
-    const { inode, kind, dataSet } = status;
-    const isNew = kind === "directory" && this.listings.of(inode) === undefined;
-    if (isNew && this.#admits(dataSet, index)) this.listings.begin(status, positionOfRead(index));
-    else this.listings.update(inode, status, positionOfRead(index));
-    const listing = this.listings.covered(inode)?.listing;
-    return kind === "file" && listing?.dataSet !== undefined;
-  }
-
-  /** Caches the result of a lookup at Raft log index `index`, if it was in a leased data set. */
-  onLookup(directory: InodeId, name: string, status: FileStatus, index: number): void {
-    const listing = this.listings.of(directory);
-    if (name === "." || name === ".." || !this.#admits(listing?.dataSet, index)) return;
-    this.listings.addFound(listing!, name, status, positionOfRead(index));
-  }
-
-  #admits(root: InodeId | undefined, index: number): boolean {
+  admits(root: InodeId | undefined, index: number): boolean {
     return root !== undefined && this.table.isHeldSince(root, index) && this.mayLoadDataSet(root);
   }
 
@@ -185,8 +170,9 @@ export class LeaseHolder implements ChangeListener, SessionObserver {
   }
 
   /** Watches for the changes that recall no lease. A loaded directory of a data set has none. */
-  #watch({ inode, dataSet, loaded }: FileStatus, position: number): void {
-    const index = indexOfPosition(Math.ceil(position) as Position) - 1;
+  onListing({ self, since }: Listing): void {
+    const { inode, dataSet, loaded } = self.status;
+    const index = indexOfPosition(Math.ceil(since) as Position) - 1;
     const { watches } = this.#options;
     if (dataSet === undefined) watches?.add(directoryTopic(inode), index);
     else if (!loaded) watches?.forCache(directoryTopic(inode), index);

@@ -12,7 +12,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import type { Listings } from "./listings.ts";
+import type { Listings } from "../metadata/listings.ts";
 import { isUpdate } from "../metadata/inode-updates.ts";
 
 type Change =

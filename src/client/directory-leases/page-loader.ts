@@ -11,7 +11,7 @@ import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type DataSetOptions, DataSets } from "./data-sets.ts";
 import type { LeaseHolder } from "./holder.ts";
-import { positionOfRead } from "./listings.ts";
+import { positionOfRead } from "../metadata/listings.ts";
 import type { ChangeLog } from "./own-changes.ts";
 
 export const pageSize = 500;

@@ -50,9 +50,7 @@ export class PathLeases {
     const { table } = this.#holder;
     const leased = kind === "directory" ? inode : parent;
     this.#want(leased);
-    // A name from a fresh listing expires with it. Any other was looked up by itself.
-    const listedMs = table.freshMs(parent);
-    return table.promiseUnlisted(leased, listedMs > 0 ? Math.min(wantedMs, listedMs) : wantedMs);
+    return table.promiseUnlisted(leased, wantedMs, this.#options.cache.nameLeftMs(parent, name));
   }
 
   /** Implements `FileSystem.keepUnchanged` for a file that is in no cached listing. */
@@ -63,7 +61,7 @@ export class PathLeases {
     if (found === undefined || !table.has(found.parent) || !isSameState(found.status, status))
       return 0;
     if (table.isHeldSince(found.parent, found.index))
-      return table.promiseUnlisted(found.parent, wantedMs);
+      return table.promiseUnlisted(found.parent, wantedMs, found.leftMs);
     // The file may have changed before the grant, so read it once more.
     cache.forgetStatus(status.inode);
     return 0;

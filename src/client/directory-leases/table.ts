@@ -192,9 +192,12 @@ export class LeaseTable {
     return this.#promise(directory, Math.min(wantedMs, this.freshMs(directory) - promiseSlackMs));
   }
 
-  /** Like `promise`, for metadata that was not taken from the listing and does not expire with it. */
-  promiseUnlisted(directory: InodeId, wantedMs: number): number {
-    const leftMs = this.remainingMs(directory) - promiseSlackMs;
+  /**
+   * Like `promise`, for metadata that is not in the directory's listing and expires in `validMs`. No
+   * recall announces a change in the UFS, so the kernel's copy must expire by then too.
+   */
+  promiseUnlisted(directory: InodeId, wantedMs: number, validMs: number): number {
+    const leftMs = Math.min(this.remainingMs(directory), validMs) - promiseSlackMs;
     if (leftMs <= 0) return 0;
     // A walk lists a directory right after its lookup. If that sync finds a change, it waits for
     // this very promise, so only repeated use earns a long one.

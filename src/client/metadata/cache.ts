@@ -1,12 +1,10 @@
 /**
- * The client's cache of file attributes and name lookups. The masters send invalidations over the
- * change feed. While it watches their topics, entries live for up to `feedLifetimeMs`. Otherwise they
- * live for `blindLifetimeMs`, and "not found" results (negative entries) are not cached.
- * Directories under a lease are cached in ../directory-leases/ instead, without these lifetimes.
+ * The client's cache of attributes, names and listings. Each entry is valid by time, by the change
+ * feed or by a lease (validity.ts). All users share it, so callers must check permissions.
  *
  * Invariants
- * 1. A cache hit is at most `blindLifetimeMs` out of date: within that time, either the value was
- *    requested or the feed was confirmed to be current. Age is checked on access, not by a timer.
+ * 1. A response is stored once: in `listings` if a valid lease covers it, and otherwise singly. The
+ *    other invariants concern the single entries.
  * 2. A response is not cached if a change or response with a higher log index is known for its key.
  *    For a command's result, a change at the same index also counts, because it may come from a
  *    later command in the same log entry.
@@ -20,18 +18,14 @@ import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import type { PostOpAttributes, FileStatus } from "../../rpc/protocol/namespace.ts";
-import { type ChangeListener, feedSilenceMs } from "./change-feed.ts";
+import type { ChangeListener } from "./change-feed.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import { directoryTopic, inodeTopic } from "../../rpc/protocol/master/feed.ts";
+import { type ChangeTime, LastChanges } from "./last-changes.ts";
+import { type Entry, type Listing, Listings, positionOfRead } from "./listings.ts";
+import { type CacheEntry, type Leases, Validity } from "./validity.ts";
 import type { Watch, Watches } from "./watches.ts";
-
-/**
- * Maximum age of a cache entry, even while invalidations are being received. Entries must expire,
- * because the masters look for changes in the UFS only when a client asks for the path.
- */
-const feedLifetimeMs = 10_000;
-const blindLifetimeMs = feedSilenceMs;
 
 /** Describes how recent a master's response is, so that the cache can reject outdated ones. */
 export interface ResponseFreshness {
@@ -56,18 +50,6 @@ export type PostOpAttributesListener = (
   },
 ) => void;
 
-interface CacheEntry<T> {
-  readonly value: T;
-  /** The value reflects changes up to this log index. */
-  readonly index: number;
-  readonly requestedAtMs: number;
-  readonly watch: Watch;
-  /** For a status that is watched through a directory: the log index at which it was linked there. */
-  readonly linkedAtIndex?: number;
-  /** Only for "not found" entries: how many changes the cache had seen when the lookup was sent. */
-  readonly changeCount?: number;
-}
-
 /** Recorded just before a request is sent, to tell later whether its response is outdated. */
 export interface Mark {
   /** Number of changes seen so far. */
@@ -81,11 +63,8 @@ export interface Mark {
 const allTopics: Watch = { since: 0, state: "active" };
 
 export class MetadataCache implements ChangeListener {
-  /**
-   * Receives every status that was read from the masters, with its log index. Returns true if the
-   * status need not be cached here.
-   */
-  onStatus: ((status: FileStatus, index: number) => boolean) | undefined;
+  readonly listings = new Listings((entry) => this.#onCovered(entry));
+  readonly #validity: Validity;
   readonly #clock: Clock;
   readonly #statuses: Lru<InodeId, CacheEntry<FileStatus>>;
   /** `parent/name` → inode, or undefined for a name that is known to be absent. */
@@ -104,12 +83,10 @@ export class MetadataCache implements ChangeListener {
   /** The highest log index that this client has heard of. */
   #latestIndex = 0;
   #changeCount = 0;
-  #live = false;
-  /** The change feed has delivered every change made before this monotonic time. */
-  #confirmedMs = Number.NEGATIVE_INFINITY;
 
   constructor(clock: Clock, capacity = 100_000, watches?: Watches) {
     this.#clock = clock;
+    this.#validity = new Validity(clock);
     this.#watches = watches ?? { forOpen: () => undefined, forCache: () => allTopics };
     this.#places = lru(capacity);
     this.#statuses = lru(capacity);
@@ -117,6 +94,16 @@ export class MetadataCache implements ChangeListener {
     this.#changed = new LastChanges(capacity);
     this.#renamed = new LastChanges(capacity);
     this.#relisted = new LastChanges(capacity);
+  }
+
+  /** Lets entries be valid by these leases. Their holder fills and drops the listings. */
+  useLeases(leases: Leases): void {
+    this.#validity.leases = leases;
+  }
+
+  #onCovered(entry: Entry): void {
+    this.#statuses.delete(entry.inode);
+    if (entry === entry.listing.self) this.#validity.leases?.onListing(entry.listing);
   }
 
   onChange(change: Parameters<ChangeListener["onChange"]>[0]): void {
@@ -129,20 +116,20 @@ export class MetadataCache implements ChangeListener {
     }
   }
 
-  /** Clears the cache when the feed connects or disconnects, since changes may be missed. */
+  /** Clears single entries when the feed connects or disconnects, since changes may be missed. */
   onLive(live: boolean, index: number): void {
-    this.#live = live;
-    this.#confirmedMs = Number.NEGATIVE_INFINITY;
+    this.#validity.isFeedLive = live;
+    this.#validity.confirmedMs = Number.NEGATIVE_INFINITY;
     this.onGap(index);
   }
 
   /** Records that all changes acknowledged before monotonic time `atMs` have been received. */
   onConfirmed(atMs: number, index = 0): void {
     this.#latestIndex = Math.max(this.#latestIndex, index);
-    this.#confirmedMs = Math.max(this.#confirmedMs, atMs);
+    this.#validity.confirmedMs = Math.max(this.#validity.confirmedMs, atMs);
   }
 
-  /** Clears the cache because changes up to `index` were missed. */
+  /** Clears single entries because changes up to `index` were missed. */
   onGap(index: number): void {
     this.#statuses.clear();
     this.#names.clear();
@@ -168,18 +155,54 @@ export class MetadataCache implements ChangeListener {
   }
 
   status(inode: InodeId): FileStatus | undefined {
+    return this.leased(inode)?.status ?? this.#singleStatus(inode)?.value;
+  }
+
+  /** Returns an inode's entry if it is valid by a lease. */
+  leased(inode: InodeId): Entry | undefined {
+    const entry = this.listings.covered(inode);
+    return entry !== undefined && this.#validity.byLease(entry) ? entry : undefined;
+  }
+
+  /** Returns a directory's listing if its names are valid. */
+  listing(directory: InodeId): Listing | undefined {
+    const listing = this.listings.of(directory);
+    if (listing === undefined || this.#validity.listingMs(listing) === 0) return undefined;
+    listing.isUsed = true;
+    return listing;
+  }
+
+  #singleStatus(inode: InodeId): CacheEntry<FileStatus> | undefined {
     const entry = this.#fresh(this.#statuses, inode);
     const isMoved =
       entry?.linkedAtIndex !== undefined && this.#renamed.get(inode).index > entry.linkedAtIndex;
-    return isMoved ? undefined : entry?.value;
+    return isMoved ? undefined : entry;
   }
 
-  /** Returns a file's status, the log index of that read, and the directory of its only name. */
-  placedStatus(inode: InodeId): { status: FileStatus; index: number; parent: InodeId } | undefined {
-    const status = this.status(inode);
-    if (status === undefined) return undefined;
-    const place = this.#onlyPlaceOf(status);
-    return place && { status, index: this.#statuses.peek(inode)!.index, parent: place.parent };
+  /**
+   * Returns the status of a file outside all listings, the log index of that read, the directory of
+   * its only name, and the time until the entry expires.
+   */
+  placedStatus(
+    inode: InodeId,
+  ): { status: FileStatus; index: number; parent: InodeId; leftMs: number } | undefined {
+    const entry = this.#singleStatus(inode);
+    const parent = entry && this.#onlyPlaceOf(entry.value)?.parent;
+    if (entry === undefined || parent === undefined) return undefined;
+    return {
+      status: entry.value,
+      index: entry.index,
+      parent,
+      leftMs: this.#validity.leftMs(entry),
+    };
+  }
+
+  /** Returns the time until a name expires and the masters must be asked again, or 0. */
+  nameLeftMs(parent: InodeId, name: string): number {
+    const listing = this.listing(parent);
+    if (listing?.child(name) !== undefined) return this.#validity.listingMs(listing);
+    const entry = this.#names.peek(nameKey(parent, name));
+    return entry === undefined ? 0 : this.#validity.leftMs(entry);
   }
 
   #onlyPlaceOf({ inode, kind, nlink }: FileStatus) {
@@ -192,17 +215,14 @@ export class MetadataCache implements ChangeListener {
     return this.#names.peek(nameKey(parent, name))?.index ?? 0;
   }
 
-  /**
-   * The inode of a name, "absent", or undefined when it is not known. With `keepsAbsence`, a
-   * negative entry ends only by an invalidation, however old it is.
-   */
-  name(
-    parent: InodeId,
-    name: string,
-    { keepsAbsence = false }: { readonly keepsAbsence?: boolean | undefined } = {},
-  ): InodeId | "absent" | undefined {
+  /** Returns the inode of a name, "absent", or undefined when it is not known. */
+  name(parent: InodeId, name: string): InodeId | "absent" | undefined {
+    const listing = this.listing(parent);
+    const listed = listing?.child(name);
+    if (listed !== undefined) return listed;
     const key = nameKey(parent, name);
-    const entry = this.#fresh(this.#names, key, keepsAbsence);
+    // A name stays missing in a data set until it is loaded, which the feed reports.
+    const entry = this.#fresh(this.#names, key, listing?.dataSet !== undefined);
     if (entry === undefined) return undefined;
     const { value, index, changeCount = 0 } = entry;
     const isKnown =
@@ -219,7 +239,11 @@ export class MetadataCache implements ChangeListener {
     this.#latestIndex = Math.max(this.#latestIndex, index);
     if (status.movedIndex !== undefined) this.forgetNames(status.inode, status.movedIndex);
     if (status.attributesPending === true) return;
-    if (this.onStatus?.(status, index) === true) return;
+    const { listings } = this;
+    const isUnlisted = status.kind === "directory" && listings.of(status.inode) === undefined;
+    if (isUnlisted && this.#validity.leases?.admits(status.dataSet, index) === true)
+      listings.begin(status, positionOfRead(index));
+    else listings.update(status.inode, status, positionOfRead(index));
     if (index < this.#changed.get(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
     this.#setStatus(status, { index, requestedAtMs });
@@ -227,6 +251,7 @@ export class MetadataCache implements ChangeListener {
 
   #setStatus(value: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     const { inode } = value;
+    if (this.leased(inode) !== undefined) return this.forgetStatus(inode);
     const place = this.#onlyPlaceOf(value);
     if (place !== undefined) {
       const watch = this.#watches.forCache(directoryTopic(place.parent), index);
@@ -247,10 +272,20 @@ export class MetadataCache implements ChangeListener {
   }
 
   #setName(parent: InodeId, name: string, value: InodeId, at: ResponseFreshness): void {
+    if (this.listing(parent)?.child(name) === value) return this.forgetName(parent, name);
     const { index, requestedAtMs } = at;
     const watch = this.#watches.forCache(directoryTopic(parent), index);
     this.#names.set(nameKey(parent, name), { value, index, requestedAtMs, watch });
     this.#places.set(value, { parent, index });
+  }
+
+  /** Caches the result of a lookup. The lease of a data set also covers names beyond its listings. */
+  putLookup(parent: InodeId, name: string, status: FileStatus, at: ResponseFreshness): void {
+    const listing = name === "." || name === ".." ? undefined : this.listings.of(parent);
+    if (listing !== undefined && this.#validity.leases?.admits(listing.dataSet, at.index) === true)
+      this.listings.addFound(listing, name, status, positionOfRead(at.index));
+    this.putName(parent, name, status.inode, at);
+    this.putStatus(status, at);
   }
 
   putName(
@@ -268,7 +303,7 @@ export class MetadataCache implements ChangeListener {
   /** Caches that a name does not exist, unless the name has changed since the lookup was sent. */
   putAbsence(parent: InodeId, name: string, { changeCount, requestedAtMs, index }: Mark): void {
     const key = nameKey(parent, name);
-    if (this.#live && this.#changed.get(key).changeCount <= changeCount) {
+    if (this.#validity.isFeedLive && this.#changed.get(key).changeCount <= changeCount) {
       const watch = this.#watches.forCache(directoryTopic(parent), index);
       this.#names.set(key, { value: undefined, index, requestedAtMs, changeCount, watch });
     }
@@ -350,21 +385,10 @@ export class MetadataCache implements ChangeListener {
   ): CacheEntry<T> | undefined {
     const entry = map.get(key);
     if (entry === undefined) return undefined;
-    const nowMs = this.#clock.monotonicMs();
-    const ageMs = nowMs - entry.requestedAtMs;
-    const lifetimeMs = this.#live ? feedLifetimeMs : blindLifetimeMs;
-    const isAbsence = entry.value === undefined;
-    if (ageMs >= lifetimeMs && !(isAbsence && keepsAbsence)) {
-      map.delete(key);
-      return undefined;
-    }
-    const isConfirmed = this.#live && nowMs - this.#confirmedMs < blindLifetimeMs;
-    const { state, since } = entry.watch;
-    // A watch that was refused starts again from a later index.
-    const isCovered = since <= Math.min(entry.index, entry.linkedAtIndex ?? Infinity);
-    if (isConfirmed && state === "active" && isCovered) return entry;
-    const willBeWatched = isConfirmed && state !== "refused";
-    return ageMs < blindLifetimeMs && (!isAbsence || willBeWatched) ? entry : undefined;
+    if (this.#validity.leftMs(entry) > 0 || (entry.value === undefined && keepsAbsence))
+      return this.#validity.byTimeOrFeed(entry) ? entry : undefined;
+    map.delete(key);
+    return undefined;
   }
 
   /** Counts a newly seen change and returns its logical time. */
@@ -376,47 +400,4 @@ export class MetadataCache implements ChangeListener {
 
 function nameKey(parent: InodeId, name: string): string {
   return `${parent}/${name}`;
-}
-
-interface ChangeTime {
-  /** Log index of the change. */
-  readonly index: number;
-  /** The client's change counter when the change was seen. */
-  readonly changeCount: number;
-}
-
-/**
- * Remembers when each key last changed, in bounded memory. For a key that was evicted, it returns a
- * time that may be too late but is never too early.
- */
-class LastChanges<K extends string | number> {
-  readonly #known: Lru<K, ChangeTime>;
-  /** The latest change time among evicted entries. It is assumed for every key not in `#known`. */
-  #floor: ChangeTime = { index: 0, changeCount: 0 };
-
-  constructor(capacity: number) {
-    this.#known = lru(capacity, (at) => this.#raiseFloor(at));
-  }
-
-  get(key: K): ChangeTime {
-    return this.#known.peek(key) ?? this.#floor;
-  }
-
-  note(key: K, { index, changeCount }: ChangeTime): void {
-    const known = this.#known.peek(key)?.index ?? 0;
-    this.#known.set(key, { index: Math.max(known, index), changeCount });
-  }
-
-  /** Treats every key as changed at `at`. */
-  noteAll(at: ChangeTime): void {
-    this.#known.clear();
-    this.#raiseFloor(at);
-  }
-
-  #raiseFloor({ index, changeCount }: ChangeTime): void {
-    this.#floor = {
-      index: Math.max(this.#floor.index, index),
-      changeCount: Math.max(this.#floor.changeCount, changeCount),
-    };
-  }
 }

@@ -263,11 +263,13 @@ export abstract class InodeCommands extends InodeMetadata {
   }
 
   async rmdir(parent: InodeId, name: string): Promise<void> {
+    // The response does not identify the directory, and removes its name from a leased listing.
+    const former = this.cache.name(parent, name);
     const { index } = await this.#session.execute(
       { kind: "rmdir", parent, name },
       `Cannot remove directory "${name}" from directory ${parent}`,
     );
-    this.#invalidateName(parent, name, index);
+    this.#invalidateName(parent, name, index, former === "absent" ? undefined : former);
   }
 
   /**

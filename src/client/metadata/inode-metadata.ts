@@ -1,6 +1,6 @@
 /**
  * The queries of `InodeClient`. Looks up names and attributes on behalf of one user, in the
- * client's caches or on the masters.
+ * client's cache or on the masters.
  *
  * Invariants
  * 1. A cached name is returned only if the user may search its directory. The check is needed
@@ -59,11 +59,11 @@ export abstract class InodeMetadata {
     const prefetch = leases?.untilPrefetched(parent, name);
     if (prefetch !== undefined) await prefetch;
     let leased = leases?.child(parent, name);
-    const isMiss = (leased ?? this.#cachedName(parent, name)) === undefined;
+    const isMiss = (leased ?? this.cache.name(parent, name)) === undefined;
     if (isMiss && leases !== undefined && (await leases.onMiss(parent))) {
       leased = leases.child(parent, name);
     }
-    const known = options?.fresh === true ? leased : (leased ?? this.#cachedName(parent, name));
+    const known = options?.fresh === true ? leased : (leased ?? this.cache.name(parent, name));
     const isAllowed = leased !== undefined || this.identity === "superuser";
     const isUsable =
       known === "absent" || (known !== undefined && this.#isCurrent(parent, name, known));
@@ -84,15 +84,11 @@ export abstract class InodeMetadata {
         withLayout: leases?.isInDataSet(parent) === true || undefined,
       });
       const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
-      this.options.leaseHolder?.onLookup(parent, name, status, appliedIndex);
+      this.cache.putLookup(parent, name, status, at);
       if (layout !== undefined) {
         this.shared.layouts.adopt(layout);
         this.options.leaseHolder?.onLayout(layout);
       }
-      const isKept =
-        leases?.isInDataSet(parent) === true && leases.child(parent, name) === status.inode;
-      if (!isKept) this.cache.putName(parent, name, status.inode, at);
-      this.cache.putStatus(status, at);
       leases?.onFound(parent, status);
       if (known !== undefined && needsNameLease(status))
         leases?.paths.onRepeated(parent, name, status);
@@ -108,11 +104,6 @@ export abstract class InodeMetadata {
     if (this.leases?.paths.covers(parent, name, inode) === true) return true;
     const status = this.cachedStatus(inode);
     return status !== undefined && !needsNameLease(status);
-  }
-
-  /** Looks a name up in the ordinary cache. A name stays missing in a data set until it is loaded. */
-  #cachedName(parent: InodeId, name: string): InodeId | "absent" | undefined {
-    return this.cache.name(parent, name, { keepsAbsence: this.leases?.isInDataSet(parent) });
   }
 
   /**
@@ -151,7 +142,7 @@ export abstract class InodeMetadata {
 
   /** Like `knownStatus`, but only from the cache. */
   cachedStatus(inode: InodeId): FileStatus | undefined {
-    return this.leases?.status(inode) ?? this.cache.status(inode);
+    return this.cache.status(inode);
   }
 
   #recentStatus(inode: InodeId): FileStatus | undefined {

@@ -22,7 +22,7 @@ import {
 } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
-import type { Entry, Listing } from "../directory-leases/listings.ts";
+import type { Entry, Listing } from "../metadata/listings.ts";
 import { PageLoader, type PageLoaderOptions } from "../directory-leases/page-loader.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { DirectoryLeases } from "../../../src/client/directory-leases/directory-leases.ts";
 import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
+import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { type InodeId, positionOf, type SessionId } from "../../../src/lib/ids.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
 import type { LeaseGrant } from "../../../src/rpc/protocol/directory-leases.ts";
@@ -14,6 +15,7 @@ describe("a directory that its lease holder has created", () => {
   const unused = () => assert.fail("expected no request");
   let clock: ManualClock;
   let released: InodeId[];
+  let cache: MetadataCache;
   let holder: LeaseHolder;
   let leases: DirectoryLeases;
 
@@ -27,7 +29,9 @@ describe("a directory that its lease holder has created", () => {
       released.push(...command.leases.flatMap((each) => (each.keepsShared ? [] : each.directory)));
       return {} as never;
     };
+    cache = new MetadataCache(clock);
     const parts = {
+      cache,
       clock,
       masters: { call: unused },
       session: { current: session, mutate },
@@ -45,12 +49,19 @@ describe("a directory that its lease holder has created", () => {
     const results = [{ ok: true, status }] as const;
     holder.onResponse(
       { session, sequence: index, acknowledgedBelow: 0, commands: [command] },
-      { index, position: positionOf(index, 0), requestedAtMs: 0, results, leases },
+      {
+        index,
+        position: positionOf(index, 0),
+        requestedAtMs: clock.monotonicMs(),
+        results,
+        leases,
+      },
     );
   }
 
-  function mkdir(inode = directory): void {
+  function mkdir(inode = directory, freshForMs?: number): void {
     const grant = {
+      freshForMs,
       directory: inode,
       id: positionOf(inode, 0),
       index: Number(inode),
@@ -63,6 +74,46 @@ describe("a directory that its lease holder has created", () => {
     created(directory, statusOfFile(3));
     mkdir();
     assert.notEqual(leases.child(directory, "3"), "absent");
+  });
+
+  function pass(ms: number): void {
+    clock.advance(ms);
+    for (const each of [cache, holder]) each.onConfirmed(clock.monotonicMs());
+  }
+
+  it("has its names and attributes cached only under the lease", () => {
+    const file = statusOfFile(3);
+    const cached = () => [cache.name(directory, "3"), cache.status(file.inode)?.inode];
+    mkdir();
+    created(directory, file);
+    cache.putLookup(directory, "3", file, { index: 3, requestedAtMs: clock.monotonicMs() });
+    assert.deepEqual(cached(), [3, 3]);
+    holder.table.releaseIdle(0);
+    assert.deepEqual(cached(), [undefined, undefined]);
+  });
+
+  it("keeps no name in the kernel once it is due for a sync", () => {
+    const link: FileStatus = { ...statusOfFile(3), kind: "symlink" };
+    mkdir(directory, 500);
+    created(directory, link);
+    assert.equal(leases.paths.keepName(directory, "3", link, 1000), 470);
+    pass(500);
+    assert.equal(leases.paths.keepName(directory, "3", link, 1000), 0);
+  });
+
+  it("keeps a single lookup in the kernel no longer than in the client's cache", () => {
+    const link: FileStatus = { ...statusOfFile(3), kind: "symlink" };
+    const kept = () => [
+      leases.paths.keepName(directory, "3", link, 1000),
+      leases.keepUnchanged(link, 1000),
+    ];
+    cache.onLive(true, 0);
+    mkdir();
+    holder.listings.drop(directory);
+    cache.putLookup(directory, "3", link, { index: 3, requestedAtMs: clock.monotonicMs() });
+    assert.deepEqual(kept(), [1000, 1000]);
+    pass(9900);
+    assert.deepEqual(kept(), [70, 70]);
   });
 
   for (const [capacity, isEvicted] of [

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { Listings } from "../../../src/client/directory-leases/listings.ts";
+import { Listings } from "../../../src/client/metadata/listings.ts";
 import { type ChangeLog, OwnChanges } from "../../../src/client/directory-leases/own-changes.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";

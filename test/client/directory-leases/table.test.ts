@@ -144,7 +144,7 @@ describe("the lease table", () => {
 
   it("promises little to a walk that enters a directory which is due for a sync", () => {
     const promises = (count: number) =>
-      Array.from({ length: count }, () => table.promiseUnlisted(directory, 1000));
+      Array.from({ length: count }, () => table.promiseUnlisted(directory, 1000, Infinity));
     grant(1);
     assert.deepEqual(promises(1), [1000]);
     grant(2, { freshForMs: 0 });

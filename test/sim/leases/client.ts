@@ -60,12 +60,13 @@ export class Client {
       operationTimeoutMs,
       onOpened: (ticket) => watches.setSession(ticket.session),
     });
-    const holder = new LeaseHolder({ masters, session, clock, capacity: 10_000, watches });
+    const cache = new MetadataCache(clock, 100);
+    const holder = new LeaseHolder({ masters, session, cache, clock, capacity: 10_000, watches });
     session.observe(holder);
     session.whenExpired(() => holder.onExpired());
     watches.isNeeded = () => true;
     this.feed = new ChangeFeed({ masters: masters.each, watches, listener: holder, clock, logger });
-    const options = { masters, session, clock, config, cache: new MetadataCache(clock, 100) };
+    const options = { masters, session, clock, config, cache };
     this.#leases = new DirectoryLeases(
       options as unknown as InodeClientOptions,
       holder,

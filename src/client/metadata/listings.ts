@@ -1,6 +1,6 @@
 /**
- * The cached entries of leased directories. Attributes and layouts are kept in their wire format,
- * which takes less than half the memory of objects. Callers must check that the lease is valid.
+ * The entries of `MetadataCache` that are valid by a lease. They are grouped by directory, because
+ * they end together with its lease and are never evicted singly.
  *
  * Invariants
  * 1. A listing is loaded in name order. It has exactly the directory's names up to the name `upTo`,
@@ -9,15 +9,15 @@
  *    itself and of its non-directory children with one link.
  * 3. Attributes are never replaced by older ones, as ordered by Raft log position.
  */
-import { decodeSpan, encode, type Schema } from "../../lib/codec/schema.ts";
 import { type InodeId, positionOf } from "../../lib/ids.ts";
 import {
   type FileLayout,
   fileLayout,
   type FileStatus,
-  fileStatus,
+  maxNameBytes,
 } from "../../rpc/protocol/namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
+import { pack, PackedStatus, unpack } from "./packed.ts";
 
 /**
  * Returns a position for ordering a read against changes. A read served at Raft log entry `index`
@@ -44,7 +44,7 @@ export class Entry {
   isLocated = false;
   /** Set while the file is being prefetched from the UFS. Waits for that, for a limited time. */
   untilPrefetched: (() => Promise<void>) | undefined;
-  #status = "";
+  readonly #status = new PackedStatus();
   #statusPosition = 0;
   #layout: string | undefined;
   #token: BlockToken | undefined;
@@ -58,7 +58,7 @@ export class Entry {
 
   /** The last known attributes. */
   get status(): FileStatus {
-    return unpack(fileStatus, this.#status);
+    return this.#status.get();
   }
 
   /** The last known layout, which may be of an earlier version. */
@@ -83,7 +83,7 @@ export class Entry {
     // Store the newest attributes seen, even if a later change has already invalidated them.
     // Callers still use the last known mode of a directory.
     if (status !== undefined && position >= this.#statusPosition) {
-      this.#status = pack(fileStatus, status);
+      this.#status.set(status);
       this.#statusPosition = position;
     }
     if (position < this.position) return;
@@ -124,6 +124,13 @@ export class Listing {
     return (this.sorted ??= [...this.entries.keys()].sort());
   }
 
+  /** Returns the inode of a name, "absent", or undefined if the listing cannot tell. */
+  child(name: string): InodeId | "absent" | undefined {
+    if (name === "." || name === ".." || name.length > maxNameBytes) return undefined;
+    if (!this.decides(name)) return this.found.get(name)?.inode;
+    return this.entries.get(name)?.inode ?? "absent";
+  }
+
   /** Returns whether enough of the directory has been loaded to tell whether `name` exists. */
   decides(name: string): boolean {
     return this.isComplete || name <= this.upTo;
@@ -138,11 +145,12 @@ export class Listings {
   readonly #covered = new Map<InodeId, Entry>();
   /** The listings of each data set, by its root. */
   readonly #dataSets = new Map<InodeId, Set<Listing>>();
-  readonly #onBegin: (status: FileStatus, position: number) => void;
+  readonly #onCovered: (entry: Entry) => void;
   #size = 0;
 
-  constructor(onBegin: (status: FileStatus, position: number) => void = () => undefined) {
-    this.#onBegin = onBegin;
+  /** `onCovered` is called when a lease begins to protect an inode's attributes. */
+  constructor(onCovered: (entry: Entry) => void = () => undefined) {
+    this.#onCovered = onCovered;
   }
 
   /** The number of names in all listings, plus `entriesPerListing` for each one in a data set. */
@@ -163,8 +171,7 @@ export class Listings {
     this.drop(status.inode);
     const listing = new Listing(status, position);
     this.#listings.set(status.inode, listing);
-    this.#covered.set(status.inode, listing.self);
-    this.#onBegin(status, position);
+    this.#cover(listing.self);
     const { dataSet } = listing;
     if (dataSet !== undefined) {
       this.#dataSets.set(dataSet, (this.#dataSets.get(dataSet) ?? new Set<Listing>()).add(listing));
@@ -205,8 +212,13 @@ export class Listings {
   #newEntry(listing: Listing, name: string, status: FileStatus, position: number): Entry {
     const entry = new Entry(listing, name, status, position);
     this.#size++;
-    if (status.kind !== "directory" && status.nlink === 1) this.#covered.set(entry.inode, entry);
+    if (status.kind !== "directory" && status.nlink === 1) this.#cover(entry);
     return entry;
+  }
+
+  #cover(entry: Entry): void {
+    this.#covered.set(entry.inode, entry);
+    this.#onCovered(entry);
   }
 
   remove(listing: Listing, name: string): void {
@@ -261,17 +273,4 @@ export class Listings {
   clear(): void {
     for (const directory of this.#listings.keys()) this.drop(directory);
   }
-}
-
-/** Encodes a value as a latin1 string, which has far less overhead than a `Buffer`. */
-function pack<T>(schema: Schema<T>, value: T): string {
-  return encode(schema, value).toString("latin1");
-}
-
-let scratch = Buffer.allocUnsafeSlow(1024);
-
-function unpack<T>(schema: Schema<T>, packed: string): T {
-  if (packed.length > scratch.length) scratch = Buffer.allocUnsafeSlow(packed.length);
-  const end = scratch.write(packed, "latin1");
-  return decodeSpan(schema, { chunk: scratch, start: 0, end }, "a cached entry");
 }

@@ -15,6 +15,7 @@ import type {
   Capacity,
   LockOptions,
   NodeOptions,
+  KeptListing,
   LookupOptions,
 } from "./file-system.ts";
 import type { InodeId } from "../lib/ids.ts";
@@ -160,6 +161,10 @@ export abstract class DerivedFiles implements FileSystem {
 
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
     return this.below.keepAbsent(this.inward(parent), name, wantedMs);
+  }
+
+  keepListing(directory: InodeId, wantedMs: number): KeptListing | undefined {
+    return this.below.keepListing(this.inward(directory), wantedMs);
   }
 
   isOwn(inode: InodeId, from: number, to: number): boolean {

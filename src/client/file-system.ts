@@ -379,6 +379,8 @@ export interface FileSystem {
   keepName(parent: InodeId, name: string, status: FileStatus, wantedMs: number): number;
   /** Like `keepUnchanged`, for a name that does not exist. */
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number;
+  /** Like `keepUnchanged`, for all names of a directory. Undefined unless it is small and cached. */
+  keepListing(directory: InodeId, wantedMs: number): KeptListing | undefined;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;
 }
@@ -403,4 +405,11 @@ export interface ListOptions {
 export interface LookupOptions {
   /** Whether even the name of a file may be taken from the cache only under a lease. */
   readonly fresh?: boolean;
+}
+
+export interface KeptListing {
+  /** In the order of `list`. Any change of the directory's entries results in another array. */
+  readonly names: readonly string[];
+  /** The time granted. */
+  readonly ms: number;
 }

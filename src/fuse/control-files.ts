@@ -10,6 +10,7 @@ import type {
   FileSystem,
   OpenOptions,
   Capacity,
+  KeptListing,
   LookupOptions,
 } from "../client/file-system.ts";
 import { WeirError, undefinedOn } from "../lib/errors.ts";
@@ -139,6 +140,10 @@ export class ControlFiles extends DerivedFiles {
 
   override keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
     return isControlFile(parent) ? 0 : this.below.keepAbsent(parent, name, wantedMs);
+  }
+
+  override keepListing(directory: InodeId, wantedMs: number): KeptListing | undefined {
+    return isControlFile(directory) ? undefined : this.below.keepListing(directory, wantedMs);
   }
 
   override async statFs(inode: InodeId = rootInodeId): Promise<Capacity> {

@@ -81,6 +81,7 @@ type DirectCalls = Pick<
   | "keepUnchanged"
   | "keepName"
   | "keepAbsent"
+  | "keepListing"
   | "isOwn"
 >;
 

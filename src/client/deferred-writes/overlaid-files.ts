@@ -10,7 +10,7 @@ import type { FileLock, RequestedLock } from "../../rpc/inode-rules/locks.ts";
 import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
 import { needsNameLease } from "../directory-leases/path-leases.ts";
 import { DerivedFiles } from "../derived-files.ts";
-import type { Capacity, DirectoryEntry, LookupOptions } from "../file-system.ts";
+import type { Capacity, DirectoryEntry, KeptListing, LookupOptions } from "../file-system.ts";
 import type { InodeClient } from "../inode-client.ts";
 import { noSuchName } from "../metadata/no-such-name.ts";
 import type { PendingChanges } from "./pending-changes.ts";
@@ -118,6 +118,11 @@ export abstract class OverlaidFiles extends DerivedFiles {
     return isQueued
       ? this.#promise(status.inode, wantedMs)
       : super.keepName(parent, name, status, wantedMs);
+  }
+
+  override keepListing(directory: InodeId, wantedMs: number): KeptListing | undefined {
+    if (this.pending.overlay.has(directory)) return undefined;
+    return this.below.keepListing(directory, wantedMs);
   }
 
   protected override outward(status: FileStatus): FileStatus {

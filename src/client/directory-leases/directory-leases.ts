@@ -12,7 +12,7 @@ import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
-import { minLocalFileBytes } from "../file-system.ts";
+import { type KeptListing, minLocalFileBytes } from "../file-system.ts";
 import { isMoved, type Layouts } from "../read/layouts.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { missesPerPage } from "./demand.ts";
@@ -31,6 +31,8 @@ const maxPagesAtOnce = 4;
  * cost, a directory of N names is reloaded only after N / `sortedPerMiss` cache misses.
  */
 const sortedPerMiss = 100;
+/** A mount sorts and saves a kept listing when the directory is opened, even if nobody reads it. */
+const maxKeptNames = 1000;
 
 export class DirectoryLeases {
   readonly table: LeaseTable;
@@ -98,6 +100,13 @@ export class DirectoryLeases {
   /** Implements `FileSystem.keepAbsent`. */
   keepAbsent(directory: InodeId, name: string, wantedMs: number): number {
     return this.child(directory, name) === "absent" ? this.table.promise(directory, wantedMs) : 0;
+  }
+
+  /** Implements `FileSystem.keepListing`. */
+  keepListing(directory: InodeId, wantedMs: number): KeptListing | undefined {
+    const listing = this.#listing(directory, listAccess);
+    if (listing?.isComplete !== true || listing.entries.size > maxKeptNames) return undefined;
+    return { names: listing.names, ms: this.table.promise(directory, wantedMs) };
   }
 
   /** If a running prefetch will load this entry's missing attributes, waits briefly for it. */

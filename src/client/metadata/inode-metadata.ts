@@ -14,7 +14,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { callerToMasters, hasChangingGroups } from "../caller.ts";
-import type { Capacity, DirectoryEntry, LookupOptions } from "../file-system.ts";
+import type { Capacity, DirectoryEntry, KeptListing, LookupOptions } from "../file-system.ts";
 import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
 import { needsNameLease } from "../directory-leases/path-leases.ts";
 import type { MetadataCache } from "./cache.ts";
@@ -270,6 +270,10 @@ export abstract class InodeMetadata {
 
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number {
     return this.leases?.keepAbsent(parent, name, wantedMs) ?? 0;
+  }
+
+  keepListing(directory: InodeId, wantedMs: number): KeptListing | undefined {
+    return this.leases?.keepListing(directory, wantedMs);
   }
 
   statFs(inode?: InodeId): Promise<Capacity> {

@@ -3,13 +3,13 @@
  *
  * The descriptor is non-blocking and polled by the event loop. No thread ever blocks on the device,
  * so the process can always exit at once. The supervisor then replaces it, or the kernel fails all
- * calls. For the same reason FUSE_NOTIFY_INVAL_… is never sent: it waits uninterruptibly for
- * requests in flight while holding the device open. Killing the process at that moment would hang
- * every program on the mount forever.
+ * calls. For the same reason FUSE_NOTIFY_INVAL_… is never sent for a name or a file: it waits
+ * uninterruptibly for requests in flight while holding the device open. Killing the process at that
+ * moment would hang every program on the mount forever. No request holds a directory's pages.
  *
  * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */
-import { closeSync, constants, openSync, writeSync } from "node:fs";
+import { closeSync, constants, openSync, write, writeSync } from "node:fs";
 import { Socket } from "node:net";
 import type { FileBytes } from "../../client/file-system.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -45,6 +45,8 @@ export class Device {
   #stream: DeviceStream | undefined;
   #message: Buffer;
   #isOpen = true;
+  /** The end of the last notification. */
+  #notified = Promise.resolve();
 
   /** @throws WeirError `NotFound`, `PermissionDenied`, or another error from open(2) */
   constructor(buffers: Buffers, splicer: Splicer | undefined, inherited?: number) {
@@ -72,6 +74,7 @@ export class Device {
     const handle = openStream(this.descriptor);
     const onClosing = () => {
       this.#isOpen = false;
+      return this.#notified;
     };
     const stream = new DeviceStream(handle, onClosing, {
       buffer: () => this.#message,
@@ -122,6 +125,16 @@ export class Device {
     }
   }
 
+  /**
+   * Sends a notification, and ignores its errors. It waits for any program that is copying from the
+   * pages concerned, whose page fault may need this thread. It therefore uses one of the thread pool.
+   */
+  notify(message: Buffer): Promise<void> {
+    const send = (done: () => void) =>
+      this.#isOpen ? write(this.descriptor, message, () => done()) : done();
+    return (this.#notified = this.#notified.then(() => new Promise<void>(send)));
+  }
+
   /** Splices a reply from a file. If this returns false, the caller must fall back to `send`. */
   sendFrom(header: Buffer, content: FileBytes): boolean {
     return this.#isOpen && this.#splicer?.send(this.descriptor, header, content) === true;
@@ -140,11 +153,11 @@ export class Device {
 
 /** Wraps /dev/fuse as a socket that reads one request at a time into a supplied buffer. */
 class DeviceStream extends Socket {
-  readonly #onClosing: () => void;
+  readonly #onClosing: () => Promise<void>;
 
   constructor(
     handle: StreamHandle,
-    onClosing: () => void,
+    onClosing: () => Promise<void>,
     onread: { buffer: () => Buffer; callback: (length: number) => boolean },
   ) {
     // `handle` is an internal Node option that the type declarations omit.
@@ -154,8 +167,7 @@ class DeviceStream extends Socket {
   }
 
   override _destroy(error: Error | null, callback: (error?: Error | null) => void): void {
-    this.#onClosing();
-    super._destroy(error, callback);
+    void this.#onClosing().then(() => super._destroy(error, callback));
   }
 }
 

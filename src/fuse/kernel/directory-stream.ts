@@ -35,8 +35,8 @@ export class DirectoryStream {
   #inherited: Cursor | undefined;
 
   /**
-   * `list` yields the entries that follow a given name. After a restart of the FUSE process,
-   * `inherited` holds the names in the old process's last readdir reply, so the listing can resume.
+   * `list` yields the entries that follow a given name. `inherited` holds names that the kernel has
+   * from elsewhere, so the listing can resume: from its cache, or from the previous FUSE process.
    */
   constructor(list: (after?: string) => AsyncIterable<DirectoryEntry>, inherited?: Cursor) {
     this.#list = list;

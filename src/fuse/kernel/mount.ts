@@ -40,6 +40,7 @@ interface SavedConnection {
   readonly device: string | undefined;
   readonly areLocksShared: boolean;
   readonly allowsDirect: boolean;
+  readonly cachesListings: boolean;
 }
 
 export interface KernelConnection {
@@ -108,7 +109,7 @@ export async function mountKernel(
     activity.passedFiles++;
   };
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
-  const service = new Service({ ...parts, squashed: options.squashed });
+  const service = new Service({ ...parts, squashed: options.squashed, device });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
   let onGone = () =>
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));
@@ -131,9 +132,10 @@ export async function mountKernel(
         onReady = (error, result) => (error === undefined ? resolve(result) : reject(error));
         device.listen(server);
       });
-      const { usesPassthrough: passthrough, allowsDirect } = agreed!;
+      const { usesPassthrough: passthrough, allowsDirect, cachesListings } = agreed!;
+      if (cachesListings) service.allowCachedListings();
       logger.info({ passthrough }, "negotiated the FUSE protocol");
-      saved.set({ device: deviceNumber, areLocksShared, allowsDirect });
+      saved.set({ device: deviceNumber, areLocksShared, allowsDirect, cachesListings });
     } catch (error) {
       device.close();
       await unmount(mountPoint, { lazy: true });
@@ -141,6 +143,7 @@ export async function mountKernel(
     }
   } else {
     if (inherited.allowsDirect) service.allowDirectFiles();
+    if (inherited.cachesListings) service.allowCachedListings();
     await service.restore(backlog.failedHandles);
     server.replay([...backlog.closes, ...backlog.requests]);
     device.listen(server);

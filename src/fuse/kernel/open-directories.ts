@@ -7,6 +7,8 @@ import type { InodeId } from "../../lib/ids.ts";
 import type { Caller, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState, SavedTable } from "../saved-state.ts";
+import type { CachedListings } from "./caching/cached-listings.ts";
+import { openFlag } from "./protocol/structures.ts";
 import { type Cursor, DirectoryStream } from "./directory-stream.ts";
 
 /** State shared by all handles of a directory. */
@@ -20,7 +22,9 @@ interface SavedDirectory {
   readonly inode: InodeId;
   readonly caller: Caller | undefined;
   readonly status: FileStatus | undefined;
-  readonly cursor?: Cursor;
+  readonly cursor: Cursor | undefined;
+  /** Whether the handle reads and fills the kernel's cache of the listing. */
+  readonly usesCache: boolean;
 }
 
 export class OpenDirectories {
@@ -30,24 +34,42 @@ export class OpenDirectories {
   >();
   readonly #byInode = new Map<InodeId, Opened>();
   readonly #saved: SavedTable<SavedDirectory>;
+  readonly #listings: CachedListings;
   #nextHandle = 1;
 
-  constructor(operations: PosixOperations, state: SavedState) {
+  constructor(operations: PosixOperations, state: SavedState, listings: CachedListings) {
+    this.#listings = listings;
     this.#saved = state.table("directories");
     for (const [handle, saved] of this.#saved.inherited) {
       this.#enter(handle, saved.caller ? operations.as(saved.caller) : operations, saved);
       this.#nextHandle = Math.max(this.#nextHandle, handle + 1);
+      if (saved.usesCache) listings.expire(saved.inode);
     }
   }
 
   /**
-   * Opens a directory and returns its handle. `status` is undefined if it has already been removed.
+   * Opens a directory, and returns its handle and FOPEN_… flags. `status` is undefined if it has
+   * already been removed.
    */
-  open(inode: InodeId, by: PosixOperations, status: FileStatus | undefined): number {
-    const saved = { inode, caller: by.caller, status };
+  open(
+    inode: InodeId,
+    by: PosixOperations,
+    status: FileStatus | undefined,
+  ): { handle: number; flags: number } {
+    const { flags, names } = this.#listings.open(inode, by.files);
+    const usesCache = (flags & openFlag.cacheDirectory) !== 0;
+    // If the kernel loses its cache during a pass, it asks for the rest.
+    const cursor = names && { from: 0, names };
+    const saved = { inode, caller: by.caller, status, usesCache, cursor };
     this.#enter(this.#nextHandle, by, saved);
     this.#saved.set(this.#nextHandle, saved);
-    return this.#nextHandle++;
+    return { handle: this.#nextHandle++, flags };
+  }
+
+  /** Must be awaited before the empty reply that ends a listing. */
+  async ended(handle: number): Promise<void> {
+    const saved = this.#byHandle.get(handle)?.saved;
+    if (saved?.usesCache === true) await this.#listings.ended(saved.inode);
   }
 
   /**
@@ -89,9 +111,11 @@ export class OpenDirectories {
     return this.#byInode.get(inode)?.status;
   }
 
-  close(handle: number): void {
-    const opened = this.#byHandle.get(handle)?.opened;
-    if (opened === undefined) return;
+  close(handle: number, { isUndelivered = false } = {}): void {
+    const open = this.#byHandle.get(handle);
+    if (open === undefined) return;
+    const { opened, saved } = open;
+    if (saved.usesCache) this.#listings.close(opened.inode, isUndelivered);
     this.#byHandle.delete(handle);
     this.#saved.delete(handle);
     if (--opened.handles === 0) this.#byInode.delete(opened.inode);

@@ -16,7 +16,7 @@ import { isExitingOnSignal, pendingSignalOf } from "./callers.ts";
 import { type Device, type DeviceListener, maxBytes } from "./device.ts";
 import { isIdempotent, markRequests } from "./handover.ts";
 import { readNode } from "./nodes.ts";
-import { negotiate } from "./protocol/negotiation.ts";
+import { discardsListings, negotiate } from "./protocol/negotiation.ts";
 import { emptyReply, headerFor, initReply, seal, type KernelResponse } from "./protocol/replies.ts";
 import {
   type Body,
@@ -65,7 +65,11 @@ export interface KernelServerOptions {
   /** Called with the result of FUSE_INIT, or with an error if negotiation failed. */
   readonly onReady: (
     error?: WeirError,
-    agreed?: { readonly usesPassthrough: boolean; readonly allowsDirect: boolean },
+    agreed?: {
+      readonly usesPassthrough: boolean;
+      readonly allowsDirect: boolean;
+      readonly cachesListings: boolean;
+    },
   ) => void;
   readonly onGone: () => void;
 }
@@ -283,6 +287,7 @@ export class KernelServer implements DeviceListener {
     onReady(undefined, {
       usesPassthrough: (agreed.flags2 & initFlag2.passthrough) !== 0,
       allowsDirect,
+      cachesListings: discardsListings(agreed),
     });
   }
 

@@ -18,8 +18,10 @@ import { SavedState } from "../saved-state.ts";
 import type { Buffers } from "./buffers.ts";
 import { CachedAcls } from "./caching/cached-acls.ts";
 import { CachedAttributes } from "./caching/cached-attributes.ts";
+import { CachedListings } from "./caching/cached-listings.ts";
 import { CachedNames } from "./caching/cached-names.ts";
 import { Callers } from "./callers.ts";
+import type { Device } from "./device.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
 import { OpenDirectories } from "./open-directories.ts";
@@ -37,6 +39,7 @@ import {
   emptyReply,
   entryReply,
   type Lifetimes,
+  listingInvalidation,
   offsetReply,
   openReply,
   sizeReply,
@@ -94,6 +97,7 @@ export interface ServiceOptions {
   readonly operations: PosixOperations;
   /** The view of a mount with `all_squash`, whose permissions the kernel does not check. */
   readonly squashed?: Pick<MountView, "checkAccess" | "shownTo"> | undefined;
+  readonly device: Pick<Device, "notify">;
   readonly buffers: Buffers;
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
@@ -118,6 +122,7 @@ export class Service {
   readonly #pages: PageCache;
   readonly #cachedAttributes: CachedAttributes;
   readonly #cachedNames: CachedNames;
+  readonly #cachedListings: CachedListings;
   readonly #acls: CachedAcls;
   readonly #order = new ReadOrder();
   /**
@@ -141,7 +146,9 @@ export class Service {
     const { operations, buffers, clock, lifetimes, dropper, passing, onPassed } = options;
     const { state = new SavedState() } = options;
     this.saved = new SavedHandles(operations, state);
-    this.#directories = new OpenDirectories(operations, state);
+    const invalidate = (inode: InodeId) => options.device.notify(listingInvalidation(inode));
+    this.#cachedListings = new CachedListings(clock, invalidate);
+    this.#directories = new OpenDirectories(operations, state, this.#cachedListings);
     this.#own = operations;
     this.#squashed = options.squashed;
     const isOpen = (handle: number) => operations.stateOf(handle) !== undefined;
@@ -210,6 +217,11 @@ export class Service {
   /** Records that the kernel supports mmap of direct I/O handles. */
   allowDirectFiles(): void {
     this.#pages.allowsDirectWrites = true;
+  }
+
+  /** Records that the kernel's cache of listings works. */
+  allowCachedListings(): void {
+    this.#cachedListings.wantedMs = this.#lifetimes.nameMs;
   }
 
   /** `signal` cancels a lock wait. @throws WeirError from the underlying operation */
@@ -684,8 +696,9 @@ export class Service {
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.files.getStatus(header.node).catch(undefinedOn("NotFound"));
     if (status !== undefined) await this.#checkAccess(header, permission.read);
-    const handle = this.#directories.open(header.node, this.#asCaller(header), status);
-    return { reply: openReply(handle, 0), onLost: () => this.#directories.close(handle) };
+    const { handle, flags } = this.#directories.open(header.node, this.#asCaller(header), status);
+    const onLost = () => this.#directories.close(handle, { isUndelivered: true });
+    return { reply: openReply(handle, flags), onLost };
   }
 
   async #readDirectory(
@@ -707,12 +720,14 @@ export class Service {
       const entry = await stream.at(position - 2);
       if (entry === undefined) break;
       // Omit attributes that may be stale, since they would overwrite newer ones in the kernel's
-      // cache.
-      const attributes = entry.isDated === true ? undefined : this.#shown(header, entry.status);
+      // cache. Likewise, a name that only LOOKUP grants would lose the time that it has left.
+      const isOmitted = entry.isDated === true || needsNameLease(entry.status);
+      const attributes = isOmitted ? undefined : this.#shown(header, entry.status);
       if (!reply.add(entry.name, entry.status, position + 1, attributes)) break;
       position++;
     }
     this.#directories.listed(handle, Math.max(0, offset - 2), position - 2);
+    if (position === offset) await this.#directories.ended(handle);
     return { reply: reply.bytes };
   }
 

@@ -63,7 +63,7 @@ class ServedFiles {
     };
     this.#server = new KernelServer({
       device: { send, sendFrom: () => false, keep: () => () => undefined },
-      service: new Service(parts),
+      service: new Service({ ...parts, device: { notify: async () => undefined } }),
       clock: systemClock,
       logger: silentLogger,
       areLocksShared: true,

@@ -12,6 +12,7 @@ import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
+import { cachesListings } from "../../support/kernel-release.ts";
 import { aclOf, setHostAcl } from "../../support/host-acls.ts";
 import { type ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
 
@@ -148,8 +149,9 @@ describe("reads under directory leases [needs: fuse]", function () {
       await sleep(usedMs);
     }
 
-    async function fuseRequests(): Promise<number> {
-      const counts = (await read(a(".weir/stats"))).matchAll(/"operation":"\w+","count":(\d+)/g);
+    async function fuseRequests(operation = "\\w+"): Promise<number> {
+      const pattern = new RegExp(`"operation":"${operation}","count":(\\d+)`, "g");
+      const counts = (await read(a(".weir/stats"))).matchAll(pattern);
       return [...counts].reduce((sum, [, count]) => sum + Number(count), 0);
     }
 
@@ -182,6 +184,53 @@ describe("reads under directory leases [needs: fuse]", function () {
       await leasedByA("top/missing");
       await untilInKernel("! -e", "top/missing/g");
       await assert.rejects(read(a(".weir/missing")), { code: "ENOENT" });
+    });
+
+    const python = (script: string, ...args: string[]) =>
+      run("python3", ["-c", `import ctypes, os, sys, time\n${script}`, ...args]);
+
+    it("let the kernel cache a listing until any mount changes it [needs: root]", async () => {
+      await leasedByA("listed");
+      await eventually("the kernel to list by itself", async () => {
+        const before = await fuseRequests("readdirplus");
+        await python("for _ in range(200): assert os.listdir(sys.argv[1]) == ['f']", a("listed"));
+        return !cachesListings || (await fuseRequests("readdirplus")) - before <= 40;
+      });
+      await fs.rename(a("listed/f"), a("listed/g"));
+      assert.deepEqual(await fs.readdir(a("listed")), ["g"]);
+      await fs.rename(b("listed/g"), b("listed/h"));
+      assert.deepEqual(await fs.readdir(a("listed")), ["h"]);
+    });
+
+    it("show the other mount's changes in a directory that is rewound [needs: root]", async () => {
+      await leasedByA("rewound");
+      // os.listdir would call fstat(2), whose new mtime also discards the cache.
+      const script = `
+fd, buffer = os.open(sys.argv[1], os.O_RDONLY), ctypes.create_string_buffer(4096)
+def listing():
+    os.lseek(fd, 0, 0)
+    sizes = iter(lambda: ctypes.CDLL(None).getdents64(fd, buffer, 4096), 0)
+    return b"".join(buffer.raw[:size] for size in sizes)
+listing()
+for name, attempts in [("first", 300), ("second", 1), ("third", 1)]:
+    os.mkdir(f"{sys.argv[2]}/{name}")
+    assert any(name.encode() in listing() or time.sleep(0.1) for _ in range(attempts)), name`;
+      await python(script, a("rewound"), b("rewound"));
+    });
+
+    it("skip no name when a cached listing ends during its removal [needs: root]", async () => {
+      await leasedByA("emptied");
+      const script = `
+os.chdir(sys.argv[1])
+for name in "abcde": open(name, "w").close()
+os.listdir()
+fd, buffer = os.open(".", os.O_RDONLY), ctypes.create_string_buffer(24)
+while ctypes.CDLL(None).getdents64(fd, buffer, 24) > 0:
+    name = buffer.raw[19:20]
+    if name != b".": os.unlink(name)
+    if name == b"b": os.listdir(); time.sleep(1)`;
+      await python(script, a("emptied"));
+      assert.deepEqual(await fs.readdir(a("emptied")), []);
     });
 
     it("close a cached path when another client withdraws the right to it [needs: root]", async () => {

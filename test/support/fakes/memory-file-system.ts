@@ -241,6 +241,10 @@ export class MemoryFileSystem implements FileSystem {
     return 0;
   }
 
+  keepListing(): undefined {
+    return undefined;
+  }
+
   keepAbsent(): number {
     return 0;
   }

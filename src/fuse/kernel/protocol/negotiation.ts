@@ -44,6 +44,11 @@ const maxBackground = 64;
 const congestion = 48;
 const pageBytes = 4096;
 
+/** Returns whether OPENDIR can discard a cached listing. Linux 6.9 to 6.12 may keep it regardless. */
+export function discardsListings({ minor }: InitResponse): boolean {
+  return minor !== 40 && minor !== 41;
+}
+
 /**
  * Returns the INIT response, or undefined if the kernel's protocol is too old. `areLocksShared`
  * enables cluster-wide locks, and `usesPassthrough` enables passthrough.

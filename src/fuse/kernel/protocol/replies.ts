@@ -13,7 +13,14 @@ import {
   type BlockCapacity,
 } from "../../attributes.ts";
 import { writeNode } from "../nodes.ts";
-import { attributes, type LockType, lockTypes, outHeader, output } from "./structures.ts";
+import {
+  attributes,
+  type LockType,
+  lockTypes,
+  notifyInvalidation,
+  outHeader,
+  output,
+} from "./structures.ts";
 import { timestampAt } from "../../../rpc/inode-rules/relatime.ts";
 
 /** A reply whose header is not yet filled in. */
@@ -122,6 +129,14 @@ export function createReply(
   writeEntry(reply, outHeader.bytes, status, lifetimes);
   writeOpen(reply, outHeader.bytes + output.entry.bytes, opened.handle, opened.flags);
   return reply;
+}
+
+/** Encodes a complete notification that drops a directory's cached listing and attributes. */
+export function listingInvalidation(inode: InodeId): Buffer {
+  const message = allocateReply(output.invalidation.bytes);
+  writeNode(message, outHeader.bytes + output.invalidation.node, { inode, generation: 0 });
+  seal(message, 0, notifyInvalidation);
+  return message;
 }
 
 /** Encodes the result of LSEEK. */

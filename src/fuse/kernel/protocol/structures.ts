@@ -182,6 +182,8 @@ export const output = {
     stackDepth: 36,
     bytes: 64,
   },
+  /** struct fuse_notify_inval_inode_out. An offset and length of 0 select all pages. */
+  invalidation: { node: 0, bytes: 24 },
   /** struct fuse_dirent. The entry's name follows, padded to a multiple of 8 bytes. */
   dirent: { inode: 0, next: 8, nameBytes: 16, type: 20, bytes: 24 },
 } as const;
@@ -249,10 +251,14 @@ export const syncsData = 0o10000;
 /** SEEK_HOLE of lseek(2). The only other value that the kernel sends is SEEK_DATA. */
 export const seekHole = 4;
 
+/** FUSE_NOTIFY_INVAL_INODE. */
+export const notifyInvalidation = 2;
+
 /** FOPEN_…: how the kernel treats an open file. */
 export const openFlag = {
   directIo: 1 << 0,
   keepCache: 1 << 1,
+  cacheDirectory: 1 << 3,
   noFlush: 1 << 5,
   passthrough: 1 << 7,
 } as const;

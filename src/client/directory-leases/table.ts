@@ -30,14 +30,14 @@ import {
  * Longest time for which `promise` guarantees to keep a lease. Another client that wants to change
  * the directory may have to wait this long.
  */
-const maxPromiseMs = 1000;
+export const maxPromiseMs = 1000;
 /** In a directory that is due for a sync, promises start at this length and grow by this factor. */
 const slowStart = { firstMs: 16, factor: 4 };
 /**
  * Extra time to keep a lease after a kernel cache entry should have expired. The entry takes time
  * to reach the kernel, and the kernel's clock is coarse.
  */
-const promiseSlackMs = 30;
+export const promiseSlackMs = 30;
 /**
  * If the wall clock jumps this far ahead of the monotonic clock, assume that the machine was
  * suspended.

@@ -97,8 +97,9 @@ export async function mountKernel(
     throw error;
   }
   // The kernel does not check a squashed user's permission to search a directory, so a cached name
-  // would bypass that check. Disable the name cache on such mounts.
+  // would bypass that check. With `all_squash`, all callers have the same rights, which leases cover.
   const nameMs = options.rootSquash || options.allSquash ? 0 : kernelCacheMs;
+  const leasedNameMs = options.rootSquash ? 0 : kernelCacheMs;
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };
   const deviceNumber = (inherited ?? (await mountedAt(mountPoint)))?.device;
   const dropper = new PageDropper(deviceNumber);
@@ -109,7 +110,7 @@ export async function mountKernel(
     activity.passedFiles++;
   };
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
-  const service = new Service({ ...parts, squashed: options.squashed, device });
+  const service = new Service({ ...parts, squashed: options.squashed, device, leasedNameMs });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
   let onGone = () =>
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));

@@ -5,8 +5,9 @@
  * Invariant: a handle is closed again if the reply that opened it cannot be delivered.
  */
 import { needsNameLease } from "../../client/directory-leases/path-leases.ts";
+import { maxPromiseMs, promiseSlackMs } from "../../client/directory-leases/table.ts";
 import type { AttributeChanges, BytesTaker, OpenOptions } from "../../client/file-system.ts";
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, sleep } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -67,6 +68,7 @@ import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 const accessMode = 0o3;
 const writeOnly = 1;
 const truncates = 0o1000;
+const ownerSearches = 0o100;
 const accessLists = "system.posix_acl_";
 
 /**
@@ -101,6 +103,8 @@ export interface ServiceOptions {
   readonly buffers: Buffers;
   readonly clock: Clock;
   readonly lifetimes: Lifetimes;
+  /** The lifetime of names and listings that a lease covers. Default: that of other names. */
+  readonly leasedNameMs?: number;
   readonly dropper: PageDropper;
   /** Called for each passthrough open. */
   readonly onPassed: () => void;
@@ -118,6 +122,7 @@ export class Service {
   readonly #buffers: Buffers;
   readonly #clock: Clock;
   readonly #lifetimes: Lifetimes;
+  readonly #leasedNameMs: number;
   readonly #callers: Callers;
   readonly #pages: PageCache;
   readonly #cachedAttributes: CachedAttributes;
@@ -150,6 +155,7 @@ export class Service {
     this.#cachedListings = new CachedListings(clock, invalidate);
     this.#directories = new OpenDirectories(operations, state, this.#cachedListings);
     this.#own = operations;
+    this.#leasedNameMs = options.leasedNameMs ?? lifetimes.nameMs;
     this.#squashed = options.squashed;
     const isOpen = (handle: number) => operations.stateOf(handle) !== undefined;
     this.#owners = options.squashed && new ShownOwners(isOpen, clock);
@@ -221,7 +227,7 @@ export class Service {
 
   /** Records that the kernel's cache of listings works. */
   allowCachedListings(): void {
-    this.#cachedListings.wantedMs = this.#lifetimes.nameMs;
+    this.#cachedListings.wantedMs = this.#leasedNameMs;
   }
 
   /** `signal` cancels a lock wait. @throws WeirError from the underlying operation */
@@ -322,6 +328,7 @@ export class Service {
           this.#asCaller(header).setXattr(node, body.name, body.value, body.flags),
         );
         this.#privileges.onSet(body.name);
+        if (body.name.startsWith(accessLists)) await this.#untilClosed(node);
         return done;
       case "getxattr":
         return this.#getXattr(header, body);
@@ -444,7 +451,7 @@ export class Service {
       return { reply: entryReply(status, { ...uncached, generationOf }) };
     }
     const place = { parent: node, name };
-    const { nameMs } = this.#lifetimes;
+    const nameMs = this.#owners?.areMixed === true ? 0 : this.#leasedNameMs;
     // The open that follows a retry's lookup does not check the name again.
     const fresh = this.#openRetries.isPending(pid);
     try {
@@ -651,11 +658,23 @@ export class Service {
     if (Object.values(changes).some((each) => each !== undefined)) {
       const change = by.setAttributes(node, changes);
       status = await (changes.mode === undefined ? change : this.#acls.changing(change));
+      if (changes.mode !== undefined) await this.#untilClosed(node);
     }
     if (body.killsSetId && (await this.#privileges.drop(node))) status = undefined;
     // `cp -a` opens no directory. It sets the times, and then the ACL.
     if (changes.mtime !== undefined) this.#owners?.claim(header, node);
     return this.#attributes(header, status ?? (await this.#statusOf(node, handle)));
+  }
+
+  /**
+   * Under `all_squash`, waits out the cached names in a directory that its owner has just made
+   * unsearchable. The kernel does not check that right, and an own change recalls no lease.
+   */
+  async #untilClosed(node: InodeId): Promise<void> {
+    if (this.#squashed === undefined) return;
+    const status = await this.#own.files.getStatus(node).catch(undefinedOn("NotFound"));
+    if (status?.kind === "directory" && (status.mode & ownerSearches) === 0)
+      await sleep(Math.min(this.#leasedNameMs, maxPromiseMs) + promiseSlackMs);
   }
 
   #changesOf({ mode, uid, gid, atime, mtime }: SetattrBody): AttributeChanges {

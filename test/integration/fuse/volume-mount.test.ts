@@ -91,6 +91,19 @@ describe("a volume's mount [needs: fuse] [needs: root]", function () {
     await fs.rm(home, { recursive: true, force: true });
   });
 
+  it("lets the kernel resolve directories until their owner closes one", async () => {
+    const lookups = async () =>
+      Number(/"lookup","count":(\d+)/.exec(await shell(2001, "cat .weir/stats"))![1]);
+    const walks = "for i in $(seq 200); do test -d path/a/b; done";
+    await shell(2001, "mkdir -p path/a/b");
+    await eventually("cached names", async () => {
+      const before = await lookups();
+      await shell(2001, walks);
+      return (await lookups()) - before <= 50;
+    });
+    await shell(2001, `${walks}; chmod 600 path; test ! -d path/a/b`);
+  });
+
   it("lets any uid act as the token's user", async () => {
     await shell(2001, "umask 077; mkdir own; echo one >own/a; test -w own/a");
     await shell(

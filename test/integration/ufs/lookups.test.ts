@@ -47,7 +47,9 @@ describe("A lookup in a bucket [needs: s3]", function () {
     tap = await S3Tap.start(endpoint);
     options = { endpoint: tap.endpoint, accessKey, secretKey };
     directory = await mkdtemp(join(tmpdir(), "weir-lookups-"));
-    cluster = await LocalCluster.start({ directory, masters: 3, workers: 1 });
+    // A reader that stops waiting for a slow listing would send other requests.
+    const overrides = { master: { syncWaitMs: 60_000 } };
+    cluster = await LocalCluster.start({ directory, masters: 3, workers: 1, overrides });
     admin = await WeirClient.connect({ config: cluster.config, logger, name: "admin" });
   });
   beforeEach(() => {
@@ -285,8 +287,29 @@ describe("A lookup in a bucket [needs: s3]", function () {
     const leaves = Array.from({ length: 12 }, (_, i) => `top/d${i}`);
     let inodes: Map<string, InodeId>;
 
+    let intervalMs: number;
+    let wasSlow: boolean;
+
+    /** Defines a test that starts again with a longer interval if it fails after a slow `briefly`. */
+    function itInTime(title: string, test: () => Promise<void>): void {
+      it(title, async () => {
+        for (intervalMs = 6000; ; intervalMs *= 2) {
+          await mountTree();
+          try {
+            return await test();
+          } catch (error) {
+            if (!wasSlow) throw error;
+          }
+        }
+      }).timeout(600_000);
+    }
+    /** Runs work whose requests are predictable only if its own listings do not age meanwhile. */
+    function briefly<T>(work: () => Promise<T>): Promise<T> {
+      const endMs = performance.now() + intervalMs / 2;
+      return work().finally(() => (wasSlow ||= performance.now() > endMs));
+    }
     /** Sets the sync interval, and lets `ageMs` pass. */
-    async function age(ageMs: number, intervalMs = ageMs): Promise<void> {
+    async function age(ageMs = intervalMs): Promise<void> {
       await admin.policies.set(root, { syncIntervalMs: intervalMs });
       await sleep(ageMs + pastIntervalMs);
     }
@@ -295,20 +318,22 @@ describe("A lookup in a bucket [needs: s3]", function () {
     }
     const pagesIn = (cost: string[]) => cost.filter((kind) => kind !== "HEAD");
 
-    beforeEach(async () => {
+    async function mountTree(): Promise<void> {
+      root = `/set${mounts++}`;
+      wasSlow = false;
       await pMap(leaves, (leaf) => put(`${leaf}/`, "", { "weir-mode": "755" }));
       await mount([...leaves.map((leaf) => `${leaf}/f`), "top/d11//odd", "top/d11/f/é"]);
       await admin.sync(root, { recursive: true });
       inodes = new Map();
       for (const path of ["top", ...leaves]) inodes.set(path, (await resolve(path)).status.inode);
-    });
+    }
 
-    it("lists the tree once, reads only changed markers, and misses no change", async () => {
+    itInTime("lists the tree once, reads only changed markers, and misses no change", async () => {
       inodes.set("own", (await admin.mkdir(`${root}/top/own`)).inode);
       await admin.writeFile(`${root}/top/own/f`, Buffer.from("own"));
       await eventually("write-back", async () => (await admin.writeback.count()) === 0);
-      await age(6000);
-      assert.deepEqual(pagesIn(await costOf(walk)), ["page", "probe"]);
+      await age();
+      assert.deepEqual(pagesIn(await costOf(() => briefly(walk))), ["page", "probe"]);
       await put("top/own/", "", { "weir-mode": "700" });
       await put("top/d1/new");
       await put("top/d2/f", "12");
@@ -318,9 +343,9 @@ describe("A lookup in a bucket [needs: s3]", function () {
       await sdk.send(
         new library.CopyObjectCommand({ Bucket, Key, CopySource: `${Bucket}/${Key}`, ...chmod }),
       );
-      await age(6000);
+      await age();
       const from = tap.requests.length;
-      await walk();
+      await briefly(walk);
       const named = tap.requests
         .slice(from)
         .flatMap(
@@ -334,28 +359,31 @@ describe("A lookup in a bucket [needs: s3]", function () {
         await assert.rejects(list(inodes.get(path)!, user), { code: "PermissionDenied" });
     });
 
-    it("does not read the markers again that a sync has read", async () => {
+    itInTime("does not read the markers again that a sync has read", async () => {
       // A marker is remembered only once its second is surely over.
       await sleep(5000);
       await admin.sync(root, { recursive: true });
-      await age(6000);
-      const heads = (await costOf(walk)).filter((kind) => kind === "HEAD");
+      await age();
+      const heads = (await costOf(() => briefly(walk))).filter((kind) => kind === "HEAD");
       assert.ok(heads.length <= 1, "only the mount's root is unknown");
     });
 
-    it("does not list the tree for one path", async () => {
-      await age(2000);
-      const cost = await costOf(() => resolve("top/d0/f"));
+    itInTime("does not list the tree for one path", async () => {
+      await age();
+      const cost = await costOf(() => briefly(() => resolve("top/d0/f")));
       assert.deepEqual(pagesIn(cost), ["page", "page", "page"]);
     });
 
-    it("is spared by a listing for leased directories in use, and only then", async () => {
+    itInTime("is spared by a listing for leased directories in use, and only then", async () => {
       const holder = await TestSession.open(admin.masters);
-      await age(0, 6000);
       const expiring = [...inodes.values()].slice(1, 3);
-      for (const inode of expiring)
-        await list(inode, undefined, { holder: holder.id, lease: "shared" });
-      assert.deepEqual(await costOf(() => sleep(4100)), []);
+      await briefly(async () => {
+        await admin.sync(root, { recursive: true });
+        await age(0);
+        for (const inode of expiring)
+          await list(inode, undefined, { holder: holder.id, lease: "shared" });
+      });
+      assert.deepEqual(await costOf(() => sleep(0.7 * intervalMs)), []);
       const ageOf = async (path: string) =>
         (await admin.masters.call(masterApi.syncInterval, { directory: inodes.get(path)! }, limits))
           .ageMs!;

@@ -7,9 +7,10 @@ import { randomBytes } from "node:crypto";
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { cachesListings } from "../../support/kernel-release.ts";
 import { assertCosts, type Costs, CountedMount, type Limits } from "../support/counted-mount.ts";
 
-/** Per file or directory, or per call for `stat`. */
+/** Per file or directory, or per call for `stat` and `status`. */
 const limits = {
   copy: {
     bucket: 1.3,
@@ -55,6 +56,10 @@ const limits = {
   },
   aged: {
     bucket: 0.2,
+  },
+  // Two for each file or directory that Git opens, and a few for its lock file.
+  status: {
+    fuse: cachesListings ? 75 : 100,
   },
   stat: {
     fuse: 0.05,
@@ -217,14 +222,39 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
       "cd copy; git --no-optional-locks status",
     ));
 
-  it("stay within the limit for a repeated stat", async () => {
-    const calls = 5000;
-    await site.enterNewBucket();
-    await site.sh(`mkdir -p ${deep}/copy; echo text > ${deep}/copy/file`);
-    const script = `yes "$PWD/${deep}/copy/file" | head -n ${calls} | xargs stat -c %s`;
-    const costs = await site.costsOf(async () => {
-      assert.equal(await site.sh(script), "5\n".repeat(calls));
+  for (const uid of [0, 1234]) {
+    const enterOwnDirectory = async () => {
+      await site.enterNewBucket("allow_other");
+      await site.sh(`mkdir -p ${deep}; chown ${uid}:${uid} ${deep}`);
+    };
+
+    it(`stay within the limit for a repeated stat by uid ${uid}`, async () => {
+      const calls = 5000;
+      await enterOwnDirectory();
+      await site.sh(`mkdir ${deep}/copy; echo text > ${deep}/copy/file`, uid);
+      const script = `yes "$PWD/${deep}/copy/file" | head -n ${calls} | xargs stat -c %s`;
+      const costs = await site.costsOf(async () => {
+        assert.equal(await site.sh(script, uid), "5\n".repeat(calls));
+      });
+      // Some kernels ask for the ACL of the mount's root on every walk; see docs/limits.md.
+      const acls = costs.fuse.get("getxattr") ?? 0;
+      if (uid !== 0 && acls >= calls) costs.fuse.set("getxattr", acls - calls);
+      assertCosts(costs, calls, limits.stat);
     });
-    assertCosts(costs, calls, limits.stat);
-  });
+
+    it(`stay within the limit for a repeated git status by uid ${uid} [needs: programs]`, async () => {
+      await enterOwnDirectory();
+      const commit = "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a";
+      await site.sh(`cp -a ${part} ${deep}/work; cd ${deep}/work; ${commit}`, uid);
+      const status = `git -C ${deep}/work status --short; grep -v getxattr ../.weir/stats; echo`;
+      const outputs = await site.sh(`for i in $(seq 30); do ${status}; done`, uid);
+      const totalOf = (stats: string) =>
+        [...stats.matchAll(/"count":(\d+)/g)].reduce((sum, [, count]) => sum + Number(count), 0);
+      const totals = outputs.trim().split("\n\n").map(totalOf);
+      const counts = totals.slice(1).map((total, i) => total - totals[i]!);
+      // The kernel's entries expire with time, so only the cheapest run has a fixed cost.
+      const least = Math.min(...counts);
+      assert.ok(least > 0 && least <= limits.status.fuse, counts.join());
+    });
+  }
 });

@@ -1,7 +1,7 @@
 /** A cluster with FUSE mounts over MinIO, which counts the requests that a program causes. */
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtemp, readFile, rm } from "node:fs/promises";
+import { chmod, mkdtemp, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
@@ -43,6 +43,7 @@ export class CountedMount {
 
   async start(): Promise<void> {
     this.directory = await mkdtemp(join(tmpdir(), "weir-counted-"));
+    await chmod(this.directory, 0o755);
     const minio = await startMinio();
     this.#store = s3Store(minio);
     this.#tap = await S3Tap.start(minio.endpoint);
@@ -94,11 +95,11 @@ export class CountedMount {
   }
 
   /** Runs a script in the bucket's directory, and returns its output. */
-  async sh(script: string): Promise<string> {
+  async sh(script: string, uid = 0): Promise<string> {
     // `cwd` would block this process, and so the proxy, until the mount has resolved the path.
     const words = ["-ec", `cd ${this.#mountPoint}/${this.#bucketCount}; ${script}`];
-    const env = { ...process.env, GIT_CONFIG_GLOBAL: "/dev/null" };
-    return (await promisify(execFile)("sh", words, { env })).stdout;
+    const env = { ...process.env, GIT_CONFIG_GLOBAL: "/dev/null", HOME: "/" };
+    return (await promisify(execFile)("sh", words, { env, uid, gid: uid })).stdout;
   }
 
   /** Waits until write-back has ended and the bucket receives no more requests. */

@@ -457,7 +457,8 @@ export abstract class InodeCommands extends InodeMetadata {
       this.#invalidateName(command.parent, command.name, at.index, status?.inode);
     } else if (command.kind === "rename") {
       this.#invalidateName(command.sourceParent, command.sourceName, at.index, status?.inode);
-      this.#invalidateName(command.targetParent, command.targetName, at.index);
+      const replaced = command.expectedTarget?.inode;
+      this.#invalidateName(command.targetParent, command.targetName, at.index, replaced);
     } else if (status !== undefined) this.cache.putResult(status, at);
   }
 

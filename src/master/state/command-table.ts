@@ -152,7 +152,7 @@ const clientTable: Table<ClientCommand["kind"]> = {
   // Namespace
   create: describe(createOrJoin, writers, entry, "quota", "noScan", {
     revalidates(check, command, reader) {
-      // The name that an unnamed file will get is checked by `NameObserver`.
+      // The name that an unnamed file will get is checked by `observeNames`.
       if ((command.reserved ?? command.unnamed) !== undefined) return;
       const exists = edgeOf(reader, command.parent, command.name) !== undefined;
       if (exists ? !command.exclusive : command.keepsContent === true) check.name(command);

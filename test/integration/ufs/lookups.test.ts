@@ -329,7 +329,7 @@ describe("A lookup in a bucket [needs: s3]", function () {
     }
 
     itInTime("lists the tree once, reads only changed markers, and misses no change", async () => {
-      inodes.set("own", (await admin.mkdir(`${root}/top/own`)).inode);
+      inodes.set("top/own", (await admin.mkdir(`${root}/top/own`)).inode);
       await admin.writeFile(`${root}/top/own/f`, Buffer.from("own"));
       await eventually("write-back", async () => (await admin.writeback.count()) === 0);
       await age();

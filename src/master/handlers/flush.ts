@@ -16,6 +16,7 @@ import {
   blockFileOf,
   inodeOf,
   liveHoldersOf,
+  isQueuedBy,
   mountsOf,
   nextId,
   pathOf,
@@ -170,7 +171,7 @@ async function progressOf(
       after: undefined,
       limit: maxCounted,
     });
-    const ops = page.filter(({ id }) => id <= lastOp);
+    const ops = page.filter((op) => isQueuedBy(op, lastOp));
     total.more ||= ops.length === maxCounted;
     total.operations += ops.length === maxCounted ? mount.pendingOps : ops.length;
     for (const { id, action, failed } of ops) {

@@ -357,15 +357,23 @@ export class Layouts {
     if (heir !== undefined) return this.#locationInUfs(heir);
     const pending = this.#pendingRenames(file);
     const path = ufsPathOf(this.#reader, file);
-    if (path !== undefined || file.removeOp === undefined) {
-      return path === undefined ? file.leftAt : pathInUfs(path, pending);
-    }
+    if (path !== undefined) return pathInUfs(path, pending);
+    if (file.removeOp === undefined) return file.leftAt && this.#leftPath(file.leftAt, pending);
     // The file is unlinked, but the deletion has not been written back yet.
     const removal = this.#reader.read(writebackOp, writebackOpKey(file.mountId, file.removeOp));
     if (removal === undefined) return undefined;
     const { action } = removal;
     const before = pending.filter(({ id }) => id < removal.id);
     return pathInUfs(action.kind === "rename" ? action.to : action.path, before);
+  }
+
+  #leftPath(
+    { parent, path }: NonNullable<Inode["leftAt"]>,
+    pending: readonly WritebackOp[],
+  ): string {
+    const directory = inodeOf(this.#reader, parent);
+    const above = directory && ufsPathOf(this.#reader, directory);
+    return above ? pathInUfs(above, pending) + path.slice(path.lastIndexOf("/")) : path;
   }
 
   #sizeOf(file: Inode, writeId: WriteId): number {

@@ -331,7 +331,10 @@ export class MountQueue {
     // The operation may have been replaced or removed during the attempt.
     if (this.#pending.get(pending.op.id) !== pending) return;
     this.#forget(pending);
-    if (pending.attempts >= stuckAttempts) this.#stuck.add(pending);
+    if (pending.attempts >= stuckAttempts) {
+      this.#stuck.add(pending);
+      this.#bypass(pending);
+    }
     if (pending.op.failed === undefined) this.#pause(pending);
     else this.#failed.add(pending);
   }
@@ -413,8 +416,23 @@ export class MountQueue {
     for (const pending of this.#attributeChanges) {
       if (left-- === 0) break;
       this.#attributeChanges.delete(pending);
-      const { op } = pending;
-      this.#order.put(op.id, [`${pathsOf(op)[0]!}/\0`, ...contentPathOf(op)]);
+      const { id, action } = pending.op;
+      if (action.kind !== "setAttributes") continue;
+      const side = sidePathOf(action.path);
+      const [oldest] = this.#order.allAt(side);
+      const isRefused = oldest !== undefined && this.#pending.get(oldest)!.refusal !== undefined;
+      // Later operations inside the directory may rely on its new rights.
+      const guards = (action.mode ?? action.uid ?? action.gid) !== undefined && !isRefused;
+      this.#order.put(id, guards ? [action.path, side] : [side], { isShallow: true });
+    }
+  }
+
+  /** Lets the operations inside a directory pass its attribute changes if the UFS refuses one. */
+  #bypass({ op: { action }, refusal }: PendingWriteback): void {
+    if (action.kind !== "setAttributes" || refusal === undefined) return;
+    for (const id of Array.from(this.#order.allAt(action.path))) {
+      if (this.#pending.get(id)!.op.action.kind === "setAttributes")
+        this.#order.put(id, [sidePathOf(action.path)]);
     }
   }
 
@@ -459,6 +477,11 @@ function blocksOthers({ action }: WritebackOp): boolean {
  */
 function contentPathOf({ action }: WritebackOp): readonly string[] {
   return action.kind === "persist" ? [`\0${action.inode}`] : [];
+}
+
+/** Returns a synthetic path inside a directory, which overlaps none of its entries. */
+function sidePathOf(path: string): string {
+  return `${path}/\0`;
 }
 
 export function pathsOf(op: WritebackOp): readonly string[] {

@@ -15,6 +15,8 @@ const defaultMaxChecks = 2000;
 interface Entry<Id extends number> {
   readonly id: Id;
   readonly nodes: readonly PathNode<Id>[];
+  /** Whether it ignores earlier operations below its paths. Later ones still wait for it. */
+  readonly isShallow: boolean;
   blocker: Entry<Id> | undefined;
   watchers: Set<Entry<Id>> | undefined;
 }
@@ -35,7 +37,7 @@ export class PathOrder<Id extends number> {
   #free: Id[] = [];
 
   /** Adds an operation, or replaces its paths. */
-  put(id: Id, paths: readonly string[]): void {
+  put(id: Id, paths: readonly string[], { isShallow = false } = {}): void {
     this.delete(id);
     const nodes = paths.map((path) => this.#nodeOf(path));
     for (const node of nodes) {
@@ -44,7 +46,7 @@ export class PathOrder<Id extends number> {
         (up.below ??= new SortedIds()).add(id);
       }
     }
-    this.#entries.set(id, { id, nodes, blocker: undefined, watchers: undefined });
+    this.#entries.set(id, { id, nodes, isShallow, blocker: undefined, watchers: undefined });
     if (this.isFree(id)) this.#free.push(id);
   }
 
@@ -81,6 +83,11 @@ export class PathOrder<Id extends number> {
   /** Returns the newest operation on exactly this path. */
   latestAt(path: string): Id | undefined {
     return this.#nodes.get(path)?.here?.before(Infinity);
+  }
+
+  /** Returns the operations on exactly this path, oldest first. */
+  allAt(path: string): Iterable<Id> {
+    return this.#nodes.get(path)?.here ?? [];
   }
 
   /** Whether operations still await a recheck, so that `takeFree` should be called again. */
@@ -120,10 +127,10 @@ export class PathOrder<Id extends number> {
 }
 
 /** Returns the id of the newest operation that this one must wait for, or -1 if there is none. */
-function latestBlocker<Id extends number>({ id, nodes }: Entry<Id>): Id {
+function latestBlocker<Id extends number>({ id, nodes, isShallow }: Entry<Id>): Id {
   let latest = -1;
   for (const node of nodes) {
-    latest = Math.max(latest, node.below?.before(id) ?? -1);
+    if (!isShallow) latest = Math.max(latest, node.below?.before(id) ?? -1);
     for (let at: PathNode<Id> | undefined = node; at !== undefined; at = at.parent) {
       latest = Math.max(latest, at.here?.before(id) ?? -1);
     }

@@ -4,7 +4,7 @@ import type { PendingChanges } from "../../rpc/pending-changes.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { countWritebackOpsAt } from "../reads/listings.ts";
 import type { WritebackOp } from "../state/core/model.ts";
-import { inodeOf, nextId, touchesPath } from "../state/core/queries.ts";
+import { inodeOf, isQueuedBy, nextId, touchesPath } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { pathsOf } from "./mount-queue.ts";
 import type { WritebackQueue } from "./queue.ts";
@@ -26,7 +26,7 @@ export async function pendingChangesAt(
   let failing = 0;
   const counts = (op: WritebackOp, isAffected: boolean) => {
     const { id, mountId, action } = op;
-    if (id > lastOp) return false;
+    if (!isQueuedBy(op, lastOp)) return false;
     const waitsFor = (earlier: WritebackOp) =>
       earlier.mountId === mountId && pathsOf(op).some((path) => touchesPath(earlier, path));
     const error = op.failed?.error ?? queue.progressOf(mountId, id)?.error;

@@ -331,7 +331,10 @@ export class WritebackQueue {
     if (op.action.kind === "delete") deletes?.expect(dueMs);
     // If a file is saved often, the next save would supersede every upload that waits for a batch.
     const previous = writeback.latestAt(targetPathOf(op));
-    const isSavedAgain = previous !== undefined && [previous, op].some(standsForRename);
+    const isSavedAgain =
+      previous !== undefined &&
+      ([previous, op].some(standsForRename) ||
+        (previous.action.kind === "setAttributes" && !writeback.get(previous.id)!.isBatchable));
     writeback.put(op, dueMs, isBusy && !isSavedAgain && isSmall(reader, op));
   }
 

@@ -12,22 +12,23 @@ import {
   sourceNameOf,
   targetNameOf,
   targetPathOf,
+  victimOf,
 } from "../state/writeback/base-versions.ts";
 import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts";
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
+import { asExecuted, rightsLimitOf } from "../state/writeback/overtaking.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
-import { clusterOf, fileRemovedBy, inodeOf, writebackOpOf } from "../state/core/queries.ts";
+import { clusterOf, inodeOf, writebackOpOf, rightsOf } from "../state/core/queries.ts";
 import { asidePathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
 import {
   baseRightsOf,
   permittedChange,
-  rightsOf,
   withLaterRestrictions,
 } from "../state/mounts/ufs-rights.ts";
-import type { Rights } from "../../rpc/inode-rules/rights.ts";
+import { limitedTo, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { previousToUpload } from "../state/content/previous-content.ts";
 import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
 import { knownDirectoryOf } from "../state/writeback/queue.ts";
@@ -68,10 +69,13 @@ export async function workOf(
       if (layout.status.draft === "overwrite" && (previous ?? file).version !== action.version)
         return undefined;
       const { mtime } = previous ?? file;
-      const { mode, uid, gid, acls } =
-        previous === undefined
-          ? rightsOf(reader, file)
-          : withLaterRestrictions(reader, file, previous.rights);
+      const current = rightsOf(reader, file);
+      const limit = rightsLimitOf(reader, op, previous?.rights ?? current);
+      const earlier =
+        limit && previous ? limitedTo(limit, previous.rights) : (limit ?? previous?.rights);
+      const { mode, uid, gid, acls } = earlier
+        ? withLaterRestrictions(reader, file, earlier)
+        : current;
       return {
         action: {
           kind: "persist",
@@ -106,7 +110,11 @@ export async function workOf(
       const { from, to, of, replaces, inode } = action;
       // Only the directory inode has changed (state/lineage/existing-entries.ts).
       if (from === to) return undefined;
-      if (op.isOutdated === true) return anywhere({ kind: "delete", of: "file", path: from, base });
+      const executed = asExecuted(reader, op);
+      if (executed.isOutdated === true) {
+        const aside = predecessorAsideOf(context, executed);
+        return anywhere({ kind: "delete", of: "file", path: from, base, aside });
+      }
       const replaced = replaces === undefined ? undefined : inodeOf(reader, replaces);
       const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
       return anywhere({
@@ -369,8 +377,8 @@ function asideOf(
 
 /** Like `asideOf`, if the operation destroys the object of a file that an upload replaces. */
 function predecessorAsideOf(context: TaskContext, op: WritebackOp) {
-  const named = fileRemovedBy(op);
-  const inode = named ?? baseOf(context.reader, targetNameOf(op)).inode;
+  const { link, named } = victimOf(op);
+  const inode = named ?? baseOf(context.reader, link).inode;
   const old = inode && inodeOf(context.reader, inode);
   if (old === undefined || (named ?? old.heir ?? old.leftAt) === undefined) return undefined;
   if (op.isConditional === true) return undefined;

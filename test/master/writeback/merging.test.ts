@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { pathsOf } from "../../../src/master/writeback/mount-queue.ts";
+import { pendingChangesAt } from "../../../src/master/writeback/pending-changes.ts";
 import type { CommandOf } from "../../../src/rpc/protocol/commands.ts";
 import { isHidden } from "../../support/fakes/memory-ufs.ts";
 import { turn } from "../../support/manual-clock.ts";
@@ -83,6 +84,47 @@ describe("merging of write-back operations", () => {
     assert.deepEqual(world.machine.pending(), []);
   });
 
+  it("uploads only the last of three links", async () => {
+    const inode = write("tmp");
+    for (const name of ["e", "f"])
+      world.machine.done({ kind: "link", inode, parent: world.top, name });
+    set(inode, { mode: 0o640 });
+    for (const name of ["tmp", "e"]) unlink(name);
+    assert.deepEqual(await drain(), ["persist f"]);
+  });
+
+  it("queues nothing for a tree that is removed again", () => {
+    const inner = mkdir("e", mkdir("d"));
+    world.machine.done(createCommand(inner, "link", { fileKind: "symlink", target: "f" }));
+    for (const name of ["f", "f", "g"]) {
+      write("tmp");
+      rename("tmp", name, inner);
+    }
+    world.machine.removeTree(world.top, "d");
+    assert.deepEqual(world.machine.pending(), []);
+    checkInvariants(world.machine.state);
+  });
+
+  it("creates and removes a directory that a stored file has passed through", async () => {
+    write("f");
+    await drain();
+    rename("f", "f", mkdir("d"));
+    world.machine.removeTree(world.top, "d");
+    assert.deepEqual(await drain(), ["mkdir d", "rename", "delete d/f", "delete d"]);
+  });
+
+  it("keeps a caller waiting for an upload that is queued again", async () => {
+    const { machine, leader, top } = world;
+    const poll = (lastOp?: number) =>
+      pendingChangesAt(machine.state, leader.queue, top, lastOp, "");
+    write("e");
+    const { lastOp } = await poll();
+    rename("e", "f");
+    save("f");
+    write("later");
+    assert.equal((await poll(lastOp)).count, 1);
+  });
+
   it("renames in the UFS once an attempt is committed", async () => {
     write("tmp");
     await world.runUntil(() => executed.length > 0);
@@ -140,6 +182,33 @@ describe("merging of write-back operations", () => {
       assert.deepEqual(stored(), []);
     });
 
+    it("stores later attributes with the upload", async () => {
+      const file = save("f");
+      for (const change of [{ mode: 0o640 }, { mtime }]) set(file, change);
+      assert.deepEqual(await drain(), ["persist f"]);
+      assert.deepEqual([stat("f").mode, stat("f").mtime], [0o640, mtime]);
+    });
+
+    it("never moves the object to the file's next name", async () => {
+      const file = save("f");
+      rename("f", "g");
+      write("g");
+      assert.deepEqual(await drain(), ["delete f", "persist g"]);
+      assert.deepEqual(stored().map(content), [world.contentOf(file)]);
+    });
+
+    it("finds the object for a reader while its directory moves", async () => {
+      const directory = mkdir("d");
+      rename("f", "f", directory);
+      await drain();
+      write("tmp");
+      rename("tmp", "f", directory);
+      rename("d", "e");
+      write("f", directory);
+      await world.runUntil(() => world.machine.pending().length === 1);
+      assert.equal(world.leader.layouts.objectOf(world.machine.inode(old))!.path, "e/f");
+    });
+
     it("spares an outside version", async () => {
       const file = save("f");
       world.ufs.writeFromOutside("f", "theirs");
@@ -151,6 +220,7 @@ describe("merging of write-back operations", () => {
       stays: () => undefined,
       "is replaced": () => save("f"),
       "is rewritten": () => write("f"),
+      "is renamed and rewritten": () => [rename("f", "g"), write("g")],
       "is unlinked": () => unlink("f"),
     })) {
       it(`retains the object for a reader if the file ${fate}`, async () => {
@@ -181,7 +251,7 @@ describe("merging of write-back operations", () => {
         if (ms % 500 === 0) {
           const file = write(`tmp${ms}`);
           rename(`tmp${ms}`, "f");
-          if (ms % 1000 === 0) set(file, { mode: 0o640 });
+          for (const change of [{ mode: 0o640 }, { uid: 7 }, { mtime }]) set(file, change);
         }
         await turn();
         for (let left = world.steps.size; left > 0; left--) world.steps.runOne(random);
@@ -190,6 +260,25 @@ describe("merging of write-back operations", () => {
         versions.add(content("f"));
       }
       assert.ok(versions.size > 3, `the UFS has had ${versions.size} versions`);
+    });
+  }
+
+  for (const [event, hide] of Object.entries<(directory: InodeId) => void>({
+    "is private": (directory) => set(directory, { mode: 0o700 }),
+    "has moved into a private one": () => rename("d", "d", mkdir("private")),
+  })) {
+    it(`opens a new file only after its directory ${event}`, async () => {
+      const directory = mkdir("d");
+      set(directory, { mode: 0o755 });
+      await drain();
+      const file = write("f", directory);
+      set(file, { mode: 0o600 });
+      hide(directory);
+      set(file, { mode: 0o644 });
+      await world.runUntil(() => stored().includes("d/f"));
+      assert.equal(stat("d/f").mode, 0o600);
+      await drain();
+      assert.equal(stat(stored().find((path) => path.endsWith("d/f"))!).mode, 0o644);
     });
   }
 

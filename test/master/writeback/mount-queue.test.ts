@@ -129,7 +129,22 @@ describe("MountQueue", () => {
       writeback.put(remove(4, "d"), 0);
       assert.deepEqual(start(0), [1]);
       writeback.put({ ...remove(1, "d/bad"), failed }, 0);
-      assert.deepEqual(start(0), [2, 3]);
+      assert.deepEqual(start(0), [2]);
+      end(2);
+      assert.deepEqual(start(0), [3]);
+    });
+
+    it(`lets files pass a failing chmod of directory "${path}" only if the UFS refuses it`, () => {
+      const change = { path, inode, mode: 0o700, uid: undefined, gid: undefined, mtime: undefined };
+      const chmod = (id: number) => opOf(id, { kind: "setAttributes", ...change });
+      for (const op of [chmod(1), chmod(2), make(3, "d/e")]) writeback.put(op, 0);
+      assert.deepEqual(start(0), [1]);
+      const pending = writeback.get(1 as WritebackOpId)!;
+      writeback.stop(Object.assign(pending, { attempts: 3 }));
+      assert.deepEqual(start(0), [1]);
+      writeback.stop(Object.assign(pending, { refusal: "PermissionDenied" }));
+      for (const op of [chmod(4), make(5, "d/f")]) writeback.put(op, 0);
+      assert.deepEqual(start(0), [1, 3, 5]);
     });
   }
 

@@ -11,8 +11,8 @@ import { type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rig
 import type { PointReader } from "../../metastore/types.ts";
 import { patchPrevious, previousOf } from "../content/previous-content.ts";
 import { type Context, patchInternal } from "../core/context.ts";
-import { ancestorsOf, inodeOf, linksOf } from "../core/queries.ts";
-import { queueRights, rightsOf } from "../mounts/ufs-rights.ts";
+import { ancestorsOf, inodeOf, linksOf, rightsOf } from "../core/queries.ts";
+import { queueRights } from "../mounts/ufs-rights.ts";
 
 /** Beyond these limits, previous content is protected at once instead of being listed. */
 const maxListed = 4096;

@@ -47,10 +47,15 @@ import {
 import { offsetOfExtent } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { oldObjectOf } from "../writeback/old-objects.ts";
-import { blockFileOf, holesOf, referencedSourceId, visibleSource } from "../core/queries.ts";
+import {
+  blockFileOf,
+  holesOf,
+  referencedSourceId,
+  visibleSource,
+  rightsOf,
+} from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { beforeOverwrite, patchPrevious, previousOf } from "./previous-content.ts";
-import { rightsOf } from "../mounts/ufs-rights.ts";
 import { requireRoomIfUnlinked } from "../quotas/quotas.ts";
 import { requireNoRetainedGrowth } from "../retention/charges.ts";
 

@@ -529,8 +529,11 @@ export const inode = struct({
   contentHash: appended(struct({ version: unsigned(), hash: text })),
   /** For an unlinked file, the job output at whose path its UFS object stays until overwritten. */
   heir: appended(unsigned<InodeId>()),
-  /** For a replaced file, the path of its object if the upload that was to overwrite it did not run. */
-  leftAt: appended(name),
+  /**
+   * For a replaced file, where its object is if the operation that was to overwrite it did not run.
+   * The object follows later renames of the directory `parent`.
+   */
+  leftAt: appended(struct({ parent: inodeId, path: name })),
   /** Its `trashedFile` row, while any of its names is in the trash (trash/items.ts). */
   trashedFile: appended(unsigned()),
   /** The directory of its spare link, which `nlink` includes (trash/spare-links.ts). */
@@ -788,6 +791,8 @@ export const writebackOpAction = union({
     salvage: appended(boolean),
     /** The file that this one was renamed over, if the upload stands for that rename too. */
     replaces: appended(inodeId),
+    /** The file's rights at this point in the queue (writeback/overtaking.ts). */
+    rights: appended(rights),
   },
   delete: {
     path: name,
@@ -818,6 +823,8 @@ export const writebackOpAction = union({
      * are relative to it. Everything else below `to` is in place, and need not wait for the rename.
      */
     remaining: appended(list(name)),
+    /** The file had no object yet, and none to return to, when it was renamed. */
+    awaitsUpload: appended(boolean),
   },
   mkdir: {
     path: name,
@@ -921,8 +928,8 @@ export const writebackOp = struct({
     struct({
       /** How many uploads of the file were withdrawn before this one. */
       requeues: unsigned(),
-      /** The upload of the file's second link. */
-      linkUpload: optional(unsigned<WritebackOpId>()),
+      /** The uploads of the file's further links, in their order. */
+      linkUploads: list(unsigned<WritebackOpId>()),
     }),
   ),
   /** Counts merged attribute changes. A task that was built for an earlier revision must not run. */
@@ -934,6 +941,10 @@ export const writebackOp = struct({
    * written after the request, which is no conflict.
    */
   isObserved: appended(boolean),
+  /** The oldest withdrawn upload that this one stands for. A wait for that one includes this one. */
+  formerId: appended(unsigned<WritebackOpId>()),
+  /** Like `mergeable`, but for attributes only: the upload replaces an object, so it must stay. */
+  takesAttributes: appended(boolean),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

@@ -35,6 +35,7 @@ import {
   type KeptUsage,
   keptUsage,
 } from "../../../rpc/protocol/namespace.ts";
+import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import type { MountTarget } from "../../../rpc/protocol/tasks.ts";
 import { withoutCredentials } from "../../../rpc/protocol/credentials.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -309,6 +310,10 @@ export function aclsFieldOf(reader: PointReader, { id, acl }: Inode): { acls?: E
   if (acl === undefined) return {};
   const access = xattrOf(reader, id, accessAclName);
   return { acls: { access, defaults: xattrOf(reader, id, defaultAclName) } };
+}
+
+export function rightsOf(reader: PointReader, inode: Inode): Rights {
+  return { mode: inode.mode, uid: inode.uid, gid: inode.gid, ...aclsFieldOf(reader, inode) };
 }
 
 function readAcl(reader: PointReader, id: InodeId, name: string): Acl {
@@ -712,6 +717,11 @@ export function persistOpOf(reader: PointReader, inode: Inode): WritebackOp | un
 export function fileRemovedBy({ action }: WritebackOp): InodeId | undefined {
   if (action.kind === "delete") return action.inode;
   return action.kind === "rename" || action.kind === "persist" ? action.replaces : undefined;
+}
+
+/** Returns whether an operation stores a change that was queued no later than operation `lastOp`. */
+export function isQueuedBy({ id, formerId = id }: WritebackOp, lastOp: number): boolean {
+  return formerId <= lastOp;
 }
 
 /** Returns the error of the inode's failed write-back, if any. */

@@ -11,7 +11,8 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type Context, patchInode } from "../core/context.ts";
 import type { Inode, Link } from "../core/model.ts";
-import { inodeOf, isPrimaryLink } from "../core/queries.ts";
+import { inodeOf, isPrimaryLink, persistOpOf } from "../core/queries.ts";
+import { seal } from "../writeback/sealing.ts";
 import { promoteHardLink } from "../mounts/load-commands.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { queueRights } from "../mounts/ufs-rights.ts";
@@ -70,7 +71,11 @@ function passOnDirectory(context: Context, old: Inode, id: InodeId): void {
   const { persistence, hasMarker, hasLostNames, baseRights } = old;
   const heir = patchInode(context, id, { hasMarker, hasLostNames, baseRights });
   if (persistence === "persisted") patchInode(context, id, { persistence });
-  else queueCreate(context, heir);
+  else {
+    queueCreate(context, heir);
+    // The old directory's mkdir still runs, so an rmdir cannot just withdraw the new one.
+    seal(context, persistOpOf(context.state, inodeOf(context.state, id)!));
+  }
   // A queued change of the old directory's rights is skipped once its inode is gone.
   if (old.attributesOp !== undefined || !hasRightsOf(context.state, heir, old))
     queueRights(context, id);

@@ -65,6 +65,7 @@ import {
   mountsOf,
   pathOf,
   writebackOpOf,
+  rightsOf,
 } from "../core/queries.ts";
 import { ufsPathOf } from "./ufs-paths.ts";
 import {
@@ -83,7 +84,7 @@ import { moveToRemoved } from "../tree-ops/removal.ts";
 import { forgetOp } from "../writeback/completion.ts";
 import { updateAclForMode } from "../access/xattrs.ts";
 import { noteSyncOption, expireUfsMetadata } from "./sync-interval.ts";
-import { forgetDirectoryId, adoptRights, rightsOf, setBaseRights } from "./ufs-rights.ts";
+import { forgetDirectoryId, adoptRights, setBaseRights } from "./ufs-rights.ts";
 import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import { protectBelow } from "../access/exposed-drafts.ts";
 

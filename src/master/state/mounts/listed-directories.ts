@@ -12,11 +12,11 @@ import { wouldTakePrefix } from "./object-stores.ts";
 import {
   adoptRights,
   mergeOutsideRights,
-  rightsOf,
   setBaseRights,
   showsOtherRights,
   storedRightsOf,
 } from "./ufs-rights.ts";
+import { rightsOf } from "../core/queries.ts";
 
 /**
  * Reconciles a directory with `entry`, its UFS status as of log index `index`. Returns false if the

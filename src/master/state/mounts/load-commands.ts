@@ -48,6 +48,7 @@ import {
   linksOf,
   mountOf,
   primaryLinkOf,
+  rightsOf,
 } from "../core/queries.ts";
 import { queueHardLink } from "../writeback/queue.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
@@ -61,7 +62,6 @@ import {
   adoptRights,
   asSuccessorOf,
   mergeOutsideRights,
-  rightsOf,
   setBaseRights,
   showsOtherRights,
   storedRightsOf,

@@ -39,7 +39,7 @@ import {
   refuse,
 } from "../core/context.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
-import { inodeOf, mountOf, nextId, aclsFieldOf } from "../core/queries.ts";
+import { inodeOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "../writeback/base-versions.ts";
 import { queueAttributes, queueCreate } from "../writeback/queue.ts";
 import { isLocalFingerprint, mayBeSameObject } from "./fingerprints.ts";
@@ -47,10 +47,6 @@ import { privateRights } from "./private-mounts.ts";
 
 /** Stands in for rights that are unknown. */
 export const superuserOnly: Rights = { mode: 0o600, uid: 0, gid: 0 };
-
-export function rightsOf(reader: PointReader, inode: Inode): Rights {
-  return { mode: inode.mode, uid: inode.uid, gid: inode.gid, ...aclsFieldOf(reader, inode) };
-}
 
 /**
  * Returns the rights that the UFS stores for an entry, or undefined if it shows placeholders. The

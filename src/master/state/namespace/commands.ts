@@ -83,7 +83,8 @@ import {
 } from "../writeback/queue.ts";
 import { ufsMayHold, dequeueOp } from "../writeback/queue-rows.ts";
 import { failedLinkWrite } from "../writeback/hard-links.ts";
-import { withdrawUploads } from "../writeback/merging.ts";
+import { releaseName } from "../writeback/base-versions.ts";
+import { joinWithdrawn, withdrawCreation, withdrawUploads } from "../writeback/merging.ts";
 import { timesOf } from "./times.ts";
 import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 import { useReservedId } from "../sessions/reservations.ts";
@@ -378,8 +379,10 @@ export function rmdir(context: Context, command: CommandOf<"rmdir">, deleter?: A
 
 /** Removes an empty directory and queues its removal from the UFS. */
 export function dropDirectory(context: Context, child: Inode, name: Link): void {
-  if (ufsMayHold(child)) queueDelete(context, child, name, "emptyDirectory");
+  const isWithdrawn = withdrawCreation(context, child, name);
+  if (!isWithdrawn && ufsMayHold(child)) queueDelete(context, child, name, "emptyDirectory");
   forgetDirectory(context, child, name);
+  if (isWithdrawn) releaseName(context, name);
 }
 
 /** Implements rename(2). Returns the moved inode's status. */
@@ -481,9 +484,11 @@ function renameBeforeUpload(
   if (target !== undefined && !isOverwrite) return false;
   const withdrawn = withdrawUploads(context, id);
   if (withdrawn === undefined) return false;
-  if (target !== undefined) forgetFileLink(context, target, to);
+  const both = joinWithdrawn(withdrawn, target && withdrawUploads(context, target.id));
+  const replaced = target && inodeOf(context.state, target.id);
+  if (replaced !== undefined) forgetFileLink(context, replaced, to);
   moveLink(context, inodeOf(context.state, id)!, { from, to, isShown: true });
-  requeueUploads(context, id, withdrawn, { left: from, replaced: target });
+  requeueUploads(context, id, both, { left: from, replaced });
   return true;
 }
 

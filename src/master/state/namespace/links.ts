@@ -41,8 +41,9 @@ import {
   requeueUploads,
 } from "../writeback/queue.ts";
 import { ufsMayHold, dequeueOp } from "../writeback/queue-rows.ts";
+import { releaseName } from "../writeback/base-versions.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
-import { withdrawUploads } from "../writeback/merging.ts";
+import { withdrawCreation, withdrawUploads } from "../writeback/merging.ts";
 import { moveLeaseNode } from "../directory-leases/tree.ts";
 import { lastQuotasOf } from "../quotas/quotas.ts";
 import { endRetention } from "../retention/charges.ts";
@@ -283,6 +284,11 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
   if (withdrawn !== undefined) {
     forgetFileLink(context, inodeOf(context.state, child.id)!, link);
     requeueUploads(context, child.id, withdrawn, { left: link });
+    return;
+  }
+  if (withdrawCreation(context, child, link)) {
+    forgetFileLink(context, child, link);
+    releaseName(context, link);
     return;
   }
   if (ufsMayHold(child)) {

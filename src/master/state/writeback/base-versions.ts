@@ -24,7 +24,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { type Context, refuse } from "../core/context.ts";
 import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
 import { conflict, type Link, type WritebackOp } from "../core/model.ts";
-import { edgeOf, writebackOpOf, inodeOf } from "../core/queries.ts";
+import { edgeOf, fileRemovedBy, writebackOpOf, inodeOf } from "../core/queries.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import { seal } from "./sealing.ts";
 
@@ -42,6 +42,17 @@ const rememberedObjects = 8;
 
 export function baseOf(reader: PointReader, { parent, name }: Link): BaseVersion {
   return reader.read(baseVersion, baseKey(parent, name)) ?? absent;
+}
+
+/** Returns whether Weir has neither seen nor tried to write anything under a name. */
+export function isVacant({ object, target, uploads }: BaseVersion): boolean {
+  return (object ?? target) === undefined && uploads.length === 0;
+}
+
+/** Returns the entry whose object an operation destroys, and the file that it names for it. */
+export function victimOf(op: WritebackOp): { link: Link; named: InodeId | undefined } {
+  if (op.isOutdated === true) return { link: sourceNameOf(op), named: undefined };
+  return { link: targetNameOf(op), named: fileRemovedBy(op) };
 }
 
 /** Returns the directory entry that an operation acts on. For a rename, this is the source. */

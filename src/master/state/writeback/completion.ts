@@ -12,22 +12,23 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
-import { advanceBase, baseOf, releaseName, sourceNameOf, targetNameOf } from "./base-versions.ts";
+import {
+  advanceBase,
+  baseOf,
+  releaseName,
+  sourceNameOf,
+  targetNameOf,
+  victimOf,
+} from "./base-versions.ts";
 import { afterSkipped } from "./conflicts.ts";
+import { asExecuted } from "./overtaking.ts";
 import { putOp, attributesEnded, dequeueOp } from "./queue-rows.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
 import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { continueRevert, keepRenameTargets, restoreFromUfs } from "./old-objects.ts";
-import {
-  fileRemovedBy,
-  inodeOf,
-  linksOf,
-  mountOf,
-  ufsOwnerOf,
-  writebackOpOf,
-} from "../core/queries.ts";
+import { inodeOf, linksOf, mountOf, ufsOwnerOf, writebackOpOf } from "../core/queries.ts";
 import { ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { migrationEnded } from "../tree-ops/progress.ts";
 import {
@@ -56,7 +57,7 @@ function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"
 export function ufsDone(context: Context, done: CommandOf<"ufsDone">): void {
   const op = requireOp(context, done);
   if (op.isConditional === true) endConditional(context, op, done, () => finish(context, op, done));
-  else finish(context, op, done);
+  else finish(context, asExecuted(context.state, op), done);
   ufsChanged(context, [op]);
 }
 
@@ -88,8 +89,9 @@ function finish(
 
 /** Records that an object was moved aside for a file that the operation does not name (see `heir`). */
 function predecessorMoved(context: Context, op: WritebackOp, done: Outcome): void {
-  const { inode } = baseOf(context.state, targetNameOf(op));
-  if (fileRemovedBy(op) || op.isConditional === true || inode === undefined) return;
+  const { link, named } = victimOf(op);
+  const { inode } = baseOf(context.state, link);
+  if (named !== undefined || op.isConditional === true || inode === undefined) return;
   const old = inodeOf(context.state, inode);
   if (old === undefined || (old.heir ?? old.leftAt) !== undefined)
     objectRemoved(context, op, inode, done);
@@ -256,6 +258,7 @@ interface Outcome {
   readonly fingerprint: string | undefined;
   readonly error: string | undefined;
   readonly aside?: boolean | undefined;
+  readonly skipped?: boolean | undefined;
   readonly lacksTags?: boolean | undefined;
   readonly written?: { readonly version: number; readonly size: number } | undefined;
 }
@@ -277,8 +280,8 @@ function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
     if (action.inode !== undefined) objectRemoved(context, op, action.inode, done);
     return;
   }
-  const replaced = fileRemovedBy(op);
-  const hasRun = action.kind === "rename" || done.fingerprint !== undefined;
+  const replaced = victimOf(op).named;
+  const hasRun = action.kind === "rename" ? done.skipped !== true : done.fingerprint !== undefined;
   if (replaced !== undefined && hasRun) objectRemoved(context, op, replaced, done);
   const inode = inodeOf(context.state, action.inode);
   if (inode === undefined) return;

@@ -20,12 +20,11 @@ import { endLease, refuseRolledBack } from "../content/leases.ts";
 import { type Inode, presence, writebackOp } from "../core/model.ts";
 import { conflictOf } from "./conflicts.ts";
 import { objectToRestore, oldObjectOf, restoreFromUfs } from "./old-objects.ts";
-import { inodeOf, persistOpOf, primaryLinkOf, statusOf } from "../core/queries.ts";
+import { inodeOf, persistOpOf, primaryLinkOf, statusOf, rightsOf } from "../core/queries.ts";
 import { persistByWriteType } from "./queue.ts";
 import { ufsMayHold } from "./queue-rows.ts";
 import { type PreviousContent, removeDraft } from "../content/previous-content.ts";
 import { plainXattrNames } from "../access/xattrs.ts";
-import { rightsOf } from "../mounts/ufs-rights.ts";
 
 type EndDraft = CommandOf<"endDraft">;
 

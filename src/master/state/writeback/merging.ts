@@ -8,25 +8,38 @@
  * 2. A mergeable upload is its file's first and replaces nothing, so dropping it leaves no object.
  * 3. No change overtakes an operation of the same inode: queuing one seals the inode's creation.
  * 4. An upload that stands for a rename stays ordered with the operations on the old path.
+ * 5. Below a mergeable mkdir, only creations are queued: any other operation seals it.
  */
-import type { InodeId, MountId } from "../../../lib/ids.ts";
+import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { type Context, patchInode } from "../core/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
-import { inodeOf, linksOf, mountOf, nextId, persistOpOf, writebackOpOf } from "../core/queries.ts";
+import {
+  inodeOf,
+  linksOf,
+  mountOf,
+  nextId,
+  persistOpOf,
+  rightsOf,
+  writebackOpOf,
+} from "../core/queries.ts";
 import { isObjectStore } from "../mounts/object-stores.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
-import { baseOf, targetPathOf } from "./base-versions.ts";
-import { putOp, dequeueOp, isWritable, ufsMayHold } from "./queue-rows.ts";
+import { baseOf, isVacant, targetPathOf } from "./base-versions.ts";
+import { precedesUpdateAbove } from "./overtaking.ts";
+import { putOp, dequeueOp, isWritable, noteLostName, ufsMayHold } from "./queue-rows.ts";
 import { seal, setMergeable } from "./sealing.ts";
 
 /** An upload moves to the end of the queue at most this often, so a busy file still gets its turn. */
 const maxRequeues = 8;
+/** Each merged change rewrites the uploads of all links. */
+const maxLinkUploads = 8;
 
 /** The part of withdrawn uploads that their successor takes over. */
 export interface Withdrawn {
   readonly paths: readonly string[];
   readonly requeues: number;
+  readonly formerId: WritebackOpId;
   /** The unlinked file whose object the successor overwrites. */
   readonly replaces?: InodeId | undefined;
 }
@@ -40,16 +53,20 @@ type AttributeChange = Pick<
 export function mergeableOn({ state }: Context, mountId: MountId, requeues = 0) {
   const mount = mountOf(state, mountId);
   const merges = isObjectStore(mount) && mount!.layers === undefined && requeues < maxRequeues;
-  return merges ? { requeues, linkUpload: undefined } : undefined;
+  return merges ? { requeues, linkUploads: [] } : undefined;
 }
 
 /** Returns whether an upload of the file to `link` would meet invariant 2. */
-export function isFirstUpload({ state }: Context, file: Inode, link: Link): boolean {
-  if (ufsMayHold(file) || !isOrdinary(file)) return false;
+export function isFirstUpload(context: Context, file: Inode, link: Link): boolean {
+  return !ufsMayHold(file) && isOrdinary(file) && willBeVacant(context, link);
+}
+
+/** Returns whether the queued removals and renames leave nothing under a name. */
+function willBeVacant({ state }: Context, link: Link): boolean {
   if (state.get(arrivalKey(link.parent, link.name)) !== undefined) return false;
-  const { object, target, uploads } = baseOf(state, link);
-  const isVacant = (object ?? target) === undefined && uploads.length === 0;
-  return isVacant || state.get(tombstoneKey(link.parent, link.name)) !== undefined;
+  return (
+    isVacant(baseOf(state, link)) || state.get(tombstoneKey(link.parent, link.name)) !== undefined
+  );
 }
 
 /** Rollbacks, jobs and the trash rely on the very operations that they have queued. */
@@ -66,8 +83,9 @@ export function sealBefore(context: Context, { id, mountId, action, directories 
   const inode = action.inode && inodeOf(state, action.inode);
   const creation = inode && persistOpOf(state, inode);
   const isLinkUpload = action.kind === "persist" && !action.primary;
-  if (isLinkUpload && creation?.mergeable && creation.mergeable.linkUpload === undefined)
-    setMergeable(context, creation, { ...creation.mergeable, linkUpload: id });
+  const open = creation?.mergeable;
+  if (isLinkUpload && open !== undefined && open.linkUploads.length < maxLinkUploads)
+    setMergeable(context, creation!, { ...open, linkUploads: [...open.linkUploads, id] });
   else seal(context, creation);
   if (action.kind === "persist" || action.kind === "mkdir" || action.kind === "symlink") return;
   // A directory must not become more open before an entry has left it or become private.
@@ -84,11 +102,12 @@ export function sealBefore(context: Context, { id, mountId, action, directories 
 function mergeableCreations(context: Context, inode: Inode): WritebackOp[] | undefined {
   const { state } = context;
   const first = persistOpOf(state, inode);
-  if (first?.mergeable === undefined || first.failed !== undefined) return undefined;
+  if (first === undefined || first.failed !== undefined) return undefined;
+  if ((first.mergeable ?? first.takesAttributes) === undefined) return undefined;
   if (inode.kind === "file" && !isOrdinary(inode)) return undefined;
-  // The upload of a second link waits for the first upload, so it has not started either.
-  const second = first.mergeable.linkUpload && writebackOpOf(state, first.mergeable.linkUpload);
-  const ops = second === undefined ? [first] : [first, second];
+  // The uploads of further links wait for the first upload, so they have not started either.
+  const others = first.mergeable?.linkUploads.flatMap((id) => writebackOpOf(state, id) ?? []);
+  const ops = [first, ...(others ?? [])];
   const links = linksOf(state, inode.id);
   // The paths differ if the rename of an ancestor is queued, which must find the entry.
   const isInPlace = (link: Link, i: number) =>
@@ -127,38 +146,68 @@ export function withdrawUploads(
     hasOtherObjects: undefined,
   });
   const paths = new Set([...(first.formerPaths ?? []), ...ops.map(targetPathOf)]);
-  return { paths: [...paths], requeues: first.mergeable.requeues + 1 };
+  const { formerId = first.id } = first;
+  return { paths: [...paths], requeues: first.mergeable.requeues + 1, formerId };
+}
+
+/** Combines the withdrawn uploads of a renamed file and of the file that it replaces. */
+export function joinWithdrawn(moved: Withdrawn, replaced: Withdrawn | undefined): Withdrawn {
+  if (replaced === undefined) return moved;
+  return {
+    paths: [...new Set([...moved.paths, ...replaced.paths])],
+    // Both have counted this rename.
+    requeues: moved.requeues + replaced.requeues - 1,
+    formerId: Math.min(moved.formerId, replaced.formerId) as WritebackOpId,
+  };
+}
+
+/**
+ * Drops the creation of an empty directory or a symbolic link that is about to lose its only name.
+ * Returns false if the UFS may need a delete.
+ */
+export function withdrawCreation(context: Context, inode: Inode, link: Link): boolean {
+  if (inode.kind === "file" || inode.hasOtherObjects === true) return false;
+  const op = mergeableCreations(context, inode)?.[0];
+  if (op === undefined || !willBeVacant(context, link)) return false;
+  dequeueOp(context, op);
+  patchInode(context, inode.id, { persistence: "none", persistOp: undefined });
+  noteLostName(context, link.parent);
+  return true;
 }
 
 /** Returns true if a queued operation now stores the change, which the inode must already have. */
 export function mergeAttributes(context: Context, id: InodeId, change: AttributeChange): boolean {
-  const inode = inodeOf(context.state, id)!;
-  const op = mergeableCreations(context, inode)?.[0] ?? mergeableUpdate(context, inode, change);
-  if (op === undefined || !isCurrent(op, inode)) return false;
+  const { state } = context;
+  const inode = inodeOf(state, id)!;
+  const creations = mergeableCreations(context, inode);
+  const ops = creations ?? mergeableUpdate(context, inode, change);
+  if (ops === undefined || !isCurrent(ops[0]!, inode)) return false;
   const changesRights = (change.mode ?? change.uid ?? change.gid) !== undefined;
-  if (op.action.kind === "mkdir" && changesRights && precedesUpdateAbove(context, op)) return false;
-  let { action } = op;
-  // Uploads and symbolic links take their attributes from the inode when they start.
-  if (action.kind === "mkdir" || action.kind === "setAttributes") {
-    const { mode, acls, uid, gid, mtime } = change;
-    action = {
-      ...action,
-      ...(mode !== undefined && { mode, acls }),
-      ...(uid !== undefined && { uid }),
-      ...(gid !== undefined && { gid }),
-      ...(mtime !== undefined && { mtime }),
-    };
+  if (changesRights && creations?.some((op) => precedesUpdateAbove(state, op))) return false;
+  for (const op of ops) {
+    const action = withChange(context, op, inode, change);
+    putOp(context, { ...op, action, revision: (op.revision ?? 0) + 1 });
   }
-  putOp(context, { ...op, action, revision: (op.revision ?? 0) + 1 });
   return true;
 }
 
-/** Returns whether a directory above has a later attribute update, which may make it private. */
-function precedesUpdateAbove({ state }: Context, { id, directories }: WritebackOp): boolean {
-  let above = inodeOf(state, directories[0]!);
-  while (above !== undefined && (above.attributesOp ?? 0) < id)
-    above = above.link && inodeOf(state, above.link.parent);
-  return above !== undefined;
+/** Uploads and symbolic links take their attributes from the inode when they start. */
+function withChange(
+  { state }: Context,
+  { action }: WritebackOp,
+  inode: Inode,
+  change: AttributeChange,
+): WritebackOp["action"] {
+  if (action.kind === "persist") return { ...action, rights: rightsOf(state, inode) };
+  if (action.kind !== "mkdir" && action.kind !== "setAttributes") return action;
+  const { mode, acls, uid, gid, mtime } = change;
+  return {
+    ...action,
+    ...(mode !== undefined && { mode, acls }),
+    ...(uid !== undefined && { uid }),
+    ...(gid !== undefined && { gid }),
+    ...(mtime !== undefined && { mtime }),
+  };
 }
 
 /** Returns a directory's latest attribute update, if it can take the change too. */
@@ -167,5 +216,5 @@ function mergeableUpdate({ state }: Context, inode: Inode, { mode, uid, gid }: A
   if (op?.mergeable === undefined || op.id < (inode.rightsFromOp ?? 0)) return undefined;
   // New rights must not take effect before the operations that were queued under the old ones.
   const isLast = op.id + 1 === nextId(state, "WritebackOp");
-  return isLast || (mode ?? uid ?? gid) === undefined ? op : undefined;
+  return isLast || (mode ?? uid ?? gid) === undefined ? [op] : undefined;
 }

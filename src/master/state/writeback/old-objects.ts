@@ -9,7 +9,7 @@ import { type Context, createInode, patchInode, patchInternal } from "../core/co
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
-import { inodeOf, linksOf, writebackOpOf } from "../core/queries.ts";
+import { inodeOf, linksOf, writebackOpOf, rightsOf } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { persistFile, queueHardLink } from "./queue.ts";
 import { withoutHeaders } from "./properties.ts";
@@ -18,7 +18,6 @@ import {
   adoptRights,
   cancelQueuedRights,
   queueRights,
-  rightsOf,
   rightsOfOldObject,
   superuserOnly,
 } from "../mounts/ufs-rights.ts";

@@ -1,10 +1,10 @@
 /** Replaces and removes queued write-back operations, and tells which inodes can need any. */
-import type { MountId } from "../../../lib/ids.ts";
+import type { InodeId, MountId } from "../../../lib/ids.ts";
 import { type Context, patchInternal, patchMount } from "../core/context.ts";
 import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, type WritebackOp, writebackOp } from "../core/model.ts";
-import { inodeOf, isMove, mountOf } from "../core/queries.ts";
-import { releaseName, sourceNameOf } from "./base-versions.ts";
+import { fileRemovedBy, inodeOf, isMove, mountOf } from "../core/queries.ts";
+import { releaseName, sourceNameOf, targetNameOf, targetPathOf } from "./base-versions.ts";
 import { leaveNames } from "./pending-names.ts";
 
 /** Returns whether the UFS has, had or is queued to get an object under the inode's name. */
@@ -22,6 +22,15 @@ export function isWritable(context: Context, mountId: MountId): boolean {
   return mount !== undefined && !mount.readOnly;
 }
 
+/**
+ * Records that a directory loses an entry, or will not get one after all. In S3 a directory vanishes
+ * with its last object, and a metadata sync must not mistake that for a deletion outside Weir.
+ */
+export function noteLostName(context: Context, directory: InodeId): void {
+  if (inodeOf(context.state, directory)!.hasLostNames !== true)
+    patchInternal(context, directory, { hasLostNames: true });
+}
+
 /** Removes an operation from the queue, and lets metadata syncs see the names it affected again. */
 export function dequeueOp(context: Context, op: WritebackOp): void {
   context.state.delete(writebackOpKey(op.mountId, op.id));
@@ -31,9 +40,11 @@ export function dequeueOp(context: Context, op: WritebackOp): void {
   leaveNames(context, op);
   if (op.tombstone !== undefined) releaseName(context, sourceNameOf(op));
   attributesEnded(context, op);
-  const { action } = op;
-  if (action.kind === "persist" && action.replaces && inodeOf(context.state, action.replaces))
-    patchInternal(context, action.replaces, { removeOp: undefined, leftAt: action.path });
+  const replaced = op.action.kind === "delete" ? undefined : fileRemovedBy(op);
+  if (replaced !== undefined && inodeOf(context.state, replaced) !== undefined) {
+    const leftAt = { parent: targetNameOf(op).parent, path: targetPathOf(op) };
+    patchInternal(context, replaced, { removeOp: undefined, leftAt });
+  }
   context.notes.events.push({ kind: "writebackOpDone", mount: op.mountId, op: op.id });
 }
 

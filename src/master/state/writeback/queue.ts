@@ -53,15 +53,17 @@ import {
   nextId,
   persistOpOf,
   primaryLinkOf,
+  rightsOf,
 } from "../core/queries.ts";
 import { asidePathOf, ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { ufsMayHold, isWritable, dequeueOp } from "./queue-rows.ts";
+import { ufsMayHold, isWritable, dequeueOp, noteLostName } from "./queue-rows.ts";
 
-interface Queued extends Pick<WritebackOp, "mergeable" | "formerPaths"> {
+interface Queued
+  extends Pick<WritebackOp, "mergeable" | "takesAttributes" | "formerPaths" | "formerId"> {
   readonly mountId: MountId;
   readonly action: WritebackOpAction;
   readonly directories: readonly InodeId[];
@@ -90,16 +92,16 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     isConditional,
     mergeable: request.mergeable,
     formerPaths: request.formerPaths,
+    formerId: request.formerId,
+    takesAttributes: request.takesAttributes,
   };
   sealBefore(context, op);
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op));
   if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });
-  // Record now that the directory is losing an entry. In S3 a directory vanishes with its last
-  // object, and a concurrent metadata sync must not mistake that for a deletion outside Weir.
   const left = directoryLosingEntry(op);
-  if (left !== undefined) patchInternal(context, left, { hasLostNames: true });
+  if (left !== undefined) noteLostName(context, left);
   const { position } = context;
   context.notes.events.push({ kind: "writebackOpQueued", mount: mountId, op: id, position });
   return id;
@@ -204,6 +206,7 @@ export function queueRename(
       of: kindOfMove(inode),
       replaces: replaced,
       replacedProperties,
+      ...awaitsUpload(context, inode),
     },
     directories: from.parent === to.parent ? [from.parent] : [from.parent, to.parent],
     tombstone: from,
@@ -221,6 +224,13 @@ export function queueRename(
       replacements,
     });
   }
+}
+
+function awaitsUpload({ state }: Context, { id }: Inode): { awaitsUpload?: true } {
+  const { kind, persistedVersion, source, oldObject, lineageId } = inodeOf(state, id)!;
+  const isNew =
+    kind === "file" && persistedVersion === 0 && (source ?? oldObject ?? lineageId) === undefined;
+  return isNew ? { awaitsUpload: true } : {};
 }
 
 function kindOfMove({ kind }: Inode): "file" | "directory" {
@@ -247,7 +257,14 @@ export function queueExchange(context: Context, first: Entry, second: Entry): vo
   const move = ({ inode }: Entry, from: string, to: string, overrides: Partial<Queued>) => {
     queue(context, {
       mountId,
-      action: { kind: "rename", from, to, inode: inode.id, of: kindOfMove(inode) },
+      action: {
+        kind: "rename",
+        from,
+        to,
+        inode: inode.id,
+        of: kindOfMove(inode),
+        ...awaitsUpload(context, inode),
+      },
       directories: [first.link.parent, second.link.parent],
       moves: inode.kind === "directory",
       ...overrides,
@@ -357,13 +374,17 @@ function persistLink(
   ensureParents(context, link.parent);
   const { id: inode, version, size } = node;
   const reads = primary ? undefined : ufsPathOf(context.state, node);
-  const { replaces, requeues, paths } = earlier ?? {};
+  const { replaces, requeues, paths, formerId } = earlier ?? {};
   const isFirst = primary && isFirstUpload(context, node, link);
+  const mergeable = isFirst ? mergeableOn(context, node.mountId, requeues) : undefined;
+  const rights = rightsOf(context.state, node);
   const op = queue(context, {
     mountId: node.mountId,
-    mergeable: isFirst ? mergeableOn(context, node.mountId, requeues) : undefined,
+    mergeable,
+    takesAttributes: (primary && earlier !== undefined && mergeable === undefined) || undefined,
+    formerId,
     formerPaths: paths?.filter((each) => each !== path && each !== reads),
-    action: { kind: "persist", path, inode, version, size, primary, reads, replaces },
+    action: { kind: "persist", path, inode, version, size, primary, reads, replaces, rights },
     directories: [link.parent],
     ...(primary ? {} : { arrival: link }),
   });
@@ -435,17 +456,22 @@ export function queueAttributes(
   for (const link of others) {
     paths.push([ufsPathOfLink(context.state, link), link]);
   }
-  const acls = attributes.mode === undefined ? {} : aclsFieldOf(context.state, inode);
-  if (isPlain && mergeAttributes(context, inode.id, { ...attributes, ...acls })) return;
+  // A queued upload may narrow the mode for the earlier owner and group (overtaking.ts).
+  const mayAwaitUpload =
+    inode.kind === "file" && (inode.persistOp !== undefined || others.length > 0);
+  const mode = attributes.mode ?? (changesRights && mayAwaitUpload ? inode.mode : undefined);
+  const isPaired = mode !== undefined && modeDependsOnGroup(context, inode);
+  const gid = attributes.gid ?? (isPaired ? inode.gid : undefined);
+  const acls = mode === undefined ? {} : aclsFieldOf(context.state, inode);
+  const change = { ...attributes, mode, gid, ...acls };
+  if (isPlain && mergeAttributes(context, inode.id, change)) return;
   const mergeable =
     isPlain && inode.kind === "directory" ? mergeableOn(context, inode.mountId) : undefined;
-  const isPaired = attributes.mode !== undefined && modeDependsOnGroup(context, inode);
-  const gid = attributes.gid ?? (isPaired ? inode.gid : undefined);
   for (const [path, link] of paths) {
     if (path === undefined) continue;
     const op = queue(context, {
       mountId: inode.mountId,
-      action: { kind: "setAttributes", path, inode: inode.id, ...attributes, gid, ...acls },
+      action: { kind: "setAttributes", path, inode: inode.id, ...change },
       directories: link === undefined || inode.mountPoint ? [] : [link.parent],
       mergeable,
     });
@@ -523,8 +549,7 @@ export function requeueUploads(
   { left, replaced }: { readonly left: Link; readonly replaced?: Inode | undefined },
 ): void {
   releaseName(context, left);
-  // A prefix without a marker may now get no object, which a sync must not take for its deletion.
-  patchInternal(context, left.parent, { hasLostNames: true });
+  noteLostName(context, left.parent);
   if (replaced !== undefined && ufsMayHold(replaced))
     patchInternal(context, id, { hasOtherObjects: true });
   const replaces = replaced?.source && replaced.id;

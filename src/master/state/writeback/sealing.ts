@@ -5,7 +5,8 @@ import { type WritebackOp, writebackOp } from "../core/model.ts";
 
 /** Ends merging into an operation. */
 export function seal(context: Context, op: WritebackOp | undefined): void {
-  if (op?.mergeable !== undefined) setMergeable(context, op, undefined);
+  if (op === undefined || (op.mergeable ?? op.takesAttributes) === undefined) return;
+  setMergeable(context, op, undefined);
 }
 
 /** Unlike `putOp`, this does not make the leader restart the operation. */
@@ -14,5 +15,9 @@ export function setMergeable(
   op: WritebackOp,
   mergeable: WritebackOp["mergeable"],
 ) {
-  state.write(writebackOp, writebackOpKey(op.mountId, op.id), { ...op, mergeable });
+  state.write(
+    writebackOp,
+    writebackOpKey(op.mountId, op.id),
+    writebackOp.with(op, { mergeable, takesAttributes: undefined }),
+  );
 }

@@ -1,7 +1,8 @@
 /** Counts the operations that workers execute for changes that precede their write-back. */
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
-import type { InodeId } from "../../../src/lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
+import { minBacklog } from "../../../src/master/state/writeback/merging.ts";
 import { pathsOf } from "../../../src/master/writeback/mount-queue.ts";
 import { pendingChangesAt } from "../../../src/master/writeback/pending-changes.ts";
 import type { CommandOf } from "../../../src/rpc/protocol/commands.ts";
@@ -233,6 +234,36 @@ describe("merging of write-back operations", () => {
         assert.equal(content(path), world.contentOf(old));
       });
     }
+  });
+
+  describe("behind the backlog of a file system", () => {
+    const queued = () =>
+      world.machine
+        .pending()
+        .slice(minBacklog)
+        .map(({ action }) => action.kind);
+    beforeEach(async () => {
+      world.top = rootInodeId;
+      write("stored");
+      await drain();
+      for (let i = 0; i < minBacklog; i++) write(`${i}`);
+    });
+
+    it("uploads a new file once, but renames over a stored one", () => {
+      save("f");
+      set(save("f"), { mode: 0o600 });
+      assert.deepEqual(queued(), ["persist"]);
+      save("stored");
+      assert.deepEqual(queued(), ["persist", "persist", "rename"]);
+    });
+
+    it("gives a directory its final attributes only after its entries", () => {
+      const directory = mkdir("d");
+      set(directory, { uid: 7 });
+      write("f", directory);
+      for (const change of [{ mtime }, { mode: 0o555 }]) set(directory, change);
+      assert.deepEqual(queued(), ["mkdir", "persist", "setAttributes"]);
+    });
   });
 
   for (const uploadMs of [0, 1200]) {

@@ -15,6 +15,7 @@ import {
   retainedRange,
 } from "../../../src/master/state/core/keys.ts";
 import { inodeOf } from "../../../src/master/state/core/queries.ts";
+import { minBacklog } from "../../../src/master/state/writeback/merging.ts";
 import type { Migration } from "../../../src/rpc/protocol/namespace.ts";
 import { isHidden, type MemoryUfs } from "../../support/fakes/memory-ufs.ts";
 import { checkInvariants } from "../state/invariants.ts";
@@ -369,6 +370,19 @@ async function saveFiles(world: World, random: Random, client: Client, count: nu
   }
 }
 
+/** Makes changes behind a backlog, where file systems merge them too. */
+async function changeBehindBacklog(world: World, random: Random, client: Client) {
+  const { machine, top } = world;
+  const { inode } = machine.done(createCommand(top, "z", { fileKind: "directory" })).status!;
+  for (let i = 0; i < minBacklog; i++)
+    machine.done(createCommand(inode, `${i}`, { fileKind: "directory" }));
+  for (let left = 12; left > 0; left--) {
+    const steps = client.save();
+    while (steps.next().done !== true) client.act();
+    await live(world, random, client, random.below(4));
+  }
+}
+
 /** Persists files so that they can migrate, then changes them during migration. */
 async function liveInLayers(world: World, random: Random, client: Client): Promise<void> {
   for (let run = 0; run < 6; run++) {
@@ -428,6 +442,7 @@ async function check(
     if (links && refused === undefined) await outliveTrees(world, random, client);
     if (isBucket) await saveFiles(world, random, client, 20);
     await (isUnion ? liveInLayers : live)(world, random, client);
+    if (!isBucket && seed % 2 === 0) await changeBehindBacklog(world, random, client);
     client.closeAll();
     await settleRefused(world);
     await world.settle();

@@ -84,7 +84,12 @@ import {
 import { ufsMayHold, dequeueOp } from "../writeback/queue-rows.ts";
 import { failedLinkWrite } from "../writeback/hard-links.ts";
 import { releaseName } from "../writeback/base-versions.ts";
-import { joinWithdrawn, withdrawCreation, withdrawUploads } from "../writeback/merging.ts";
+import {
+  joinWithdrawn,
+  mayOverwrite,
+  withdrawCreation,
+  withdrawUploads,
+} from "../writeback/merging.ts";
 import { timesOf } from "./times.ts";
 import { updateAclForMode, putNewRights, rightsOfNew } from "../access/xattrs.ts";
 import { useReservedId } from "../sessions/reservations.ts";
@@ -480,8 +485,7 @@ function renameBeforeUpload(
   { id, nlink }: Inode,
   { from, to, target }: { from: Link; to: Link; target: Inode | undefined },
 ): boolean {
-  const isOverwrite = target?.kind === "file" && target.nlink === 1 && nlink === 1;
-  if (target !== undefined && !isOverwrite) return false;
+  if (target !== undefined && (nlink > 1 || !mayOverwrite(context, target))) return false;
   const withdrawn = withdrawUploads(context, id);
   if (withdrawn === undefined) return false;
   const both = joinWithdrawn(withdrawn, target && withdrawUploads(context, target.id));

@@ -1,6 +1,6 @@
 /**
- * Merges a change into queued operations that have not started, so that a bucket gets only the net
- * effect. There, every rename and chmod is a copy. File systems and unions get each step.
+ * Merges a change into queued operations that have not started, so that the UFS gets only the net
+ * effect. That matters most in a bucket, where every rename and chmod is a copy.
  *
  * Invariants
  * 1. No worker has received a `mergeable` operation. The leader first commits `ufsAttempt`, which
@@ -34,6 +34,11 @@ import { seal, setMergeable } from "./sealing.ts";
 const maxRequeues = 8;
 /** Each merged change rewrites the uploads of all links. */
 const maxLinkUploads = 8;
+/**
+ * A file system merges only behind this many queued operations. Its renames are cheap, so a lone
+ * operation is not worth delaying, or the log entry that seals it.
+ */
+export const minBacklog = 32;
 
 /** The part of withdrawn uploads that their successor takes over. */
 export interface Withdrawn {
@@ -49,11 +54,27 @@ type AttributeChange = Pick<
   "mode" | "uid" | "gid" | "mtime" | "acls"
 >;
 
-/** Returns `WritebackOp.mergeable` for a new operation, if its mount merges operations. */
-export function mergeableOn({ state }: Context, mountId: MountId, requeues = 0) {
+/** Returns `WritebackOp.mergeable` for a new operation that follows `requeues` withdrawn ones. */
+export function mergeableOn(context: Context, mountId: MountId, requeues = 0) {
+  const mount = mountOf(context.state, mountId)!;
+  const isWorthwhile = isObjectStore(mount) || requeues > 0 || mount.pendingOps >= minBacklog;
+  return isWorthwhile && requeues < maxRequeues ? { requeues, linkUploads: [] } : undefined;
+}
+
+function isPlainBucket({ state }: Context, mountId: MountId): boolean {
   const mount = mountOf(state, mountId);
-  const merges = isObjectStore(mount) && mount!.layers === undefined && requeues < maxRequeues;
-  return merges ? { requeues, linkUploads: [] } : undefined;
+  return isObjectStore(mount) && mount!.layers === undefined;
+}
+
+/**
+ * Returns whether an upload can stand for a rename over `target`. In a file system, the two differ
+ * for a stored target: an upload inherits its extended attributes, and only a rename always retains it.
+ */
+export function mayOverwrite(context: Context, target: Inode): boolean {
+  if (target.kind !== "file" || target.nlink !== 1) return false;
+  return (
+    isPlainBucket(context, target.mountId) || withdrawableUploads(context, target) !== undefined
+  );
 }
 
 /** Returns whether an upload of the file to `link` would meet invariant 2. */
@@ -77,8 +98,7 @@ function isOrdinary(file: Inode): boolean {
 }
 
 /** Seals the operations through which a later change could overtake the newly queued `op`. */
-export function sealBefore(context: Context, { id, mountId, action, directories }: WritebackOp) {
-  if (mergeableOn(context, mountId) === undefined) return;
+export function sealBefore(context: Context, { id, action, directories }: WritebackOp) {
   const { state } = context;
   const inode = action.inode && inodeOf(state, action.inode);
   const creation = inode && persistOpOf(state, inode);
@@ -120,6 +140,12 @@ function isCurrent({ action }: WritebackOp, { version }: Inode): boolean {
   return action.kind !== "persist" || action.version === version;
 }
 
+function withdrawableUploads(context: Context, file: Inode, isRewritten = false) {
+  const first = persistOpOf(context.state, file);
+  if (first?.mergeable === undefined || !isWritable(context, file.mountId)) return undefined;
+  return isRewritten || isCurrent(first, file) ? mergeableCreations(context, file) : undefined;
+}
+
 /**
  * Drops a new file's uploads if they have not started, so that its names can change without any UFS
  * operation. Returns undefined otherwise. The caller must queue the file again, and read its inode
@@ -133,8 +159,7 @@ export function withdrawUploads(
   const file = inodeOf(context.state, id)!;
   const first = file.kind === "file" ? persistOpOf(context.state, file) : undefined;
   if (first?.mergeable === undefined) return undefined;
-  const mayRequeue = (isRewritten || isCurrent(first, file)) && isWritable(context, file.mountId);
-  const ops = mayRequeue ? mergeableCreations(context, file) : undefined;
+  const ops = withdrawableUploads(context, file, isRewritten);
   if (ops === undefined) {
     seal(context, first);
     return undefined;
@@ -182,6 +207,9 @@ export function mergeAttributes(context: Context, id: InodeId, change: Attribute
   const creations = mergeableCreations(context, inode);
   const ops = creations ?? mergeableUpdate(context, inode, change);
   if (ops === undefined || !isCurrent(ops[0]!, inode)) return false;
+  // In a file system, the operations inside a directory change its mtime and depend on its rights.
+  const isRealDirectory = inode.kind === "directory" && !isPlainBucket(context, inode.mountId);
+  if (isRealDirectory && !isLast(context, ops[0]!)) return false;
   const changesRights = (change.mode ?? change.uid ?? change.gid) !== undefined;
   if (changesRights && creations?.some((op) => precedesUpdateAbove(state, op))) return false;
   for (const op of ops) {
@@ -211,10 +239,13 @@ function withChange(
 }
 
 /** Returns a directory's latest attribute update, if it can take the change too. */
-function mergeableUpdate({ state }: Context, inode: Inode, { mode, uid, gid }: AttributeChange) {
-  const op = inode.attributesOp && writebackOpOf(state, inode.attributesOp);
+function mergeableUpdate(context: Context, inode: Inode, { mode, uid, gid }: AttributeChange) {
+  const op = inode.attributesOp && writebackOpOf(context.state, inode.attributesOp);
   if (op?.mergeable === undefined || op.id < (inode.rightsFromOp ?? 0)) return undefined;
   // New rights must not take effect before the operations that were queued under the old ones.
-  const isLast = op.id + 1 === nextId(state, "WritebackOp");
-  return isLast || (mode ?? uid ?? gid) === undefined ? [op] : undefined;
+  return isLast(context, op) || (mode ?? uid ?? gid) === undefined ? [op] : undefined;
+}
+
+function isLast({ state }: Context, { id }: WritebackOp): boolean {
+  return id + 1 === nextId(state, "WritebackOp");
 }

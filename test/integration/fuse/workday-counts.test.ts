@@ -6,9 +6,16 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { monitorEventLoopDelay } from "node:perf_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 import { cachesListings } from "../../support/kernel-release.ts";
-import { assertCosts, type Costs, CountedMount, type Limits } from "../support/counted-mount.ts";
+import {
+  assertCosts,
+  type Costs,
+  CountedMount,
+  type Limits,
+  OverLimit,
+} from "../support/counted-mount.ts";
 
 /** Per file or directory, or per call for `stat` and `status`. */
 const limits = {
@@ -67,6 +74,7 @@ const limits = {
 } satisfies Record<string, Limits>;
 
 const syncIntervalMs = 15_000;
+const stallNs = 500e6;
 
 /** With the bucket's directory above it, this puts a copied tree at depth 8. */
 const deep = "team/project/env/lib/python3/site-packages";
@@ -107,6 +115,23 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
     await assertStored();
   }
 
+  /**
+   * Changes are merged only within about a second, so a stall of the machine rightly costs requests.
+   * Repeats a measurement that exceeds a limit, but only if this process has seen such a stall.
+   */
+  async function unlessStalled(measure: () => Promise<void>, triesLeft = 2): Promise<void> {
+    const delays = monitorEventLoopDelay({ resolution: 50 });
+    delays.enable();
+    try {
+      await measure();
+    } catch (thrown) {
+      if (!(thrown instanceof OverLimit) || delays.max < stallNs || triesLeft === 0) throw thrown;
+      await unlessStalled(measure, triesLeft - 1);
+    } finally {
+      delays.disable();
+    }
+  }
+
   before(async () => {
     await site.start();
     tree = join(site.directory, "tree");
@@ -130,15 +155,18 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
     await assertCopy("cp -a", tree, deep, limits.deferredArchive);
   });
 
-  it("stay within the limit for git add and commit [needs: programs]", async () => {
-    await site.enterNewBucket();
-    await site.sh(`cp -r ${part} work`);
-    const costs = await site.costsOf(() =>
-      site.sh("cd work; git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a"),
-    );
-    assertCosts(costs, await namesIn("work/.git"), limits.git);
-    await assertStored();
-  });
+  it("stay within the limit for git add and commit [needs: programs]", () =>
+    unlessStalled(async () => {
+      await site.enterNewBucket();
+      await site.sh(`cp -r ${part} work`);
+      const costs = await site.costsOf(() =>
+        site.sh(
+          "cd work; git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a",
+        ),
+      );
+      assertCosts(costs, await namesIn("work/.git"), limits.git);
+      await assertStored();
+    }));
 
   async function assertGitAdd(option: string, limit: Limits): Promise<void> {
     await site.enterNewBucket(option);
@@ -164,10 +192,11 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
     assert.deepEqual(await site.bucket.keys(), []);
   });
 
-  it("stay within the limit for rsync -a [needs: programs]", async () => {
-    await site.enterNewBucket();
-    await assertCopy("rsync -a", part, ".", limits.rsync);
-  });
+  it("stay within the limit for rsync -a [needs: programs]", () =>
+    unlessStalled(async () => {
+      await site.enterNewBucket();
+      await assertCopy("rsync -a", part, ".", limits.rsync);
+    }));
 
   it("stay within the limit for rm -rf of a listed tree", async () => {
     await site.enterNewBucket();

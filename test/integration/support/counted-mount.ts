@@ -152,6 +152,8 @@ export class CountedMount {
   }
 }
 
+export class OverLimit extends Error {}
+
 /** Asserts that the costs, divided by `units`, are within the limits and were measured at all. */
 export function assertCosts(costs: Costs, units: number, limits: Limits): void {
   const totalOf = (layer: Layer) => [...costs[layer].values()].reduce((a, b) => a + b, 0) / units;
@@ -163,10 +165,9 @@ export function assertCosts(costs: Costs, units: number, limits: Limits): void {
   if (process.env["WEIR_TEST_VERBOSE"] === "1") process.stdout.write(lines.join(""));
   for (const [layer, limit] of Object.entries(limits) as [Layer, number][]) {
     const total = totalOf(layer);
-    assert.ok(
-      total > 0 && total <= limit,
-      `${layer}: expected at most ${limit}\n${lines.join("")}`,
-    );
+    assert.ok(total > 0, `${layer}: nothing was counted`);
+    if (total > limit)
+      throw new OverLimit(`${layer}: expected at most ${limit}\n${lines.join("")}`);
   }
 }
 

@@ -246,14 +246,15 @@ class LevelMetastore implements Metastore {
     if (grownBytes > 0) this.#rows.grew(grownBytes);
   }
 
-  add<T>(schema: Schema<T>, key: string, value: T): void {
+  add<T>(schema: Schema<T>, key: string, value: T, isReadSoon?: boolean): void {
     // `add` is only for keys that have never been written, so skip reading the old row. At most,
     // this replaces a cached "not found" entry.
     checkKey(key);
     const cell = new Cell(key);
     const { weight } = cell;
     this.#overlay.begin(cell);
-    cell.setEncoded(this.#writer, schema, value);
+    if (isReadSoon === true) cell.set(schema, value);
+    else cell.setEncoded(this.#writer, schema, value);
     this.#overlay.grew(cell.weight - weight);
     this.#rows.set(cell);
   }

@@ -78,9 +78,10 @@ export interface StateWriter extends PointReader {
   write<T>(schema: Schema<T>, key: string, value: T): void;
   /**
    * Like `write`, but does not look up the key's old value. Use it only for keys that have never
-   * existed, such as one containing a newly allocated id.
+   * existed, such as one containing a newly allocated id. Without `isReadSoon`, the row is encoded
+   * at once, which saves memory.
    */
-  add<T>(schema: Schema<T>, key: string, value: T): void;
+  add<T>(schema: Schema<T>, key: string, value: T, isReadSoon?: boolean): void;
   delete(key: string): void;
   /**
    * Returns a range's rows in key order, synchronously. The rows must have been prefetched with

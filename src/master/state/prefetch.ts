@@ -62,9 +62,15 @@ export class PrefetchPlan {
   readonly #locked: InodeId[] = [];
 
   constructor({ requests }: EntryPayload) {
-    // Creates are the most common commands and have nothing to prefetch.
+    // Creates are the most common commands and have nothing to prefetch. Nor does a lone removal
+    // read enough rows for a batch.
+    const isLone = requests.length === 1 && requests[0]!.commands.length === 1;
+    const isCheap = ({ kind }: Command) =>
+      kind === "create" ||
+      kind === "createFile" ||
+      (isLone && (kind === "unlink" || kind === "rmdir"));
     this.#commands = requests.flatMap(({ commands }) =>
-      commands.filter(({ kind }) => kind !== "create" && kind !== "createFile"),
+      commands.filter((command) => !isCheap(command)),
     );
     for (const command of this.#commands) this.#add(command);
   }

@@ -429,7 +429,8 @@ export function createInode(
     syncedAtMs: undefined,
   };
   const created = inode.with(empty, patch);
-  context.state.add(inode, inodeKey(id), created);
+  // An inode with a reserved id gets its content or its write-back in the same command.
+  context.state.add(inode, inodeKey(id), created, patch.id !== undefined);
   context.notes.changes.inode(id);
   context.state.write(count, inodeCountKey, inodeCount(context.state) + 1);
   if (created.link !== undefined) context.usage.created(created, created.link.parent);

@@ -701,6 +701,8 @@ export function dataPoliciesOf(reader: PointReader): DataPolicyInfo[] {
 /** Finds a queued write-back operation in any mount. */
 export function writebackOpOf(reader: PointReader, id: WritebackOpId): WritebackOp | undefined {
   for (const mountId of reader.read(mountIds, mountIdsKey) ?? []) {
+    // A mount is always cached, but a missing row is looked up on disk.
+    if (mountOf(reader, mountId)?.pendingOps === 0) continue;
     const found = reader.read(writebackOp, writebackOpKey(mountId, id));
     if (found !== undefined) return found;
   }

@@ -64,9 +64,9 @@ export class RowBudget implements StateWriter {
     this.#state.write(schema, key, value);
   }
 
-  add<T>(schema: Schema<T>, key: string, value: T): void {
+  add<T>(schema: Schema<T>, key: string, value: T, isReadSoon?: boolean): void {
     this.spend(writeCost);
-    this.#state.add(schema, key, value);
+    this.#state.add(schema, key, value, isReadSoon);
   }
 
   delete(key: string): void {

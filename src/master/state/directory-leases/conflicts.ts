@@ -64,10 +64,10 @@ export class ClaimTracker implements TransactionalState {
     this.#state.write(schema, key, value);
   }
 
-  add<T>(schema: Schema<T>, key: string, value: T): void {
+  add<T>(schema: Schema<T>, key: string, value: T, isReadSoon?: boolean): void {
     if (isInodeKey(key)) this.#before.set(firstIdOf(key) as InodeId, undefined);
     else this.#willChange(key);
-    this.#state.add(schema, key, value);
+    this.#state.add(schema, key, value, isReadSoon);
   }
 
   delete(key: string): void {

@@ -96,7 +96,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     takesAttributes: request.takesAttributes,
   };
   sealBefore(context, op);
-  context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op));
+  context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op), true);
   if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });

@@ -63,6 +63,16 @@ export function extraKeyBytes(name: string, kind: FileKind, isUnion: boolean): n
   return Math.max(kind === "directory" ? 1 : 0, isUnion ? markNameBytes - keyBytesOfName(name) : 0);
 }
 
+/** Spares most creates the parsing of the mount's URI and the encoding of each name in the path. */
+function isFarBelowLimit(reader: PointReader, mountId: MountId, link: Link): boolean {
+  const mount = mountOf(reader, mountId);
+  if (mount === undefined || mount.layers !== undefined || !isObjectStoreUri(mount.uri))
+    return false;
+  const path = ufsPathOfLink(reader, link) ?? "";
+  // Printable ASCII other than "%" is stored as it is.
+  return !/[^ -$&-~]/.test(path) && Buffer.byteLength(mount.uri) + path.length < maxKeyBytes;
+}
+
 /** Refuses to give an inode a name under which its UFS cannot store it. */
 export function requireStorableName(
   reader: PointReader,
@@ -73,6 +83,8 @@ export function requireStorableName(
   if (isUnion && link.name.startsWith(markPrefix)) {
     refuse("InvalidArgument", `names that begin with "${markPrefix}" are reserved in a union`);
   }
+  if (target === undefined && !isEscaped(link.name) && isFarBelowLimit(reader, mountId, link))
+    return;
   const keyBytes = keyBytesOf(reader, mountId, link);
   if (keyBytes === undefined) return;
   if (isEscaped(link.name) && edgeOf(reader, link.parent, link.name)?.kind !== kind) {

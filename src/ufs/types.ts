@@ -9,6 +9,9 @@ import type { WeirError } from "../lib/errors.ts";
 import type { ObjectTimes } from "../rpc/inode-rules/object-versions.ts";
 import type { EncodedAcls } from "../rpc/inode-rules/acl.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
+import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
+
+type Head = Omit<HeadObjectCommandOutput, "$metadata">;
 
 export interface UfsTimestamp {
   readonly sec: number;
@@ -67,6 +70,8 @@ export interface UfsStat {
   readonly hasGuessedRights?: boolean | undefined;
   /** Listings show the object under another name. Only queued changes may still use this one. */
   readonly isUnlisted?: true;
+  /** An object store's response, if the hint asked for it. */
+  readonly head?: Head;
 }
 
 /** The status of a directory for which the UFS stores no attributes. */
@@ -189,8 +194,13 @@ export type Expected = string | null | undefined;
  */
 export interface Conditional extends OperationControl {
   readonly expected?: Expected;
-  /** Receives the store's time of a successful write, if its response has one. See `writtenSec`. */
-  readonly onWritten?: ((writtenSec: number) => void) | undefined;
+  /**
+   * Receives the store's time of a successful write, if its response has one. See `writtenSec`.
+   * `lacksMtime` is true if the store could not add the mtime to the object's metadata.
+   */
+  readonly onWritten?: ((writtenSec: number, lacksMtime?: boolean) => void) | undefined;
+  /** The file's `UfsStat.head`, from a `stat` just before, which `setAttributes` then does not repeat. */
+  readonly head?: Head | undefined;
 }
 
 /** Requests that a deleted or replaced file be retained for clients that have it open. */
@@ -262,6 +272,10 @@ export interface Move {
    * the call only finishes an interrupted earlier attempt.
    */
   readonly source?: Expected;
+  /** As in `Conditional`, for the source file. */
+  readonly head?: Head | undefined;
+  /** Weir knows the source file only by its present fingerprint and time. */
+  readonly isCurrent?: boolean | undefined;
   /** As in `Conditional`, for the copy of a file. */
   readonly onWritten?: Conditional["onWritten"];
   /** In an object store, a source that fails this test was written again, and is only copied. */
@@ -408,8 +422,18 @@ export interface LocalDisk {
  * - `likelyFile`: one request for a file, but overlooks a directory of the same name.
  * - `unknown`: one request for a missing name or a directory without a marker, and else two.
  * - `known`: like `unknown`, but describes a file as a listing does, with one request.
+ * - `toChange`: like `file`, and returns `head`.
+ * - `copy`: like `toChange`, and spends a request on finding an mtime that a copy could not store.
  */
-export type StatHint = UfsStat["kind"] | "marked" | "unmarked" | "likelyFile" | "unknown" | "known";
+export type StatHint =
+  | UfsStat["kind"]
+  | "marked"
+  | "unmarked"
+  | "likelyFile"
+  | "unknown"
+  | "known"
+  | "toChange"
+  | "copy";
 
 export interface UnderFileSystem {
   /** The URI for display, without credentials. */

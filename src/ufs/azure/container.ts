@@ -2,8 +2,8 @@
  * Requests to one Azure Blob Storage container. Unlike S3, Azure gives a blob a new ETag with every
  * copy or change of metadata; object-store/previous-fingerprints.ts keeps the old ones valid.
  *
- * Invariant: uploads and copies are conditional on the version that was seen just before, so a
- * request that arrives late cannot replace a newer blob.
+ * Invariant: uploads and copies are conditional on the expected version, or else on the one seen just
+ * before, so a request that arrives late cannot replace a newer blob.
  */
 import type { Agent } from "node:http";
 import { isDeepStrictEqual } from "node:util";
@@ -15,7 +15,7 @@ import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { requireExpected } from "../conditions.ts";
 import { ignoreCodes, refuseIfAborted, requirePermit } from "../errors.ts";
-import { below } from "../object-store/keys.ts";
+import { below, timestampOf } from "../object-store/keys.ts";
 import type { StoreOptions } from "../object-store/options.ts";
 import {
   digestOf,
@@ -61,6 +61,11 @@ type ConditionalRequest<T> = (options: {
   conditions: BlobRequestConditions;
 }) => Promise<T>;
 
+interface Written {
+  readonly etag?: string;
+  readonly lastModified?: Date;
+}
+
 export class Container extends ObjectStore {
   readonly root: string;
   readonly options: StoreOptions;
@@ -68,6 +73,7 @@ export class Container extends ObjectStore {
   readonly hasBatchDelete = false;
   readonly toError = azureError;
   override readonly unsafeNames = () => unsafeInAzure;
+  override readonly enforces = () => Promise.resolve(true);
   readonly #client: ContainerClient;
   readonly #agent: Agent;
   readonly #lister: BlobLister;
@@ -149,8 +155,8 @@ export class Container extends ObjectStore {
     const blob = blobAt(this.#client, key, operation);
     const { tags, ...settings } = creationOptions(upload.properties);
     const parts = { ...upload, memory: this.memory, operation };
-    const commit = async (send: ConditionalRequest<{ etag?: string; lastModified?: Date }>) => {
-      const { etag, lastModified } = await this.#replace(key, upload, operation, (options) =>
+    const commit = async (send: ConditionalRequest<Written>) => {
+      const written = await this.#replace(key, upload, operation, (options) =>
         send({ ...options, ...(tags && { tags }) }),
       ).catch(async (thrown: unknown) => {
         // Tags need a permission of their own, whose absence must not keep data from the UFS.
@@ -159,8 +165,7 @@ export class Container extends ObjectStore {
         await this.properties.setTags(key, tags, operation);
         return untagged;
       });
-      if (lastModified) upload.onWritten?.(Math.floor(lastModified.getTime() / 1000));
-      return fingerprintOf(etag!);
+      return reported(written, upload);
     };
     try {
       if (upload.size <= smallestPartBytes) {
@@ -203,10 +208,10 @@ export class Container extends ObjectStore {
     const blob = blobAt(this.#client, target, operation);
     if (source === target) {
       const unchanged = { ...control, expected: objectFingerprint(head) };
-      const { etag } = await this.#replace(target, unchanged, operation, (options) =>
+      const written = await this.#replace(target, unchanged, operation, (options) =>
         blob.setMetadata(settings.metadata, options),
       );
-      return fingerprintOf(etag!);
+      return reported(written, control);
     }
     const { url } = blobAt(this.#client, source, operation);
     const sourceConditions = ifMatch(objectFingerprint(head));
@@ -221,13 +226,13 @@ export class Container extends ObjectStore {
     const copied = await finishedCopy(blob, started.copyId, operation, control.signal);
     // Azure gives a copy the HTTP headers of its source, so changing them takes a second request.
     const headers = { ...headersOf(head), ...settings.blobHTTPHeaders };
-    if (isDeepStrictEqual(headers, headersOf(head))) return fingerprintOf(copied.etag!);
+    if (isDeepStrictEqual(headers, headersOf(head))) return reported(copied, control);
     if (copied.contentMD5 !== undefined) headers.blobContentMD5 = copied.contentMD5;
     const unchanged = { ...control, expected: fingerprintOf(copied.etag!) };
-    const { etag } = await this.#replace(target, unchanged, operation, (options) =>
+    const written = await this.#replace(target, unchanged, operation, (options) =>
       blob.setHTTPHeaders(headers, options),
     );
-    return fingerprintOf(etag!);
+    return reported(written, control);
   }
 
   async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
@@ -256,7 +261,7 @@ export class Container extends ObjectStore {
       requireExpected(control.expected, fingerprint, operation);
       return fingerprint;
     };
-    let seen = await look();
+    let seen = control.expected === undefined ? await look() : (control.expected ?? undefined);
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       const conditions = seen === undefined ? { ifNoneMatch: "*" } : ifMatch(seen);
       try {
@@ -313,6 +318,12 @@ async function stageBlocks(
     );
     return id;
   });
+}
+
+/** Passes the time of a write to `onWritten`, and returns the blob's fingerprint. */
+function reported({ etag, lastModified }: Written, { onWritten }: Conditional): string {
+  if (lastModified !== undefined) onWritten?.(timestampOf(lastModified).sec);
+  return fingerprintOf(etag!);
 }
 
 function ifMatch(fingerprint: string | undefined): BlobRequestConditions {

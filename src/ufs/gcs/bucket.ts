@@ -69,6 +69,7 @@ export class GcsBucket extends ObjectStore {
   readonly hasBatchDelete = false;
   readonly toError = connectionError;
   override readonly unsafeNames = () => /[\r\n]/;
+  override readonly enforces = () => Promise.resolve(true);
   readonly #api: JsonApi;
   readonly #acls: AclKeeper;
 
@@ -188,7 +189,7 @@ export class GcsBucket extends ObjectStore {
           call,
         );
       // The source can be read only once.
-      return await this.#change(key, call, send, 1);
+      return await this.#change(key, call, send, { attempts: 1 });
     } catch (thrown) {
       throw connectionError(thrown, operation, upload.signal);
     }
@@ -215,7 +216,12 @@ export class GcsBucket extends ObjectStore {
       const changed = Object.entries(Metadata).filter(
         ([name, value]) => value !== stored.Metadata?.[name],
       );
-      return this.#patch(target, Object.fromEntries(changed), { ...call, expected: head.ETag });
+      return this.#patch(
+        target,
+        Object.fromEntries(changed),
+        { ...call, expected: head.ETag },
+        resource,
+      );
     }
     // A hidden copy is given no ACL, but must not have more readers than its source.
     const wanted = {
@@ -263,14 +269,25 @@ export class GcsBucket extends ObjectStore {
   }
 
   #putWhole(key: string, properties: ObjectProperties, body: Buffer, call: Call & Conditional) {
-    return this.#change(key, call, (ifGenerationMatch) =>
-      uploadWhole(this.#api, { key, properties, acls: this.#acls, ifGenerationMatch }, body, call),
-    );
+    const { expected } = call;
+    const generation = expected === null ? 0 : expected && generationOf(key, expected);
+    const send = (ifGenerationMatch: string | number) =>
+      uploadWhole(this.#api, { key, properties, acls: this.#acls, ifGenerationMatch }, body, call);
+    const assumed = generation === 0 || generation ? { generation } : undefined;
+    return this.#change(key, call, send, { assumed });
   }
 
   /** Sets the given metadata and keeps the rest. A null value removes a name. */
-  #patch(key: string, metadata: Resource["metadata"], call: Call & Conditional): Promise<string> {
-    return this.#change(key, call, (ifGenerationMatch, seen) => {
+  #patch(
+    key: string,
+    metadata: Resource["metadata"],
+    call: Call & Conditional,
+    assumed?: Resource,
+  ): Promise<string> {
+    const send = (
+      ifGenerationMatch: string | number,
+      seen: Resource | undefined,
+    ): Promise<Resource> => {
       if (seen === undefined) throw noSuchObject(call);
       const query = {
         ifGenerationMatch,
@@ -279,7 +296,8 @@ export class GcsBucket extends ObjectStore {
       };
       const path = this.#api.pathOf(key, call);
       return this.#api.json({ method: "PATCH", path, query, ...jsonBody({ metadata }) }, call);
-    });
+    };
+    return this.#change(key, call, send, { assumed });
   }
 
   async #rewrite(
@@ -305,8 +323,8 @@ export class GcsBucket extends ObjectStore {
   }
 
   /**
-   * Creates or changes the object at `key`, conditionally on the version that was seen just before,
-   * and returns its fingerprint.
+   * Creates or changes the object at `key`, conditionally on the version `assumed`, or else on the
+   * one seen just before. Returns its fingerprint.
    * @throws WeirError `Conflict` unless it has the expected version, `Stale` if the source of a
    *   copy has changed
    */
@@ -314,14 +332,14 @@ export class GcsBucket extends ObjectStore {
     key: string,
     call: Call & Conditional,
     send: (ifGenerationMatch: string | number, seen: Resource | undefined) => Promise<Resource>,
-    attempts = maxAttempts,
+    { attempts = maxAttempts, assumed }: { attempts?: number; assumed?: Resource | undefined } = {},
   ): Promise<string> {
     const look = async () => {
       const found = await this.#find(key, call);
       requireExpected(call.expected, found && fingerprintAt(key, found.generation), call.operation);
       return found;
     };
-    let seen = await look();
+    let seen = assumed ?? (await look());
     for (let attempt = 1; attempt <= attempts; attempt++) {
       try {
         const { generation, timeCreated } = await send(seen?.generation ?? 0, seen);

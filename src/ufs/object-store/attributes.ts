@@ -1,13 +1,16 @@
 /** Changes mode, owner and mtime in an object's metadata by copying the object onto itself. */
 import { isDeepStrictEqual } from "node:util";
 import { requirePermit } from "../errors.ts";
-import type { OperationControl, UfsAttributes } from "../types.ts";
+import type { Conditional, UfsAttributes } from "../types.ts";
 import { toMetadata } from "./keys.ts";
 import {
   announceCopy,
   confirmCopy,
+  emptyNote,
+  hasContentEtag,
   noteFormer,
   previousFingerprints,
+  watchMtime,
 } from "./previous-fingerprints.ts";
 import { objectFingerprint, type ObjectHead, withMtime } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
@@ -21,7 +24,7 @@ export async function setObjectAttributes(
   store: ObjectStore,
   seen: ObjectHead,
   attributes: UfsAttributes,
-  control: OperationControl,
+  control: Conditional,
   operation: string,
 ): Promise<string | undefined> {
   const { key, head } = seen;
@@ -30,18 +33,20 @@ export async function setObjectAttributes(
     await confirmCopy(store, seen, control, operation);
     return objectFingerprint(head);
   }
-  const [properties, noted] = await Promise.all([
-    store.properties.of(seen, operation),
-    previousFingerprints(store, seen, operation),
-  ]);
-  const former = [...noted, objectFingerprint(head)];
+  const readFormer = async () => [
+    ...(await previousFingerprints(store, seen, operation)),
+    objectFingerprint(head),
+  ];
   // Copying an object keeps its ETag only if it was uploaded in one part without KMS. Otherwise,
   // first record the old ETags as aliases, so that readers that know only those keep working.
-  const usesKms = [head.ServerSideEncryption, store.options.sse].some((s) => s?.includes("kms"));
-  const keepsEtag =
-    store.options.updatesInPlace ?? (/^[0-9a-f]{32}$/.test(objectFingerprint(head)) && !usesKms);
-  const announced = keepsEtag ? {} : await announceCopy(store, seen, former, control, operation);
+  const keepsEtag = store.options.updatesInPlace ?? hasContentEtag(store, head);
+  const [properties, former] = await Promise.all([
+    store.properties.of(seen, operation),
+    keepsEtag ? undefined : readFormer(),
+  ]);
+  const announced = former && (await announceCopy(store, seen, former, control, operation));
   const Metadata = { ...withMtime(head, properties.Metadata), ...changes, ...announced };
+  const watch = watchMtime(Metadata, emptyNote, control);
   requirePermit(control, operation);
   const now = await store.copy(
     key,
@@ -49,9 +54,11 @@ export async function setObjectAttributes(
     head,
     operation,
     { ...properties, Metadata },
-    { ...control, expected: objectFingerprint(head) },
+    { ...control, expected: objectFingerprint(head), onWritten: watch.onWritten },
   );
-  if (keepsEtag && now === objectFingerprint(head)) return now;
-  await noteFormer(store, key, { former, now, wasAnnounced: !keepsEtag }, control, operation);
+  const { time } = watch;
+  if (keepsEtag && now === objectFingerprint(head) && time === undefined) return now;
+  const note = { former: former ?? (await readFormer()), now, time, wasAnnounced: !keepsEtag };
+  await noteFormer(store, key, note, control, operation);
   return now;
 }

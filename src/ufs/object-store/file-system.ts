@@ -497,11 +497,12 @@ export class ObjectFileSystem implements UnderFileSystem {
         return;
       }
     }
-    if (path === "" || (!isObject && (await this.#store.hasBelow(key, operation)))) {
+    const isFile = isObject || control.head !== undefined;
+    if (path === "" || (!isFile && (await this.#store.hasBelow(key, operation)))) {
       await this.#putMarker(below(key), attributes, control, operation);
       return;
     }
-    const head = await this.#store.head(key, operation);
+    const head = control.head ?? (await this.#store.head(key, operation));
     requireExpected(control.expected, head && objectFingerprint(head), operation);
     // A missing path is not an error here. It may be a directory without a marker object, which
     // disappears when its last object is deleted.

@@ -14,6 +14,7 @@ import { plainModeOf } from "../permissions.ts";
 import type { StoredTime, UfsAttributes, UfsTimestamp } from "../types.ts";
 
 export const defaultFileMode = 0o644;
+export const mtimeName = "weir-mtime";
 
 /**
  * Size of every object that represents a symbolic link. A listing finds links by sending HEAD
@@ -84,7 +85,7 @@ export function toMetadata(attributes: UfsAttributes): Record<string, string> {
   if (attributes.uid !== undefined) metadata["weir-uid"] = String(attributes.uid);
   if (attributes.gid !== undefined) metadata["weir-gid"] = String(attributes.gid);
   const { mtime } = attributes;
-  if (mtime !== undefined) metadata["weir-mtime"] = encodeTime({ ...attributes, mtime });
+  if (mtime !== undefined) metadata[mtimeName] = encodeTime({ ...attributes, mtime });
   return metadata;
 }
 
@@ -96,7 +97,7 @@ export function fromMetadata(metadata: Readonly<Record<string, string>>): UfsAtt
     mode: mode === null ? undefined : Number.parseInt(mode[0], 8) & 0o1777,
     uid: idOf(metadata["weir-uid"]),
     gid: idOf(metadata["weir-gid"]),
-    ...decodeTime(metadata["weir-mtime"] ?? ""),
+    ...decodeTime(metadata[mtimeName] ?? ""),
   };
 }
 

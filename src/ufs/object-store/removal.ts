@@ -3,7 +3,7 @@ import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { requirePermit } from "../errors.ts";
 import type { FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { below, noteKey, replacedKey } from "./keys.ts";
-import { isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
+import { hasOrHadTime, isKnownAs, retainHiddenCopy } from "./previous-fingerprints.ts";
 import {
   hasTime,
   listedFingerprint,
@@ -42,6 +42,7 @@ export async function removeObject(
   const { fingerprint } = what;
   /** Current fingerprint of the object to delete. */
   let print = fingerprint;
+  let needsNote = false;
   const aside = what.aside?.key;
   const keeps = what.aside?.must === true && aside !== undefined;
   if (keeps || fingerprint !== undefined) {
@@ -50,7 +51,7 @@ export async function removeObject(
       head !== undefined &&
       fingerprint !== undefined &&
       !(
-        hasTime(head, what.isExpectedTime) &&
+        (await hasOrHadTime(store, { key, head }, what.isExpectedTime, operation)) &&
         (await isKnownAs(store, { key, head }, fingerprint, operation))
       );
     if (head === undefined || isOther) {
@@ -65,20 +66,18 @@ export async function removeObject(
         return { aside: true, isChanged: true };
     }
     if (fingerprint !== undefined) print = objectFingerprint(head);
+    needsNote = print !== fingerprint || !hasTime(head, what.isExpectedTime);
   }
   requirePermit(what, operation);
   const remove = (each: string | undefined) =>
     each === undefined
       ? undefined
       : store.delete(each, operation, each === key ? print : undefined);
-  // This object is a copy whose earlier fingerprint is recorded in a hidden "note" object. Delete
-  // the object before the note: without the note, a retry would mistake the object for one written
-  // outside Weir.
-  const isCopy = print !== fingerprint;
-  if (isCopy) await remove(key);
+  // Delete a copy before its note, without which a retry would take it for another program's object.
+  if (needsNote) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.
   const others = [replacedKey(key), noteKey(store.root, key), keeps ? undefined : aside];
-  await Promise.all((isCopy ? others : [key, ...others]).map(async (each) => remove(each)));
+  await Promise.all((needsNote ? others : [key, ...others]).map(async (each) => remove(each)));
   return { aside: keeps };
 }
 
@@ -91,7 +90,7 @@ export async function removeUnchanged(
 ): Promise<void> {
   const head = await store.head(key, operation);
   if (head === undefined) return;
-  const isExpected = hasTime(head, control.isExpectedTime);
+  const isExpected = await hasOrHadTime(store, { key, head }, control.isExpectedTime, operation);
   requirePermit(control, operation);
   // The same bytes have the same ETag.
   if (!isExpected || Number(head.LastModified ?? 0) !== Number(seen.LastModified ?? 0)) return;

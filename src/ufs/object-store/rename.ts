@@ -17,7 +17,16 @@ import { requestConcurrency } from "../resilience/retries.ts";
 import type { Conditional, Move, OperationControl } from "../types.ts";
 import { below, compareKeys, fromMetadata, noteKey, replacedKey, timestampOf } from "./keys.ts";
 import { pathOfKey } from "./locations.ts";
-import { noteFormer, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
+import {
+  emptyNote,
+  hasContentEtag,
+  isEmptyNote,
+  noteFormer,
+  previousFingerprints,
+  readNote,
+  retainHiddenCopy,
+  watchMtime,
+} from "./previous-fingerprints.ts";
 import { hasHeadersAndTags, haveSameProperties, propertiesAfterRename } from "./properties.ts";
 import { removeUnchanged } from "./removal.ts";
 import { objectsPerCheckpoint, RenameCheckpoint } from "./rename-checkpoint.ts";
@@ -50,18 +59,25 @@ export async function renameObject(
   control: Move & OperationControl,
   operation: string,
 ): Promise<{ aside: boolean; wasThere: boolean }> {
-  const replaced = replacedKey(source);
+  const { head: seen, expected } = control;
+  // Nobody can ask for an earlier version or fingerprint, so no hidden object has to move along.
+  const movesAlone =
+    control.isCurrent === true && seen !== undefined && hasContentEtag(store, seen);
+  const replaced = movesAlone ? undefined : replacedKey(source);
+  // A missing target passes nothing on, so the copy's own condition is enough.
+  const skipsTarget = seen !== undefined && expected === null;
   const [head, present, retained] = await Promise.all([
-    store.head(source, operation),
-    store.head(target, operation),
+    seen ?? store.head(source, operation),
+    skipsTarget ? undefined : store.head(target, operation),
     replaced === undefined ? undefined : store.head(replaced, operation),
   ]);
   requireExpected(control.source, head && objectFingerprint(head), operation);
-  requireExpected(control.expected, present && objectFingerprint(present), operation);
+  requireExpected(expected, present && objectFingerprint(present), operation);
   const isRetained = async () =>
     aside !== undefined && (await store.head(aside, operation)) !== undefined;
   const retainedAt = replacedKey(target);
   if (retained !== undefined && retainedAt !== undefined) {
+    if (skipsTarget && (await store.head(target, operation))) throw conflictError(operation);
     requirePermit(control, operation);
     await store.copy(replaced!, retainedAt, retained, operation);
     await store.delete(replaced!, operation);
@@ -74,7 +90,8 @@ export async function renameObject(
       await retainHiddenCopy(store, { key: target, head: present }, aside, control, operation);
     }
     const original = { key: source, head };
-    const noted = await previousFingerprints(store, original, operation);
+    const noted = movesAlone ? emptyNote : await readNote(store, original, operation);
+    const watch = watchMtime(withMtime(head), noted, control);
     let now: string | undefined = objectFingerprint(head);
     if (
       present === undefined ||
@@ -95,13 +112,14 @@ export async function renameObject(
         operation,
       );
       requirePermit(control, operation);
-      now = await store.copy(source, target, head, operation, properties, control);
+      const options = { ...control, onWritten: watch.onWritten, isCompared: present !== undefined };
+      now = await store.copy(source, target, head, operation, properties, options);
     }
-    const former = [...noted, objectFingerprint(head)];
-    await noteFormer(store, target, { former, now }, control, operation);
+    const former = [...noted.former, objectFingerprint(head)];
+    await noteFormer(store, target, { former, now, time: watch.time }, control, operation);
     const removal = { ...control, isExpectedTime: control.isSourceTime };
     await removeUnchanged(store, original, removal, operation);
-    if (noted.length > 0) await store.delete(noteKey(store.root, source)!, operation);
+    if (!isEmptyNote(noted)) await store.delete(noteKey(store.root, source)!, operation);
   }
   return { aside: await isRetained(), wasThere: head !== undefined };
 }
@@ -285,14 +303,18 @@ class DirectoryRename {
       (isCopy(found.head, head) || (await isNotedCopy(store, found, head, operation))) &&
       (deletes || (await hasHeadersAndTags(store.properties, source, found, operation)));
     const print = objectFingerprint(head);
-    const noted = this.#renameKeys.hasNotes
-      ? await previousFingerprints(store, { key, head }, operation)
-      : [];
+    const noted = this.#renameKeys.hasNotes ? await readNote(store, source, operation) : emptyNote;
+    const former = [...noted.former, print];
+    const watch = watchMtime(withMtime(head), noted, control);
     const note = (now: string | undefined) =>
-      noteFormer(store, target, { former: [...noted, print], now }, control, operation);
+      noteFormer(store, target, { former, now, time: watch.time }, control, operation);
     if (isPresent) {
       // An earlier attempt may have copied the object without recording its previous fingerprints.
-      await note(objectFingerprint(present));
+      // A note with an mtime is complete, and only the response to the copy could restore it.
+      const mayHaveMtime =
+        noted.mtime !== undefined || !fromMetadata(found.head.Metadata ?? {}).mtime;
+      if (!mayHaveMtime || (await readNote(store, found, operation)).mtime === undefined)
+        await note(objectFingerprint(present));
       if (!deletes) return;
       requirePermit(control, operation);
       await store.delete(key, operation, print);
@@ -307,7 +329,11 @@ class DirectoryRename {
     }
     requirePermit(control, operation);
     try {
-      const now = await this.#copy(source, target, { ...control, expected });
+      const now = await this.#copy(source, target, {
+        ...control,
+        expected,
+        onWritten: watch.onWritten,
+      });
       this.#copies.set(key, now);
       await note(now);
       // If the source has a time in the future, every new copy may look earlier.

@@ -7,6 +7,7 @@ import { defaultDirectory, type StatHint, type UfsStat } from "../types.ts";
 import { below, compareKeys, fromMetadata, timestampOf } from "./keys.ts";
 import { asListed } from "./listing.ts";
 import type { KeyLocation } from "./locations.ts";
+import { readNote, withNotedMtime } from "./previous-fingerprints.ts";
 import { fileEntry, type ListedObject, statOf } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 
@@ -40,6 +41,13 @@ async function statByHint(
   hint: StatHint | undefined,
   operation: string,
 ): Promise<UfsStat | undefined> {
+  if (hint === "toChange" || hint === "copy") {
+    let head = await store.describe(key, operation);
+    if (head === undefined) return statByHint(store, { key, isObject }, undefined, operation);
+    if (hint === "copy")
+      head = withNotedMtime(head, await readNote(store, { key, head }, operation));
+    return { ...statOf(head, store.options), head };
+  }
   if (isObject) {
     const object = await statObject(store, key, operation);
     if (object === undefined) return undefined;

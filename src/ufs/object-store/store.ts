@@ -33,12 +33,15 @@ export interface Download {
   readonly fingerprint: string;
 }
 
-export interface PutOptions
-  extends Conditional,
-    Pick<WriteOptions, "size" | "aside" | "contentId"> {
-  readonly properties: ObjectProperties;
+export interface CopyOptions extends Conditional {
   /** The caller has just seen an object that meets the precondition. */
   readonly isCompared?: boolean;
+}
+
+export interface PutOptions
+  extends CopyOptions,
+    Pick<WriteOptions, "size" | "aside" | "contentId"> {
+  readonly properties: ObjectProperties;
 }
 
 export type PutCondition = "ifNoneMatch" | "ifMatch";
@@ -83,7 +86,7 @@ export abstract class ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    options?: Conditional,
+    options?: CopyOptions,
   ): Promise<string | undefined>;
   /**
    * Deletes an object, conditionally on `fingerprint` if the server supports that. Pass one only for
@@ -101,7 +104,7 @@ export abstract class ObjectStore {
     return undefined;
   }
 
-  /** Returns whether a probe has shown that uploads of one request obey a condition. Never rejects. */
+  /** Returns whether uploads of one request are known to obey a condition. Never rejects. */
   enforces(_condition: PutCondition): Promise<boolean> {
     return Promise.resolve(false);
   }

@@ -14,7 +14,7 @@ import { isAbandoned, sweepFiles, sweepPageLength } from "../sweep.ts";
 import type { SweepOptions, SweepPage } from "../types.ts";
 import { below, replacedKey } from "./keys.ts";
 import { locateKey } from "./locations.ts";
-import { previousFingerprints } from "./previous-fingerprints.ts";
+import { isEmptyNote, readNote } from "./previous-fingerprints.ts";
 import type { ListedObject } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 
@@ -71,5 +71,5 @@ export async function sweepPrefix(
 async function isNoted(store: ObjectStore, key: string, operation: string): Promise<boolean> {
   const head = await store.head(key, operation);
   if (head === undefined) return false;
-  return (await previousFingerprints(store, { key, head }, operation)).length > 0;
+  return !isEmptyNote(await readNote(store, { key, head }, operation));
 }

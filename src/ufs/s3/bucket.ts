@@ -16,7 +16,7 @@ import {
   s3Error,
 } from "../errors.ts";
 import type { StoreClock } from "../object-store/clock.ts";
-import { below, toMetadata } from "../object-store/keys.ts";
+import { below, mtimeName, timestampOf, toMetadata } from "../object-store/keys.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import {
@@ -32,6 +32,7 @@ import {
   withMtime,
 } from "../object-store/responses.ts";
 import {
+  type CopyOptions,
   type Download,
   type KeyRange,
   ObjectStore,
@@ -55,7 +56,7 @@ import { MinioVersions } from "./minio.ts";
 import { MultipartUploads, type MultipartUploadsOptions } from "./multipart.ts";
 import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
-import { toPage } from "./responses.ts";
+import { copySource, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import { upload } from "./upload.ts";
 
@@ -76,7 +77,8 @@ export class Bucket extends ObjectStore {
   readonly #client: S3Client;
   readonly #name: string;
   readonly #nowMs: () => number;
-  readonly #probe: ConditionProbe;
+  readonly #putProbe: ConditionProbe;
+  readonly #copyProbe: ConditionProbe;
   readonly #fence = new Fence();
   /**
    * Sends conditional copy requests, and remembers whether the server supports them. It is separate
@@ -99,7 +101,8 @@ export class Bucket extends ObjectStore {
     this.root = options.root;
     this.serverKind = watchServerKind(options.client, bucketOptions.server);
     this.#minioVersions = new MinioVersions(options);
-    this.#probe = new ConditionProbe(options);
+    this.#putProbe = new ConditionProbe(options, "put");
+    this.#copyProbe = new ConditionProbe(options, "copy");
     this.#sdk = options.sdk;
     this.#client = options.client;
     this.#direct = new DirectSender(options.client, clock);
@@ -122,11 +125,16 @@ export class Bucket extends ObjectStore {
 
   override async enforces(condition: PutCondition): Promise<boolean> {
     // A condition on one key says nothing about a directory of that name.
-    if (!(await this.#probe.enforces(condition)) || this.mayHaveDirectories()) return false;
-    // Ceph ignores If-None-Match from the moment that versioning is turned on, which no earlier
-    // probe can show. It does not always name itself.
-    const kind = this.serverKind();
-    return condition === "ifMatch" || kind === "aws" || kind === "minio";
+    if (!(await this.#putProbe.enforces(condition)) || this.mayHaveDirectories()) return false;
+    return condition === "ifMatch" || !this.#mayBeCeph;
+  }
+
+  /**
+   * Ceph does not always name itself. It ignores If-None-Match from the moment that versioning is
+   * turned on, which no earlier probe can show.
+   */
+  get #mayBeCeph(): boolean {
+    return this.serverKind() !== "aws" && this.serverKind() !== "minio";
   }
 
   override async listsEmptyPrefixes(operation: string): Promise<boolean> {
@@ -225,6 +233,7 @@ export class Bucket extends ObjectStore {
       if (found === undefined) await this.waitForName?.(key, options, operation);
       return found;
     };
+    let dateSec: number | undefined;
     const target = {
       sdk,
       client,
@@ -240,16 +249,18 @@ export class Bucket extends ObjectStore {
       look,
       operation,
       check,
-      onWritten: options.onWritten,
+      onWritten: (sec: number) => void (dateSec = sec),
       contentId,
       memory: this.memory,
       fence: this.#fence,
-      assumed: await this.#assumedBy(options),
+      assumed: size > smallestPartBytes ? undefined : await assumedBy(options, this),
       uploads: this.#uploads,
     };
     void this.#uploads.sweepOnce();
     const etag = await this.#run(operation, signal, () => upload(target, source));
     if (size > smallestPartBytes) await this.properties.restoreTags(key, properties, operation);
+    if (dateSec !== undefined)
+      options.onWritten?.(this.#writtenSec(dateSec), this.properties.wasTrimmed(properties));
     if (isUsableEtag(etag)) return fingerprintOf(etag!);
     // The response had no usable ETag, so get the fingerprint with a HEAD. For example, Ceph's
     // gateway omits the ETag when it completes a multipart upload.
@@ -277,20 +288,15 @@ export class Bucket extends ObjectStore {
     return fingerprintOf(head.ETag ?? "");
   }
 
-  /** Returns the state that an upload may assume, because the server would reject any other. */
-  async #assumedBy({ size, expected, isCompared }: PutOptions): Promise<Assumed | undefined> {
-    if (size > smallestPartBytes) return undefined;
-    if (expected === null)
-      return (await this.enforces("ifNoneMatch")) ? { etag: undefined } : undefined;
-    // MinIO ignores If-Match for a missing object, so the object must have been seen.
-    const etag = isCompared === true ? conditionOf(expected) : undefined;
-    return etag !== undefined && (await this.enforces("ifMatch")) ? { etag } : undefined;
+  /** Returns the latest time that a new object can have, given the response's `Date`. AWS rounds up. */
+  #writtenSec(dateSec: number): number {
+    return this.serverKind() === "aws" ? dateSec + 1 : dateSec;
   }
 
   #copyGuard(
     { source, target }: { readonly source: string; readonly target: string },
     head: Head,
-    options: Conditional,
+    options: CopyOptions & { readonly hasParts: boolean },
     operation: string,
   ): Guard {
     if (options.expected === undefined) return (send) => send({});
@@ -304,10 +310,17 @@ export class Bucket extends ObjectStore {
       if (now !== undefined && objectFingerprint(now) === objectFingerprint(head)) return etag;
       throw new WeirError("Stale", `${operation}: "${source}" has changed`);
     };
-    // All markers have the same ETag, so comparing one with `head` again would show nothing.
-    const isMarker = source === target && source.endsWith("/") && head.ContentLength === 0;
-    const assumed = isMarker ? { etag: fingerprintOf(head.ETag ?? "") } : undefined;
-    return (send) => this.#copyFence.put({ ...options, look, assumed, operation }, send);
+    const assume = async (): Promise<Assumed | undefined> => {
+      // All markers have the same ETag, so comparing one with `head` again would show nothing.
+      const isMarker = source.endsWith("/") && head.ContentLength === 0;
+      if (options.hasParts || !(isMarker || isUsableEtag(head.ETag))) return undefined;
+      // The caller has just compared the source, and the request names its ETag.
+      if (source === target) return { etag: fingerprintOf(head.ETag ?? "") };
+      const assumed = this.#mayBeCeph ? undefined : await assumedBy(options, this.#copyProbe);
+      return assumed ?? { etag: await this.#checkedEtag(target, options, operation) };
+    };
+    return async (send) =>
+      this.#copyFence.put({ ...options, look, assumed: await assume(), operation }, send);
   }
 
   async putEmpty(
@@ -338,7 +351,7 @@ export class Bucket extends ObjectStore {
     head: Head,
     operation: string,
     given?: ObjectProperties,
-    options: Conditional = {},
+    options: CopyOptions = {},
   ): Promise<string | undefined> {
     if (target !== source) await this.waitForName?.(target, options, operation);
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
@@ -355,8 +368,12 @@ export class Bucket extends ObjectStore {
       CopySource: copySource(this.#name, source),
       CopySourceIfMatch: isUsableEtag(etag) ? `"${etag}"` : undefined,
     };
-    const guard = this.#copyGuard({ source, target }, head, options, operation);
-    const { signal, permit, onWritten } = options;
+    const guard = (hasParts: boolean) =>
+      this.#copyGuard({ source, target }, head, { ...options, hasParts }, operation);
+    const { signal, permit } = options;
+    const directives = copyDirectives(head, own, this.serverKind());
+    let writtenSec: number | undefined;
+    const onWritten = (dateSec: number) => void (writtenSec = this.#writtenSec(dateSec));
     // Without an ETag, nothing guarantees that all parts come from one version.
     const contentId = from.CopySourceIfMatch && JSON.stringify([from, head.LastModified]);
     const reupload = () => {
@@ -364,18 +381,16 @@ export class Bucket extends ObjectStore {
       return this.put(target, content, { ...options, size, properties, contentId }, operation);
     };
     const copied = await this.#run(operation, signal, async () => {
-      // Ceph decodes the source of a part twice, and then copies another key or crashes. It does
-      // not always name itself.
-      const kind = this.serverKind();
-      const canCopyParts = kind === "aws" || kind === "minio" || !/[%?]/.test(source);
+      // Ceph decodes the source of a part twice, and then copies another key or crashes.
+      const canCopyParts = !this.#mayBeCeph || !/[%?]/.test(source);
       const needsParts = size > maxCopyBytes;
       if (!this.canCopy(source, etag) || (needsParts && !canCopyParts)) return reupload();
       if (needsParts || (uploadedByParts && canCopyParts)) {
-        const control = { guard, signal, permit, operation, onWritten };
+        const control = { guard: guard(true), signal, permit, operation, onWritten };
         return this.#uploads.copy(to, from, { size, partBytes, properties, contentId, ...control });
       }
-      const copy = { ...properties, ...to, ...from, ...copyDirectives(head, own, kind) };
-      const response = await guard((condition) =>
+      const copy = { ...properties, ...to, ...from, ...directives };
+      const response = await guard(false)((condition) =>
         this.#client.send(
           reportingDate(new this.#sdk.CopyObjectCommand({ ...copy, ...condition }), onWritten),
         ),
@@ -387,6 +402,15 @@ export class Bucket extends ObjectStore {
       return reupload();
     });
     await this.properties.restoreTags(target, properties, operation);
+    const lacksMtime =
+      this.properties.wasTrimmed(properties) ||
+      (directives.MetadataDirective === "COPY" && head.Metadata?.[mtimeName] === undefined);
+    if (lacksMtime && properties.Tagging !== undefined) {
+      // On Ceph, restoring the tags has changed the time, and nothing else identifies this copy.
+      const tagged = await this.head(target, operation);
+      if (tagged?.TagCount) writtenSec = timestampOf(tagged.LastModified).sec;
+    }
+    if (writtenSec !== undefined) options.onWritten?.(writtenSec, lacksMtime);
     if (conditionOf(fingerprintOf(copied ?? "")) !== undefined) return fingerprintOf(copied!);
     const made = await this.head(target, operation);
     return made?.ContentLength === size ? objectFingerprint(made) : undefined;
@@ -479,7 +503,14 @@ export class Bucket extends ObjectStore {
   }
 }
 
-/** The value of x-amz-copy-source. */
-function copySource(bucket: string, key: string): string {
-  return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}`;
+/** Returns the state that a request may assume, because the server would reject any other. */
+async function assumedBy(
+  { expected, isCompared }: CopyOptions,
+  server: Pick<ConditionProbe, "enforces">,
+): Promise<Assumed | undefined> {
+  if (expected === null)
+    return (await server.enforces("ifNoneMatch")) ? { etag: undefined } : undefined;
+  // MinIO ignores If-Match for a missing object, so the object must have been seen.
+  const etag = isCompared === true ? conditionOf(expected) : undefined;
+  return etag !== undefined && (await server.enforces("ifMatch")) ? { etag } : undefined;
 }

@@ -1,6 +1,6 @@
 /**
- * Finds out whether a server enforces the conditions of PutObject. Many accept the headers and
- * ignore them, so only trying them on a hidden object can tell.
+ * Finds out whether a server enforces conditions on the target of PutObject or CopyObject. Many
+ * accept the headers and ignore them, so only trying them on a hidden object can tell.
  *
  * Invariant: a condition counts as enforced only if a request that meets it has succeeded, and one
  * that violates it has got 412.
@@ -14,6 +14,8 @@ import { fingerprintOf, isUsableEtag } from "../object-store/responses.ts";
 import type { PutCondition } from "../object-store/store.ts";
 import type { Condition } from "./fence.ts";
 import type { MultipartUploadsOptions } from "./multipart.ts";
+import { deleteProbeObject } from "./probe-object.ts";
+import { copySource } from "./responses.ts";
 
 /** A write waits for the probe, and must still have time for its own requests. */
 const probeTimeoutMs = 4000;
@@ -23,10 +25,12 @@ const wrongEtag = "f".repeat(32);
 
 export class ConditionProbe {
   readonly #connection: MultipartUploadsOptions;
+  readonly #request: "put" | "copy";
   #enforced: Promise<readonly PutCondition[]> | undefined;
   #expiresMs = Infinity;
 
-  constructor(connection: MultipartUploadsOptions) {
+  constructor(connection: MultipartUploadsOptions, request: "put" | "copy") {
+    this.#request = request;
     this.#connection = connection;
   }
 
@@ -42,15 +46,30 @@ export class ConditionProbe {
   async #probe(): Promise<PutCondition[]> {
     const { sdk, client, bucket: Bucket, root, nowMs } = this.#connection;
     // The sweeper deletes a name of this form if it is left behind.
-    const Key = `${below(root)}${temporaryPrefix}${randomBytes(8).toString("hex")}`;
+    const newObject = () => ({
+      Key: `${below(root)}${temporaryPrefix}${randomBytes(8).toString("hex")}`,
+      versionIds: [] as (string | undefined)[],
+    });
+    const [source, target] = [newObject(), newObject()];
     const control = { abortSignal: timeoutSignal(probeTimeoutMs) };
-    const put = (condition: Condition) =>
-      client.send(
-        new sdk.PutObjectCommand({ Bucket, Key, Body: Buffer.alloc(0), ...condition }),
+    const put = async (condition: Condition, { Key, versionIds } = target) => {
+      const object = { Bucket, Key, Body: Buffer.alloc(0), ...condition };
+      const made = await client.send(new sdk.PutObjectCommand(object), control);
+      versionIds.push(made.VersionId);
+      return made.ETag;
+    };
+    const copy = async (condition: Condition) => {
+      const object = { Bucket, Key: target.Key, CopySource: copySource(Bucket, source.Key) };
+      const made = await client.send(
+        new sdk.CopyObjectCommand({ ...object, ...condition }),
         control,
       );
+      target.versionIds.push(made.VersionId);
+      return made.CopyObjectResult?.ETag;
+    };
+    const write = this.#request === "put" ? put : copy;
     const fails = (condition: Condition) =>
-      put(condition).then(
+      write(condition).then(
         () => false,
         (thrown: unknown) => {
           if (httpStatusOf(thrown) !== 412) throw thrown;
@@ -59,20 +78,19 @@ export class ConditionProbe {
       );
     const enforced: PutCondition[] = [];
     try {
-      const { ETag = "" } = await put({ IfNoneMatch: "*" });
-      try {
-        if (await fails({ IfNoneMatch: "*" })) enforced.push("ifNoneMatch");
-        const isStrict = isUsableEtag(ETag) && (await fails({ IfMatch: wrongEtag }));
-        if (isStrict && !(await fails({ IfMatch: fingerprintOf(ETag) }))) enforced.push("ifMatch");
-      } finally {
-        const removal = new sdk.DeleteObjectCommand({ Bucket, Key });
-        await client
-          .send(removal, { abortSignal: timeoutSignal(probeTimeoutMs / 2) })
-          .catch(() => undefined);
-      }
+      if (this.#request === "copy") await put({}, source);
+      const etag = (await write({ IfNoneMatch: "*" })) ?? "";
+      if (await fails({ IfNoneMatch: "*" })) enforced.push("ifNoneMatch");
+      const isStrict = isUsableEtag(etag) && (await fails({ IfMatch: wrongEtag }));
+      if (isStrict && !(await fails({ IfMatch: fingerprintOf(etag) }))) enforced.push("ifMatch");
     } catch {
       this.#expiresMs = nowMs() + retryMs;
     }
+    await Promise.all(
+      [source, target].map((each) =>
+        deleteProbeObject(this.#connection, each.Key, each.versionIds),
+      ),
+    );
     return enforced;
   }
 }

@@ -28,6 +28,7 @@ import type { OperationControl, WriteOptions } from "../types.ts";
 import type { Guard } from "./fence.ts";
 import { reportingDate, type Sdk } from "./middleware.ts";
 import type { BucketOptions } from "./options.ts";
+import { deleteProbeObject } from "./probe-object.ts";
 import { decodeListed } from "./responses.ts";
 
 export interface Part {
@@ -249,7 +250,7 @@ export class MultipartUploads {
 
   /**
    * Tests write permission by starting a multipart upload and aborting it. A PUT and a DELETE are
-   * the fallback: they trigger bucket notifications, and leave two versions in a versioned bucket.
+   * the fallback: they trigger bucket notifications, and may leave versions in a versioned bucket.
    */
   async probe(properties: ObjectProperties): Promise<void> {
     const { sdk, client, bucket: Bucket, root } = this.#options;
@@ -259,8 +260,8 @@ export class MultipartUploads {
     } catch (thrown) {
       if (!isRefusal(s3Error(thrown, ""))) throw thrown;
       const Body = Buffer.alloc(0);
-      await client.send(new sdk.PutObjectCommand({ ...properties, ...target, Body }));
-      await this.#forget(target.Key);
+      const made = await client.send(new sdk.PutObjectCommand({ ...properties, ...target, Body }));
+      await deleteProbeObject(this.#options, target.Key, [made.VersionId]);
     }
   }
 

@@ -62,6 +62,8 @@ interface ServerTraits {
 export class BucketProperties {
   readonly #options: PropertiesOptions & ServerTraits;
   readonly #warned = new Set<string>();
+  /** The `Metadata` of requests that succeeded only without Weir's part of it. */
+  readonly #trimmed = new WeakSet<object>();
   /** False once the bucket has said that ACLs are disabled, which is the default on AWS. */
   #hasAcls = true;
 
@@ -100,6 +102,11 @@ export class BucketProperties {
       Tagging: tags && encodeTags(tags),
       tagsUnknown: tags === undefined,
     };
+  }
+
+  /** Returns whether an object that was created with these properties had no room for attributes. */
+  wasTrimmed({ Metadata }: ObjectProperties): boolean {
+    return Metadata !== undefined && this.#trimmed.has(Metadata);
   }
 
   /** Sets the tags after a copy or a multipart upload, where Ceph ignores them. */
@@ -149,6 +156,7 @@ export class BucketProperties {
       for (const [what, omitted] of omissionsOf(input, name)) {
         try {
           const response = await send({ ...input, ...omitted });
+          if ("Metadata" in omitted && input.Metadata) this.#trimmed.add(input.Metadata);
           if (this.#hasAcls || what !== "ACL") {
             this.#warn(`Cannot write the ${what}`, input.Key!, thrown);
           }

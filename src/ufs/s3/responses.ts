@@ -21,3 +21,8 @@ export function toPage(response: ListObjectsV2Output): ListedPage {
   const token = response.IsTruncated === true ? response.NextContinuationToken : undefined;
   return { keys, prefixes, lastKey: greatest ?? "", token };
 }
+
+/** The value of x-amz-copy-source. */
+export function copySource(bucket: string, key: string): string {
+  return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}`;
+}

@@ -11,7 +11,7 @@ import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { unknownType } from "../../lib/content-types.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { escapePrefix } from "../../lib/escaped-names.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { httpStatusOf, requirePermit } from "../errors.ts";
@@ -87,6 +87,28 @@ export class SeaweedAwareBucket extends Bucket {
     const directory = range.prefix.replace(/[^/]*$/, "");
     if (!this.#isSeaweed || !ambiguousKey.test(directory)) return super.list(range, ...rest);
     return { keys: [], prefixes: [], lastKey: "", token: undefined };
+  }
+
+  override put(...all: Parameters<Bucket["put"]>) {
+    const [key, , control, operation] = all;
+    return super.put(...all).catch(this.#makeRoom(key, control, operation));
+  }
+
+  override copy(...all: Parameters<Bucket["copy"]>) {
+    const [, key, , operation, , control = {}] = all;
+    return super.copy(...all).catch(this.#makeRoom(key, control, operation));
+  }
+
+  /**
+   * Returns the error handler of a write. A directory without objects does not exist in S3's terms,
+   * but fails every If-None-Match. Removing it lets the next attempt succeed.
+   */
+  #makeRoom(key: string, control: OperationControl, operation: string) {
+    return async (thrown: unknown): Promise<never> => {
+      if (hasCode(thrown, "Busy") && !key.endsWith("/"))
+        await this.pruneDirectories(key, control, operation);
+      throw thrown;
+    };
   }
 
   protected override canCopy(source: string, etag: string): boolean {

@@ -524,14 +524,14 @@ export function isNewer(hidden: UfsStat, visible: UfsStat | undefined): boolean 
  * Returns whether a file fails the time test, and so was written again with the same bytes. Only in
  * an object store can such a version have the same fingerprint.
  */
-export function isRewritten(
+export async function isRewritten(
   { layer: { ufs }, stat }: Pick<VisibleEntry, "layer" | "stat">,
   path: string,
   test: TimeTest | undefined,
-): boolean {
+): Promise<boolean> {
   if (test === undefined || test(stat)) return false;
   requireMetadata(ufs, path, stat);
-  return true;
+  return !test((await ufs.stat(path, "copy")) ?? stat);
 }
 
 /** @throws WeirError `Conflict` unless the file that the union shows is the `expected` version */

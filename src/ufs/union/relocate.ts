@@ -68,7 +68,7 @@ export async function relocate(
     !(await layers.isKnownAs(path, fingerprint, found.layer, found.stat));
   const replaced = () => new WeirError("Stale", `${operation}: the file has been replaced`);
   // A delete that follows would take the copy of a later object for the version that it deletes.
-  const isLater = stat && isRewritten({ layer: source, stat }, path, isSourceTime);
+  const isLater = stat && (await isRewritten({ layer: source, stat }, path, isSourceTime));
   const isEarlierCopy =
     found?.layer === target &&
     fingerprint !== undefined &&

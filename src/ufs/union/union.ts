@@ -459,7 +459,7 @@ export class UnionFileSystem implements UnderFileSystem {
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      if (!isKnown || isRewritten(found, path, options.isExpectedTime))
+      if (!isKnown || (await isRewritten(found, path, options.isExpectedTime)))
         return { aside: false, isChanged: true };
     }
     if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
@@ -554,7 +554,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const { write } = layers;
     const control = controlOf(options);
     const isWriteLayers = found.layer === write;
-    const keepsSource = isRewritten(found, from, options.isSourceTime);
+    const keepsSource = await isRewritten(found, from, options.isSourceTime);
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
       await layers.copyUp(from, found, control);

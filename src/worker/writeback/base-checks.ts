@@ -3,7 +3,7 @@ import { randomUUID } from "node:crypto";
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
-import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
+import { hasGivenTime, isExpectedVersion } from "../../rpc/inode-rules/object-versions.ts";
 import { probeOwner, stagingPath } from "../../lib/reserved-names.ts";
 import {
   type BaseVersion,
@@ -57,6 +57,14 @@ export class BaseChecks {
     if (stat !== undefined) return { ...stat, path };
     if ((await this.#ufs.stat("")) !== undefined) return undefined;
     throw new WeirError("Unavailable", `Cannot use ${this.#ufs.uri}: there is no such directory`);
+  }
+
+  /** Like `look`, for a file that is changed in place. In a bucket, `base` takes one request. */
+  async lookAtFile(path: string, base: BaseVersion): Promise<Seen | undefined> {
+    if (!isObjectStoreUri(this.#ufs.uri)) return this.look(path);
+    const seen = await this.look(path, "toChange");
+    if (seen === undefined || seen.lacksMetadata || isExpectedVersion(base, seen)) return seen;
+    return this.look(path, "copy");
   }
 
   /** Like `look`, but takes one request for a directory of a bucket that has a marker. */

@@ -97,8 +97,9 @@ export class WritebackExecutor {
         return await this.#perform(withExplicitAcls(action), round === 0);
       } catch (thrown) {
         if (hasCode(thrown, "Conflict") && round < maxRounds) continue;
-        // A refusal can hide a conflict. Unlike an upload's, the next attempt would act first again.
-        if (round === 0 && action.kind === "mkdir" && isRefusal(thrown)) continue;
+        // These can hide a conflict. Unlike an upload's, the next attempt would act first again.
+        const isUnclear = isRefusal(thrown) || hasCode(thrown, "Stale", "NotFound");
+        if (round === 0 && action.kind !== "persist" && isUnclear) continue;
         if (
           action.kind === "rename" &&
           action.maySubstitute === true &&
@@ -441,15 +442,26 @@ export class WritebackExecutor {
     const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
     const options = { of: "file", aside, replacedProperties, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
-    const source = await checks.examine(from, actsFirst ? "file" : undefined);
+    const source = await checks.examine(from, actsFirst ? "toChange" : undefined);
     if (source !== undefined && (await isOurs(source))) {
       const expected = actsFirst
         ? (targetBase?.object?.fingerprint ?? null)
         : await this.#replaceable(to, targetBase, (seen) => checks.isCopy(seen, source));
       if (expected === false) return occupied(to);
-      const conditions = { expected, source: source.fingerprint, isSourceTime: timeTestOf(base) };
+      const { fingerprint, head } = source;
+      const isCurrent =
+        action.fingerprint === fingerprint &&
+        base?.object?.fingerprint === fingerprint &&
+        !isRewritten(source, base);
+      const conditions = { expected, source: fingerprint, isSourceTime: timeTestOf(base) };
       const { written, onWritten } = storeTime();
-      const done = await ufs.rename(from, to, { ...options, ...conditions, onWritten });
+      const done = await ufs.rename(from, to, {
+        ...options,
+        ...conditions,
+        head,
+        isCurrent,
+        onWritten,
+      });
       return { ...done, ...(await this.#afterRename(action, { ...source, ...written })) };
     }
     const target = await checks.examine(to);
@@ -499,7 +511,7 @@ export class WritebackExecutor {
 
   /** Changes the properties of an object or marker, unless another program has replaced it. */
   async #setProperties({ path, properties, base }: ActionOf<"setProperties">): Promise<Outcome> {
-    const seen = await this.#checks.look(path);
+    const seen = await (base ? this.#checks.lookAtFile(path, base) : this.#checks.look(path));
     const of = base === undefined ? "directory" : "file";
     if (seen?.kind !== of || (base && !(await this.#checks.isOurs(seen, base)))) return skipped;
     const writtenSec = await this.#ufs.setClientProperties?.(path, properties, {
@@ -533,7 +545,9 @@ export class WritebackExecutor {
    */
   async #setAttributes(action: ActionOf<"setAttributes">): Promise<Outcome> {
     const { path, base, mode, uid, gid, acls } = action;
-    const seen = await (base ? this.#checks.look(path) : this.#checks.lookAtDirectory(path));
+    const seen = await (base
+      ? this.#checks.lookAtFile(path, base)
+      : this.#checks.lookAtDirectory(path));
     if (seen === undefined) return skipped;
     // A mount without attributes has nothing to change, so an unreadable object need not fail.
     if (seen.lacksMetadata && seen.hasDefaultRights === true && isObjectStoreUri(this.#ufs.uri))
@@ -556,7 +570,12 @@ export class WritebackExecutor {
     const changed = isBase ? outsideRights(seen, action.baseRights, action) : undefined;
     if (changed !== undefined) return otherRights(path, changed);
     const { written, onWritten } = storeTime();
-    const options = { ...this.#attempt, expected: base && seen.fingerprint, onWritten };
+    const options = {
+      ...this.#attempt,
+      expected: base && seen.fingerprint,
+      head: seen.head,
+      onWritten,
+    };
     const hasMarker = (isObjectStoreUri(this.#ufs.uri) && seen.hasMarker) || undefined;
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined

@@ -4,6 +4,7 @@ import { unsafeInAzure } from "../../../src/lib/escaped-names.ts";
 import { Azurite } from "../../support/servers/azurite.ts";
 import { describeContract } from "./support/contract.ts";
 import { describeRefusals, objectStoreProbes } from "./support/probes.ts";
+import { describeRequests } from "./support/requests.ts";
 import { describeScenario, fullSizes } from "./support/scenario.ts";
 import { type TestStore, useStore } from "./support/store.ts";
 import { describeTrees } from "./support/trees.ts";
@@ -37,6 +38,7 @@ async function start(): Promise<TestStore> {
 
 describe("Azurite [needs: fuse]", () => {
   const store = useStore(start);
+  describeRequests(store, { create: 1, overwrite: 2, chmod: 5, rename: 9 });
   describeContract(store, { encodedNames: unsafeInAzure });
   describeTrees(store);
   describeRefusals(store, {

@@ -2,6 +2,7 @@ import { randomUUID } from "node:crypto";
 import { startFakeGcs } from "../../support/servers/fake-gcs.ts";
 import { describeContract } from "./support/contract.ts";
 import { describeRefusals, objectStoreProbes } from "./support/probes.ts";
+import { describeRequests } from "./support/requests.ts";
 import { describeScenario, fullSizes } from "./support/scenario.ts";
 import { type TestStore, useStore } from "./support/store.ts";
 import { describeTrees } from "./support/trees.ts";
@@ -29,6 +30,7 @@ async function start(): Promise<TestStore> {
 
 describe("fake-gcs-server [needs: fuse]", () => {
   const store = useStore(start);
+  describeRequests(store, { create: 1, overwrite: 2, chmod: 2, rename: 9 });
   describeContract(store, { encodedNames: /[\r\n]/ });
   describeTrees(store, { updatesInPlace: true });
   describeRefusals(store, objectStoreProbes);

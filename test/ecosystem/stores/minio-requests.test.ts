@@ -1,27 +1,24 @@
 /** The requests that write-back sends for common operations. */
 import assert from "node:assert/strict";
-import type { ObjectVersion } from "../../../src/rpc/protocol/conflicts.ts";
-import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
+import type { WritebackOpId } from "../../../src/lib/ids.ts";
 import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
-import { WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
 import { chunksOf } from "../../contract/ufs.ts";
 import { startMinio } from "../../support/servers/minio.ts";
 import { S3Tap } from "../../support/servers/s3-tap.ts";
+import {
+  baseOf,
+  chmod,
+  describeRequests,
+  mtime,
+  performOn,
+  rename,
+  rights,
+  upload,
+} from "./support/requests.ts";
 import { s3Store } from "./support/s3-store.ts";
 import { type TestBucket, useStore } from "./support/store.ts";
-
-const rights = { mode: 0o750, uid: 7, gid: 7 };
-const mtime = { sec: 5, nsec: 5 };
-const sources = { readFile: () => chunksOf("ours"), holeBytesOf: async () => 0 };
-const attempt = { signal: new AbortController().signal };
-
-function upload(path: string, object?: ObjectVersion): UfsAction {
-  const layout = { status: { size: 4 }, segments: [] } as unknown as FileLayout;
-  const base = { object, target: undefined, uploads: [] };
-  return { kind: "persist", path, layout, ...rights, mtime, base };
-}
 
 const mkdir = (path: string) => ({ kind: "mkdir", path, ...rights }) as const;
 
@@ -38,8 +35,7 @@ describe("Requests of write-back to MinIO", function () {
   });
   afterEach(() => Promise.all([ufs.close(), tap.close()]));
 
-  const perform = (action: UfsAction) =>
-    new WritebackExecutor(ufs, sources, attempt).perform(action);
+  const perform = (action: UfsAction) => performOn(ufs, action);
   /** Returns the methods sent since the last call, without the search for abandoned uploads. */
   const takeMethods = () =>
     tap.requests
@@ -111,14 +107,68 @@ describe("Requests of write-back to MinIO", function () {
     assert.equal(String(await bucket.get("f")), "theirs");
   });
 
-  it("renames a file without a listing, but not over an unknown object", async () => {
-    const targetBase = { object: undefined, target: undefined, uploads: [] };
-    const base = { ...targetBase, object: (await perform(upload("f"))).stored };
-    const rename = { kind: "rename", of: "file", from: "f", base, targetBase } as const;
+  describeRequests(store, { create: 1, overwrite: 2, chmod: 2, rename: 5 });
+
+  it("does not change the mode of an object that arrives just before the copy", async () => {
+    const { stored } = await perform(upload("f"));
+    tap.beforeCall = async ({ method }) => {
+      if (method === "PUT") await bucket.put("f", "theirs");
+      return true;
+    };
+    assert.equal((await perform(chmod("f", stored))).skipped, true);
+    assert.equal((await ufs.stat("f"))?.hasDefaultRights, true);
+  });
+
+  it("does not compare a rename's target if the server enforces the conditions of copies", async () => {
+    // AWS does, but MinIO does not.
+    tap.beforeCall = async ({ path, copiedFrom, headers }) => {
+      if (copiedFrom === undefined || headers["if-none-match"] !== "*") return true;
+      const isTaken = (await bucket.keys()).some((key) => path.endsWith(`/${key}`));
+      return !isTaken || { status: 412, code: "PreconditionFailed" };
+    };
+    const { stored } = await perform(upload("f"));
     await bucket.put("taken", "theirs");
-    assert.equal((await perform({ ...rename, to: "taken" })).obstacle?.reason, "occupied");
-    assert.match(await methodsOf({ ...rename, to: "g" }), /^(HEAD ){1,7}PUT HEAD DELETE$/);
+    assert.equal((await perform(rename("f", "taken", stored))).obstacle?.reason, "occupied");
+    assert.equal(await methodsOf(rename("f", "g", stored)), "HEAD PUT HEAD DELETE");
     assert.deepEqual(await bucket.keys(), ["g", "taken"]);
+  });
+
+  for (const mayDelete of [true, false]) {
+    it(`leaves no ${mayDelete ? "version" : "visible object"} of its probes in a versioned bucket`, async () => {
+      const { client } = store();
+      const Bucket = bucket.target().uri.slice("s3://".length);
+      await client.putBucketVersioning({ Bucket, VersioningConfiguration: { Status: "Enabled" } });
+      tap.beforeCall = async ({ query }) =>
+        mayDelete || !query.includes("versionId") || { status: 403, code: "AccessDenied" };
+      await perform(rename("f", "g", (await perform(upload("f"))).stored));
+      assert.deepEqual(await bucket.keys(), ["g"]);
+      const left = await client.listObjectVersions({ Bucket, Prefix: ".weir" });
+      assert.equal((left.Versions ?? left.DeleteMarkers) === undefined, mayDelete);
+    });
+  }
+
+  it("deletes its uploads in one batch if their times follow the Date, as on AWS", async () => {
+    const files = [];
+    for (const [op, path] of ["f", "g"].entries()) {
+      await bucket.put(path, "ours");
+      const direct = await openUfs({ ...bucket.target(), readOnly: true });
+      const { fingerprint: etag, writtenSec } = (await direct
+        .stat(path)
+        .finally(() => direct.close()))!;
+      const date = new Date(1000 * (writtenSec! - 1)).toUTCString();
+      const headers = { server: "AmazonS3", date, etag };
+      tap.beforeCall = async ({ method }) =>
+        method === "GET" || { status: method === "PUT" ? 200 : 404, code: "", body: "", headers };
+      files.push({
+        op: op as WritebackOpId,
+        path,
+        aside: undefined,
+        base: baseOf((await perform(upload(path))).stored),
+      });
+    }
+    tap.beforeCall = async () => true;
+    assert.equal(await methodsOf({ kind: "deleteFiles", files }), "GET GET POST");
+    assert.deepEqual(await bucket.keys(), []);
   });
 
   it("changes a directory's attributes with three requests", async () => {

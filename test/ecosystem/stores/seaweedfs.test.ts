@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { put, readWhole, removeTree } from "../../contract/ufs.ts";
@@ -7,6 +8,7 @@ import { S3Tap } from "../../support/servers/s3-tap.ts";
 import { startSeaweedFs } from "../../support/servers/seaweedfs.ts";
 import { describeContract } from "./support/contract.ts";
 import { s3Store } from "./support/s3-store.ts";
+import { describeRequests, performOn, rename, upload } from "./support/requests.ts";
 import { describeScenario, fullSizes } from "./support/scenario.ts";
 import { useStore } from "./support/store.ts";
 
@@ -102,6 +104,51 @@ describe("SeaweedFS's S3 gateway [needs: fuse]", () => {
     }
   });
 
+  for (const [kind, key] of Object.entries({
+    full: "d/f",
+    marked: "d/",
+    nested: "d/e/",
+  })) {
+    it(`reports a conflict of a file with an outside directory (${kind})`, async () => {
+      const bucket = await store().createBucket();
+      const ufs = await openUfs({ ...bucket.target(), readOnly: false });
+      try {
+        const { stored } = await performOn(ufs, upload("f"));
+        await bucket.put(key, "");
+        for (const action of [
+          rename("f", "d", stored),
+          rename("f", "d", stored, stored),
+          upload("d"),
+        ])
+          assert.deepEqual((await performOn(ufs, action)).obstacle, {
+            reason: "occupied",
+            path: "d",
+          });
+        assert.equal(String(await bucket.get("f")), "ours");
+      } finally {
+        await ufs.close();
+      }
+    }).timeout(60_000);
+  }
+
+  it("gives a file the name of an outside directory that has no objects left", async () => {
+    const bucket = await store().createBucket();
+    const ufs = await openUfs({ ...bucket.target(), readOnly: false });
+    async function takeName(name: string, action: UfsAction) {
+      await bucket.put(`${name}/e/f`, "");
+      await ufs.delete(`${name}/e/f`, { of: "file" });
+      await performOn(ufs, action).catch(() => performOn(ufs, action));
+      assert.equal(String(await bucket.get(name)), "ours");
+    }
+    try {
+      const { stored } = await performOn(ufs, upload("f"));
+      await Promise.all([takeName("a", rename("f", "a", stored)), takeName("b", upload("b"))]);
+    } finally {
+      await ufs.close();
+    }
+  }).timeout(120_000);
+
+  describeRequests(store, { create: 3, overwrite: 5, chmod: 4, rename: 8 });
   describeContract(store, { encodedNames: /\\/ });
   describeScenario(store, fullSizes);
 });

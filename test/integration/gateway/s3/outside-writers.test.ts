@@ -561,6 +561,49 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.equal(await get(direct, "tree/a"), "same");
     });
 
+    for (const kind of ["unreadable tags", "full metadata"]) {
+      it(`tells its copies from later writes of the same bytes (${kind})`, async () => {
+        const name = `retimed-${kind.slice(0, 4)}`;
+        const finalKeys = await mountNew(name, ["d/a", "d/b", "d/c", "other"]);
+        const again = (Key: string) => put(direct, Key, "same", { Bucket: finalKeys.bucket });
+        const { beforeCall } = tap;
+        let isHeld = true;
+        tap.beforeCall = async (request) => {
+          const { method, path, query, headers } = request;
+          const isRemoval = method === "DELETE" && /\/(f\/|other)/.test(path);
+          // An attempt may have examined f/b just before it was written again. If later attempts
+          // did not spare it, write-back would never end.
+          if (isRemoval && (isHeld || path.endsWith("/f/b")))
+            return { status: 403, code: "AccessDenied" };
+          if (kind === "full metadata" && headers["x-amz-meta-weir-mtime"] !== undefined)
+            return { status: 400, code: "MetadataTooLarge" };
+          if (kind === "unreadable tags" && method === "GET" && query.includes("tagging"))
+            return { status: 403, code: "AccessDenied" };
+          return beforeCall(request);
+        };
+        try {
+          await newSecond();
+          refuseChanges();
+          await parts.admin.rename(`/${name}/d`, `/${name}/e`);
+          await parts.admin.rename(`/${name}/e`, `/${name}/f`);
+          for (const key of ["f/a", "f/b", "other"]) await parts.admin.remove(`/${name}/${key}`);
+          await again("other");
+          // Refusing batches makes each delete name its key in the path.
+          refused = /^POST /;
+          await eventually("the renames to end", async () => {
+            const queued = await parts.admin.writeback.list({ onlyFailed: false });
+            return queued.every(({ kind: each }) => each !== "rename");
+          });
+          await newSecond();
+          await again("f/b");
+          isHeld = false;
+          assert.deepEqual(await finalKeys(), ["f/b", "f/c", "other"]);
+        } finally {
+          tap.beforeCall = beforeCall;
+        }
+      });
+    }
+
     it("spares the same bytes that are written in the second of an mtime that Weir has set", async () => {
       const finalKeys = await mountNew("given", ["a"]);
       const object = { Bucket: finalKeys.bucket, Key: "a" };
@@ -577,31 +620,33 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.deepEqual(await finalKeys(), ["a"]);
     });
 
-    it("spares its copies of the same bytes from the second of an mtime that it has set", async () => {
-      const name = "given-copies";
-      const all = ["a", "b", "d/a", "d/b"];
-      const finalKeys = await mountNew(name, all);
-      const sec = Math.floor(Date.now() / 1000) + 5;
-      for (const key of all)
-        await parts.admin.setAttributes(`/${name}/${key}`, { mtime: { sec, nsec: 0 } });
-      await drained();
-      // No attempt may see an object before it is written again.
-      refused = /^(PUT|DELETE|POST) |^HEAD .*\/[ab]$/;
-      for (const key of ["a", "b"])
-        await parts.admin.setAttributes(`/${name}/${key}`, { mode: 0o600 });
-      await parts.admin.rename(`/${name}/d`, `/${name}/e`);
-      for (const key of ["a", "b", "e/a", "e/b"]) await parts.admin.remove(`/${name}/${key}`);
-      await sleep(Math.max(0, sec * 1000 - Date.now()));
-      for (const Key of ["a", "d/a"]) {
-        const object = { Bucket: finalKeys.bucket, Key };
-        await eventually("an object of that second", async () => {
-          await direct.putObject({ ...object, Body: "same" });
-          return Number((await direct.headObject(object)).LastModified) >= sec * 1000;
-        });
-      }
-      refused = undefined;
-      assert.deepEqual(await finalKeys(), ["a", "e/a"]);
-    });
+    for (const kind of ["default", "unreadable tags"]) {
+      it(`spares its copies of the same bytes from the second of an mtime that it has set (${kind})`, async () => {
+        const name = `given-${kind.slice(0, 3)}`;
+        const all = ["a", "b", "d/a", "d/b"];
+        const finalKeys = await mountNew(name, all);
+        const sec = Math.floor(Date.now() / 1000) + 5;
+        for (const key of all)
+          await parts.admin.setAttributes(`/${name}/${key}`, { mtime: { sec, nsec: 0 } });
+        await drained();
+        // No attempt may see an object before it is written again.
+        refused = /^(PUT|DELETE|POST) |^HEAD .*\/[ab]$/;
+        for (const key of ["a", "b"])
+          await parts.admin.setAttributes(`/${name}/${key}`, { mode: 0o600 });
+        await parts.admin.rename(`/${name}/d`, `/${name}/e`);
+        for (const key of ["a", "b", "e/a", "e/b"]) await parts.admin.remove(`/${name}/${key}`);
+        await sleep(Math.max(0, sec * 1000 - Date.now()));
+        for (const Key of ["a", "d/a"]) {
+          const object = { Bucket: finalKeys.bucket, Key };
+          await eventually("an object of that second", async () => {
+            await direct.putObject({ ...object, Body: "same" });
+            return Number((await direct.headObject(object)).LastModified) >= sec * 1000;
+          });
+        }
+        refused = kind === "default" ? undefined : /^GET .*tagging/;
+        assert.deepEqual(await finalKeys(), ["a", "e/a"]);
+      });
+    }
 
     describe("after a refused HEAD request", () => {
       let beforeCall: S3Tap["beforeCall"];
@@ -721,17 +766,26 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       });
     }
 
-    it("spares the same bytes that are written right after its copy", async () => {
-      const name = "after-copy";
-      const finalKeys = await mountNew(name, ["a"]);
-      refused = /^GET .*tagging|^PUT /;
-      await parts.admin.rename(`/${name}/a`, `/${name}/b`);
-      await parts.admin.remove(`/${name}/b`);
-      const rewritten = rewriteAfter(/\/b(\?|$)/, finalKeys.bucket, "b");
-      refused = /^GET .*tagging/;
-      await rewritten;
-      assert.deepEqual(await finalKeys(), ["b"]);
-    });
+    for (const [index, [moment, last, pattern]] of (
+      [
+        ["its copy", "b", /\/b(\?|$)/],
+        ["the note of its copy", "b", /-former\/b/],
+        ["the copy of its copy", "c", /-former\/c/],
+      ] as const
+    ).entries()) {
+      it(`spares the same bytes that are written right after ${moment}`, async () => {
+        const name = `noted-${index}`;
+        const finalKeys = await mountNew(name, ["a"]);
+        refused = /^GET .*tagging|^PUT /;
+        await parts.admin.rename(`/${name}/a`, `/${name}/b`);
+        if (last === "c") await parts.admin.rename(`/${name}/b`, `/${name}/c`);
+        await parts.admin.remove(`/${name}/${last}`);
+        const rewritten = rewriteAfter(pattern, finalKeys.bucket, last);
+        refused = /^GET .*tagging/;
+        await rewritten;
+        assert.deepEqual(await finalKeys(), [last]);
+      });
+    }
 
     it("spares the same bytes that are written right after its tags", async () => {
       const object = { Bucket, Key: "retagged" };
@@ -747,13 +801,13 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.equal(await get(direct, object.Key), "same");
     });
 
-    it("spares and reports a copy in a renamed directory that has no mtime", async () => {
+    it("spares and reports a copy whose time it could not record", async () => {
       const finalKeys = await mountNew("unmarked", ["d/a"]);
       await newSecond();
       refused = /^GET .*tagging|^PUT /;
       await parts.admin.rename("/unmarked/d", "/unmarked/e");
       await parts.admin.remove("/unmarked/e/a");
-      refused = /^GET .*tagging/;
+      refused = new RegExp(`^GET .*tagging|^PUT .*${notesDirectory}`);
       assert.deepEqual(await finalKeys(), ["e/a"]);
       const conflicts = await parts.admin.writeback.conflicts();
       assert.equal(conflicts.find(({ path }) => path === "/unmarked/e/a")?.kind, "notDeleted");
@@ -769,28 +823,36 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.deepEqual(await finalKeys(), ["a", "c"]);
     });
 
-    it("recognizes its copies when a rename is retried with unreadable tags", async () => {
-      const name = "retried";
-      const finalKeys = await mountNew(name, ["d/a", "d/b"]);
-      await newSecond();
-      refused = /^GET .*tagging|^PUT /;
-      await parts.admin.rename(`/${name}/d/a`, `/${name}/d/c`);
-      await parts.admin.remove(`/${name}/d/c`);
-      let hasFailed = false;
-      const { beforeCall } = tap;
-      refused = /^GET .*tagging/;
-      tap.beforeCall = async (request) => {
-        const isDelete = /^(DELETE|POST)$/.test(request.method);
-        if (!isDelete || hasFailed) return beforeCall(request);
-        hasFailed = true;
-        return { status: 403, code: "AccessDenied" };
-      };
-      try {
-        assert.deepEqual(await finalKeys(), ["d/b"]);
-      } finally {
-        tap.beforeCall = beforeCall;
-      }
-    });
+    for (const [from, to, left] of [
+      ["d/a", "d/c", ["d/b"]],
+      ["d", "e", ["e/b"]],
+    ] as const) {
+      it(`recognizes its copies when the rename of ${from} is retried with unreadable tags`, async () => {
+        const name = `retried-${to.at(-1)}`;
+        const finalKeys = await mountNew(name, ["d/a", "d/b"]);
+        await newSecond();
+        refused = /^GET .*tagging|^PUT /;
+        await parts.admin.rename(`/${name}/${from}`, `/${name}/${to}`);
+        await parts.admin.remove(`/${name}/${from === "d" ? "e/a" : to}`);
+        let [hasDeleted, hasFailed] = [false, false];
+        const { beforeCall } = tap;
+        refused = /^GET .*tagging/;
+        tap.beforeCall = async (request) => {
+          const isDelete = /^(DELETE|POST)$/.test(request.method);
+          // Fail once: before a file's source is deleted, or after those of a directory are.
+          const isDue = from === "d" ? hasDeleted && !isDelete : isDelete;
+          hasDeleted ||= isDelete;
+          if (!isDue || hasFailed) return beforeCall(request);
+          hasFailed = true;
+          return { status: 403, code: "AccessDenied" };
+        };
+        try {
+          assert.deepEqual(await finalKeys(), left);
+        } finally {
+          tap.beforeCall = beforeCall;
+        }
+      });
+    }
 
     it("removes an object that was written again before a sync and the removal", async () => {
       await put(direct, "earlier", "same");
@@ -801,7 +863,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       await assertHolds("earlier");
     });
 
-    for (const kind of ["default", "attributes=false"]) {
+    for (const kind of ["default", "attributes=false", "unreadable tags"]) {
       it(`removes the copies that a directory rename made (${kind})`, async () => {
         const prefix = `copies-${kind.slice(0, 3)}`;
         const { accessKey, secretKey } = await s3Server();
@@ -819,7 +881,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
         refuseChanges();
         await parts.admin.rename(`/${prefix}/from`, `/${prefix}/to`);
         await parts.admin.remove(`/${prefix}/to/a`);
-        refused = undefined;
+        refused = kind === "unreadable tags" ? /^GET .*tagging/ : undefined;
         assert.deepEqual(await finalKeysOf(bucket), ["to/b", "to/c"]);
       });
     }

@@ -348,10 +348,14 @@ export class WritebackExecutor {
         ...this.#attempt,
       };
       const [ufs, checks] = [this.#ufs, this.#checks];
-      const write = () => ufs.write(path, checkedBytes(), options);
-      const fingerprint = await uploadOnce({ ufs, checks }, action, expected, write);
+      const write = async () => {
+        const fingerprint = await ufs.write(path, checkedBytes(), options);
+        return { fingerprint, ...written };
+      };
+      const uploaded = await uploadOnce({ ufs, checks }, action, expected, write);
+      const { fingerprint } = uploaded;
       const rights = await checks.storedRights(path, action, fingerprint);
-      return { fingerprint, stored: { fingerprint, size, mtime, ...written }, rights };
+      return { fingerprint, stored: { ...uploaded, size, mtime }, rights };
     } catch (thrown) {
       if (readError === undefined || signal.aborted) throw thrown;
       return { readError };

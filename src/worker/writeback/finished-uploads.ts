@@ -1,38 +1,41 @@
 /** Avoids repeating a large upload whose result never reached the leader. */
 import { type Lru, lru } from "../../lib/collections/lru.ts";
-import { isStoredAs } from "../../rpc/protocol/conflicts.ts";
+import { isStoredAs, type ObjectVersion } from "../../rpc/protocol/conflicts.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import type { Expected, UnderFileSystem } from "../../ufs/types.ts";
 import type { BaseChecks } from "./base-checks.ts";
 
 type Persist = Extract<UfsAction, { kind: "persist" }>;
 
+type Uploaded = Pick<ObjectVersion, "fingerprint" | "writtenSec">;
+
 const maxRemembered = 256;
-/** The fingerprints of this worker's latest large uploads to each UFS. */
-const finished = new WeakMap<UnderFileSystem, Lru<string, string>>();
+/** The results of this worker's latest large uploads to each UFS. */
+const finished = new WeakMap<UnderFileSystem, Lru<string, Uploaded>>();
 
 /**
- * Calls `write` and returns the new fingerprint, unless this worker has already finished the same
+ * Calls `write` and returns its result, unless this worker has already finished the same
  * large upload and the UFS still has its result. `found` is the fingerprint of the current file.
  */
 export async function uploadOnce(
   { ufs, checks }: { readonly ufs: UnderFileSystem; readonly checks: BaseChecks },
   action: Persist,
   found: Expected,
-  write: () => Promise<string>,
-): Promise<string> {
+  write: () => Promise<Uploaded>,
+): Promise<Uploaded> {
   const { path, mode, uid, gid, mtime, acls, properties, retainAt, contentId } = action;
   if (contentId === undefined) return write();
   const key = JSON.stringify([path, contentId, mode, uid, gid, mtime, acls, properties, retainAt]);
-  const known = finished.get(ufs) ?? lru<string, string>(maxRemembered);
+  const known = finished.get(ufs) ?? lru<string, Uploaded>(maxRemembered);
   finished.set(ufs, known);
-  if (typeof found === "string" && found === known.get(key)) {
+  const earlier = known.get(key);
+  if (typeof found === "string" && found === earlier?.fingerprint) {
     // An object keeps its fingerprint when another program changes its attributes.
     const seen = await checks.lookAgain(path, found);
     const isSame = seen?.fingerprint === found && isStoredAs(mtime, seen.mtime);
-    if (isSame && (await checks.hasRights(seen, action))) return found;
+    if (isSame && (await checks.hasRights(seen, action))) return earlier;
   }
-  const fingerprint = await write();
-  known.set(key, fingerprint);
-  return fingerprint;
+  const uploaded = await write();
+  known.set(key, uploaded);
+  return uploaded;
 }

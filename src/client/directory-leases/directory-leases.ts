@@ -33,6 +33,8 @@ const maxPagesAtOnce = 4;
 const sortedPerMiss = 100;
 /** A mount sorts and saves a kept listing when the directory is opened, even if nobody reads it. */
 const maxKeptNames = 1000;
+/** A page this small costs little more than one layout, unless it needs attributes from the UFS. */
+const cheapPageSize = 32;
 
 export class DirectoryLeases {
   readonly table: LeaseTable;
@@ -258,7 +260,10 @@ export class DirectoryLeases {
     const { directory } = listing;
     if (listing.found.has(name)) return;
     const unsorted = listing.sorted === undefined ? listing.entries.size : 0;
-    const needed = Math.max(missesPerPage, unsorted / sortedPerMiss);
+    const isCheap =
+      listing.entries.size <= cheapPageSize &&
+      [...listing.entries.values()].every(({ state }) => state !== "unknown");
+    const needed = isCheap ? 1 : Math.max(missesPerPage, unsorted / sortedPerMiss);
     if (!loading.has(directory) && !demand.miss(directory, needed)) return;
     const { names, entries } = listing;
     const place = bisect(names.length, (at) => names[at]! < name);

@@ -28,6 +28,8 @@ import type { Watches } from "../metadata/watches.ts";
 
 const sweepIntervalMs = 2000;
 const idleExclusiveMs = 5000;
+/** The same while other directories are being changed. Git returns to each of 256 now and then. */
+const idleExclusiveWhenBusyMs = 30_000;
 const idleMs = 300_000;
 /**
  * When the cache is nearly full, directory leases are released after this much idle time. Only idle
@@ -193,7 +195,8 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
       this.#droppedUnusedMs = atMs;
       listings.dropUnused();
     }
-    table.releaseIdle(idleExclusiveMs, "exclusive");
+    const isBusy = atMs - table.usedExclusivelyMs < idleExclusiveMs;
+    table.releaseIdle(isBusy ? idleExclusiveWhenBusyMs : idleExclusiveMs, "exclusive");
     if (this.#inDoubt !== undefined && !this.#isFencing) void this.#fence();
   }
 

@@ -90,6 +90,7 @@ interface Lease {
 export class LeaseTable {
   /** When a lease was last used. */
   usedMs = Number.NEGATIVE_INFINITY;
+  usedExclusivelyMs = Number.NEGATIVE_INFINITY;
   readonly #options: LeaseTableOptions;
   readonly #leases = new Map<InodeId, Lease>();
   /**
@@ -150,7 +151,7 @@ export class LeaseTable {
     if (lease === undefined || lease.index < this.#gapIndex) return 0;
     if (mode === "exclusive" && lease.mode !== mode) return 0;
     const nowMs = (this.usedMs = lease.usedMs = this.#nowMs());
-    if (mode === "exclusive") lease.usedExclusivelyMs = nowMs;
+    if (mode === "exclusive") this.usedExclusivelyMs = lease.usedExclusivelyMs = nowMs;
     return Math.max(0, this.#confirmedMs + directoryLeaseMs - suspendMs - nowMs);
   }
 

@@ -1,7 +1,7 @@
 /**
  * Takes exclusive leases ahead of a program that removes a tree, so that it does not wait for a log
  * entry in every directory. A wrong guess is cheap: the request recalls no lease of another client,
- * and unused leases are downgraded after a few seconds.
+ * and unused leases are soon downgraded.
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { maxLeaseBatch, maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";

@@ -140,6 +140,23 @@ describe("a directory that its lease holder has created", () => {
     });
   }
 
+  for (const [mode, seconds, isKept] of [
+    ["shared", 10, false],
+    ["exclusive", 10, true],
+    ["exclusive", 35, false],
+  ] as const) {
+    it(`is ${isKept ? "exclusive" : "shared"} after ${seconds} s of ${mode} use of another`, () => {
+      const busy = 20 as InodeId;
+      for (const each of [directory, busy]) mkdir(each);
+      for (let i = 0; i < seconds; i++) {
+        assert.ok(leases.holds(busy, mode));
+        clock.advance(1000);
+        holder.onConfirmed(clock.monotonicMs());
+      }
+      assert.equal(leases.holds(directory, "exclusive"), isKept);
+    });
+  }
+
   it("is rarely sorted when it is large and each new file is read back", async () => {
     mkdir();
     let sorts = 0;

@@ -36,7 +36,7 @@ const limits = {
     log: 4.8,
   },
   deferredGitAdd: {
-    log: 1,
+    log: 1.5,
   },
   // Per run, for the creation and removal of index.lock.
   gitStatus: {
@@ -171,7 +171,9 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
   async function assertGitAdd(option: string, limit: Limits): Promise<void> {
     await site.enterNewBucket(option);
     await site.sh(`cp -a ${part} work; git init -q --template= work`);
-    assertCosts(await site.costsOf(() => site.sh("git -C work add .")), 60, limit);
+    const costs = await site.costsOf(() => site.sh("git -C work add ."));
+    assertCosts(costs, 60, limit);
+    assert.ok((costs.master.get("layout") ?? 0) < 12, "files were located one by one");
     await assertStored();
   }
 

@@ -330,9 +330,10 @@ export class Bucket extends ObjectStore {
     onWritten?: PutOptions["onWritten"],
   ): Promise<void> {
     const object = { Bucket: this.#name, Key: key, Metadata: metadata, Body: Buffer.alloc(0) };
+    const onDate = (dateSec: number) => onWritten?.(this.#writtenSec(dateSec));
     await this.#run(operation, undefined, () =>
-      this.#direct.send(putRequest(this.#adaptPut(object), { onDate: onWritten }), () =>
-        reportingDate(new this.#sdk.PutObjectCommand(object), onWritten),
+      this.#direct.send(putRequest(this.#adaptPut(object), { onDate }), () =>
+        reportingDate(new this.#sdk.PutObjectCommand(object), onDate),
       ),
     );
   }

@@ -173,7 +173,11 @@ export class DeferredFiles extends OverlaidFiles {
   ): Promise<void> {
     const planner = this.#queuePlanner;
     const guard = this.pending.guardRemoval();
-    if (this.pending.incomplete.size > 0) await this.#requireComplete(source);
+    if (this.pending.incomplete.size > 0)
+      this.#requireComplete(
+        await this.lookup(source.parent, source.name),
+        `rename "${source.name}"`,
+      );
     await planner?.prepare(source.parent);
     const isPrepared = (await planner?.prepareName(target)) === true;
     guard();
@@ -220,7 +224,12 @@ export class DeferredFiles extends OverlaidFiles {
   override async link(inode: InodeId, parent: InodeId, name: string): Promise<FileStatus> {
     await this.#queuePlanner?.prepare(parent);
     const queued = this.#enqueue(this.#queuePlanner?.link(inode, { parent, name }));
-    return queued ?? this.#direct([inode, parent], () => this.client.link(inode, parent, name));
+    if (queued !== undefined) return queued;
+    return this.#direct([inode, parent], async () => {
+      if (this.pending.incomplete.has(inode))
+        this.#requireComplete(await this.getStatus(inode), `link "${name}"`);
+      return this.client.link(inode, parent, name);
+    });
   }
 
   override truncate(
@@ -287,13 +296,12 @@ export class DeferredFiles extends OverlaidFiles {
 
   /**
    * Throws `Lost` if the file is empty because its deferred commit failed. Otherwise a program that
-   * saves by writing a temporary file and renaming it would replace good data with an empty file.
+   * saves by writing a temporary file and renaming or linking it would publish an empty file.
    */
-  async #requireComplete({ parent, name }: PathPlace): Promise<void> {
-    const { inode, kind, size } = await this.lookup(parent, name);
+  #requireComplete({ inode, kind, size }: FileStatus, action: string): void {
     const cause = this.pending.incomplete.get(inode);
     if (cause === undefined || kind !== "file" || size > 0) return;
-    const text = `Cannot rename "${name}": its data could not be stored; write it again`;
+    const text = `Cannot ${action}: its data could not be stored; write it again`;
     throw new WeirError("Lost", text, { cause });
   }
 

@@ -125,7 +125,7 @@ export class Planner {
   link(inode: InodeId, place: PathPlace): Plan | undefined {
     const origin = this.#pending.overlay.originOf(inode);
     const [file, parent] = [this.#status(inode), this.#directory(place.parent)];
-    if (origin === undefined || this.#terms(origin.parent)?.spansDisks !== false) return undefined;
+    if (origin === undefined || !this.#shareDisk(origin.parent, place.parent)) return undefined;
     if (file === undefined || parent?.mountId !== file.mountId || this.#isInUse(inode))
       return undefined;
     if (!isSingleFile(file) || !isOwner(this.#caller, file)) return undefined;
@@ -163,7 +163,7 @@ export class Planner {
     const [moved, replaced] = [this.#removable(source), this.#removable(target)];
     if (from === undefined || to?.mountId !== from.mountId || options.exchange === true)
       return undefined;
-    if (to.inode !== from.inode && this.#terms(to.inode)?.spansDisks !== false) return undefined;
+    if (!this.#shareDisk(from.inode, to.inode)) return undefined;
     if (moved === undefined || !isSingleFile(moved) || !this.#mayName(target)) return undefined;
     const isAllowed =
       replaced === undefined
@@ -275,6 +275,11 @@ export class Planner {
     const status = this.#terms(inode) && this.#status(inode);
     if (status?.kind !== "directory" || status.nlink === 0) return undefined;
     return may(this.#caller, status, permission.write | permission.execute) ? status : undefined;
+  }
+
+  /** Asks both leases, because the older one may date from before the masters found a disk. */
+  #shareDisk(a: InodeId, b: InodeId): boolean {
+    return a === b || [a, b].every((each) => this.#terms(each)?.spansDisks === false);
   }
 
   #mayName({ parent, name }: PathPlace): boolean {

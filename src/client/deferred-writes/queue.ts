@@ -7,6 +7,7 @@
  * 1. One batch is in flight at a time, so a crash loses only the newest changes.
  * 2. After a change fails, queued changes that would remove or replace a file are cancelled.
  *    Otherwise `cp a b && rm a` would delete `a` even though the copy was never committed.
+ * 3. A link to a file whose creation failed is cancelled too. It would publish an empty file.
  */
 import { assert } from "../../lib/assert.ts";
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
@@ -79,6 +80,8 @@ export class CommitQueue {
    * the first failure until the queue is empty.
    */
   #salvage: Salvage | undefined;
+  /** The inodes whose creation has failed since the queue was last empty. */
+  readonly #failedInodes = new Set<InodeId>();
 
   constructor(options: QueueOptions) {
     this.#options = options;
@@ -196,6 +199,8 @@ export class CommitQueue {
           "Cannot remove or replace a file: an earlier change failed",
         );
       }
+      if (operation.kind === "link" && this.#failedInodes.has(operation.inode))
+        throw new WeirError("Cancelled", `Cannot link "${operation.name}": its creation failed`);
       if (commitAlone !== undefined) {
         await commitAlone();
         this.#end(batch[0]!, undefined);
@@ -225,6 +230,7 @@ export class CommitQueue {
     const { client, operation, effects } = change;
     const salvage = this.isOrdered ? (this.#salvage ??= new Salvage()) : new Salvage();
     if ("reserved" in operation) client.commits.discard(operation.reserved);
+    if (effects.created !== undefined) this.#failedInodes.add(effects.created.inode);
     const error = await salvage.keep(this.isOrdered ? client.patient : client, operation, cause);
     this.#options.onFailure(effects, error);
     this.#end(change, error);
@@ -240,6 +246,7 @@ export class CommitQueue {
     change.end();
     if (!this.isEmpty) return;
     this.#salvage = undefined;
+    this.#failedInodes.clear();
     this.#options.onEmptyChanged();
   }
 }

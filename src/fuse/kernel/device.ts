@@ -1,11 +1,12 @@
 /**
  * Reads requests from /dev/fuse and writes replies to it.
  *
- * The descriptor is non-blocking and polled by the event loop. No thread ever blocks on the device,
- * so the process can always exit at once. The supervisor then replaces it, or the kernel fails all
+ * The descriptor is non-blocking and polled by the event loop. No read or reply blocks on the device,
+ * so the process can exit at once. The supervisor then replaces it, or the kernel fails all
  * calls. For the same reason FUSE_NOTIFY_INVAL_… is never sent for a name or a file: it waits
  * uninterruptibly for requests in flight while holding the device open. Killing the process at that
- * moment would hang every program on the mount forever. No request holds a directory's pages.
+ * moment would hang every program on the mount forever. No request holds a directory's pages, so
+ * `notify` may drop those. It is the one call that can block; see docs/limits.md.
  *
  * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */

@@ -108,6 +108,14 @@ function renamed(command: CommandOf<"rename">): Entry[] {
   ];
 }
 
+/**
+ * A deferred change has already succeeded for its program, on a listing that was fresh then. A check
+ * that found an outside change would wait for the client's lease, which waits for this very command.
+ */
+function isDeferred({ seenAt }: CommandOf<"link" | "rename">): boolean {
+  return seenAt !== undefined;
+}
+
 function outputsOf({ outputs }: CommandOf<"recordLineage">): Entry[] {
   return outputs.slice(0, maxLineageFiles).map(({ parent, name, kind }) => {
     return { parent, name, contents: kind === "directory" ? "listed" : undefined };
@@ -171,7 +179,9 @@ const clientTable: Table<ClientCommand["kind"]> = {
   }),
   putMarker: describe(putMarker, writers, entry, "quota", "noScan", createsName),
   link: describe(link, writers, inodeAndEntry, "quota", "noScan", {
-    revalidates: (check, command) => check.expiredName(command),
+    revalidates(check, command) {
+      if (!isDeferred(command)) check.expiredName(command);
+    },
   }),
   unlink: describe(unlinkAndPrune, writers, entry, "noQuota", "noScan"),
   unlinkConditionally: describe(unlinkConditionally, writers, pruned, "noQuota", "noScan"),
@@ -179,7 +189,7 @@ const clientTable: Table<ClientCommand["kind"]> = {
   deleteTree: describe(deleteTree, writers, removedEntry, "noQuota", "noScan"),
   rename: describe(rename, writers, renamed, "quota", "noScan", {
     revalidates(check, command, reader) {
-      for (const each of renamed(command)) check.expiredName(each);
+      if (!isDeferred(command)) for (const each of renamed(command)) check.expiredName(each);
       check.directory(edgeOf(reader, command.sourceParent, command.sourceName)?.child);
     },
     claims: overflowingClaims,

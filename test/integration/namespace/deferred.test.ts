@@ -1,14 +1,14 @@
 /** `DeferredFiles` on a real cluster. Its model is a client that commits every call at once. */
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { mkdtemp, writeFile } from "node:fs/promises";
+import { mkdir, mkdtemp, readFile, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import fc from "fast-check";
 import { WeirClient } from "../../../src/client/client.ts";
 import { DeferredFiles } from "../../../src/client/deferred-writes/deferred-files.ts";
-import { systemClock } from "../../../src/lib/clock.ts";
+import { sleep, systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
@@ -256,6 +256,15 @@ describe("deferred changes", function () {
       });
     }
 
+    it("neither a queued nor a later link publishes the empty file", async () => {
+      const { files, copy } = await failingCopy();
+      const { inode } = await files.lookup(copy.parent, copy.name);
+      await files.link(inode, copy.parent, "queued");
+      await files.commitAll();
+      await assert.rejects(files.lookup(copy.parent, "queued"), { code: "NotFound" });
+      await assert.rejects(files.link(inode, copy.parent, "later"), { code: "Lost" });
+    });
+
     for (const synced of ["its directory", "the mount point"]) {
       it(`removals resume after an fsync of ${synced}, but not of another directory`, async () => {
         const { files, old, copy } = await failingCopy();
@@ -284,6 +293,64 @@ describe("deferred changes", function () {
     await handle.close();
     await files.close();
   });
+
+  it("commit a link and a rename whose listing has expired in the queue", async () => {
+    const { files, client, lease, put } = await mount({ deferCommits: true });
+    const outside = await mkdtemp(join(cluster.directory, "expired-"));
+    const syncIntervalMs = 4000;
+    await other.mounts.add("/expired", `file://${outside}`);
+    await other.policies.set("/expired", { syncIntervalMs });
+    const { inode: parent } = await client.stat("/expired");
+    // An idle lease would commit the queue early.
+    client.inodes.leases!.table.releaseIdle = () => undefined;
+    await lease(parent);
+    for (const name of ["a", "b"]) await put(parent, name, "ours");
+    await files.link((await files.lookup(parent, "a")).inode, parent, "linked");
+    await files.rename({ parent, name: "b" }, { parent, name: "renamed" });
+    await sleep(syncIntervalMs + 500);
+    const taken = ["linked", "renamed"].map((name) => join(outside, name));
+    for (const path of taken) await writeFile(path, "theirs");
+    await files.close();
+    await eventually(
+      "write-back",
+      async () => (await other.mounts.get("/expired")).pendingOps === 0,
+    );
+    for (const path of taken) assert.equal(await readFile(path, "utf8"), "theirs");
+  });
+
+  for (const call of ["link", "rename"]) {
+    it(`refuse a ${call} between disks, also under a lease that predates one [needs: root]`, async () => {
+      const { files, client, lease, put } = await mount({ deferCommits: true });
+      const outside = await mkdtemp(join(cluster.directory, "disks-"));
+      const disk = join(outside, "below/disk");
+      for (const path of [disk, join(outside, "plain")]) await mkdir(path, { recursive: true });
+      await other.mounts.add(`/${call}`, `file://${outside}`);
+      const leased = async (path: string) => {
+        const { inode } = await client.stat(`/${call}/${path}`);
+        await lease(inode);
+        return inode;
+      };
+      const early = await leased("plain");
+      execFileSync("mount", ["-t", "tmpfs", "none", disk]);
+      try {
+        const late = await leased("below/disk");
+        for (const [from, to] of [
+          [early, late],
+          [late, early],
+        ] as const) {
+          await put(from, "f", "text");
+          const result =
+            call === "link"
+              ? files.link((await files.lookup(from, "f")).inode, to, "g")
+              : files.rename({ parent: from, name: "f" }, { parent: to, name: "g" });
+          await assert.rejects(result, { code: "CrossMount" });
+        }
+        await files.close();
+      } finally {
+        execFileSync("umount", ["-l", disk]);
+      }
+    });
+  }
 
   it("refuse a path that is too deep at the call", async () => {
     const { files, directory } = await mount({ deferCommits: true });

@@ -180,10 +180,18 @@ async function* findKeys(
   }
 }
 
-function rangeFrom(key: string, prefix: string, limit: number): KeyRange {
-  const before = keyBefore(key);
+function rangeFrom(key: string, common: string, limit: number): KeyRange {
+  const [prefix, before] = [withoutFinalDots(common), withoutFinalDots(keyBefore(key))];
   // MinIO rejects a start that is outside the prefix.
   return { prefix, startAfter: before.startsWith(prefix) ? before : undefined, limit };
+}
+
+/**
+ * Shortens a key that was cut off to a component `.` or `..`, as the common prefix of `.a` and `.b`
+ * is. MinIO calls such a name impossible, which would pass for an empty listing.
+ */
+function withoutFinalDots(key: string): string {
+  return key.replace(/(^|[/\\])\s*\.\.?\s*([/\\]~)?$/, "$1");
 }
 
 function commonPrefix(first: string, last: string): string {

@@ -312,11 +312,14 @@ export class WritebackExecutor {
           return { fingerprint, stored: versionOf({ ...seen, mtime }), rights: pickRights(seen) };
         }
       } else {
-        // A client's headers would replace those of another program's object.
-        const keepsProperties = async () =>
+        // A client's headers would replace those of another program's object. One with this
+        // upload's mtime comes from a request whose response was lost.
+        const keepsProperties = async (seen: Seen) =>
           properties?.headers === undefined ||
+          hasGivenTime(mtime, seen) ||
           (await this.#ufs.clientPropertiesOf?.(path, "file")) === undefined;
-        const losesNothing = async (seen: Seen) => (await keepsProperties()) && isIdentical(seen);
+        const losesNothing = async (seen: Seen) =>
+          (await keepsProperties(seen)) && isIdentical(seen);
         expected = await this.#replaceable(path, base, losesNothing, size);
       }
       if (expected === false) return occupied(path);

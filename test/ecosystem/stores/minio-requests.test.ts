@@ -202,6 +202,29 @@ describe("Requests of write-back to MinIO", function () {
     assert.deepEqual(await bucket.keys(), ["full/", "full/f", "theirs/"]);
   });
 
+  for (const paths of [
+    ["d/.cache", "d/.venv"],
+    ["..a", "..b"],
+    ["d/.0", "d/a"],
+    ["d/0", "d/1"],
+  ]) {
+    it(`deletes the empty directories ${paths.join(" and ")}`, async () => {
+      for (const path of paths) await ufs.mkdir(path);
+      const all = paths.map((path) => ({ path }));
+      assert.deepEqual(await ufs.deleteDirectories!(all, {}), paths);
+      assert.deepEqual(await bucket.keys(), []);
+    });
+  }
+
+  it("recognizes a repeated upload that has a client's headers", async () => {
+    const properties = { headers: { "content-type": "a/b" }, tags: {} };
+    const action = { ...upload("f"), properties };
+    await perform(action);
+    assert.equal((await perform(action)).obstacle, undefined);
+    const other = { ...action, mtime: { sec: 9, nsec: 9 } };
+    assert.equal((await perform(other)).obstacle?.reason, "occupied");
+  });
+
   it("does not take a directory for empty because its marker ends a page", async () => {
     for (const path of ["a", "c", "d"]) await ufs.mkdir(path);
     const between = Array.from({ length: 204 }, (_, i) => `b/${i}`);

@@ -281,6 +281,11 @@ export interface Move {
   /** In an object store, a source that fails this test was written again, and is only copied. */
   readonly isSourceTime?: TimeTest | undefined;
   /**
+   * In an object store, another program's object with the bytes of a source stays in place of the
+   * copy, which a later delete would take for Weir's own.
+   */
+  readonly keepsEqualTargets?: boolean | undefined;
+  /**
    * Properties of the file that the rename replaces. A union mount passes them when that file is in
    * a different layer, where this UFS cannot read them.
    */

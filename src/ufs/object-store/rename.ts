@@ -42,7 +42,7 @@ import {
 } from "./responses.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
 
-type DirectoryControl = Conditional & Pick<Move, "onDenied">;
+type DirectoryControl = Conditional & Pick<Move, "onDenied" | "keepsEqualTargets">;
 
 interface RenameKeys {
   readonly source: string;
@@ -93,7 +93,10 @@ export async function renameObject(
     const noted = movesAlone ? emptyNote : await readNote(store, original, operation);
     const watch = watchMtime(withMtime(head), noted, control);
     let now: string | undefined = objectFingerprint(head);
-    if (
+    const found = control.keepsEqualTargets === true && present && { key: target, head: present };
+    if (found && (await isEqualOutsideObject(store, original, found, operation))) {
+      now = objectFingerprint(present);
+    } else if (
       present === undefined ||
       // Without an mtime, only the response to a new copy can identify the target later.
       fromMetadata(present.Metadata ?? {}).mtime === undefined ||
@@ -297,11 +300,14 @@ class DirectoryRename {
     const found = present && { key: target, head: present };
     const isOutdated = found !== undefined && precedes(found.head, source);
     // An earlier attempt may have copied the object but not its tags.
-    const isPresent =
+    const isCopied =
       found !== undefined &&
       !isOutdated &&
       (isCopy(found.head, head) || (await isNotedCopy(store, found, head, operation))) &&
       (deletes || (await hasHeadersAndTags(store.properties, source, found, operation)));
+    const mayStay = found !== undefined && control.keepsEqualTargets === true;
+    const isPresent =
+      isCopied || (mayStay && (await isEqualOutsideObject(store, source, found, operation)));
     const print = objectFingerprint(head);
     const noted = this.#renameKeys.hasNotes ? await readNote(store, source, operation) : emptyNote;
     const former = [...noted.former, print];
@@ -324,8 +330,8 @@ class DirectoryRename {
     let { expected } = control;
     if (expected === null && found !== undefined) {
       expected = objectFingerprint(present);
-      if (this.#copies.get(key) !== expected)
-        await requireSameBytes(store, source, found, operation);
+      const isOwn = this.#copies.get(key) === expected;
+      if (!isOwn && !(await haveSameBytes(store, source, found))) throw conflictError(operation);
     }
     requirePermit(control, operation);
     try {
@@ -381,19 +387,29 @@ function precedes(target: Head, { key, head }: ObjectHead): boolean {
   return Number(target.LastModified) < Number(head.LastModified);
 }
 
-/** @throws WeirError `Conflict` unless the two objects have the same bytes */
-async function requireSameBytes(
+/**
+ * Returns whether another program has written the source's bytes to the target. Weir's own copies
+ * have an mtime, in their metadata or their note.
+ */
+async function isEqualOutsideObject(
   store: ObjectStore,
   source: ObjectHead,
   target: ObjectHead,
   operation: string,
-): Promise<void> {
-  if (isUsableEtag(source.head.ETag) && source.head.ETag === target.head.ETag) return;
+): Promise<boolean> {
+  // A marker must get the rights that protect the directory's files.
+  if (source.key.endsWith("/") || fromMetadata(target.head.Metadata ?? {}).mtime) return false;
+  const { mtime } = await readNote(store, target, operation);
+  return mtime === undefined && haveSameBytes(store, source, target);
+}
+
+async function haveSameBytes(store: ObjectStore, source: ObjectHead, target: ObjectHead) {
+  if (isUsableEtag(source.head.ETag) && source.head.ETag === target.head.ETag) return true;
   const read = ({ key, head }: ObjectHead) => store.contentOf(key, head);
-  const isSame =
+  return (
     source.head.ContentLength === target.head.ContentLength &&
-    (await areSameBytes(read(source), read(target)));
-  if (!isSame) throw conflictError(operation);
+    areSameBytes(read(source), read(target))
+  );
 }
 
 /** Returns whether two objects have the same content and metadata, so that no copy is needed. */

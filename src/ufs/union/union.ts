@@ -38,6 +38,7 @@ import type {
   PropertyTarget,
   ReadOptions,
   Removal,
+  StatHint,
   SweepOptions,
   SweepPage,
   UfsPage,
@@ -133,9 +134,10 @@ export class UnionFileSystem implements UnderFileSystem {
     return found && { name, ...inUnion(found.layer, found.stat) };
   }
 
-  async stat(path: string): Promise<UfsStat | undefined> {
+  async stat(path: string, hint?: StatHint): Promise<UfsStat | undefined> {
     const found = await this.#layers.find(path, cannot(this, "stat", path));
-    return found && inUnion(found.layer, found.stat);
+    const copy = hint === "copy" ? await found?.layer.ufs.stat(path, hint) : undefined;
+    return found && inUnion(found.layer, copy ?? found.stat);
   }
 
   async intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
@@ -625,14 +627,15 @@ export class UnionFileSystem implements UnderFileSystem {
     const layers = this.#layers;
     const control = controlOf(options);
     const operation = cannotRename(this, from, to);
-    const { expected, onDenied } = options;
+    const { expected, onDenied, keepsEqualTargets } = options;
     const context = { union: this, layers, control, operation, onDenied };
     const isCopiedUp = await copyUpTree(context, from, found);
     if (isCopiedUp) await layers.hideOthers(from, control);
     const isClear = await this.#clearTarget(to, control);
     const { ufs } = layers.write;
     if (isClear && isCopiedUp) {
-      await ufs.rename(from, to, { of: "directory", expected, onDenied, ...control });
+      const move = { of: "directory", expected, onDenied, keepsEqualTargets } as const;
+      await ufs.rename(from, to, { ...move, ...control });
       return;
     }
     const { stat } = found;
@@ -668,7 +671,8 @@ export class UnionFileSystem implements UnderFileSystem {
             staying.add(name);
           });
         try {
-          const move = { of, onDenied, ...control } as const;
+          const { keepsEqualTargets } = options;
+          const move = { of, onDenied, keepsEqualTargets, ...control } as const;
           await this.rename(`${from}/${name}`, `${to}/${name}`, move);
         } catch (thrown) {
           if (!onDenied || of !== "file" || !hasCode(thrown, "PermissionDenied")) throw thrown;

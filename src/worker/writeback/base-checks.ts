@@ -285,6 +285,15 @@ export class BaseChecks {
     return source.kind === "file" && this.hasBytes(target, source.size, () => this.#read(source));
   }
 
+  /**
+   * Like `isCopy`, but false for an object without the mtime that Weir gives its copies. Replacing
+   * another program's object would let a later delete remove it.
+   */
+  async isOwnCopy(target: Seen, source: Seen): Promise<boolean> {
+    if (!(await this.isCopy(target, source))) return false;
+    return !target.isWriteTime || !(await this.look(target.path, "copy"))?.isWriteTime;
+  }
+
   #read({ path, size: length, fingerprint }: Pick<Seen, "path" | "size" | "fingerprint">) {
     return this.#ufs.read(path, { offset: 0, length, fingerprint, signal: this.#attempt.signal });
   }

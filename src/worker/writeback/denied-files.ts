@@ -35,7 +35,8 @@ export async function moveDirectory(
     const isHidden = [temporaryPrefix, markPrefix].some((each) => `${to}/${path}`.includes(each));
     if (isHidden || denied.size > maxDeniedFiles) throw deniedError(path, error);
   };
-  await ufs.rename(from, to, { of: "directory", expected: null, onDenied, ...control });
+  const conditions = { expected: null, keepsEqualTargets: true };
+  await ufs.rename(from, to, { of: "directory", ...conditions, onDenied, ...control });
   return obstacleOf(from, denied);
 }
 
@@ -78,7 +79,7 @@ async function moveFile(
   if (target !== undefined && !(await checks.isCopy(target, source)))
     throw conflictError(cannotRename(ufs, from, to));
   const conditions = { source: source.fingerprint, expected: target?.fingerprint ?? null };
-  await ufs.rename(from, to, { of: "file", ...conditions, ...control });
+  await ufs.rename(from, to, { of: "file", ...conditions, keepsEqualTargets: true, ...control });
 }
 
 function obstacleOf(from: string, denied: ReadonlyMap<string, WeirError>): UfsObstacle | undefined {

@@ -453,7 +453,7 @@ export class WritebackExecutor {
     if (source !== undefined && (await isOurs(source))) {
       const expected = actsFirst
         ? (targetBase?.object?.fingerprint ?? null)
-        : await this.#replaceable(to, targetBase, (seen) => checks.isCopy(seen, source));
+        : await this.#replaceable(to, targetBase, (seen) => checks.isOwnCopy(seen, source));
       if (expected === false) return occupied(to);
       const { fingerprint, head } = source;
       const isCurrent =

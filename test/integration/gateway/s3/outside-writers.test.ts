@@ -423,6 +423,18 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
     await assertHolds(object.Key);
   });
 
+  it("spares the same bytes after a delete of a key with a pending rename", async () => {
+    await put(direct, "unmoved", "same");
+    await assertS3Error(put(weir, "unmoved", "", exclusive), 412);
+    refused = /^(PUT|DELETE|POST) /;
+    await parts.admin.rename(pathOf("unmoved"), pathOf("moved"));
+    await weir.deleteObject({ Bucket, Key: "moved" });
+    await putLater("moved", "same");
+    refused = undefined;
+    await assertSpared("moved", "same");
+    await assertHolds("unmoved");
+  });
+
   it("spares the same bytes when another leader performs the delete", async () => {
     await put(direct, "restart", "same");
     refused = /^(DELETE|POST) /;
@@ -723,35 +735,59 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       assert.equal((await finalKeys()).length, 3);
     });
 
-    it("keeps the same bytes that are written to a source after a directory rename's copy", async () => {
-      const name = "recopied";
-      const finalKeys = await mountNew(name, ["d/b"]);
+    it("spares the same bytes at the target of a directory rename", async () => {
+      const finalKeys = await mountNew("twins", ["d/a", "d/b", "d/c"]);
       const { bucket } = finalKeys;
-      const object = { Bucket: bucket, Body: Buffer.from("same") };
-      await direct.putObject({ ...object, Key: "d/a" });
-      const copied = gate.holdNext((call) => call.isDone && call.paths[0] === `/${bucket}/e/a`);
-      await Promise.all([copied, parts.admin.rename(`/${name}/d`, `/${name}/e`)]);
       const Metadata = { by: "outside" };
-      await direct.putObject({ ...object, Key: "d/a", Metadata });
-      gate.open();
-      assert.deepEqual(await finalKeys(), ["e/a", "e/b"]);
-      const head = await direct.headObject({ Bucket: bucket, Key: "e/a" });
-      assert.equal(head.Metadata?.["by"], "outside");
+      refuseChanges();
+      await parts.admin.rename("/twins/d", "/twins/between");
+      await parts.admin.rename("/twins/between", "/twins/e");
+      await parts.admin.remove("/twins/e/a");
+      await newSecond();
+      for (const key of ["e/a", "e/b"])
+        await put(direct, key, "same", { Bucket: bucket, Metadata });
+      // The first rename's copies are then newer than these objects.
+      await newSecond();
+      refused = undefined;
+      assert.deepEqual(await finalKeys(), ["e/a", "e/b", "e/c"]);
+      for (const Key of ["e/a", "e/b"])
+        assert.deepEqual((await direct.headObject({ Bucket: bucket, Key })).Metadata, Metadata);
     });
 
-    it("spares only the source if it is written again after a rename and a delete", async () => {
-      const name = "both";
-      const finalKeys = await mountNew(name, ["a"]);
-      // Until the bucket answers for the source, no attempt can act on what it has seen before.
-      refused = new RegExp(`^(PUT|DELETE|POST) |^HEAD /${finalKeys.bucket}/a`);
-      await parts.admin.rename(`/${name}/a`, `/${name}/b`);
-      await parts.admin.remove(`/${name}/b`);
-      await failedAttempt();
-      await newSecond();
-      await put(direct, "a", "same", { Bucket: finalKeys.bucket });
-      refused = undefined;
-      assert.deepEqual(await finalKeys(), ["a"]);
-    });
+    for (const [index, key] of ["d/a", "e/a"].entries()) {
+      it(`keeps the same bytes that are written to ${key} after a directory rename's copy`, async () => {
+        const name = `recopied-${index}`;
+        const finalKeys = await mountNew(name, ["d/b"]);
+        const { bucket } = finalKeys;
+        // The copy of an empty object is examined again before its source is deleted.
+        const object = { Bucket: bucket, Body: Buffer.from(key === "e/a" ? "" : "same") };
+        await direct.putObject({ ...object, Key: "d/a" });
+        const copied = gate.holdNext((call) => call.isDone && call.paths[0] === `/${bucket}/e/a`);
+        await Promise.all([copied, parts.admin.rename(`/${name}/d`, `/${name}/e`)]);
+        const Metadata = { by: "outside" };
+        await direct.putObject({ ...object, Key: key, Metadata });
+        gate.open();
+        assert.deepEqual(await finalKeys(), ["e/a", "e/b"]);
+        const head = await direct.headObject({ Bucket: bucket, Key: "e/a" });
+        assert.equal(head.Metadata?.["by"], "outside");
+      });
+    }
+
+    for (const rewritten of [["a"], ["a", "b"]]) {
+      it(`spares only ${rewritten.join(" and ")} if written again after a rename and a delete`, async () => {
+        const name = `both-${rewritten.length}`;
+        const finalKeys = await mountNew(name, ["a"]);
+        // Until the bucket answers for the source, no attempt can act on what it has seen before.
+        refused = new RegExp(`^(PUT|DELETE|POST) |^HEAD /${finalKeys.bucket}/a`);
+        await parts.admin.rename(`/${name}/a`, `/${name}/b`);
+        await parts.admin.remove(`/${name}/b`);
+        await failedAttempt();
+        await newSecond();
+        for (const key of rewritten) await put(direct, key, "same", { Bucket: finalKeys.bucket });
+        refused = undefined;
+        assert.deepEqual(await finalKeys(), rewritten);
+      });
+    }
 
     /** Writes `key` again right after Weir's first PUT that matches, before Weir gets the response. */
     function rewriteAfter(pattern: RegExp, bucket: string, key: string) {

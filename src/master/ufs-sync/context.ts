@@ -62,7 +62,7 @@ export function createContext(options: SyncOptions) {
     ...options,
     waits,
     flights: new Flights(),
-    freshness: new Freshness(),
+    freshness: new Freshness(options.clusterTimeMs),
     changed: new ChangedNames(reader),
     lister: new UfsLister({ ...options, waits }),
   };

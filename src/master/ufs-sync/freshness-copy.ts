@@ -84,7 +84,7 @@ export class FreshnessCopy {
     const { term, clusterTimeMs, appliedIndex, times } = response;
     await waitApplied(appliedIndex, signal);
     if (term !== this.#options.term()) return;
-    const freshness = this.freshness ?? new Freshness();
+    const freshness = this.freshness ?? new Freshness(() => this.clusterTimeMs());
     // The leader rounds its time down.
     this.#copy = { term, freshness, offsetMs: clusterTimeMs + 1 - requestedAtMs };
     for (const [place, { directory, name }] of queries.entries()) {

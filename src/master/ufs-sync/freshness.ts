@@ -30,12 +30,19 @@ export class Freshness {
   readonly #names = lru<string, number>(maxNames);
   /** The status that was read from each directory's marker. It holds while `markerSec` does. */
   readonly markers = lru<InodeId, UfsEntry>(maxDirectories);
+  readonly #clusterTimeMs: () => number;
+
+  constructor(clusterTimeMs: () => number) {
+    this.#clusterTimeMs = clusterTimeMs;
+  }
 
   /** Records that a directory's own status was compared with `seen`. */
   noteRights(directory: InodeId, atMs: number, seen: UfsEntry | undefined): void {
     this.rights.set(directory, atMs);
     if (seen?.markerSec === undefined || seen.hasGuessedRights === true) return;
-    if (Date.now() - 1000 * seen.markerSec >= settledMs) this.markers.set(directory, seen);
+    // A long listing may have read the marker at its very start.
+    const readAtWallMs = Date.now() - (this.#clusterTimeMs() - atMs);
+    if (readAtWallMs - 1000 * seen.markerSec >= settledMs) this.markers.set(directory, seen);
   }
 
   noteName(directory: InodeId, name: string, atMs: number): void {

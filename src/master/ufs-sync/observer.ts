@@ -38,6 +38,7 @@ import { type Expiry, loadProperties } from "./properties.ts";
 import type { NameEnd } from "./reconciler.ts";
 import { type NamesRequest, observeNames } from "./replaced-names.ts";
 import { TreeRefresh } from "./tree-refresh.ts";
+import { pageLength } from "./ufs-lister.ts";
 import { stoppedWaiting, type WaitPolicy } from "./wait-policy.ts";
 import {
   checkName,
@@ -177,7 +178,9 @@ export class UfsObserver {
       return;
     const refresh = async () => {
       this.trees.noteDue(inode, { sinceMs, isLookup: name !== undefined });
-      const tree = this.trees.waitFor(inode, sinceMs);
+      // A long listing may need all of `syncWaitMs`, and that of its tree is longer still.
+      const isLong = name === undefined && inode.childCount > pageLength;
+      const tree = isLong ? undefined : this.trees.waitFor(inode, sinceMs);
       if (tree !== undefined) await tree;
       if (isFresh(sync, directory, name, sinceMs)) return;
       if (name === undefined) await listSince(sync, directory, sinceMs);

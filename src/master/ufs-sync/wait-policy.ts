@@ -46,7 +46,7 @@ export class WaitPolicy {
   readonly #options: WaitPolicyOptions;
   readonly #pausedUntilMs = lru<MountId | string, number>(maxPaused);
   /**
-   * Mounts on which a refresh received nothing in time, and nothing has succeeded since. Without
+   * Mounts on which a refresh received nothing in time, and none has succeeded since. Without
    * this, a path lookup would wait in full for each of its directories.
    */
   readonly #silentMounts = new Set<MountId>();
@@ -79,8 +79,11 @@ export class WaitPolicy {
     const run = async (limit: AbortSignal) => {
       try {
         const result = await work(limit);
-        this.#silentMounts.delete(mountId);
-        if (isRefresh) this.#pausedUntilMs.delete(key);
+        // A check can succeed without a request, so it does not show that the UFS responds.
+        if (isRefresh) {
+          this.#silentMounts.delete(mountId);
+          this.#pausedUntilMs.delete(key);
+        }
         return result;
       } catch (thrown) {
         if (isRefresh || !signal.aborted) pause();

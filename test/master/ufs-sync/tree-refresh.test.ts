@@ -19,9 +19,13 @@ describe("Refreshing an expired tree", () => {
   /** How the next listing of a tree ends. */
   let fault: "Unavailable" | "NotSupported" | "PermissionDenied" | "oversized" | undefined;
   let held: (() => void)[] | undefined;
+  /** The number of files in the last directory. */
+  let fileCount: number;
 
   const entriesAt = (path: string) =>
-    path === "" ? leaves.map((name) => entryOf(name, { kind: "directory" })) : [];
+    path === ""
+      ? leaves.map((name) => entryOf(name, { kind: "directory" }))
+      : Array.from({ length: path === "l" ? fileCount : 0 }, (_, i) => entryOf(`f${1000 + i}`));
   const idOf = (name: string) => fixture.machine.at(`/m/${name}`).id;
   async function walk(names: Iterable<string>): Promise<void> {
     for (const name of names) await observer.freshen(idOf(name), { maxAgeMs }, never);
@@ -71,6 +75,10 @@ describe("Refreshing an expired tree", () => {
     clock.advance(maxAgeMs + 1);
     asked = [];
   }
+
+  beforeEach(() => {
+    fileCount = 0;
+  });
 
   afterEach(() => {
     for (const release of held ?? []) release();
@@ -129,5 +137,38 @@ describe("Refreshing an expired tree", () => {
       fixture.clock.advance(syncDefaults.syncWaitMs / 2);
     }
     await reading;
+  });
+
+  it("leaves the whole limit to the listing of a large directory", async () => {
+    fileCount = 1001;
+    await mount();
+    await walk("ab");
+    held = [];
+    const reading = walk("l");
+    await eventually("both listings", () => asked.includes("*") && asked.includes("l"));
+    for (const release of held) release();
+    await reading;
+  });
+
+  it("remembers no marker that a long listing may have read in the second of its write", async () => {
+    await mount();
+    const { freshness } = observer;
+    const marker = entryOf("", { markerSec: Math.floor(Date.now() / 1000) - 20 });
+    const nowMs = fixture.clock.monotonicMs();
+    freshness.noteRights(idOf("a"), nowMs - 20_000, marker);
+    freshness.noteRights(idOf("b"), nowMs, marker);
+    assert.deepEqual([...freshness.markers.keys()], [idOf("b")]);
+  });
+
+  it("still counts the UFS as silent after a check that has sent no request", async () => {
+    await mount();
+    const { mountId } = fixture.machine.at("/m");
+    held = [];
+    const reading = walk("a");
+    fixture.clock.advance(syncDefaults.syncWaitMs);
+    await reading;
+    const request = { parent: idOf("b"), below: [], names: [] };
+    await observer.observeNames({ ...request, mode: "lenient", caller: "superuser" }, never);
+    assert(observer.waits.isSilent(mountId));
   });
 });

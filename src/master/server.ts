@@ -212,6 +212,9 @@ async function start(
       learnRevocations();
       leadership.applied(term);
       if (applied !== undefined) feed.publish(index, applied.changes);
+      const { recalled, endedWaits, leaseRecalls } = applied?.changes ?? {};
+      // A program waits until these reach a client, whose feed may come from a follower.
+      if (recalled?.length || endedWaits?.length || leaseRecalls?.length) late.raft?.flushStream();
       moves.applied(applied?.events ?? []);
       recallTimers.seen(applied?.changes.leaseRecalls);
       proposer.applied(event);

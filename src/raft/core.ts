@@ -26,7 +26,7 @@ import { hardStatePersisted, persisted, takePersist } from "./replication/persis
 import type { ReadResult } from "./reads/read-index.ts";
 import { read, sendReadRequests } from "./reads/reads.ts";
 import { receive } from "./receive.ts";
-import { onSnapshotDone, sendAppends, startReads } from "./replication/replication.ts";
+import { flushStream, onSnapshotDone, sendAppends, startReads } from "./replication/replication.ts";
 import { type CoreOptions, type Persist, State } from "./state.ts";
 import { deferrableTicks, onStalled, tick } from "./tick.ts";
 import { resign, startTransfer, type TransferStarted } from "./election/transfer.ts";
@@ -44,6 +44,8 @@ export type Input =
   | { readonly kind: "receive"; readonly message: Message }
   /** Requests a read index for a linearizable read. The result appears in `reads` under `id`. */
   | { readonly kind: "read"; readonly id: number }
+  /** Sends the followers what a stream of entries has withheld (replication/entry-stream.ts). */
+  | { readonly kind: "flushStream" }
   /** All `persist` batches up to this sequence number are on disk. */
   | { readonly kind: "persisted"; readonly sequence: number }
   /**
@@ -258,6 +260,9 @@ export class RaftCore {
         return;
       case "read":
         read(state, input.id);
+        return;
+      case "flushStream":
+        if (state.role === "leader") flushStream(state);
         return;
       case "persisted":
         persisted(state, input.sequence);

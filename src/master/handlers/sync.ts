@@ -37,6 +37,8 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.freshness, async ({ queries }, { signal }) => {
     const { observer, leaderTerm } = await parts.leader(signal);
     const { freshness } = observer;
+    // The follower's read waits until it has applied `appliedIndex`.
+    parts.raft.flushStream();
     return {
       term: leaderTerm.term,
       clusterTimeMs: parts.leadership.clusterTimeMs(),

@@ -179,6 +179,14 @@ export class RaftNode {
     return driver.readIndex();
   }
 
+  /**
+   * Makes a leader announce its commits now, rather than with the next heartbeat. Call it when
+   * somebody waits for a follower to apply an entry, unless the index came from `readIndex`.
+   */
+  flushStream(): void {
+    this.#participant?.driver.step({ kind: "flushStream" });
+  }
+
   /** The members of the active configuration, voters first; empty until the cluster is formed. */
   members(): readonly MemberStatus[] {
     return this.#participant?.changes.list() ?? [];

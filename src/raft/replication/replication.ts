@@ -204,7 +204,7 @@ function commitFor(state: State, progress: Progress): Index {
 }
 
 /** Releases the entries and the commit index that were withheld (see entry-stream.ts). */
-function flushStream(state: State): void {
+export function flushStream(state: State): void {
   state.stream.flush({ lastIndex: state.log.lastIndex, commitIndex: state.commitIndex });
   for (const progress of state.progress.values()) progress.isSpare = false;
 }

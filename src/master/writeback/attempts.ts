@@ -367,9 +367,11 @@ export class WritebackAttempts {
     // Retrying refused tags would delay the uploads that are queued behind them.
     const isTagging = op.action.kind === "setAttributes" && op.action.properties !== undefined;
     // A denial often ends without Weir's operator, when a policy or a key is repaired. And the
-    // rename that follows a failed upload would replace its target with outdated content.
+    // rename that follows a failed upload would replace its target with outdated content. Uploads
+    // would pass a failed chmod, into a directory that should be private.
     const mustGoOn =
       error.code === "PermissionDenied" ||
+      op.revokes === true ||
       writebackOpOf(reader, op.id)?.precedesReplacement === true;
     const isPermanent =
       failure === "refused" && (isTagging || (attempts >= permanentErrorAttempts && !mustGoOn));

@@ -331,10 +331,7 @@ export class MountQueue {
     // The operation may have been replaced or removed during the attempt.
     if (this.#pending.get(pending.op.id) !== pending) return;
     this.#forget(pending);
-    if (pending.attempts >= stuckAttempts) {
-      this.#stuck.add(pending);
-      this.#bypass(pending);
-    }
+    if (pending.attempts >= stuckAttempts) this.#stuck.add(pending);
     if (pending.op.failed === undefined) this.#pause(pending);
     else this.#failed.add(pending);
   }
@@ -406,7 +403,7 @@ export class MountQueue {
   }
 
   /**
-   * Lets a directory's chmod or touch run without waiting for operations inside that directory.
+   * Orders a directory's chmod or touch with the operations inside it only as far as rights require.
    * Normally the attribute change waits, so that those operations do not overwrite the mtime that
    * it sets. But an operation that keeps failing would then block the attribute change, and with it
    * every later operation in the directory.
@@ -416,23 +413,11 @@ export class MountQueue {
     for (const pending of this.#attributeChanges) {
       if (left-- === 0) break;
       this.#attributeChanges.delete(pending);
-      const { id, action } = pending.op;
-      if (action.kind !== "setAttributes") continue;
+      const { id, action, grants, revokes } = pending.op;
+      if (action.kind !== "setAttributes" || (grants && revokes)) continue;
       const side = sidePathOf(action.path);
-      const [oldest] = this.#order.allAt(side);
-      const isRefused = oldest !== undefined && this.#pending.get(oldest)!.refusal !== undefined;
-      // Later operations inside the directory may rely on its new rights.
-      const guards = (action.mode ?? action.uid ?? action.gid) !== undefined && !isRefused;
-      this.#order.put(id, guards ? [action.path, side] : [side], { isShallow: true });
-    }
-  }
-
-  /** Lets the operations inside a directory pass its attribute changes if the UFS refuses one. */
-  #bypass({ op: { action }, refusal }: PendingWriteback): void {
-    if (action.kind !== "setAttributes" || refusal === undefined) return;
-    for (const id of Array.from(this.#order.allAt(action.path))) {
-      if (this.#pending.get(id)!.op.action.kind === "setAttributes")
-        this.#order.put(id, [sidePathOf(action.path)]);
+      // Later operations may rely on a revocation, and a grant on what earlier ones remove or hide.
+      this.#order.put(id, revokes ? [action.path, side] : [side], grants ? "beside" : "none");
     }
   }
 

@@ -12,11 +12,16 @@ import { SortedIds } from "../../lib/collections/sorted-ids.ts";
 /** Maximum operations that one `takeFree` call rechecks, which keeps it to a few milliseconds. */
 const defaultMaxChecks = 2000;
 
+/**
+ * The earlier operations that one waits for, besides those on its paths and their ancestors: those
+ * `below` its paths, `none`, or all `beside` and below them. This does not affect later operations.
+ */
+type Reach = "below" | "none" | "beside";
+
 interface Entry<Id extends number> {
   readonly id: Id;
   readonly nodes: readonly PathNode<Id>[];
-  /** Whether it ignores earlier operations below its paths. Later ones still wait for it. */
-  readonly isShallow: boolean;
+  readonly reach: Reach;
   blocker: Entry<Id> | undefined;
   watchers: Set<Entry<Id>> | undefined;
 }
@@ -37,7 +42,7 @@ export class PathOrder<Id extends number> {
   #free: Id[] = [];
 
   /** Adds an operation, or replaces its paths. */
-  put(id: Id, paths: readonly string[], { isShallow = false } = {}): void {
+  put(id: Id, paths: readonly string[], reach: Reach = "below"): void {
     this.delete(id);
     const nodes = paths.map((path) => this.#nodeOf(path));
     for (const node of nodes) {
@@ -46,7 +51,7 @@ export class PathOrder<Id extends number> {
         (up.below ??= new SortedIds()).add(id);
       }
     }
-    this.#entries.set(id, { id, nodes, isShallow, blocker: undefined, watchers: undefined });
+    this.#entries.set(id, { id, nodes, reach, blocker: undefined, watchers: undefined });
     if (this.isFree(id)) this.#free.push(id);
   }
 
@@ -127,10 +132,11 @@ export class PathOrder<Id extends number> {
 }
 
 /** Returns the id of the newest operation that this one must wait for, or -1 if there is none. */
-function latestBlocker<Id extends number>({ id, nodes, isShallow }: Entry<Id>): Id {
+function latestBlocker<Id extends number>({ id, nodes, reach }: Entry<Id>): Id {
   let latest = -1;
   for (const node of nodes) {
-    if (!isShallow) latest = Math.max(latest, node.below?.before(id) ?? -1);
+    const top = reach === "beside" ? node.parent! : node;
+    if (reach !== "none") latest = Math.max(latest, top.below?.before(id) ?? -1);
     for (let at: PathNode<Id> | undefined = node; at !== undefined; at = at.parent) {
       latest = Math.max(latest, at.here?.before(id) ?? -1);
     }

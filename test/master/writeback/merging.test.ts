@@ -1,6 +1,7 @@
 /** Counts the operations that workers execute for changes that precede their write-back. */
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { minBacklog } from "../../../src/master/state/writeback/merging.ts";
 import { pathsOf } from "../../../src/master/writeback/mount-queue.ts";
@@ -310,6 +311,53 @@ describe("merging of write-back operations", () => {
       assert.equal(stat("d/f").mode, 0o600);
       await drain();
       assert.equal(stat(stored().find((path) => path.endsWith("d/f"))!).mode, 0o644);
+    });
+  }
+
+  for (const code of ["PermissionDenied", "UfsRejected"] as const) {
+    it(`uploads past a chmod that gets ${code} only if that revokes nothing`, async () => {
+      const [closed, opened] = [mkdir("closed"), mkdir("opened")];
+      set(closed, { mode: 0o755 });
+      await drain();
+      let refusals = 0;
+      world.ufs.setAttributes = () => {
+        refusals++;
+        return Promise.reject(new WeirError(code, "refused"));
+      };
+      for (const change of [{ mtime }, { mode: 0o700 }, { mode: 0o500 }]) set(closed, change);
+      set(opened, { mode: 0o755 });
+      for (const directory of [closed, opened]) write("f", directory);
+      await world.runUntil(() => refusals > 12 || stored().includes("closed/f"));
+      assert.deepEqual(stored().sort(), ["closed", "opened", "opened/f"]);
+      world.machine.done({ kind: "discardWriteback", op: world.machine.pending()[0]!.id });
+      await world.runUntil(() => stored().includes("closed/f"));
+    });
+  }
+
+  for (const isOwn of [true, false]) {
+    it(`hides ${isOwn ? "its old" : "a replaced"} object when a file leaves a private directory`, async () => {
+      const { machine, session, top } = world;
+      const sourceParent = mkdir("d");
+      let inode = write("f", sourceParent);
+      await drain();
+      const secret = content("d/f");
+      if (isOwn) machine.done({ kind: "truncate", inode, size: 0, draft: true }, session);
+      else {
+        const draft = createCommand(top, "tmp", { lease: true, draft: true });
+        inode = machine.done(draft, session).status!.inode;
+        rename("tmp", "f", sourceParent);
+      }
+      write("f", sourceParent);
+      const { version, mode } = machine.inode(inode);
+      machine.done({ kind: "endDraft", inode, version, outcome: "complete" }, session);
+      const names = { sourceParent, sourceName: "f", targetParent: top, targetName: "f" };
+      machine.done({ kind: "rename", ...names, noReplace: false });
+      write("f");
+      await world.runUntil(() => stored().includes("f"));
+      assert.ok(content("f") !== secret || stat("f").mode === 0o600);
+      await drain();
+      assert.deepEqual(stored().sort(), ["d", "f"]);
+      assert.deepEqual([content("f"), stat("f").mode], [world.contentOf(inode), mode]);
     });
   }
 

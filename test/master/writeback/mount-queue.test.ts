@@ -121,10 +121,15 @@ describe("MountQueue", () => {
   });
 
   for (const path of ["", "d"]) {
+    const change = { path, inode, mode: 0o750, uid: undefined, gid: undefined, mtime: undefined };
+    const chmod = (id: number, access: Partial<WritebackOp>) => ({
+      ...opOf(id, { kind: "setAttributes", ...change }),
+      ...access,
+    });
+
     it(`does not chain other files to a stuck one by a chmod of directory "${path}"`, () => {
-      const rest = { uid: undefined, gid: undefined, mtime: undefined };
       writeback.put(remove(1, "d/bad"), 0);
-      writeback.put(opOf(2, { kind: "setAttributes", path, inode, mode: 0o700, ...rest }), 0);
+      writeback.put(chmod(2, { revokes: true }), 0);
       writeback.put(make(3, "d/good"), 0);
       writeback.put(remove(4, "d"), 0);
       assert.deepEqual(start(0), [1]);
@@ -134,17 +139,12 @@ describe("MountQueue", () => {
       assert.deepEqual(start(0), [3]);
     });
 
-    it(`lets files pass a failing chmod of directory "${path}" only if the UFS refuses it`, () => {
-      const change = { path, inode, mode: 0o700, uid: undefined, gid: undefined, mtime: undefined };
-      const chmod = (id: number) => opOf(id, { kind: "setAttributes", ...change });
-      for (const op of [chmod(1), chmod(2), make(3, "d/e")]) writeback.put(op, 0);
-      assert.deepEqual(start(0), [1]);
-      const pending = writeback.get(1 as WritebackOpId)!;
-      writeback.stop(Object.assign(pending, { attempts: 3 }));
-      assert.deepEqual(start(0), [1]);
-      writeback.stop(Object.assign(pending, { refusal: "PermissionDenied" }));
-      for (const op of [chmod(4), make(5, "d/f")]) writeback.put(op, 0);
-      assert.deepEqual(start(0), [1, 3, 5]);
+    it(`opens directory "${path}" only after a stuck removal, and lets other files pass`, () => {
+      const stuck = { ...remove(1, "d/secret"), failed };
+      for (const op of [stuck, chmod(2, { grants: true }), make(3, "d/e")]) writeback.put(op, 0);
+      assert.deepEqual(start(0), [3]);
+      end(1);
+      assert.deepEqual(start(0), [2]);
     });
   }
 

@@ -46,11 +46,18 @@ function listInGuards(context: Context, id: InodeId): boolean {
 export function protectMoved(context: Context, id: InodeId, from: InodeId, to: InodeId): void {
   const { state } = context;
   const moved = inodeOf(state, id)!;
-  if (from === to || (moved.kind !== "directory" && previousOf(moved) === undefined)) return;
+  // The upload that replaces the old object may be skipped, even if the overwrite is complete.
+  const old = moved.retained === undefined && moved.oldObject?.size ? moved.oldObject : undefined;
+  const previous = previousOf(moved);
+  if (from === to || (moved.kind !== "directory" && (previous ?? old) === undefined)) return;
   const staying = new Set(ancestorsOf(state, to));
   const left = [...ancestorsOf(state, from)].filter((each) => !staying.has(each));
   if (moved.kind !== "directory") {
-    if (left.some((each) => isPrivate(state, each))) protect(context, id);
+    if (!left.some((each) => isPrivate(state, each))) return;
+    // No chmod reaches another file's object, so the rename deletes it (writeback/overtaking.ts).
+    if (old !== undefined && old.inode !== id && moved.persistedVersion === 0)
+      patchInternal(context, id, { oldObject: undefined, hasOtherObjects: true });
+    if (previous !== undefined || old?.inode === id) protect(context, id);
     return;
   }
   const files = new Set(left.flatMap((each) => inodeOf(state, each)!.overwrites ?? []));
@@ -77,7 +84,9 @@ function protectListed(context: Context, files: Iterable<InodeId>, directory: In
 function protect(context: Context, id: InodeId): void {
   const file = inodeOf(context.state, id)!;
   const forOwner = (rights: Rights) => withMode(rights, rights.mode & 0o700);
-  patchPrevious(context, id, { isReadable: false, rights: forOwner(previousOf(file)!.rights) });
+  const previous = previousOf(file);
+  if (previous !== undefined)
+    patchPrevious(context, id, { isReadable: false, rights: forOwner(previous.rights) });
   const { oldObject } = file;
   if (oldObject?.inode === id)
     patchInternal(context, id, { oldObject: { ...oldObject, rights: forOwner(oldObject.rights) } });

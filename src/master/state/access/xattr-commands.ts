@@ -28,7 +28,7 @@ import {
 import type { Inode } from "../core/model.ts";
 import { statusResult } from "../namespace/commands.ts";
 import { requirePrivate } from "../mounts/private-mounts.ts";
-import { xattrOf } from "../core/queries.ts";
+import { rightsOf, xattrOf } from "../core/queries.ts";
 import { trackChange } from "../lineage/output-rows.ts";
 import { queueAttributes } from "../writeback/queue.ts";
 import { xattrRefusal } from "./xattr-permissions.ts";
@@ -127,12 +127,14 @@ function setAcl(context: Context, inode: Inode, name: string, acl: Acl | undefin
   const mode = setsMode ? chmodMode(caller, modeOfAcl(acl, inode.mode), inode.gid) : inode.mode;
   if (setsMode) requirePrivate(context, inode, mode);
   if (isAccess) protectBelow(context, inode.id);
+  const before = inode.kind === "directory" ? rightsOf(context.state, inode) : undefined;
   const isStored = acl !== undefined && !(isAccess && isEquivalentToMode(acl));
   const fields = putXattr(context, inode, name, isStored ? encodeAcl(acl) : undefined);
   const changed = patchInode(context, inode.id, { ...fields, mode, ctime });
   // `cp -p` sets a minimal ACL on every file, which need not cost a request to the UFS.
   if (mode !== inode.mode || (inode.acl ?? changed.acl) !== undefined) {
-    queueAttributes(context, changed, { mode, uid: undefined, gid: undefined, mtime: undefined });
+    const update = { mode, uid: undefined, gid: undefined, mtime: undefined };
+    queueAttributes(context, changed, update, before);
   }
   return statusResult(context, inode.id);
 }

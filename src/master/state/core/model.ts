@@ -945,6 +945,9 @@ export const writebackOp = struct({
   formerId: appended(unsigned<WritebackOpId>()),
   /** Like `mergeable`, but for attributes only: the upload replaces an object, so it must stay. */
   takesAttributes: appended(boolean),
+  /** For a directory's attribute update: whether somebody may gain, or lose, access through it. */
+  grants: appended(boolean),
+  revokes: appended(boolean),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

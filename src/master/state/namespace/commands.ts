@@ -67,6 +67,7 @@ import {
   linkCountOf,
   linksOf,
   primaryLinkOf,
+  rightsOf,
   statusOf,
 } from "../core/queries.ts";
 import { requireOneDisk } from "../mounts/disks.ts";
@@ -540,6 +541,7 @@ export function setAttributes(context: Context, command: CommandOf<"setAttribute
   const modeNow = modeAfter(context, inode, command);
   const mode = command.mode === undefined && modeNow === inode.mode ? undefined : modeNow;
   if (mode !== undefined) requirePrivate(context, inode, mode);
+  const before = inode.kind === "directory" ? rightsOf(context.state, inode) : undefined;
   if (mode !== undefined) updateAclForMode(context, inode, mode);
   const changed = patchInode(context, inode.id, {
     mode: modeNow,
@@ -564,7 +566,7 @@ export function setAttributes(context: Context, command: CommandOf<"setAttribute
   };
   if (changed.gid !== inode.gid && modeDependsOnGroup(context, inode)) updates.mode = changed.mode;
   if (Object.values(updates).some((each) => each !== undefined)) {
-    queueAttributes(context, changed, updates);
+    queueAttributes(context, changed, updates, before);
   }
   return statusResult(context, inode.id);
 }

@@ -142,6 +142,8 @@ function requireFailed(
   command: CommandOf<"retryWriteback"> | CommandOf<"discardWriteback">,
 ): WritebackOp {
   const op = requireOp(context, command);
+  // An update that revokes access is retried indefinitely, and holds up its directory meanwhile.
+  if (op.revokes === true && command.kind === "discardWriteback") return op;
   if (op.failed === undefined) refuse("InvalidArgument", `operation ${op.id} has not failed`);
   return op;
 }

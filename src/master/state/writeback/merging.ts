@@ -26,7 +26,7 @@ import {
 import { isObjectStore } from "../mounts/object-stores.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, targetPathOf } from "./base-versions.ts";
-import { precedesUpdateAbove } from "./overtaking.ts";
+import { type AccessChange, precedesUpdateAbove } from "./overtaking.ts";
 import { putOp, dequeueOp, isWritable, noteLostName, ufsMayHold } from "./queue-rows.ts";
 import { seal, setMergeable } from "./sealing.ts";
 
@@ -201,7 +201,7 @@ export function withdrawCreation(context: Context, inode: Inode, link: Link): bo
 }
 
 /** Returns true if a queued operation now stores the change, which the inode must already have. */
-export function mergeAttributes(context: Context, id: InodeId, change: AttributeChange): boolean {
+export function mergeAttributes(context: Context, id: InodeId, change: AttributeChange, access: AccessChange): boolean {
   const { state } = context;
   const inode = inodeOf(state, id)!;
   const creations = mergeableCreations(context, inode);
@@ -214,7 +214,8 @@ export function mergeAttributes(context: Context, id: InodeId, change: Attribute
   if (changesRights && creations?.some((op) => precedesUpdateAbove(state, op))) return false;
   for (const op of ops) {
     const action = withChange(context, op, inode, change);
-    putOp(context, { ...op, action, revision: (op.revision ?? 0) + 1 });
+    const { grants = op.grants, revokes = op.revokes } = creations === undefined ? access : op;
+    putOp(context, { ...op, action, grants, revokes, revision: (op.revision ?? 0) + 1 });
   }
   return true;
 }

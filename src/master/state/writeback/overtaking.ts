@@ -2,12 +2,28 @@
  * Keeps an operation from exposing what the namespace never exposed. An upload reads its inode when
  * it starts, and is skipped once superseded, so the UFS does not simply replay the namespace's history.
  */
-import { areSameRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import { areSameRights, limitedTo, type Rights } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { WritebackOp } from "../core/model.ts";
 import { inodeOf, linksOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, sourceNameOf } from "./base-versions.ts";
+
+export type AccessChange = Pick<WritebackOp, "grants" | "revokes">;
+
+/** Classifies a change of a directory's rights. Without `before`, it may go both ways. */
+export function accessChangeOf(before: Rights | undefined, after: Rights): AccessChange {
+  return {
+    grants: before === undefined || admitsMore(after, before) || undefined,
+    revokes: before === undefined || admitsMore(before, after) || undefined,
+  };
+}
+
+/** The owner's permissions do not count, because the owner can change them. */
+function admitsMore(rights: Rights, other: Rights): boolean {
+  if (rights.uid !== other.uid && rights.uid !== 0) return true;
+  return ((limitedTo(rights, other).mode ^ rights.mode) & 0o1077) !== 0;
+}
 
 /** Returns whether a directory above gets its rights after `op`, which may make it private. */
 export function precedesUpdateAbove(

@@ -43,6 +43,8 @@ import {
   type Withdrawn,
   withdrawUploads,
 } from "./merging.ts";
+import { type AccessChange, accessChangeOf } from "./overtaking.ts";
+import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import { enterNames } from "./pending-names.ts";
 import {
   aclsFieldOf,
@@ -63,7 +65,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { ufsMayHold, isWritable, dequeueOp, noteLostName } from "./queue-rows.ts";
 
 interface Queued
-  extends Pick<WritebackOp, "mergeable" | "takesAttributes" | "formerPaths" | "formerId"> {
+  extends AccessChange, Pick<WritebackOp, "mergeable" | "takesAttributes" | "formerPaths" | "formerId"> {
   readonly mountId: MountId;
   readonly action: WritebackOpAction;
   readonly directories: readonly InodeId[];
@@ -94,6 +96,8 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     formerPaths: request.formerPaths,
     formerId: request.formerId,
     takesAttributes: request.takesAttributes,
+    grants: request.grants,
+    revokes: request.revokes,
   };
   sealBefore(context, op);
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op), true);
@@ -436,7 +440,10 @@ export function persistFile(context: Context, inode: Inode): void {
   if (inode.kind === "file" && !isPersistedOrQueued(context, inode)) queuePersist(context, inode);
 }
 
-/** Queues an attribute update for the UFS object of each of the inode's links. */
+/**
+ * Queues an attribute update for the UFS object of each of the inode's links. `before` is a
+ * directory's rights before the change.
+ */
 export function queueAttributes(
   context: Context,
   inode: Inode,
@@ -444,9 +451,10 @@ export function queueAttributes(
     Extract<WritebackOpAction, { kind: "setAttributes" }>,
     "mode" | "uid" | "gid" | "mtime" | "properties" | "hasMarker"
   >,
+  before?: Rights,
 ): void {
   const isPlain = (attributes.hasMarker ?? attributes.properties) === undefined;
-  if (isPlain) ensureMarker(context, inode);
+  if (isPlain) ensureMarker(context, inode, before);
   const changesRights = (attributes.mode ?? attributes.uid ?? attributes.gid) !== undefined;
   const isStored = ufsMayHold(inode) || (changesRights && isRootWithUfsRights(context, inode));
   if (!isStored || !isWritable(context, inode.mountId)) return;
@@ -464,7 +472,10 @@ export function queueAttributes(
   const gid = attributes.gid ?? (isPaired ? inode.gid : undefined);
   const acls = mode === undefined ? {} : aclsFieldOf(context.state, inode);
   const change = { ...attributes, mode, gid, ...acls };
-  if (isPlain && mergeAttributes(context, inode.id, change)) return;
+  // A new marker alone only records the rights that its directory already has.
+  const changesAccess = inode.kind === "directory" && changesRights && (isPlain || before !== undefined);
+  const access = changesAccess ? accessChangeOf(before, rightsOf(context.state, inode)) : {};
+  if (isPlain && mergeAttributes(context, inode.id, change, access)) return;
   const mergeable =
     isPlain && inode.kind === "directory" ? mergeableOn(context, inode.mountId) : undefined;
   for (const [path, link] of paths) {
@@ -474,6 +485,7 @@ export function queueAttributes(
       action: { kind: "setAttributes", path, inode: inode.id, ...change },
       directories: link === undefined || inode.mountPoint ? [] : [link.parent],
       mergeable,
+      ...access,
     });
     patchInternal(context, inode.id, { attributesOp: op });
   }
@@ -503,11 +515,11 @@ function isRootWithUfsRights(
  * Gives a prefix the marker that it needs to store an attribute. The marker records all its rights,
  * because the directory then no longer inherits them.
  */
-function ensureMarker(context: Context, { id, mountId, hasMarker }: Inode): void {
+function ensureMarker(context: Context, { id, mountId, hasMarker }: Inode, before?: Rights): void {
   if (hasMarker !== false || !storesRightsInMarkers(mountOf(context.state, mountId))) return;
   const directory = patchInode(context, id, { hasMarker: true, isImplicit: false });
   const { mode, uid, gid } = directory;
-  queueAttributes(context, directory, { mode, uid, gid, mtime: undefined, hasMarker: true });
+  queueAttributes(context, directory, { mode, uid, gid, mtime: undefined, hasMarker: true }, before);
 }
 
 /**

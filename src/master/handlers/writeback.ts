@@ -101,6 +101,7 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
     if (node === undefined || ufsPathOf(metastore, node) === undefined) throw noInode(inode);
     const { mountId, persistOp, persistedVersion: storedVersion } = node;
     const op = persistOp && metastore.read(writebackOp, writebackOpKey(mountId, persistOp));
+    if (op !== undefined) queue.expedite(op);
     const progress = op && queue.progressOf(mountId, op.id);
     const ageMs = Math.max(0, leadership.clusterTimeMs() - (op?.queuedMs ?? 0));
     const tagging = node.properties?.op && writebackOpOf(metastore, node.properties.op);

@@ -181,7 +181,9 @@ export class LeaderServices {
         const move = moves.moveOf(mount, path);
         // The UFS directory cannot be listed until this rename or delete is written back, so stop
         // delaying write-back.
-        if (move !== undefined) pacer.hurry();
+        if (move === undefined) return undefined;
+        pacer.hurry();
+        this.writeback.expedite(move);
         return move;
       },
     });

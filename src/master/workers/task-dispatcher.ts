@@ -52,6 +52,8 @@ export interface Placement {
    * reached its normal concurrency limit.
    */
   readonly urgent: boolean;
+  /** Exempts the task from the limit of its mount. The caller must keep such tasks few. */
+  readonly isExpedited?: boolean;
   /** Cancels the task. If it was already sent, `run` still waits for the worker's result. */
   readonly cancel?: AbortSignal;
 }
@@ -380,7 +382,7 @@ export class TaskDispatcher {
 
   #hasSlotForMount({ poll, mounts }: Load, { task, placement }: Queued): boolean {
     const mount = mountOfTask(task);
-    if (mount === undefined) return true;
+    if (mount === undefined || placement.isExpedited === true) return true;
     const bound = this.#registry.reaches(poll.worker, mount) ? perMount : perUnreachableMount;
     const taken = mounts.get(mount) ?? { urgent: 0, others: 0 };
     return placement.urgent ? taken.urgent < bound.urgent : taken.others < bound.others;
@@ -418,7 +420,7 @@ function mountOfTask(task: Task): MountId | undefined {
 
 function countMount({ mounts }: Load, { task, placement }: Queued): void {
   const mount = mountOfTask(task);
-  if (mount === undefined) return;
+  if (mount === undefined || placement.isExpedited === true) return;
   const taken = mounts.get(mount) ?? { urgent: 0, others: 0 };
   mounts.set(mount, taken);
   if (placement.urgent) taken.urgent += urgentRequestsOf(task);

@@ -201,7 +201,7 @@ export class WritebackAttempts {
           parents: parentRightsOf(reader, op),
           directories: knownDirectoriesOf(reader, [op]),
         },
-        { prefer, urgent: false, cancel: cancel.signal },
+        { prefer, urgent: false, isExpedited: pending.isExpedited, cancel: cancel.signal },
         leaderTerm.signal,
       );
       if (result.kind !== "ufsDone") {

@@ -64,6 +64,8 @@ export interface PendingWriteback {
   pauseMs: number;
   /** True for an operation that can be batched. */
   isBatchable: boolean;
+  /** True during an attempt that passes the backlog (expedited.ts). */
+  isExpedited: boolean;
   /** Cancels the attempt in flight. */
   cancel: AbortController | undefined;
 }
@@ -215,6 +217,7 @@ export class MountQueue {
       beganMs: 0,
       pauseMs: 0,
       isBatchable: isSmall || (isFileDelete(op) && op.isConditional !== true),
+      isExpedited: false,
       cancel: undefined,
     };
     this.#pending.set(op.id, pending);
@@ -316,6 +319,21 @@ export class MountQueue {
     this.#failed.delete(pending);
     (pending.isBatchable ? this.#startedInBatches : this.#started).add(pending);
     pending.phase = "inFlight";
+  }
+
+  /** Returns the operation that must run next for `id` to get its turn, which may be `id` itself. */
+  headOf(id: WritebackOpId): PendingWriteback | undefined {
+    this.#takeFree();
+    const head = this.#order.headOf(id);
+    return head && this.#pending.get(head);
+  }
+
+  /** Starts a ready operation on its own, ahead of older ones. */
+  expedite(pending: PendingWriteback): void {
+    this.#forget(pending);
+    pending.isBatchable = false;
+    pending.isExpedited = true;
+    this.start(pending);
   }
 
   /** Takes an operation out of its batch and requeues it to run individually. */
@@ -437,6 +455,7 @@ export class MountQueue {
     this.#started.delete(pending);
     this.#startedInBatches.delete(pending);
     this.#failed.delete(pending);
+    pending.isExpedited = false;
     pending.phase = "waiting";
   }
 }

@@ -11,6 +11,7 @@ import { SortedIds } from "../../lib/collections/sorted-ids.ts";
 
 /** Maximum operations that one `takeFree` call rechecks, which keeps it to a few milliseconds. */
 const defaultMaxChecks = 2000;
+const maxChainLength = 64;
 
 /**
  * The earlier operations that one waits for, besides those on its paths and their ancestors: those
@@ -83,6 +84,17 @@ export class PathOrder<Id extends number> {
     entry.blocker = blocker;
     (blocker.watchers ??= new Set()).add(entry);
     return false;
+  }
+
+  /** Follows an operation's blockers to one that is free. Gives up on a very long chain. */
+  headOf(id: Id): Id | undefined {
+    let entry = this.#entries.get(id);
+    for (let steps = 0; entry !== undefined && steps < maxChainLength; steps++) {
+      const blocker = this.#entries.get(latestBlocker(entry));
+      if (blocker === undefined) return entry.id;
+      entry = blocker;
+    }
+    return undefined;
   }
 
   /** Returns the newest operation on exactly this path. */

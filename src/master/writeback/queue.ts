@@ -18,6 +18,7 @@ import {
   producerOf,
   WritebackAttempts,
 } from "./attempts.ts";
+import { ExpeditedOps } from "./expedited.ts";
 import { untilSearched } from "./lost-uploads.ts";
 import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
@@ -68,6 +69,7 @@ interface MountState extends MountProgress {
    * Undefined when no page is loading.
    */
   late: WritebackOpId[] | undefined;
+  readonly expedited: ExpeditedOps;
   /** Number of batch delete tasks in flight. */
   removals: number;
   /** Only for a bucket, where a batch saves requests. */
@@ -116,6 +118,7 @@ export class WritebackQueue {
         this.#changed(event.mount, event.op);
       } else if (event.kind === "writebackOpDone") {
         this.#queues.get(event.mount)?.writeback.delete(event.op);
+        this.#queues.get(event.mount)?.expedited.delete(event.op);
         this.#planRound();
       } else if (event.kind === "persistRequested") {
         this.#options.pacer?.hurry();
@@ -149,6 +152,13 @@ export class WritebackQueue {
   /** Schedules the operations that were postponed during a burst of client activity. */
   resume(): void {
     this.#planRound();
+  }
+
+  /** Runs a queued operation ahead of a backlog, because a caller waits for it. */
+  expedite({ mountId, id }: WritebackOp): void {
+    // In a short queue, concurrent writers gain more from sharing a batch.
+    if ((mountOf(this.#options.reader, mountId)?.pendingOps ?? 0) <= opsPerBatch) return;
+    if (this.#queueOf(mountId).expedited.add(id)) this.#planRound();
   }
 
   /** Rechecks a delayed operation immediately. */
@@ -244,7 +254,10 @@ export class WritebackQueue {
       pendingOps: mountOf(reader, mount)?.pendingOps ?? 0,
     });
     // Its client waits, and so for the creation of its directory too.
-    if (op?.isConditional === true) pacer?.hurry();
+    if (op?.isConditional === true) {
+      pacer?.hurry();
+      this.expedite(op);
+    }
     if (op !== undefined) this.#cancelSuperseded(queue, op);
     if (queue.late === undefined) this.#append(queue, op);
     else queue.late.push(id);
@@ -302,8 +315,10 @@ export class WritebackQueue {
   #queueOf(mount: MountId): MountState {
     let queue = this.#queues.get(mount);
     if (queue === undefined) {
+      const writeback = new MountQueue();
       queue = {
-        writeback: new MountQueue(),
+        writeback,
+        expedited: new ExpeditedOps(writeback),
         complete: false,
         late: undefined,
         isUfsUnreachable: false,
@@ -370,7 +385,8 @@ export class WritebackQueue {
       const dueMs = this.#start(queue, now, ending, Math.min(from, pacer?.heldFrom ?? Infinity));
       nextMs = Math.min(nextMs, untilMs, dueMs, this.#startSuperseded(queue, now));
       if (queue.writeback.hasUnchecked) this.#planRound();
-      if (!queue.complete && queue.writeback.isLow) void this.#refill(mount, queue);
+      const { complete, writeback, expedited } = queue;
+      if (!complete && (writeback.isLow || (expedited.hasUnloaded && writeback.space > 0))) void this.#refill(mount, queue);
     }
     this.#cancelTimer?.();
     this.#nextRoundMs = nextMs;
@@ -389,6 +405,8 @@ export class WritebackQueue {
     const max =
       ending === undefined ? 0 : isUfsUnreachable ? inFlightUnreachable : inFlightPerMount;
     const barred = ending ?? new Set();
+    if (ending !== undefined && !isUfsUnreachable)
+      for (const pending of queue.expedited.start(barred)) void this.#attempts.execute(pending);
     for (const pending of writeback.startReady(now, max, barred, heldFrom))
       void this.#attempts.execute(pending);
     if (ending === undefined) return writeback.pausedUntilMs;

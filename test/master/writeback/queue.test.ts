@@ -123,6 +123,23 @@ describe("WritebackQueue", () => {
     });
   }
 
+  it("runs an awaited upload and its directory ahead of thousands of operations", async () => {
+    const { machine, clock } = fixture;
+    machine.isChecked = false;
+    const { seen, worker } = recorder((task) =>
+      shown(task).includes("awaited") ? obey(task) : new Promise(() => undefined),
+    );
+    const queue = makeQueue(new WritebackPacer({ clock, mayDelay: () => false, onRelease() {} }));
+    for (let i = 0; i < 2500; i++) machine.mkdir(`/${i}`);
+    machine.mkdir("/awaited");
+    machine.write("/awaited/f", 10, { holders: [worker], session: machine.openSession() });
+    clock.advance(restMs);
+    await eventually("batches to take the mount's slots", () => seen.length === 2);
+    queue.expedite(machine.pending().at(-1)!);
+    await eventually("the upload", () => machine.at("/awaited/f").persistence === "persisted");
+    assert.deepEqual(seen.slice(2), ["mkdir awaited", "persist awaited/f"]);
+  });
+
   it("orders new operations after the inherited ones that it is still reading", async () => {
     const { machine } = fixture;
     const { seen } = recorder();

@@ -1,0 +1,52 @@
+/**
+ * Lets a few operations for which callers wait pass a mount's backlog, each after the operations that
+ * it depends on. A write-through file would otherwise wait for all that a yield window has gathered.
+ */
+import type { WritebackOpId } from "../../lib/ids.ts";
+import type { MountQueue, PendingWriteback } from "./mount-queue.ts";
+import { maxOps } from "./yield-window.ts";
+
+/** They run in addition to the usual limits, so that they cannot starve the backlog. */
+const maxExpedited = 8;
+
+export class ExpeditedOps {
+  readonly #queue: MountQueue;
+  readonly #ids = new Set<WritebackOpId>();
+
+  constructor(queue: MountQueue) {
+    this.#queue = queue;
+  }
+
+  /** Returns false if nothing has changed. Callers poll, so a rejected operation gets another chance. */
+  add(id: WritebackOpId): boolean {
+    // All earlier operations must be loaded to know its dependencies.
+    const isTooFar = id > (this.#queue.lastId ?? 0) + maxOps;
+    if (isTooFar || this.#ids.has(id) || this.#ids.size >= maxExpedited) return false;
+    this.#ids.add(id);
+    return true;
+  }
+
+  delete(id: WritebackOpId): void {
+    this.#ids.delete(id);
+  }
+
+  get hasUnloaded(): boolean {
+    return Math.max(...this.#ids) > (this.#queue.lastId ?? 0);
+  }
+
+  /** Starts and returns the next step of each operation, unless that step is in `barred`. */
+  start(barred: ReadonlySet<WritebackOpId>): PendingWriteback[] {
+    const started: PendingWriteback[] = [];
+    for (const id of this.#ids) {
+      if (id > (this.#queue.lastId ?? 0)) continue;
+      const head = this.#queue.headOf(id);
+      if (head === undefined || head.attempts > 0 || head.op.failed !== undefined) {
+        this.#ids.delete(id);
+      } else if (head.phase === "ready" && !barred.has(head.op.id)) {
+        this.#queue.expedite(head);
+        started.push(head);
+      }
+    }
+    return started;
+  }
+}

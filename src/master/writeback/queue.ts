@@ -386,7 +386,8 @@ export class WritebackQueue {
       nextMs = Math.min(nextMs, untilMs, dueMs, this.#startSuperseded(queue, now));
       if (queue.writeback.hasUnchecked) this.#planRound();
       const { complete, writeback, expedited } = queue;
-      if (!complete && (writeback.isLow || (expedited.hasUnloaded && writeback.space > 0))) void this.#refill(mount, queue);
+      if (!complete && (writeback.isLow || (expedited.hasUnloaded && writeback.space > 0)))
+        void this.#refill(mount, queue);
     }
     this.#cancelTimer?.();
     this.#nextRoundMs = nextMs;

@@ -354,7 +354,7 @@ describe("merging of write-back operations", () => {
       machine.done({ kind: "rename", ...names, noReplace: false });
       write("f");
       await world.runUntil(() => stored().includes("f"));
-      assert.ok(content("f") !== secret || stat("f").mode === 0o600);
+      assert.ok(content("f") !== secret || stat("f").mode === 0o600, "the old content is public");
       await drain();
       assert.deepEqual(stored().sort(), ["d", "f"]);
       assert.deepEqual([content("f"), stat("f").mode], [world.contentOf(inode), mode]);

@@ -100,6 +100,7 @@ describe("WritebackQueue", () => {
   for (const event of ["it pauses", "somebody waits"]) {
     it(`yields to a busy program until ${event}`, async () => {
       const { machine, clock } = fixture;
+      machine.isChecked = false;
       recorder(({ taskId, op, others }) => {
         const batch = others && [{}, ...others.map(() => ({}))];
         return { kind: "ufsDone", taskId, op, fingerprint: undefined, batch };
@@ -114,10 +115,10 @@ describe("WritebackQueue", () => {
         await turn();
       }
       assert.equal(machine.pending().length, 400 - 17);
-      // The short delay ends first.
+      // The last operations are mergeable, so they wait for a second in all.
       clock.advance(300);
       await turn();
-      if (event === "it pauses") clock.advance(300);
+      if (event === "it pauses") clock.advance(700);
       else pacer.hurry();
       await drained();
     });
@@ -257,6 +258,7 @@ describe("WritebackQueue", () => {
     const root = machine.done({ kind: "mount", parent, name: "s3", ...store }).status!.inode;
     machine.done(pageOf(root, []));
     machine.mkdir("/s3/d");
+    await drained();
     machine.done({ kind: "rmdir", parent: root, name: "d" });
     await drained();
     // Renaming an ancestor may have moved the file to that depth.
@@ -601,7 +603,7 @@ describe("WritebackQueue", () => {
     const holders = [machine.worker("silent")];
     const { inode } = machine.write("/f", 10, { holders, session });
     machine.done({ kind: "unlink", parent: machine.at("/").id, name: "f", held: false }, session);
-    assert(machine.pending().some(({ action }) => action.kind === "persist"));
+    assert.equal(machine.pending()[0]?.action.kind, "persist");
     startQueue();
     await eventually("the persist to be gone", () =>
       machine.pending().every(({ action }) => action.kind !== "persist"),

@@ -201,7 +201,12 @@ export function withdrawCreation(context: Context, inode: Inode, link: Link): bo
 }
 
 /** Returns true if a queued operation now stores the change, which the inode must already have. */
-export function mergeAttributes(context: Context, id: InodeId, change: AttributeChange, access: AccessChange): boolean {
+export function mergeAttributes(
+  context: Context,
+  id: InodeId,
+  change: AttributeChange,
+  access: AccessChange,
+): boolean {
   const { state } = context;
   const inode = inodeOf(state, id)!;
   const creations = mergeableCreations(context, inode);

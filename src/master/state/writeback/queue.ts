@@ -65,7 +65,8 @@ import type { PointReader } from "../../metastore/types.ts";
 import { ufsMayHold, isWritable, dequeueOp, noteLostName } from "./queue-rows.ts";
 
 interface Queued
-  extends AccessChange, Pick<WritebackOp, "mergeable" | "takesAttributes" | "formerPaths" | "formerId"> {
+  extends AccessChange,
+    Pick<WritebackOp, "mergeable" | "takesAttributes" | "formerPaths" | "formerId"> {
   readonly mountId: MountId;
   readonly action: WritebackOpAction;
   readonly directories: readonly InodeId[];
@@ -473,7 +474,8 @@ export function queueAttributes(
   const acls = mode === undefined ? {} : aclsFieldOf(context.state, inode);
   const change = { ...attributes, mode, gid, ...acls };
   // A new marker alone only records the rights that its directory already has.
-  const changesAccess = inode.kind === "directory" && changesRights && (isPlain || before !== undefined);
+  const changesAccess =
+    inode.kind === "directory" && changesRights && (isPlain || before !== undefined);
   const access = changesAccess ? accessChangeOf(before, rightsOf(context.state, inode)) : {};
   if (isPlain && mergeAttributes(context, inode.id, change, access)) return;
   const mergeable =
@@ -519,7 +521,12 @@ function ensureMarker(context: Context, { id, mountId, hasMarker }: Inode, befor
   if (hasMarker !== false || !storesRightsInMarkers(mountOf(context.state, mountId))) return;
   const directory = patchInode(context, id, { hasMarker: true, isImplicit: false });
   const { mode, uid, gid } = directory;
-  queueAttributes(context, directory, { mode, uid, gid, mtime: undefined, hasMarker: true }, before);
+  queueAttributes(
+    context,
+    directory,
+    { mode, uid, gid, mtime: undefined, hasMarker: true },
+    before,
+  );
 }
 
 /**

@@ -262,7 +262,7 @@ export class RaftCore {
         read(state, input.id);
         return;
       case "flushStream":
-        if (state.role === "leader") flushStream(state);
+        if (state.role === "leader") flushStream(state, "all");
         return;
       case "persisted":
         persisted(state, input.sequence);

@@ -532,11 +532,12 @@ describe("raft core", () => {
         assert.deepEqual([lagOf("n2"), lagOf("n3")], [0, 0]);
       });
 
-      it("keeps every follower within a heartbeat interval", () => {
+      it("keeps every follower within two heartbeat intervals, and lets them apply in turn", () => {
         for (let i = 0; i < 100; i++) {
           commit();
           cluster.tick(1);
-          assert.ok(lagOf("n2") <= 3 && lagOf("n3") <= 3);
+          assert.ok(lagOf("n2") <= 6 && lagOf("n3") <= 6);
+          assert.ok(lagOf("n2") + lagOf("n3") > 0);
         }
         assert.equal(cluster.core("n1").role, "leader");
       });

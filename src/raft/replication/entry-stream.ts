@@ -3,11 +3,12 @@
  * as a program makes that changes one file at a time. Such entries cost mostly wake-ups. The leader
  * therefore sends each one only to the quorum that committed the last, and withholds the commit
  * index. A flush sends everybody the rest, which they write and apply in one batch. The followers
- * then compete again, so the quorum consists of the fastest.
+ * then compete again, so the quorum consists of the fastest. Periodic flushes give the commit index
+ * to each half of the followers in turn, so that one half acknowledges while the other applies.
  *
  * Invariants
  * 1. Only messages are delayed. The rules for commits and elections are unchanged.
- * 2. Every heartbeat round flushes, so a follower's read never waits for a withheld entry.
+ * 2. A heartbeat round for reads flushes everything, so no read waits for a withheld message.
  * 3. A tick without a commit ends the stream, so a stalled follower delays an entry by two ticks at
  *    most.
  */
@@ -21,6 +22,7 @@ export class EntryStream {
   /** The leader's last index and commit index at the last flush. */
   flushedIndex = 0;
   flushedCommit = 0;
+  #flushCount = 0;
   #withheldBytes = 0;
   #busyTicks = 0;
   #commitAtTick = 0;
@@ -39,9 +41,11 @@ export class EntryStream {
     this.#commitAtTick = commitIndex;
   }
 
-  flush({ lastIndex, commitIndex }: { lastIndex: number; commitIndex: number }): void {
+  /** Records a flush and returns its sequence number. */
+  flush({ lastIndex, commitIndex }: { lastIndex: number; commitIndex: number }): number {
     this.flushedIndex = lastIndex;
     this.flushedCommit = commitIndex;
     this.#withheldBytes = 0;
+    return ++this.#flushCount;
   }
 }

@@ -29,6 +29,8 @@ export class Progress {
    * Linearizable reads wait until a quorum has acknowledged their round.
    */
   readToken = 0;
+  /** Highest commit index that may be sent to the follower. */
+  commitReleased = 0 as Index;
   /** Highest commit index sent to the follower. */
   commitSent = 0;
   /** Whether the last commit did not need this follower, so that new entries wait for a flush. */

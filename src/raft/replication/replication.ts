@@ -167,9 +167,9 @@ export function startReads(state: State): void {
 export function broadcastHeartbeat(state: State): void {
   state.heartbeatElapsed = 0;
   if (state.commitIndex >= state.termStart) state.reads.startRound(state.commitIndex);
-  flushStream(state);
   // Appends and their replies do the work of heartbeats for a follower that keeps up with a stream.
   const isOptional = state.stream.mayWithhold && !state.reads.isInFlight;
+  flushStream(state, isOptional ? "half" : "all");
   for (const progress of state.progress.values()) {
     const keepsUp = progress.state === "replicate" && progress.match > progress.matchAtHeartbeat;
     progress.matchAtHeartbeat = progress.match;
@@ -200,13 +200,22 @@ function sendCommitNotice(state: State, progress: Progress): void {
  * later entries may differ from the leader's and must not be committed.
  */
 function commitFor(state: State, progress: Progress): Index {
-  return Math.min(progress.match, state.stream.flushedCommit) as Index;
+  return Math.min(progress.match, progress.commitReleased) as Index;
 }
 
-/** Releases the entries and the commit index that were withheld (see entry-stream.ts). */
-export function flushStream(state: State): void {
-  state.stream.flush({ lastIndex: state.log.lastIndex, commitIndex: state.commitIndex });
-  for (const progress of state.progress.values()) progress.isSpare = false;
+/**
+ * Releases the withheld entries to all followers, and the commit index to all or half of them (see
+ * entry-stream.ts).
+ */
+export function flushStream(
+  { stream, log, commitIndex, progress }: State,
+  applying: "all" | "half",
+): void {
+  let turn = stream.flush({ lastIndex: log.lastIndex, commitIndex });
+  for (const follower of progress.values()) {
+    follower.isSpare = false;
+    if (applying === "all" || turn++ % 2 === 0) follower.commitReleased = commitIndex;
+  }
 }
 
 /** Fills each follower's send window and notifies idle followers of a new commit index. */
@@ -214,7 +223,7 @@ export function sendAppends(state: State): void {
   const { stream, configurations, transferTarget } = state;
   const isUrgent =
     transferTarget !== undefined || configurations.activeIndex > stream.flushedCommit;
-  if (isUrgent || !stream.mayWithhold) flushStream(state);
+  if (isUrgent || !stream.mayWithhold) flushStream(state, "all");
   for (const progress of state.progress.values()) {
     if (progress.state === "snapshot") continue;
     if (progress.state === "probe") {
@@ -262,7 +271,7 @@ function sendAppend(state: State, progress: Progress, entries: readonly Entry[])
     progress.becomeProbe();
     return;
   }
-  const commit = state.stream.flushedCommit as Index;
+  const commit = progress.commitReleased;
   progress.commitSent = Math.min(prevIndex + entries.length, commit);
   state.sendNow(progress.id, {
     kind: "append",

@@ -1,7 +1,8 @@
 /**
  * A dedicated thread for synchronous journal writes, so that commits do not queue behind metastore
  * I/O in libuv's thread pool. Data is passed in shared memory, and a futex wakes the thread.
- * Completion is sent as a message, which the event loop can await without spinning.
+ * Completion is sent as a message, which the event loop can await without spinning. That message
+ * costs more than a small write to a fast disk, so the caller first waits briefly on a futex.
  */
 import { once } from "node:events";
 import { Worker } from "node:worker_threads";
@@ -13,6 +14,12 @@ import { WeirError } from "../lib/errors.ts";
 const pieceBytes = 1024 * 1024;
 /** How long shutdown waits for an in-flight write, which may hang forever on a bad disk. */
 const stopTimeoutMs = 2000;
+/**
+ * A write of up to `maxBytes` blocks the event loop for up to `waitMs`. A larger one is a sign of
+ * concurrent requests, which need the loop. After a timeout, the next writes do not block; their
+ * number doubles up to `maxSkips`, so a slow disk costs almost nothing.
+ */
+const blocking = { maxBytes: 512, waitMs: 0.5, maxSkips: 1024 };
 
 /**
  * The thread's source code. A separate module would need the slow TypeScript loader in development
@@ -22,7 +29,7 @@ const program = `
 const { parentPort, workerData } = require("node:worker_threads");
 const { writeSync } = require("node:fs");
 const words = new Int32Array(workerData.control);
-const position = new Float64Array(workerData.control, 16, 1);
+const position = new Float64Array(workerData.control, 24, 1);
 const data = new Uint8Array(workerData.data);
 for (let seen = 0; ; ) {
   Atomics.wait(words, 0, seen);
@@ -32,7 +39,8 @@ for (let seen = 0; ; ) {
     for (let at = 0; at < words[2]; ) {
       at += writeSync(words[1], data, at, words[2] - at, position[0] + at);
     }
-    parentPort.postMessage("");
+    if (Atomics.exchange(words, 4, 0) === 1) Atomics.notify(words, 4);
+    else parentPort.postMessage("");
   } catch (thrown) {
     parentPort.postMessage(String(thrown.message));
   }
@@ -43,7 +51,10 @@ for (let seen = 0; ; ) {
 
 export class WriteThread {
   readonly #worker: Worker;
-  /** Shared control words: request count, descriptor (negative: exit), length, completed count. */
+  /**
+   * Shared control words: request count, descriptor (negative: exit), length, completed count, and
+   * whether the caller is blocked. The thread reports a success by clearing that word if it is set.
+   */
   readonly #words: Int32Array;
   readonly #position: Float64Array;
   readonly #data: Uint8Array;
@@ -51,13 +62,15 @@ export class WriteThread {
   #failure: Error | undefined;
   /** Whether to stop the thread once the in-flight write completes. */
   #isEnding = false;
+  #skipsLeft = 0;
+  #nextSkips = 0;
   readonly #onProcessExit = () => this.#processExits();
 
   private constructor() {
-    const control = new SharedArrayBuffer(24);
+    const control = new SharedArrayBuffer(32);
     const data = new SharedArrayBuffer(pieceBytes);
-    this.#words = new Int32Array(control, 0, 4);
-    this.#position = new Float64Array(control, 16, 1);
+    this.#words = new Int32Array(control, 0, 5);
+    this.#position = new Float64Array(control, 24, 1);
     this.#data = new Uint8Array(data);
     this.#worker = new Worker(program, {
       eval: true,
@@ -96,10 +109,22 @@ export class WriteThread {
     this.#words[1] = descriptor;
     this.#words[2] = bytes.length;
     this.#position[0] = position;
+    const blocks = bytes.length <= blocking.maxBytes && this.#skipsLeft-- <= 0;
+    Atomics.store(this.#words, 4, Number(blocks));
+    this.#wake();
+    if (blocks && this.#waitBriefly()) return Promise.resolve();
     return new Promise((resolve, reject) => {
       this.#pending = { resolve, reject };
-      this.#wake();
     });
+  }
+
+  /** Returns true if the write has succeeded. Otherwise a message will report its outcome. */
+  #waitBriefly(): boolean {
+    Atomics.wait(this.#words, 4, 1, blocking.waitMs);
+    const isWritten = Atomics.exchange(this.#words, 4, 0) === 0;
+    this.#skipsLeft = isWritten ? 0 : this.#nextSkips;
+    this.#nextSkips = isWritten ? 0 : Math.min(2 * this.#nextSkips + 1, blocking.maxSkips);
+    return isWritten;
   }
 
   /**

@@ -383,7 +383,14 @@ export class WritebackQueue {
     for (const [mount, queue] of this.#queues) {
       const { from = Infinity, untilMs = Infinity } = pacer?.yieldOf(mount) ?? {};
       const dueMs = this.#start(queue, now, ending, Math.min(from, pacer?.heldFrom ?? Infinity));
-      nextMs = Math.min(nextMs, untilMs, dueMs, this.#startSuperseded(queue, now));
+      // Each delete of a burst is due at its own time, which would cost a round that starts nothing.
+      const earliestMs = from === Infinity ? now : now + heldDeletesPauseMs;
+      nextMs = Math.min(
+        nextMs,
+        untilMs,
+        Math.max(dueMs, earliestMs),
+        this.#startSuperseded(queue, now),
+      );
       if (queue.writeback.hasUnchecked) this.#planRound();
       const { complete, writeback, expedited } = queue;
       if (!complete && (writeback.isLow || (expedited.hasUnloaded && writeback.space > 0)))

@@ -35,7 +35,7 @@ export const maxPutFiles = 128;
 const maxRunning = 256;
 const maxRunningPerUser = 64;
 /** The timeout of a `put` is short, because the caller can fall back to streaming the data. */
-const timeoutMs = 2000;
+export const putTimeoutMs = 2000;
 
 /**
  * Sends small block files to a worker and waits until it has stored them.
@@ -47,7 +47,7 @@ export async function sendPut(
   { files, token }: BlockPut,
 ): Promise<void> {
   const startMs = startWait();
-  const connection = await pool.connect(worker, timeoutMs);
+  const connection = await pool.connect(worker, putTimeoutMs);
   const operation = `Cannot store ${files.length} block files at worker ${worker}`;
   const payload =
     files.length === 1 ? files[0]!.bytes : Buffer.concat(files.map(({ bytes }) => bytes));
@@ -62,7 +62,7 @@ export async function sendPut(
       noResponders: () => fail("it is not connected to NATS"),
       disconnected: reject,
     });
-    const timer = setTimeout(fail, timeoutMs, "it does not answer");
+    const timer = setTimeout(fail, putTimeoutMs, "it does not answer");
     end = () => {
       clearTimeout(timer);
       inbox.close();

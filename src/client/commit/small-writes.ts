@@ -2,15 +2,18 @@
  * A fast path that sends small new files to workers, several per message. It never retries or waits
  * for free space. After any failure, the caller falls back to an ordinary file handle.
  */
-import { maxPutBytes, maxPutFiles } from "../../blocks/write/put.ts";
+import { maxPutBytes, maxPutFiles, putTimeoutMs } from "../../blocks/write/put.ts";
 import type { BlockClient, WholeBlockFile } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
+import { crc32 } from "../../lib/codec/crc32.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
+import { workerApi } from "../../rpc/protocol/worker-api.ts";
+import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
 import type { Workers } from "../workers.ts";
 import { type Candidate, chooseChain } from "../write/placement.ts";
 import type { NewFile } from "./operations.ts";
@@ -22,12 +25,14 @@ const pauseMs = 3000;
 export type Content = CommandOf<"createFile">["content"];
 
 interface Queued extends WholeBlockFile {
+  readonly isLocal: boolean;
   done(isStored: boolean): void;
 }
 
 interface SmallWriteOptions {
   readonly blocks: Pick<BlockClient, "putWhole">;
   readonly reservations: Pick<Reservations, "token">;
+  readonly sharing: Pick<ColocatedWorkers, "prove">;
   readonly workers: Pick<Workers, "examine">;
   readonly config: Pick<Config["client"], "writeReplicas" | "strictWriteReplicas" | "placement">;
   readonly clock: Clock;
@@ -70,8 +75,10 @@ export class SmallWrites {
     const holders = chooseChain(candidates, request);
     if (strictWriteReplicas && holders.length < writeReplicas) return undefined;
     if (holders.some((each) => isPaused(this.#pausedWorkers.get(each)))) return undefined;
+    const isLocal = (id: WorkerId) =>
+      candidates.some((each) => each.shared && each.worker.id === id);
     const stored = await Promise.all(
-      holders.map((each) => this.#put(each, { blockFile: reserved, bytes: data })),
+      holders.map((each) => this.#put(each, { blockFile: reserved, bytes: data }, isLocal(each))),
     );
     return stored.includes(false)
       ? undefined
@@ -86,11 +93,11 @@ export class SmallWrites {
     this.#pausedDirectories.set(directory, this.#options.clock.monotonicMs() + pauseMs);
   }
 
-  #put(worker: WorkerId, { blockFile, bytes }: WholeBlockFile): Promise<boolean> {
+  #put(worker: WorkerId, { blockFile, bytes }: WholeBlockFile, isLocal: boolean): Promise<boolean> {
     return new Promise((done) => {
       const queue = this.#queues.get(worker);
-      if (queue === undefined) void this.#drain(worker, [{ blockFile, bytes, done }]);
-      else queue.push({ blockFile, bytes, done });
+      if (queue === undefined) void this.#drain(worker, [{ blockFile, bytes, isLocal, done }]);
+      else queue.push({ blockFile, bytes, isLocal, done });
     });
   }
 
@@ -99,6 +106,8 @@ export class SmallWrites {
     this.#queues.set(worker, queue);
     try {
       while (queue.length > 0) {
+        if (queue.length === 1 && queue[0]!.isLocal && (await this.#putLocally(worker, queue)))
+          continue;
         const token = await reservations.token(queue[0]!.blockFile.writeId);
         const files = leadingMessage(queue);
         await blocks.putWhole!(worker, { files, token });
@@ -107,10 +116,25 @@ export class SmallWrites {
     } catch (error) {
       logger.debug({ worker, error: String(error) }, "small write failed; using streams");
       this.#pausedWorkers.set(worker, clock.monotonicMs() + pauseMs);
-      if (hasCode(error, "Unavailable")) await workers.examine([worker]);
+      if (hasCode(error, "Unavailable", "DeadlineExceeded")) await workers.examine([worker]);
     }
     this.#queues.delete(worker);
     for (const each of queue) each.done(false);
+  }
+
+  /**
+   * Sends a lone file over a co-located worker's control connection, which saves the program that
+   * waits for it two passes through NATS. Returns false if the file is still queued.
+   */
+  async #putLocally(worker: WorkerId, queue: Queued[]): Promise<boolean> {
+    const shared = await this.#options.sharing.prove(worker);
+    if (shared === undefined || shared.isInContainer || queue.length > 1) return false;
+    const { blockFile, bytes } = queue[0]!;
+    const request = { blockFile, content: bytes, crc: crc32(bytes), sync: false, isComplete: true };
+    const limits = { deadlineMs: putTimeoutMs };
+    const { isWritten } = await shared.connection.call(workerApi.writeBlockFile, request, limits);
+    if (isWritten) queue.shift()!.done(true);
+    return isWritten;
   }
 }
 

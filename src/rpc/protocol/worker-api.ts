@@ -211,7 +211,14 @@ export const workerApi = {
    */
   writeBlockFile: method(
     "writeBlockFile",
-    struct({ blockFile, content: bytes, crc: unsigned(), sync: boolean }),
+    struct({
+      blockFile,
+      content: bytes,
+      crc: unsigned(),
+      sync: boolean,
+      /** Whether the file is complete, so that it can go into a pack. Ignored with `sync`. */
+      isComplete: appended(boolean),
+    }),
     struct({ isWritten: boolean }),
   ),
   /** Ends a short-circuit write. Keeps the flushed data if `keep`, and otherwise deletes it. */

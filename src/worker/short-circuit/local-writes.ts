@@ -89,6 +89,10 @@ export function serveLocalWrites(server: RpcServer, options: LocalWritesOptions)
       const operation = `Cannot write block file "${blockFileName(blockFile)}"`;
       throw new WeirError("Corrupt", `${operation}: checksum mismatch`);
     }
+    if (request.isComplete === true && !sync) {
+      await writers.put(blockFile, content);
+      return { isWritten: true };
+    }
     const sink = await writers.open(blockFile, { resumeAt: 0 });
     try {
       await sink.append(content);

@@ -144,8 +144,8 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
       const postOpAttributes = postOpAttributesOf(metastore, checked, results);
       // Return the updated attributes only if none of the inodes is due for a UFS sync. Otherwise
       // the client would cache them and skip the lookup that triggers the sync.
-      const isCacheable = postOpAttributes?.statuses.every(({ inode }) => {
-        const link = primaryLinkOf(metastore, inode);
+      const isCacheable = postOpAttributes?.statuses.every(({ inode, nlink }) => {
+        const link = nlink === 0 ? undefined : primaryLinkOf(metastore, inode);
         return link === undefined || isFresh(parts, link.parent, link.name);
       });
       return {

@@ -65,27 +65,26 @@ export function accumulate(sum: Sum, usage: Usage, sign: 1 | -1): void {
     sum.files += sign;
     return;
   }
-  accumulateBytes(sum, "bytes", usage, sign);
-  accumulateBytes(sum, "unpersistedBytes", usage, sign);
+  // This runs for every ancestor of a change, where computed property names would be slow.
+  const bytes = sum.bytes + sign * lowPart(usage.bytes);
+  sum.bytes = lowPart(bytes);
+  sum.bytesAbove += sign * ((usage.bytesAbove ?? 0) + highPart(usage.bytes)) + highPart(bytes);
+  const unpersisted = sum.unpersistedBytes + sign * lowPart(usage.unpersistedBytes);
+  sum.unpersistedBytes = lowPart(unpersisted);
+  sum.unpersistedBytesAbove +=
+    sign * ((usage.unpersistedBytesAbove ?? 0) + highPart(usage.unpersistedBytes)) +
+    highPart(unpersisted);
   sum.files += sign * usage.files;
   sum.directories += sign * usage.directories;
   sum.unloadedDirectories += sign * usage.unloadedDirectories;
 }
 
-function accumulateBytes(
-  sum: Sum,
-  part: "bytes" | "unpersistedBytes",
-  usage: Usage,
-  sign: 1 | -1,
-): void {
-  // Hot path: avoid building the property name by concatenation.
-  const above = part === "bytes" ? "bytesAbove" : "unpersistedBytesAbove";
-  if (usage[part] === 0 && (usage[above] ?? 0) === 0) return;
-  const whole = Math.floor(usage[part] / usageCarryBytes);
-  const rest = sum[part] + sign * (usage[part] - whole * usageCarryBytes);
-  const carry = Math.floor(rest / usageCarryBytes);
-  sum[part] = rest - carry * usageCarryBytes;
-  sum[above] += sign * ((usage[above] ?? 0) + whole) + carry;
+function highPart(bytes: number): number {
+  return Math.floor(bytes / usageCarryBytes);
+}
+
+function lowPart(bytes: number): number {
+  return bytes - highPart(bytes) * usageCarryBytes;
 }
 
 export function isZeroUsage(sum: Usage): boolean {

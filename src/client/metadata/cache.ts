@@ -251,7 +251,10 @@ export class MetadataCache implements ChangeListener {
 
   #setStatus(value: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     const { inode } = value;
-    if (this.leased(inode) !== undefined) return this.forgetStatus(inode);
+    if (this.leased(inode) !== undefined) {
+      this.forgetStatus(inode);
+      return;
+    }
     const place = this.#onlyPlaceOf(value);
     if (place !== undefined) {
       const watch = this.#watches.forCache(directoryTopic(place.parent), index);
@@ -272,7 +275,10 @@ export class MetadataCache implements ChangeListener {
   }
 
   #setName(parent: InodeId, name: string, value: InodeId, at: ResponseFreshness): void {
-    if (this.listing(parent)?.child(name) === value) return this.forgetName(parent, name);
+    if (this.listing(parent)?.child(name) === value) {
+      this.forgetName(parent, name);
+      return;
+    }
     const { index, requestedAtMs } = at;
     const watch = this.#watches.forCache(directoryTopic(parent), index);
     this.#names.set(nameKey(parent, name), { value, index, requestedAtMs, watch });

@@ -296,7 +296,8 @@ describe("A lookup in a bucket [needs: s3]", function () {
         for (intervalMs = 6000; ; intervalMs *= 2) {
           await mountTree();
           try {
-            return await test();
+            await test();
+            return;
           } catch (error) {
             if (!wasSlow) throw error;
           }

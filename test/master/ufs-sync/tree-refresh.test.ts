@@ -10,7 +10,7 @@ import { syncDefaults } from "../support/sync-options.ts";
 
 describe("Refreshing an expired tree", () => {
   const never = new AbortController().signal;
-  const leaves = [..."abcdefghijkl"];
+  const leaves = "abcdefghijkl".split("");
   const maxAgeMs = syncDefaults.syncIntervalMs;
   let fixture: LeaderFixture;
   let observer: UfsObserver;
@@ -82,14 +82,14 @@ describe("Refreshing an expired tree", () => {
 
   afterEach(() => {
     for (const release of held ?? []) release();
-    return fixture.end();
+    fixture.end();
   });
 
   it("lists it again soon after a failure", async () => {
     await mount();
     fault = "Unavailable";
     await walk(leaves);
-    assert.deepEqual(asked, [..."a*bc*"]);
+    assert.deepEqual(asked, "a*bc*".split(""));
   });
 
   for (const reason of ["oversized", "NotSupported", "PermissionDenied"] as const) {

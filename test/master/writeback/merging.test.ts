@@ -222,7 +222,10 @@ describe("merging of write-back operations", () => {
       stays: () => undefined,
       "is replaced": () => save("f"),
       "is rewritten": () => write("f"),
-      "is renamed and rewritten": () => [rename("f", "g"), write("g")],
+      "is renamed and rewritten": () => {
+        rename("f", "g");
+        write("g");
+      },
       "is unlinked": () => unlink("f"),
     })) {
       it(`retains the object for a reader if the file ${fate}`, async () => {

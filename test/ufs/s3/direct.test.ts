@@ -74,7 +74,7 @@ describe("a direct S3 request", () => {
       bucket: "bucket",
       root: "",
       nowMs: Date.now,
-      warn: assert.fail,
+      warn: () => assert.fail("an unexpected warning"),
     };
     return new Bucket(connection, bucketOptionsOf(given, "s3://bucket"));
   }

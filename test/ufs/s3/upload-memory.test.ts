@@ -45,6 +45,8 @@ class SlowBucket {
     const of = {
       sdk,
       client: { send: (command: unknown) => this.#send(command) },
+      direct: { send: (_: unknown, command: () => unknown) => this.#send(command()) },
+      adapt: (input: unknown) => input,
       bucket: "b",
       key: "k",
       properties: {},

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { pbkdf2 } from "node:crypto";
 import { once } from "node:events";
+import { readSync } from "node:fs";
 import { type FileHandle, mkdtemp, open, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -37,6 +38,18 @@ describe("journal write thread", () => {
     await file.read(ends, 0, 4, 0);
     await file.read(ends, 4, 4, 5_000_000_000);
     assert.equal(ends.toString(), "headtail");
+  });
+
+  it("reports each outcome once, whether the caller blocked for it or not", async () => {
+    const readOnly = await open(join(directory, "file"), "r");
+    const stored = Buffer.alloc(1);
+    for (let i = 1; i <= 250; i++) {
+      await thread.write(file.fd, Buffer.alloc(i % 3 === 0 ? 4096 : 512, i), 0);
+      readSync(readOnly.fd, stored, 0, 1, 0);
+      assert.equal(stored[0], i);
+      if (i % 10 === 0) await assert.rejects(thread.write(readOnly.fd, stored, 0), /EBADF/);
+    }
+    await readOnly.close();
   });
 
   it("rejects a write that the system refuses", async () => {

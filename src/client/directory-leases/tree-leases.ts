@@ -12,10 +12,12 @@ import type { LeaseHolder } from "./holder.ts";
 const windowMs = 5000;
 /** Limit on the cached names that one search for subdirectories reads. */
 const maxSearchedNames = 10_000;
+const maxLevels = 3;
 
 export class TreeLeases {
   readonly #options: DataSetOptions;
   readonly #holder: LeaseHolder;
+  #missCount = 0;
   #lastMissMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: DataSetOptions, holder: LeaseHolder) {
@@ -24,7 +26,8 @@ export class TreeLeases {
   }
 
   /**
-   * Leases a listed directory together with the tree of its parent, if a tree is being removed.
+   * Leases a listed directory together with the tree of an ancestor, if a tree is being removed. The
+   * ancestor is the parent at first, and one level higher whenever the misses have doubled.
    * @throws WeirError if the masters do not respond
    */
   async beforeRemovalIn(directory: InodeId): Promise<void> {
@@ -35,9 +38,11 @@ export class TreeLeases {
     if (!this.#isWanted(directory) || table.freshMs(directory) === 0) return;
     const isRepeated = clock.monotonicMs() - this.#lastMissMs < windowMs;
     this.#lastMissMs = clock.monotonicMs();
+    this.#missCount = isRepeated ? this.#missCount + 1 : 1;
     if (!isRepeated) return;
+    const levels = Math.min(Math.floor(Math.log2(this.#missCount)), maxLevels);
     const inodes: InodeId[] = [];
-    for (const each of this.#below([directory, listing.self.status.parent ?? directory])) {
+    for (const each of this.#around(directory, levels)) {
       if (this.#isWanted(each) && inodes.push(each) === maxLeaseBatch) break;
     }
     const command = { kind: "acquireDirectories", inodes, mode: "exclusive" } as const;
@@ -54,10 +59,15 @@ export class TreeLeases {
     return fits && !demand.isRefused(directory, "exclusive");
   }
 
-  /** Yields `roots`, and then the directories that cached listings show below them, nearest first. */
-  *#below(roots: readonly InodeId[]): Generator<InodeId> {
+  /** Yields the directories that cached listings show below `start` and `levels` of its ancestors. */
+  *#around(start: InodeId, levels: number): Generator<InodeId> {
     const { listings } = this.#holder;
-    const found = new Set(roots);
+    const found = new Set([start]);
+    for (let at = start, level = 0; level < levels; level++) {
+      const status = listings.of(at)?.self.status;
+      if (status?.parent === undefined || status.mountPoint) break;
+      found.add((at = status.parent));
+    }
     let namesLeft = maxSearchedNames;
     for (const directory of found) {
       yield directory;

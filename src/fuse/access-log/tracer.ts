@@ -20,6 +20,9 @@ export interface PathSource {
 }
 
 const maxPaths = 20_000;
+const maxThreads = 1024;
+/** A thread's process is read for each of its first calls, and then once in this many. */
+const callsPerName = 32;
 /** If the masters are slow, further calls are traced without a path. */
 const maxWaitingCalls = 4096;
 
@@ -27,6 +30,7 @@ export class Tracer {
   readonly #source: PathSource | undefined;
   readonly #waits = new RecentWaits();
   readonly #paths = lru<InodeId, Promise<string | undefined>>(maxPaths);
+  readonly #threads = lru<number, { calls: number; process?: string | undefined }>(maxThreads);
   readonly #onWait = (wait: unknown) => this.#waits.add(wait as Wait, performance.now());
   #waitingCalls = 0;
 
@@ -39,7 +43,7 @@ export class Tracer {
   trace(details: AccessDetails, ms: number, onTrace: (trace: Trace) => void): void {
     const { pid, inode, name = "", child } = details;
     const times = this.#waits.since(performance.now() - ms);
-    const process = pid ? processOf(pid) : undefined;
+    const process = pid ? this.#processOf(pid) : undefined;
     if (inode === undefined || this.#waitingCalls >= maxWaitingCalls) {
       onTrace({ process, ...times });
       return;
@@ -51,6 +55,15 @@ export class Tracer {
       this.#waitingCalls--;
       onTrace({ process, path, ...times });
     });
+  }
+
+  /** Reading /proc costs more than most calls. A name changes on exec, usually after a few calls. */
+  #processOf(pid: number): string | undefined {
+    const thread = this.#threads.get(pid) ?? { calls: 0 };
+    this.#threads.set(pid, thread);
+    if (++thread.calls < callsPerName || thread.calls % callsPerName === 0)
+      thread.process = processOf(pid);
+    return thread.process;
   }
 
   close(): void {

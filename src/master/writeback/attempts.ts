@@ -16,6 +16,7 @@ import {
   type WritebackOpAction,
   writebackOp,
 } from "../state/core/model.ts";
+import { guardsObject } from "../state/writeback/overtaking.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
 import {
   inodeOf,
@@ -372,6 +373,7 @@ export class WritebackAttempts {
     const mustGoOn =
       error.code === "PermissionDenied" ||
       op.revokes === true ||
+      guardsObject(reader, op) ||
       writebackOpOf(reader, op.id)?.precedesReplacement === true;
     const isPermanent =
       failure === "refused" && (isTagging || (attempts >= permanentErrorAttempts && !mustGoOn));

@@ -288,8 +288,9 @@ export class WritebackQueue {
     const { writeback } = this.#queueOf(mount);
     const op = this.#options.reader.read(writebackOp, writebackOpKey(mount, id));
     const former = writeback.get(id);
-    if (op !== undefined && former !== undefined) {
-      const staysBatched = former.isBatchable && isSmall(this.#options.reader, op);
+    // An operation that hides an object takes the id of one that has just ended.
+    if (op !== undefined && id <= (writeback.lastId ?? 0)) {
+      const staysBatched = former?.isBatchable === true && isSmall(this.#options.reader, op);
       writeback.put(op, this.#notBeforeMs(op), staysBatched);
     }
     this.#planRoundFor(mount, id);

@@ -17,7 +17,7 @@ import {
 import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts";
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
-import { asExecuted, rightsLimitOf } from "../state/writeback/overtaking.ts";
+import { asExecuted, precedes, rightsLimitOf } from "../state/writeback/overtaking.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { clusterOf, inodeOf, writebackOpOf, rightsOf } from "../state/core/queries.ts";
 import { asidePathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
@@ -28,7 +28,7 @@ import {
   permittedChange,
   withLaterRestrictions,
 } from "../state/mounts/ufs-rights.ts";
-import { limitedTo, type Rights } from "../../rpc/inode-rules/rights.ts";
+import { forOwner, limitedTo, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { previousToUpload } from "../state/content/previous-content.ts";
 import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
 import { knownDirectoryOf } from "../state/writeback/queue.ts";
@@ -73,9 +73,10 @@ export async function workOf(
       const limit = rightsLimitOf(reader, op, previous?.rights ?? current);
       const earlier =
         limit && previous ? limitedTo(limit, previous.rights) : (limit ?? previous?.rights);
-      const { mode, uid, gid, acls } = earlier
-        ? withLaterRestrictions(reader, file, earlier)
-        : current;
+      const rights = earlier ? withLaterRestrictions(reader, file, earlier) : current;
+      // Later bytes may rely on a chmod or move that the UFS has not seen yet.
+      const isEarly = isOther && precedes(reader, op, "closedOp");
+      const { mode, uid, gid, acls } = isEarly ? forOwner(rights) : rights;
       return {
         action: {
           kind: "persist",
@@ -170,7 +171,9 @@ export async function workOf(
       const inode = inodeOf(reader, action.inode);
       const isDirectory = inode?.kind === "directory";
       // An observed object may be replaced or deleted, but it is not this file's to change.
-      const own = isDirectory ? undefined : { ...base, observed: undefined };
+      const own = isDirectory
+        ? undefined
+        : { ...base, observed: undefined, ...(op.hides && { uploads: [] }) };
       const { properties } = action;
       if (properties !== undefined) {
         // If the file's first upload was superseded, the path still has the object it replaces.

@@ -86,6 +86,10 @@ export function withMode(rights: Rights, mode: number): Rights {
   return pickRights({ ...rights, mode, acls: { ...rights.acls, access } });
 }
 
+export function forOwner(rights: Rights): Rights {
+  return withMode(rights, rights.mode & 0o700);
+}
+
 /** Returns the widest rights without ACLs that give nobody more. */
 export function withoutAcls(rights: Rights): Rights {
   const { mode, uid, gid } = rights;

@@ -7,12 +7,13 @@
  * in `overwrites`, unless the previous content is its owner's alone. Lists may have stale entries.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import { type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
+import { forOwner } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { patchPrevious, previousOf } from "../content/previous-content.ts";
 import { type Context, patchInternal } from "../core/context.ts";
-import { ancestorsOf, inodeOf, linksOf, rightsOf } from "../core/queries.ts";
+import { ancestorsOf, inodeOf, linksOf } from "../core/queries.ts";
 import { queueRights } from "../mounts/ufs-rights.ts";
+import { isPrivate } from "../writeback/overtaking.ts";
 
 /** Beyond these limits, previous content is protected at once instead of being listed. */
 const maxListed = 4096;
@@ -83,7 +84,6 @@ function protectListed(context: Context, files: Iterable<InodeId>, directory: In
 
 function protect(context: Context, id: InodeId): void {
   const file = inodeOf(context.state, id)!;
-  const forOwner = (rights: Rights) => withMode(rights, rights.mode & 0o700);
   const previous = previousOf(file);
   if (previous !== undefined)
     patchPrevious(context, id, { isReadable: false, rights: forOwner(previous.rights) });
@@ -95,10 +95,6 @@ function protect(context: Context, id: InodeId): void {
 
 function isExposable(reader: PointReader, file: InodeId): boolean {
   return ((previousOf(inodeOf(reader, file))?.rights.mode ?? 0) & 0o77) !== 0;
-}
-
-function isPrivate(reader: PointReader, directory: InodeId): boolean {
-  return (withoutAcls(rightsOf(reader, inodeOf(reader, directory)!)).mode & 0o11) !== 0o11;
 }
 
 /** Returns the directories above a file's names. Stops once there are more than `maxAncestors`. */

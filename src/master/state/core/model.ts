@@ -740,6 +740,9 @@ export const mount = struct({
   immutable: appended(boolean),
   /** The parentless directory of the mount's retained inodes, while there are any. */
   kept: appended(inodeId),
+  /** Operations with lower ids precede a chmod or move that opens, or closes, a directory's files. */
+  openedOp: appended(unsigned()),
+  closedOp: appended(unsigned()),
 });
 export type Mount = Infer<typeof mount>;
 
@@ -948,6 +951,8 @@ export const writebackOp = struct({
   /** For a directory's attribute update: whether somebody may gain, or lose, access through it. */
   grants: appended(boolean),
   revokes: appended(boolean),
+  /** A chmod that stands for a skipped upload (writeback/private-objects.ts). */
+  hides: appended(boolean),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

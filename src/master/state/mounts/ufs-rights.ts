@@ -314,6 +314,7 @@ export function permittedChange(
   op: WritebackOp,
   change: AttributeChange,
 ): AttributeChange | undefined {
+  if (op.hides === true) return change;
   const inode = inodeOf(reader, change.inode);
   // The deletion of a marker also outlives its directory.
   if (inode === undefined) return change.hasMarker === false ? change : undefined;

@@ -21,7 +21,8 @@ import {
   victimOf,
 } from "./base-versions.ts";
 import { afterSkipped } from "./conflicts.ts";
-import { asExecuted } from "./overtaking.ts";
+import { asExecuted, guardsObject } from "./overtaking.ts";
+import { hideOldObject, restoreRights } from "./private-objects.ts";
 import { putOp, attributesEnded, dequeueOp } from "./queue-rows.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
@@ -85,6 +86,9 @@ function finish(
   // Record a conflict for a rename or delete that the worker skipped, but only if Weir expected an
   // object at the source or target path.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
+  if (done.error !== undefined || op.isConditional === true) return;
+  if (done.written !== undefined) restoreRights(context, op);
+  else if (done.fingerprint === undefined) hideOldObject(context, op);
 }
 
 /** Records that an object was moved aside for a file that the operation does not name (see `heir`). */
@@ -142,8 +146,9 @@ function requireFailed(
   command: CommandOf<"retryWriteback"> | CommandOf<"discardWriteback">,
 ): WritebackOp {
   const op = requireOp(context, command);
-  // An update that revokes access is retried indefinitely, and holds up its directory meanwhile.
-  if (op.revokes === true && command.kind === "discardWriteback") return op;
+  // These are retried indefinitely, and hold up their directory meanwhile.
+  const neverFails = op.revokes === true || guardsObject(context.state, op);
+  if (neverFails && command.kind === "discardWriteback") return op;
   if (op.failed === undefined) refuse("InvalidArgument", `operation ${op.id} has not failed`);
   return op;
 }

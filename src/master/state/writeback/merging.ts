@@ -26,7 +26,7 @@ import {
 import { isObjectStore } from "../mounts/object-stores.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, targetPathOf } from "./base-versions.ts";
-import { type AccessChange, precedesUpdateAbove } from "./overtaking.ts";
+import { type AccessChange, noteAccessChange, precedesUpdateAbove } from "./overtaking.ts";
 import { putOp, dequeueOp, isWritable, noteLostName, ufsMayHold } from "./queue-rows.ts";
 import { seal, setMergeable } from "./sealing.ts";
 
@@ -222,6 +222,7 @@ export function mergeAttributes(
     const { grants = op.grants, revokes = op.revokes } = creations === undefined ? access : op;
     putOp(context, { ...op, action, grants, revokes, revision: (op.revision ?? 0) + 1 });
   }
+  if (creations === undefined) noteAccessChange(context, inode.mountId, access);
   return true;
 }
 

@@ -43,7 +43,7 @@ import {
   type Withdrawn,
   withdrawUploads,
 } from "./merging.ts";
-import { type AccessChange, accessChangeOf } from "./overtaking.ts";
+import { type AccessChange, accessChangeOf, noteAccessChange, noteMove } from "./overtaking.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import { enterNames } from "./pending-names.ts";
 import {
@@ -105,6 +105,8 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
   const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
   patchMount(context, mountId, { pendingOps });
+  if (action.kind === "rename") noteMove(context, op);
+  else noteAccessChange(context, mountId, op);
   const left = directoryLosingEntry(op);
   if (left !== undefined) noteLostName(context, left);
   const { position } = context;

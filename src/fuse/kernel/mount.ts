@@ -1,14 +1,11 @@
 /** The kernel transport: passes /dev/fuse to mount(8) and serves the FUSE protocol directly. */
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Activity } from "../activity.ts";
-import { mountedAt } from "../mount-point.ts";
-import { unmount } from "../../lib/os/unmount.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
+import { attach } from "./attach.ts";
 import { backingCallsOf } from "./backing-calls.ts";
 import { Buffers } from "./buffers.ts";
 import { type CLibrary, loadCLibrary } from "./libc.ts";
@@ -20,7 +17,6 @@ import { Service, type ServiceOptions } from "./service.ts";
 import { Splicer } from "./splicer.ts";
 import type { Config } from "../../lib/config/config.ts";
 
-const mountTimeoutMs = 10_000;
 /**
  * How often the state of open handles is saved for a restart. A timer is needed because background
  * commits change that state between requests.
@@ -38,6 +34,7 @@ export interface Supervision {
 /** Connection properties that are fixed at mount time and saved for later serving processes. */
 interface SavedConnection {
   readonly device: string | undefined;
+  readonly hasRootAlias: boolean;
   readonly areLocksShared: boolean;
   readonly allowsDirect: boolean;
   readonly cachesListings: boolean;
@@ -83,15 +80,16 @@ export async function mountKernel(
   operations: PosixOperations,
   options: KernelMountOptions,
 ): Promise<KernelConnection> {
-  const { mountPoint, kernelCacheMs, activity, clock, logger, state, backlog } = options;
+  const { kernelCacheMs, activity, clock, logger, state, backlog } = options;
   const saved = state.value<SavedConnection>("connection");
   const { inherited } = saved;
   const areLocksShared = inherited?.areLocksShared ?? options.locks === "cluster";
   const buffers = new Buffers();
   const library = await cLibrary(logger);
   const device = new Device(buffers, library && new Splicer(library, logger), options.descriptor);
+  let attachment;
   try {
-    if (inherited === undefined) await mount(device, options);
+    if (inherited === undefined) attachment = await attach(device, options);
   } catch (error) {
     device.close();
     throw error;
@@ -101,7 +99,7 @@ export async function mountKernel(
   const nameMs = options.rootSquash || options.allSquash ? 0 : kernelCacheMs;
   const leasedNameMs = options.rootSquash ? 0 : kernelCacheMs;
   const lifetimes = { nameMs, attributesMs: kernelCacheMs };
-  const deviceNumber = (inherited ?? (await mountedAt(mountPoint)))?.device;
+  const { device: deviceNumber, hasRootAlias } = inherited ?? attachment!;
   const dropper = new PageDropper(deviceNumber);
   const calls = options.passthrough === "off" ? undefined : library && backingCallsOf(library);
   const includesMutable = options.passthrough === "always";
@@ -110,10 +108,14 @@ export async function mountKernel(
     activity.passedFiles++;
   };
   const parts = { operations, buffers, clock, lifetimes, dropper, passing, onPassed, state };
-  const service = new Service({ ...parts, squashed: options.squashed, device, leasedNameMs });
+  const { squashed } = options;
+  const service = new Service({ ...parts, squashed, device, leasedNameMs, hasRootAlias });
   let onReady: KernelServerOptions["onReady"] = () => undefined;
-  let onGone = () =>
+  let isGone = false;
+  let onGone = () => {
+    isGone = true;
     onReady(new WeirError("Unavailable", "Cannot mount: the kernel closed the connection"));
+  };
   const server = new KernelServer({
     device,
     service,
@@ -136,10 +138,17 @@ export async function mountKernel(
       const { usesPassthrough: passthrough, allowsDirect, cachesListings } = agreed!;
       if (cachesListings) service.allowCachedListings();
       logger.info({ passthrough }, "negotiated the FUSE protocol");
-      saved.set({ device: deviceNumber, areLocksShared, allowsDirect, cachesListings });
+      saved.set({
+        device: deviceNumber,
+        hasRootAlias,
+        areLocksShared,
+        allowsDirect,
+        cachesListings,
+      });
+      await attachment!.finish();
     } catch (error) {
       device.close();
-      await unmount(mountPoint, { lazy: true });
+      await attachment!.undo();
       throw error;
     }
   } else {
@@ -153,6 +162,7 @@ export async function mountKernel(
   // Install the caller's `onGone` only now that mounting has succeeded. A failed attempt also
   // closes the connection, and the caller must not mistake that for an unmount.
   onGone = options.onGone;
+  if (isGone) onGone();
   const save = () => service.saved.refreshAll();
   const saving = setInterval(save, saveEveryMs).unref();
   return {
@@ -175,43 +185,4 @@ async function cLibrary(logger: Logger): Promise<CLibrary | undefined> {
     logger.info({ reason }, "passthrough and splice are unavailable");
     return undefined;
   }
-}
-
-async function mount(device: Device, options: KernelMountOptions): Promise<void> {
-  const { mountPoint, allowOther, allSquash, readOnly, noExec, source } = options;
-  const settings = [
-    // /dev/fuse is passed to mount(8) as descriptor 3.
-    "fd=3",
-    "rootmode=40000",
-    "user_id=0",
-    "group_id=0",
-    // With `all_squash`, turn off the kernel's permission checks. They would use the caller's own
-    // uid, but every call runs as the token's user.
-    ...(allSquash ? [] : ["default_permissions"]),
-    `max_read=${device.maxReadBytes()}`,
-    "subtype=weir",
-    "nosuid",
-    "nodev",
-    ...(allowOther || allSquash ? ["allow_other"] : []),
-    ...(readOnly ? ["ro"] : []),
-    ...(noExec ? ["noexec"] : []),
-  ];
-  // Without -c, mount(8) examines the mount point, which fails if a dead mount is there.
-  const child = spawn("mount", ["-ic", "-t", "fuse", "-o", settings.join(), source, mountPoint], {
-    stdio: ["ignore", "ignore", "pipe", device.descriptor],
-    timeout: mountTimeoutMs,
-    killSignal: "SIGKILL",
-  });
-  let stderr = "";
-  child.stderr!.on("data", (chunk: Buffer) => {
-    stderr += chunk.toString();
-  });
-  const operation = `Cannot mount at "${mountPoint}"`;
-  let status: unknown;
-  try {
-    [status] = (await once(child, "close")) as unknown[];
-  } catch (cause) {
-    throw toWeirError(cause, `${operation} with mount(8)`);
-  }
-  if (status !== 0) throw new WeirError("Unavailable", `${operation}: ${stderr.trim()}`);
 }

@@ -1,7 +1,8 @@
 /**
  * Encodes FUSE node ids. The low bits are the inode id. Inode ids are never reused, so there is no
  * need to track which nodes the kernel knows. The high bits are a generation number, usually 0,
- * that passthrough.ts increments to give an inode a fresh node id.
+ * that passthrough.ts increments to give an inode a fresh node id. The root alias of attach.ts is
+ * another generation of the root.
  */
 import type { InodeId } from "../../lib/ids.ts";
 
@@ -16,6 +17,7 @@ export interface Node {
  */
 const inodeBits = 21;
 export const generations = 2 ** (32 - inodeBits);
+export const rootAliasGeneration = 1;
 
 export function readNode(message: Buffer, offset: number): Node {
   const high = message.readUInt32LE(offset + 4);

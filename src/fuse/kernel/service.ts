@@ -9,7 +9,8 @@ import { maxPromiseMs, promiseSlackMs } from "../../client/directory-leases/tabl
 import type { AttributeChanges, BytesTaker, OpenOptions } from "../../client/file-system.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../lib/ids.ts";
+import { rootAliasName } from "../../lib/os/mount-table.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { MountView } from "../mount-view.ts";
 import type { PosixOperations } from "../operations.ts";
@@ -25,6 +26,7 @@ import { Callers } from "./callers.ts";
 import type { Device } from "./device.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
+import { rootAliasGeneration } from "./nodes.ts";
 import { OpenDirectories } from "./open-directories.ts";
 import { PageCache, type Use } from "./caching/page-cache.ts";
 import { Passthrough, type PassthroughOptions } from "./passthrough.ts";
@@ -105,6 +107,8 @@ export interface ServiceOptions {
   readonly lifetimes: Lifetimes;
   /** The lifetime of names and listings that a lease covers. Default: that of other names. */
   readonly leasedNameMs?: number;
+  /** Whether programs see the root directory through a second node; see attach.ts. */
+  readonly hasRootAlias?: boolean;
   readonly dropper: PageDropper;
   /** Called for each passthrough open. */
   readonly onPassed: () => void;
@@ -123,6 +127,8 @@ export class Service {
   readonly #clock: Clock;
   readonly #lifetimes: Lifetimes;
   readonly #leasedNameMs: number;
+  /** The generation of the root's node at the mount point. */
+  readonly #rootGeneration: number;
   readonly #callers: Callers;
   readonly #pages: PageCache;
   readonly #cachedAttributes: CachedAttributes;
@@ -151,7 +157,11 @@ export class Service {
     const { operations, buffers, clock, lifetimes, dropper, passing, onPassed } = options;
     const { state = new SavedState() } = options;
     this.saved = new SavedHandles(operations, state);
-    const invalidate = (inode: InodeId) => options.device.notify(listingInvalidation(inode));
+    this.#rootGeneration = options.hasRootAlias === true ? rootAliasGeneration : 0;
+    const invalidate = (inode: InodeId) => {
+      const generation = inode === rootInodeId ? this.#rootGeneration : 0;
+      return options.device.notify(listingInvalidation({ inode, generation }));
+    };
     this.#cachedListings = new CachedListings(clock, invalidate);
     this.#directories = new OpenDirectories(operations, state, this.#cachedListings);
     this.#own = operations;
@@ -444,6 +454,11 @@ export class Service {
 
   async #lookup(header: Header, name: string): Promise<KernelResponse> {
     const { node, pid } = header;
+    if (node === rootInodeId && header.generation !== this.#rootGeneration) {
+      if (name !== rootAliasName) return { ...done, errno: errnoOf.NotFound };
+      const lifetimes = { ...uncached, generationOf: () => this.#rootGeneration };
+      return this.#entry(header, await this.#own.files.getStatus(node), lifetimes);
+    }
     const inode = this.#dropper.inodeAt(pid, name);
     if (inode !== undefined) {
       const { generationOf } = this.#lifetimes;

@@ -3,6 +3,9 @@ import { readFileSync } from "node:fs";
 import { realpath } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 
+/** The name under which a Weir mount's root directory may be bind-mounted; see fuse/kernel/attach.ts. */
+export const rootAliasName = ".weir-root";
+
 /** A line of /proc/self/mountinfo. */
 export interface Mounted {
   readonly mountPoint: string;
@@ -58,15 +61,21 @@ export function parseMountInfo(table: string): Mounted[] {
       const fields = line.split(" ");
       const type = fields.indexOf("-") + 1;
       const user = /(?:^|,)user_id=(\d+)/.exec(fields[type + 2] ?? "")?.[1];
+      const root = withoutRootAlias(decodeField(fields[3] ?? ""));
       return {
         mountPoint: decodeField(fields[4] ?? ""),
         device: fields[2] ?? "",
         type: fields[type] ?? "",
         source: decodeField(fields[type + 1] ?? ""),
-        ...(fields[3] === "/" ? {} : { root: decodeField(fields[3] ?? "") }),
+        ...(root === "/" ? {} : { root }),
         ...(user === undefined ? {} : { user: Number(user) }),
       };
     });
+}
+
+function withoutRootAlias(root: string): string {
+  const [, first, ...rest] = root.split("/");
+  return first === rootAliasName ? `/${rest.join("/")}` : root;
 }
 
 function decodeField(field: string): string {

@@ -45,6 +45,13 @@ describe("the kernel's mount table", () => {
     ]);
   });
 
+  it("is parsed without the alias of a mount's root", () => {
+    const roots = ["/.weir-root", "/.weir-root/a/b", "/.weir-roots"].map(
+      (root) => parseMountInfo(`36 35 0:52 ${root} /mnt rw - fuse.weir weir rw`)[0]!.root,
+    );
+    assert.deepEqual(roots, [undefined, "/a/b", "/.weir-roots"]);
+  });
+
   it("is parsed with non-ASCII names next to escaped spaces", () => {
     const line = "36 35 0:52 / /home/a\\040b/mnüt rw - fuse.weir größe rw\n";
     const [mounted] = parseMountInfo(Buffer.from(line, "utf8").toString("latin1"));

@@ -37,7 +37,7 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-supervised-"));
     const beside = (started: LocalCluster) =>
-      Object.entries({ one: "kernel", two: "kernel", native: "native" }).map(
+      Object.entries({ one: "kernel,allow_other", two: "kernel", native: "native" }).map(
         ([name, transport]) => {
           const args = ["--mount", at(name), "-o", `transport=${transport}`, "--keep-dead-mount"];
           mounts.set(name, started.process(name, "fuse", args));

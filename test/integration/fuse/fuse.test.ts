@@ -472,10 +472,14 @@ print(os.path.exists("090"), os.path.getsize("091"))`;
       const helper = `/sbin/mount.${type}`;
       const fstab = join(directory, "fstab");
       await mkdir(at);
-      await writeFile(fstab, `${cluster.configPath} ${at} ${type} ro,_netdev,nofail 0 0\n`);
+      await writeFile(
+        fstab,
+        `${cluster.configPath} ${at} ${type} ro,allow_other,_netdev,nofail 0 0\n`,
+      );
       try {
         await weir("fuse", "install-helper", helper);
         await sh(`mount --fstab ${fstab} --all; mount --fstab ${fstab} --all; ls ${at}`);
+        await sh(`findmnt -no VFS-OPTIONS ${at} | grep -q ^ro,nosuid,nodev`);
         await assert.rejects(sh(`echo 1 > ${at}/new`), /Read-only file system/);
         await assert.rejects(
           sh(`mount -t ${type} -o nonsense ${cluster.configPath} ${directory}/root`),

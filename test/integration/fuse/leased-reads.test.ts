@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join, relative } from "node:path";
+import { join } from "node:path";
 import { promisify } from "node:util";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
@@ -160,8 +160,7 @@ describe("reads under directory leases [needs: fuse]", function () {
       const script = `for i in {1..1000}; do test ${test} "$0"; done`;
       return eventually("the kernel to answer by itself", async () => {
         const before = await fuseRequests();
-        // Start below the root, whose ACL some kernels never cache.
-        await run("bash", ["-ec", script, relative("top", path)], { uid, gid: uid, cwd: a("top") });
+        await run("bash", ["-ec", script, a(path)], { uid, gid: uid });
         const count = (await fuseRequests()) - before;
         return (count > 0 && count <= 50) || undefined;
       });
@@ -203,7 +202,7 @@ describe("reads under directory leases [needs: fuse]", function () {
     });
 
     it("show the other mount's changes in a directory that is rewound [needs: root]", async () => {
-      await leasedByA("rewound");
+      await fs.readdir(a(""));
       // os.listdir would call fstat(2), whose new mtime also discards the cache.
       const script = `
 fd, buffer = os.open(sys.argv[1], os.O_RDONLY), ctypes.create_string_buffer(4096)
@@ -215,6 +214,8 @@ listing()
 for name, attempts in [("first", 300), ("second", 1), ("third", 1)]:
     os.mkdir(f"{sys.argv[2]}/{name}")
     assert any(name.encode() in listing() or time.sleep(0.1) for _ in range(attempts)), name`;
+      await python(script, a(""), b(""));
+      await leasedByA("rewound");
       await python(script, a("rewound"), b("rewound"));
     });
 
@@ -240,6 +241,22 @@ while ctypes.CDLL(None).getdents64(fd, buffer, 24) > 0:
         () => client.setAttributes("/top/closed", { mode: 0o700 }),
       );
       await assert.rejects(run("cat", [a("top/closed/f")], { uid: 1234, gid: 1234 }), /denied/);
+    });
+
+    it("close the root when the other mount changes its ACL [needs: root]", async () => {
+      const allow = (rights: string) =>
+        setHostAcl(b(""), aclOf(`u::rwx,u:4321:${rights},g::rx,m::rx,o::rx`));
+      const { mode } = await fs.stat(b(""));
+      const isClosed = () => run("test", ["!", "-d", a("top")], { uid: 4321, gid: 4321 });
+      allow("rx");
+      try {
+        await assert.rejects(isClosed());
+        allow("r");
+        await eventually("the root to close", isClosed);
+      } finally {
+        setHostAcl(b(""), aclOf("u::rwx,g::rx,o::rx"));
+        await fs.chmod(b(""), mode);
+      }
     });
 
     const changes: Record<string, (path: string) => Promise<unknown>> = {

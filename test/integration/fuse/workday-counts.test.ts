@@ -267,9 +267,6 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
       const costs = await site.costsOf(async () => {
         assert.equal(await site.sh(script, uid), "5\n".repeat(calls));
       });
-      // Some kernels ask for the ACL of the mount's root on every walk; see docs/limits.md.
-      const acls = costs.fuse.get("getxattr") ?? 0;
-      if (uid !== 0 && acls >= calls) costs.fuse.set("getxattr", acls - calls);
       assertCosts(costs, calls, limits.stat);
     });
 
@@ -277,7 +274,7 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
       await enterOwnDirectory();
       const commit = "git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm a";
       await site.sh(`cp -a ${part} ${deep}/work; cd ${deep}/work; ${commit}`, uid);
-      const status = `git -C ${deep}/work status --short; grep -v getxattr ../.weir/stats; echo`;
+      const status = `git -C ${deep}/work status --short; cat ../.weir/stats; echo`;
       const outputs = await site.sh(`for i in $(seq 30); do ${status}; done`, uid);
       const totalOf = (stats: string) =>
         [...stats.matchAll(/"count":(\d+)/g)].reduce((sum, [, count]) => sum + Number(count), 0);

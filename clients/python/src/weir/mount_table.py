@@ -27,7 +27,9 @@ def weir_mounts(*, any_owner: bool = False) -> list[Mount]:
         match = re.match(r"\d+ \d+ (\S+) ([^ ]+) ([^ ]+) .* - fuse\.weir .*\buser_id=(\d+)", line)
         if match and (any_owner or _is_trusted(int(match[4]))):
             directory = re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), match[3])
-            mounts.append(Mount(Path(directory), device=match[1], root=match[2]))
+            # A mount for several users shows its root directory under this name.
+            root = re.sub(r"^/\.weir-root(/|$)", "/", match[2])
+            mounts.append(Mount(Path(directory), device=match[1], root=root))
     return mounts
 
 

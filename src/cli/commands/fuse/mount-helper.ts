@@ -11,6 +11,8 @@ import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "..
 import { findConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
 import { printResult, shellWord } from "../../format/output.ts";
+import { isDeadMount } from "../../../lib/os/dead-mount.ts";
+import { isWeirMount, mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
 import { nodeArguments } from "../../../lib/package.ts";
 
 /**
@@ -60,6 +62,13 @@ export function registerMountHelper(fuse: Command, context: CliContext): void {
       const from = sourceOf(context, spec, options.config);
       settingsOfOptions(options.options ?? "", sloppy);
       if (options.fake === true) return;
+      // `mount --all` does not recognize a mount whose root is an alias, and so calls this again.
+      const mounted = mountAt(await pathInTable(directory));
+      if (isWeirMount(mounted) && mounted?.source === spec && !(await isDeadMount(directory))) {
+        const text = `weir: ${spec} is already mounted on ${directory}; its options are unchanged`;
+        printResult(outputOf(context, options), { mountPoint: directory }, () => text);
+        return;
+      }
       const { environment } = context;
       const ready = await mountInBackground({
         args: [

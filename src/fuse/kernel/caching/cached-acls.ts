@@ -1,6 +1,6 @@
 /**
- * Caches the ACLs that the kernel reads on every path walk: that of the mount's root, and those of
- * directories whose names it may not cache. Each would otherwise cost a request to the masters.
+ * Caches the ACLs that the kernel reads on every path walk: those of directories whose names it may
+ * not cache, and of a root without an alias. Each would otherwise cost a request to the masters.
  */
 import type { Clock } from "../../../lib/clock.ts";
 import { lru } from "../../../lib/collections/lru.ts";

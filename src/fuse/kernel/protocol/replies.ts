@@ -12,7 +12,7 @@ import {
   preferredBytes,
   type BlockCapacity,
 } from "../../attributes.ts";
-import { writeNode } from "../nodes.ts";
+import { type Node, writeNode } from "../nodes.ts";
 import {
   attributes,
   type LockType,
@@ -132,9 +132,9 @@ export function createReply(
 }
 
 /** Encodes a complete notification that drops a directory's cached listing and attributes. */
-export function listingInvalidation(inode: InodeId): Buffer {
+export function listingInvalidation(node: Node): Buffer {
   const message = allocateReply(output.invalidation.bytes);
-  writeNode(message, outHeader.bytes + output.invalidation.node, { inode, generation: 0 });
+  writeNode(message, outHeader.bytes + output.invalidation.node, node);
   seal(message, 0, notifyInvalidation);
   return message;
 }

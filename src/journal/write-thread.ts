@@ -32,7 +32,9 @@ const words = new Int32Array(workerData.control);
 const position = new Float64Array(workerData.control, 24, 1);
 const data = new Uint8Array(workerData.data);
 for (let seen = 0; ; ) {
-  Atomics.wait(words, 0, seen);
+  // The notification of a request can arrive after that request was served. Writing again would
+  // race with the next request's data, and report that request as durable.
+  while (Atomics.load(words, 0) === seen) Atomics.wait(words, 0, seen);
   seen = Atomics.load(words, 0);
   if (words[1] < 0) break;
   try {

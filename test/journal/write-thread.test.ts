@@ -6,9 +6,11 @@ import { readSync } from "node:fs";
 import { type FileHandle, mkdtemp, open, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { mock } from "node:test";
 import { openThreadedFiles } from "../../src/journal/files.ts";
 import { WriteThread } from "../../src/journal/write-thread.ts";
 import { entryAt, identity } from "../contract/journal.ts";
+import { eventually } from "../support/eventually.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
 
 describe("journal write thread", () => {
@@ -50,6 +52,16 @@ describe("journal write thread", () => {
       if (i % 10 === 0) await assert.rejects(thread.write(readOnly.fd, stored, 0), /EBADF/);
     }
     await readOnly.close();
+  });
+
+  it("does not write again when a request's notification arrives late", async () => {
+    const notify = mock.method(Atomics, "notify");
+    // Without a position, each write appends.
+    await thread.write(file.fd, Buffer.from("a"), Number.NaN).finally(() => notify.mock.restore());
+    const [words, index] = notify.mock.calls[0]!.arguments;
+    for (let i = 0; i < 2; i++)
+      await eventually("the thread to wait", () => Atomics.notify(words, index) === 1);
+    assert.equal((await file.stat()).size, 1);
   });
 
   it("rejects a write that the system refuses", async () => {

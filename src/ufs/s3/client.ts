@@ -7,6 +7,7 @@ import { proxyChooserOf } from "../../lib/proxy/settings.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { bulkAgent, maxSockets, secureBulkAgent } from "../http/bulk-agents.ts";
 import { Retries } from "../resilience/retries.ts";
+import { sendMd5OnDemand } from "./content-md5.ts";
 import {
   encryptObjects,
   encryptPartsOnDemand,
@@ -80,6 +81,7 @@ export async function clientOf(
   learnRegion(client);
   sendMetadataAsUtf8(client);
   sendExpiresAsText(client);
+  sendMd5OnDemand(client);
   hashBodiesInSteps(client);
   omitExpectForProxy(client);
   if (bucketOptions.sse !== undefined) {

@@ -13,6 +13,7 @@ import { Sha256 } from "@aws-sdk/checksums/sha";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { SignatureV4 } from "@smithy/signature-v4";
 import type { StoreClock } from "../object-store/clock.ts";
+import { needsMd5 } from "./content-md5.ts";
 import type { DirectRequest, Headers } from "./direct-requests.ts";
 import { identityOf, requestPayerHeader } from "./middleware.ts";
 
@@ -85,7 +86,8 @@ export class DirectSender {
   ): Promise<Output> {
     const options = signal === undefined ? {} : { abortSignal: signal };
     const template = this.#template;
-    if (template === undefined || request === undefined || request.key === "")
+    const lacksMd5 = request?.body !== undefined && needsMd5(this.#client);
+    if (template === undefined || request === undefined || request.key === "" || lacksMd5)
       return this.#sendCommand(command(), options);
     const { config } = this.#client;
     const credentials = await config.credentials();

@@ -1,5 +1,6 @@
 /** Compares direct requests with the SDK's. A bucket's first request always goes through the SDK. */
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -159,6 +160,29 @@ describe("a direct S3 request", () => {
     };
     await bucket.putEmpty(key, {}, "");
     assert.equal(requests.length, 3);
+  });
+
+  it("gives way to uploads with Content-MD5 once the bucket demands that for Object Lock", async () => {
+    const bucket = await open();
+    await bucket.putEmpty(key, {}, "");
+    const refusal = `<Error><Code>InvalidRequest</Code><Message>Content-MD5 OR x-amz-checksum- HTTP
+      header is required for Put Object requests with Object Lock parameters</Message></Error>`;
+    const hasMd5 = ({ headers, body }: (typeof requests)[number]) =>
+      headers["content-md5"] === createHash("md5").update(body).digest("base64");
+    respond = () => ({ status: 400, body: "<Error><Code>InvalidRequest</Code></Error>" });
+    await assert.rejects(bucket.putEmpty(key, {}, ""), { code: "UfsRejected" });
+    assert.deepEqual(requests.splice(0).map(hasMd5), [false, false]);
+
+    respond = () => (hasMd5(requests.at(-1)!) ? {} : { status: 400, body: refusal });
+    await Promise.all(["a", "b", "c"].map((each) => bucket.putEmpty(each, {}, "")));
+    assert.equal(requests.splice(0).length, 6);
+
+    const object = { Bucket: "bucket", Key: key };
+    const part = { ...object, UploadId: "u", PartNumber: 1, Body: Buffer.alloc(3_000_000, "abc") };
+    await bucket.putEmpty(key, {}, "");
+    await client.send(new sdk.PutObjectCommand({ ...object, Body: "é" }));
+    await client.send(new sdk.UploadPartCommand(part));
+    assert.deepEqual(requests.map(hasMd5), [true, true, true]);
   });
 
   it("is signed as the SDK would sign it, with its correction for clock skew", async () => {

@@ -47,6 +47,19 @@ describe("unusual headers in an S3 bucket [needs: s3]", function () {
     await assertKept((await s3Server()).endpoint, headers, 1);
   });
 
+  it("sends a valid Content-MD5 with objects and parts once it is demanded", async () => {
+    const tap = await S3Tap.start((await s3Server()).endpoint);
+    const more = "<Message>Content-MD5 HTTP header is required</Message>";
+    let refusals = 0;
+    tap.beforeCall = async ({ method, headers, copiedFrom }) => {
+      if (method !== "PUT" || (copiedFrom ?? headers["content-md5"]) !== undefined) return true;
+      refusals++;
+      return { status: 400, code: "InvalidRequest", more };
+    };
+    await assertKept(tap.endpoint, {}, 17_000_000).finally(() => tap.close());
+    assert.ok(refusals > 0);
+  });
+
   it("sends them again when it retries", async () => {
     const tap = await S3Tap.start((await s3Server()).endpoint);
     let puts = 0;

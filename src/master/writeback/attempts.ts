@@ -3,10 +3,10 @@
  * result, or with its operation back in the queue for a retry after a backoff.
  */
 import { sleepOn } from "../../lib/clock.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
-import type { UfsObstacle } from "../../rpc/protocol/conflicts.ts";
+import { refusedNameCodes, type UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { type FileLayout, replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
@@ -16,6 +16,7 @@ import {
   type WritebackOpAction,
   writebackOp,
 } from "../state/core/model.ts";
+import { baseOf, targetNameOf } from "../state/writeback/base-versions.ts";
 import { guardsObject } from "../state/writeback/overtaking.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
 import {
@@ -367,6 +368,12 @@ export class WritebackAttempts {
     }
     // Retrying refused tags would delay the uploads that are queued behind them.
     const isTagging = op.action.kind === "setAttributes" && op.action.properties !== undefined;
+    const precedesReplacement = writebackOpOf(reader, op.id)?.precedesReplacement === true;
+    // Nobody can correct a name that the file has left, and its rename has no object to move.
+    const needsNewName =
+      precedesReplacement &&
+      hasCode(error, ...refusedNameCodes) &&
+      baseOf(reader, targetNameOf(op)).object === undefined;
     // A denial often ends without Weir's operator, when a policy or a key is repaired. And the
     // rename that follows a failed upload would replace its target with outdated content. Uploads
     // would pass a failed chmod, into a directory that should be private.
@@ -374,14 +381,16 @@ export class WritebackAttempts {
       error.code === "PermissionDenied" ||
       op.revokes === true ||
       guardsObject(reader, op) ||
-      writebackOpOf(reader, op.id)?.precedesReplacement === true;
+      (precedesReplacement && !needsNewName);
     const isPermanent =
       failure === "refused" && (isTagging || (attempts >= permanentErrorAttempts && !mustGoOn));
     if (isPermanent) {
       logger.error({ op: op.id, error: error.message }, "write-back operation failed permanently");
       const { message, code } = error;
       const failed = { kind: "ufsFailed" as const, op: op.id, error: message, attempts, code };
-      this.#propose([pending], [failed]).catch(() => this.#pause(pending));
+      // A retry uploads the file under its current name.
+      const retry = needsNewName ? [{ kind: "retryWriteback" as const, op: op.id }] : [];
+      this.#propose([pending], [failed, ...retry]).catch(() => this.#pause(pending));
       return;
     }
     logger.warn(

@@ -7,6 +7,7 @@ import { hasGivenTime, isExpectedVersion } from "../../rpc/inode-rules/object-ve
 import { probeOwner, stagingPath } from "../../lib/reserved-names.ts";
 import {
   type BaseVersion,
+  refusedNameCodes,
   substitutePrefix,
   type ObjectVersion,
 } from "../../rpc/protocol/conflicts.ts";
@@ -79,6 +80,24 @@ export class BaseChecks {
     const seen = await this.look(path, hint);
     requireMetadata(this.#ufs, path, seen);
     return seen;
+  }
+
+  /**
+   * Like `examine`, for a file that is about to be moved or deleted. A name that was never stored
+   * counts as missing if the UFS refuses even to look it up.
+   */
+  async examineSource(
+    path: string,
+    base?: BaseVersion,
+    hint?: StatHint,
+  ): Promise<Seen | undefined> {
+    try {
+      return await this.examine(path, hint);
+    } catch (thrown) {
+      const isUnstored = base !== undefined && (base.object ?? base.target) === undefined;
+      if (isUnstored && hasCode(thrown, ...refusedNameCodes)) return undefined;
+      throw thrown;
+    }
   }
 
   /**

@@ -394,7 +394,7 @@ export class WritebackExecutor {
     const known = base.object?.fingerprint;
     if ((base.target ?? base.observed) === undefined && base.uploads.length === 0)
       return known ?? { aside: false };
-    const seen = await this.#checks.examine(path);
+    const seen = await this.#checks.examineSource(path, base);
     if (seen === undefined) return known ?? { aside: false };
     if (await this.#checks.isOurs(seen, base)) return seen.fingerprint;
     return known ?? { aside: false, isChanged: true };
@@ -449,7 +449,7 @@ export class WritebackExecutor {
     const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
     const options = { of: "file", aside, replacedProperties, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
-    const source = await checks.examine(from, actsFirst ? "toChange" : undefined);
+    const source = await checks.examineSource(from, base, actsFirst ? "toChange" : undefined);
     if (source !== undefined && (await isOurs(source))) {
       const expected = actsFirst
         ? (targetBase?.object?.fingerprint ?? null)

@@ -442,9 +442,7 @@ async function check(
     if (links && refused === undefined) await outliveTrees(world, random, client);
     if (isBucket) await saveFiles(world, random, client, 20);
     await (isUnion ? liveInLayers : live)(world, random, client);
-    // An upload to a refused name that is then renamed over a file would be retried forever.
-    if (!isBucket && refused === undefined && seed % 2 === 0)
-      await changeBehindBacklog(world, random, client);
+    if (!isBucket && seed % 2 === 0) await changeBehindBacklog(world, random, client);
     client.closeAll();
     await settleRefused(world);
     await world.settle();

@@ -114,10 +114,11 @@ async function startWorker(root: string) {
       lent.delete(id.inode);
       await call(workerApi.endBlockFile, { writer, keep: flag });
     },
-    ({ id, size, flag }) => {
+    ({ id, size, flag, seed }) => {
       const content = Buffer.alloc(size, 4);
       const crc = bufferChecksumOf(content);
-      return call(workerApi.writeBlockFile, { blockFile: id, content, crc, sync: flag });
+      const request = { blockFile: id, content, crc, sync: flag, isComplete: seed % 2 === 0 };
+      return call(workerApi.writeBlockFile, request);
     },
     ({ id }) => call(workerApi.leaseBlockFile, { blockFile: id }),
     ({ id }) => call(workerApi.releaseBlockFiles, { blockFiles: [id] }),

@@ -4,9 +4,16 @@ import { randomBytes } from "node:crypto";
 import { open, stat, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { blockFileName } from "../../../src/blocks/types.ts";
+import { maxPutBytes } from "../../../src/blocks/write/put.ts";
+import type { NewFile } from "../../../src/client/commit/operations.ts";
+import { SmallWrites } from "../../../src/client/commit/small-writes.ts";
 import { BlockFileOpener } from "../../../src/client/write/block-file-opener.ts";
-import { ColocatedWorkers } from "../../../src/client/short-circuit/colocated-workers.ts";
+import {
+  ColocatedWorker,
+  ColocatedWorkers,
+} from "../../../src/client/short-circuit/colocated-workers.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
+import { crc32 } from "../../../src/lib/codec/crc32.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -15,12 +22,17 @@ import { RpcClient } from "../../../src/rpc/tcp/client.ts";
 import type { WorkerInfo } from "../../../src/rpc/protocol/namespace.ts";
 import { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import {
+  authorizeContainerReads,
+  authorizeControl,
+} from "../../../src/worker/auth/control-access.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
 import { serveControl } from "../../../src/worker/control-server.ts";
 import { BlockLeases } from "../../../src/worker/short-circuit/leases.ts";
 import { MemoryBlocks } from "../../support/fakes/memory-blocks.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
 import {
   collect,
   blockFileOf,
@@ -170,6 +182,99 @@ describe("a short-circuit write", () => {
     const damaged = { blockFile: blockFileOf(8), content, crc: 1, sync: false };
     await assert.rejects(client.call(workerApi.writeBlockFile, damaged, { deadlineMs: 5000 }), {
       code: "Corrupt",
+    });
+  });
+
+  describe("of a small new file", () => {
+    const content = randomBytes(5000);
+    const request = { blockFile: id, content, crc: crc32(content), sync: false, isComplete: true };
+    const put = (change = {}) =>
+      client.call(workerApi.writeBlockFile, { ...request, ...change }, { deadlineMs: 5000 });
+    /** The worker and the number of files of each message over NATS. */
+    let messages: [WorkerId, number][];
+    let examined: WorkerId[];
+    let clock: ManualClock;
+    let writes: SmallWrites;
+
+    beforeEach(() => {
+      [messages, examined, clock] = [[], [], new ManualClock()];
+      writes = new SmallWrites({
+        blocks: {
+          putWhole: async (worker, { files }) => void messages.push([worker, files.length]),
+        },
+        reservations: { token: async () => undefined },
+        workers: { examine: async (ids) => void examined.push(...ids) },
+        config: { writeReplicas: 2, strictWriteReplicas: false, placement: "local" },
+        sharing,
+        clock,
+        logger: silentLogger,
+      });
+    });
+
+    async function store(reserved = id, data: Uint8Array = content, workers = [here]) {
+      const candidates = workers.map((each) => ({
+        worker: { id: each, host: `host-${each}`, tiers: [] } as unknown as WorkerInfo,
+        shared: each === here,
+        distrusted: false,
+      }));
+      return (await writes.store({ reserved, parent: 1, data } as NewFile, candidates))?.holders;
+    }
+
+    for (const size of [1, maxPutBytes]) {
+      it(`bypasses NATS only for the co-located replica, with ${size} bytes`, async () => {
+        const data = randomBytes(size);
+        assert.deepEqual(await store(id, data, [here, there]), [here, there]);
+        assert.deepEqual(messages, [[there, 1]]);
+        assert.ok((await read(size)).equals(data));
+        const { dirty, record } = blockStore.peek(id)!;
+        assert.deepEqual([dirty, record !== undefined], [true, blockStore.isPackable(size)]);
+      });
+    }
+
+    it("leaves concurrent files to one message over NATS", async () => {
+      await Promise.all([7, 8, 9].map((inode) => store(blockFileOf(inode))));
+      assert.deepEqual([messages, blockStore.count], [[[here, 3]], 0]);
+    });
+
+    it("goes over NATS if the worker has no proof from the connection", async () => {
+      sharing.prove = async () => new ColocatedWorker(client, []);
+      assert.deepEqual(await store(), [here]);
+      assert.deepEqual([messages, blockStore.count], [[[here, 1]], 0]);
+    });
+
+    it("goes over NATS to a worker in another container", async () => {
+      Object.defineProperty(await sharing.prove(here), "isInContainer", { value: true });
+      assert.deepEqual(await store(), [here]);
+      assert.deepEqual([messages, blockStore.count], [[[here, 1]], 0]);
+    });
+
+    it("names no holder if the worker is stopping, and pauses", async () => {
+      await writers.stop();
+      assert.equal(await store(id, content, [here, there]), undefined);
+      assert.equal(await store(blockFileOf(8)), undefined);
+      assert.deepEqual(examined, [here]);
+      clock.advance(3000);
+      await store(blockFileOf(9));
+      assert.deepEqual(examined, [here, here]);
+    });
+
+    it("may be repeated, but stores no damaged or different bytes", async () => {
+      await sharing.prove(here);
+      const other = randomBytes(content.length);
+      await assert.rejects(put({ content: other }), { code: "Corrupt" });
+      assert.equal(blockStore.count, 0);
+      for (let i = 0; i < 2; i++) assert.deepEqual(await put(), { isWritten: true });
+      await assert.rejects(put({ content: other, crc: crc32(other) }), { code: "InvalidArgument" });
+      assert.deepEqual(await read(content.length), content);
+    });
+
+    it("is denied to other users, even where they may read the tiers", () => {
+      const principal = { kind: "token", role: "user", uid: process.geteuid!() + 1 };
+      for (const authorize of [authorizeControl, authorizeContainerReads]) {
+        const call = () =>
+          authorize(workerApi.writeBlockFile.name, request, { principal } as never);
+        assert.throws(call, { code: "NotPermitted" });
+      }
     });
   });
 

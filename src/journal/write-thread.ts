@@ -114,19 +114,20 @@ export class WriteThread {
     const blocks = bytes.length <= blocking.maxBytes && this.#skipsLeft-- <= 0;
     Atomics.store(this.#words, 4, Number(blocks));
     this.#wake();
-    if (blocks && this.#waitBriefly()) return Promise.resolve();
     return new Promise((resolve, reject) => {
       this.#pending = { resolve, reject };
+      // Work that is already queued overlaps with the write.
+      if (blocks) void Promise.resolve().then(() => this.#waitBriefly());
     });
   }
 
-  /** Returns true if the write has succeeded. Otherwise a message will report its outcome. */
-  #waitBriefly(): boolean {
+  /** Completes the write if it succeeds in time. Otherwise a message will report its outcome. */
+  #waitBriefly(): void {
     Atomics.wait(this.#words, 4, 1, blocking.waitMs);
     const isWritten = Atomics.exchange(this.#words, 4, 0) === 0;
     this.#skipsLeft = isWritten ? 0 : this.#nextSkips;
     this.#nextSkips = isWritten ? 0 : Math.min(2 * this.#nextSkips + 1, blocking.maxSkips);
-    return isWritten;
+    if (isWritten) this.#settle(undefined);
   }
 
   /**

@@ -266,7 +266,10 @@ async function start(
     leadership,
     propose: (payload) => {
       if (late.raft === undefined) throw leadership.error();
-      return late.raft.propose(payload);
+      const { index, term } = late.raft.propose(payload);
+      // Raft sends the entry at the end of the current cycle, before microtasks run.
+      void Promise.resolve().then(() => machine.speculate({ index, term, payload }));
+      return { index, term };
     },
     contentOf: (command) => contentOf(command, metastore),
     untilAnswered: (recalls) => late.services?.leases.untilAnswered(recalls),

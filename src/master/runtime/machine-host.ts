@@ -5,6 +5,7 @@
  * Invariants
  * 1. Entries are applied in order, exactly once. Every kind of entry advances the applied index.
  * 2. No other code changes the replicated state.
+ * 3. A speculative execution has no effect until its entry is committed.
  */
 import { assert, setAssertionHandler } from "../../lib/assert.ts";
 import { decode } from "../../lib/codec/schema.ts";
@@ -19,6 +20,7 @@ import { storedConfiguration } from "../state/core/model.ts";
 import { PrefetchPlan } from "../state/prefetch.ts";
 import { rowsOf } from "../metastore/snapshot/state-snapshot.ts";
 import type { Metastore } from "../metastore/types.ts";
+import { WriteSet } from "../metastore/write-set.ts";
 import { abortError } from "./signals.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { SkippedEntry } from "../backup/skipped-entries.ts";
@@ -31,12 +33,28 @@ export interface AppliedEvent {
   readonly applied: AppliedEntry | undefined;
 }
 
+/** A larger entry is a batch, for which throughput matters more than latency. */
+const maxSpeculativeBytes = 1024;
+
+/** A log entry with commands. */
+interface Proposal {
+  readonly index: number;
+  readonly term: number;
+  readonly payload: Uint8Array;
+}
+
+/** The outcome that an entry will have if it is committed. */
+interface Speculation extends AppliedEvent {
+  readonly writes: WriteSet;
+}
+
 export class MachineHost implements StateMachineHost {
   readonly #metastore: Metastore;
   readonly #onApplied: (event: AppliedEvent) => void;
   readonly #onInstalled: (index: number) => void;
   readonly #skipped: readonly SkippedEntry[];
   #appliedTerm: number;
+  #speculation: Speculation | undefined;
   /** Callers waiting for an index to be applied. */
   #waiting: { readonly index: number; readonly resolve: () => void }[] = [];
   readonly #reached = new RateLimitedCalls();
@@ -69,8 +87,37 @@ export class MachineHost implements StateMachineHost {
     return this.#metastore.read(storedConfiguration, configurationKey);
   }
 
+  /**
+   * Executes a proposed entry while the followers write it, so that its commit only has to store
+   * the changed rows. The state machine is deterministic, so the outcome is the same. Does nothing
+   * unless the entry is the next to be applied, is small and needs no asynchronous reads.
+   */
+  speculate(entry: Proposal): void {
+    const { index, term } = entry;
+    if (index !== this.appliedIndex + 1 || entry.payload.length > maxSpeculativeBytes) return;
+    const metastore = this.#metastore;
+    // A read that fails here fails again when the entry is applied.
+    const mustWait = (keys: readonly string[]) =>
+      metastore.readAhead(keys)?.catch(() => undefined) !== undefined;
+    try {
+      naming(entry, () => {
+        const payload = decode(entryPayload, entry.payload, "entry");
+        const ahead = new PrefetchPlan(payload);
+        if (mustWait(ahead.named()) || rangesOf(payload, metastore).length > 0) return;
+        for (const keys of ahead.following(metastore)) if (mustWait(keys)) return;
+        const writes = new WriteSet(metastore);
+        const applied = applyEntry(writes, index, payload);
+        this.#speculation = { index, term, payload, applied, writes };
+      });
+    } catch {
+      // The state is untouched. `apply` reports the failure if the entry is committed.
+    }
+  }
+
   async apply(entries: readonly Entry[]): Promise<void> {
     for (const entry of entries) {
+      const known = this.#speculation;
+      this.#speculation = undefined;
       if (entry.kind !== "command") {
         if (entry.kind === "configuration") {
           // Store the Raft membership in the metastore, so that snapshots include it.
@@ -83,6 +130,12 @@ export class MachineHost implements StateMachineHost {
       const isSkipped = this.#skipped.some(
         ({ index, term }) => index === entry.index && term === entry.term,
       );
+      // Index and term identify an entry and everything before it (Raft, section 5.3).
+      if (!isSkipped && known?.index === entry.index && known.term === entry.term) {
+        naming(entry, () => known.writes.applyTo(this.#metastore));
+        this.#finish(entry, known.payload, known.applied);
+        continue;
+      }
       const payload = isSkipped
         ? asRefused(entry)
         : naming(entry, () => decode(entryPayload, entry.payload, "entry"));
@@ -175,7 +228,7 @@ export class MachineHost implements StateMachineHost {
 }
 
 /** Runs a step of applying an entry. A failure ends the master, so its error names the entry. */
-function naming<T>({ index, term }: Entry, step: () => T): T {
+function naming<T>({ index, term }: Proposal, step: () => T): T {
   // Let a failed assertion get here too. The state machine catches nothing but its refusals.
   const handler = setAssertionHandler(undefined);
   try {

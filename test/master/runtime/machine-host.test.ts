@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
+import type { Entry, Term } from "../../../src/raft/types.ts";
 import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 import { bootstrapCommand, createCommand } from "../state/machine-fixture.ts";
 import { commandEntry, entryOf } from "../support/log-entries.ts";
@@ -54,6 +55,52 @@ describe("the state machine's host", () => {
       assert.throws(() => invariant(false, "afterwards"));
     });
     assert.deepEqual(failed, ["assertion failed: afterwards"]);
+  });
+
+  describe("with speculative execution", () => {
+    const create = (index: number, name: string) =>
+      commandEntry(index, createCommand(rootInodeId, name));
+
+    /** Returns a host that has applied the first entry, and the hash after `entries` without it. */
+    async function prepare(...entries: Entry[]) {
+      const [tested, plain] = [hostOf(), hostOf()];
+      await tested.host.apply([commandEntry(1, bootstrapCommand)]);
+      await plain.host.apply([commandEntry(1, bootstrapCommand), ...entries]);
+      return { ...tested, expected: plain.metastore.hash() };
+    }
+
+    it("changes nothing before the commit, and reads nothing after it", async () => {
+      const { host, metastore, expected } = await prepare(create(2, "f"));
+      const before = metastore.hash();
+      host.speculate(create(2, "f"));
+      assert.equal(metastore.hash(), before);
+      metastore.read = () => assert.fail("executed again");
+      await host.apply([create(2, "f")]);
+      assert.equal(metastore.hash(), expected);
+    });
+
+    it("drops the outcome of an entry that another leader replaces", async () => {
+      const replacement = { ...create(2, "g"), term: 99 as Term };
+      const { host, metastore, expected } = await prepare(replacement);
+      host.speculate(create(2, "f"));
+      await host.apply([replacement]);
+      assert.equal(metastore.hash(), expected);
+    });
+
+    it("executes an entry only after its predecessor", async () => {
+      const entries = [create(2, "f"), create(3, "f")];
+      const { host, metastore, expected } = await prepare(...entries);
+      for (const entry of entries) host.speculate(entry);
+      await host.apply(entries);
+      assert.equal(metastore.hash(), expected);
+    });
+
+    it("reports a failure only once the entry is committed", async () => {
+      const { host, metastore } = await prepare();
+      metastore.read = () => assert.fail("it is broken");
+      host.speculate(create(2, "f"));
+      await assert.rejects(host.apply([create(2, "f")]), /log entry 2 .*it is broken/);
+    });
   });
 
   it("keeps the last committed configuration in the state, in its hash and in snapshots", async () => {

@@ -102,6 +102,7 @@ export class Master {
         const proposed = this.#core.propose(payload);
         if (!proposed.ok) throw new WeirError(proposed.code, "Cannot propose");
         queueMicrotask(() => this.#takeOutput());
+        queueMicrotask(() => this.#machine.speculate({ ...proposed, payload }));
         return proposed;
       },
       contentOf: (command) => contentOf(command, metastore),

@@ -375,6 +375,15 @@ describe("programs on a mount with the kernel transport [needs: fuse] [needs: ro
     });
   }
 
+  it("can use a shared mount that has no temporary directory", async () => {
+    await end(server, "SIGKILL");
+    await unmount(mnt, { lazy: true });
+    const settings = { WEIR_FUSE_ALLOW_OTHER: "true", TMPDIR: "/dev/null", TSX_DISABLE_CACHE: "1" };
+    server = await startMount(mnt, "kernel", { stderr: "ignore", settings });
+    await run("mkdir", [join(mnt, "new")]);
+    assert.equal((await run("findmnt", ["-no", "FSROOT", mnt])).stdout, "/\n");
+  });
+
   it("get an error when the connection is aborted, and no dead mount remains", async () => {
     const { ended } = await waiting("stuck-1");
     const user = spawn("sleep", ["60"], { cwd: mnt });

@@ -5,7 +5,7 @@ import type { Logger } from "../../lib/logger.ts";
 import type { Activity } from "../activity.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
-import { attach } from "./attach.ts";
+import { attach, type Attachment } from "./attach.ts";
 import { backingCallsOf } from "./backing-calls.ts";
 import { Buffers } from "./buffers.ts";
 import { type CLibrary, loadCLibrary } from "./libc.ts";
@@ -87,7 +87,7 @@ export async function mountKernel(
   const buffers = new Buffers();
   const library = await cLibrary(logger);
   const device = new Device(buffers, library && new Splicer(library, logger), options.descriptor);
-  let attachment;
+  let attachment: Attachment | undefined;
   try {
     if (inherited === undefined) attachment = await attach(device, options);
   } catch (error) {

@@ -741,7 +741,9 @@ export class Service {
   ): Promise<KernelResponse> {
     const { node } = header;
     const stream = this.#directories.streamOf(handle);
-    const reply = new DirectoryReply(size, kind === "readdirplus" ? this.#lifetimes : undefined);
+    const buffer = this.#buffers.take(size);
+    const lifetimes = kind === "readdirplus" ? this.#lifetimes : undefined;
+    const reply = new DirectoryReply(buffer, size, lifetimes);
     const own = { inode: node, kind: "directory" } as const;
     // Positions 0 and 1 are "." and "..".
     let position = offset;
@@ -762,7 +764,7 @@ export class Service {
     }
     this.#directories.listed(handle, Math.max(0, offset - 2), position - 2);
     if (position === offset) await this.#directories.ended(handle);
-    return { reply: reply.bytes };
+    return { reply: reply.bytes, onDone: () => this.#buffers.give(buffer) };
   }
 
   /** Returns an inode's attributes, or the last known ones if it was removed while open. */

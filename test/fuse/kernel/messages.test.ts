@@ -206,7 +206,7 @@ describe("FUSE protocol messages", () => {
   });
 
   it("contain as many directory entries as fit", () => {
-    const plain = new DirectoryReply(64, undefined);
+    const plain = new DirectoryReply(Buffer.alloc(512, 0xff), 64, undefined);
     const file = statusOfFile(7);
     assert.ok(plain.add("a", file, 3, file));
     assert.ok(plain.add("12345678", file, 4, file));
@@ -217,7 +217,10 @@ describe("FUSE protocol messages", () => {
         "0700000000000000 0300000000000000 01000000 08000000 6100000000000000 0700000000000000 0400000000000000 08000000 08000000 3132333435363738",
       ).toString("hex"),
     );
-    const withAttributes = new DirectoryReply(320, { nameMs: 1, attributesMs: 1 });
+    const withAttributes = new DirectoryReply(Buffer.alloc(512, 0xff), 320, {
+      nameMs: 1,
+      attributesMs: 1,
+    });
     assert.ok(withAttributes.add(".", { inode: 1 as InodeId, kind: "directory" }, 1));
     assert.ok(withAttributes.add("a", file, 2, file));
     const reply = withAttributes.bytes.subarray(16);

@@ -189,10 +189,12 @@ export class DirectoryReply {
   readonly #lifetimes: Lifetimes | undefined;
   #length: number = outHeader.bytes;
 
-  /** Passing `lifetimes` selects READDIRPLUS, which includes attributes. */
-  constructor(size: number, lifetimes: Lifetimes | undefined) {
-    // Do not zero the whole buffer, since most replies fill little of it. `add` zeroes each entry.
-    this.#reply = Buffer.allocUnsafe(outHeader.bytes + size);
+  /**
+   * Puts a header and up to `size` bytes into `buffer`, which need not be zeroed. Passing `lifetimes`
+   * selects READDIRPLUS, which includes attributes.
+   */
+  constructor(buffer: Buffer, size: number, lifetimes: Lifetimes | undefined) {
+    this.#reply = buffer.subarray(0, outHeader.bytes + size);
     this.#lifetimes = lifetimes;
   }
 

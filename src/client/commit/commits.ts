@@ -171,10 +171,10 @@ export class Commits {
    */
   async #prepareLeading(operations: readonly Operation[]): Promise<(ClientCommand | undefined)[]> {
     const { shared } = this.#parts;
-    // If the workers cannot be listed, carry on: files then fall back to the normal write path, and
-    // other operations need no worker.
-    const candidates = await candidatesOf(shared).catch(() => []);
-    if (operations.length > 1) await shared.writeBudget.refresh();
+    const hasData = operations.some((each) => each.kind === "createFile" && each.data.length > 0);
+    // If the workers cannot be listed, carry on: files then fall back to the normal write path.
+    const candidates = hasData ? await candidatesOf(shared).catch(() => []) : [];
+    if (hasData && operations.length > 1) await shared.writeBudget.refresh();
     let leftBytes = shared.writeBudget.commitBytes;
     const leading = operations.filter((each, i) => {
       if (each.kind === "createFile") leftBytes -= each.data.length;

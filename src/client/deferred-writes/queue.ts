@@ -74,7 +74,7 @@ export class CommitQueue {
   #bytes = 0;
   #waiters = 0;
   #isCommitting = false;
-  #cancelTimer: (() => void) | undefined;
+  #timer: { readonly dueMs: number; readonly cancel: () => void } | undefined;
   /**
    * Rescues the data of new files that could not be committed. In an ordered queue, it is set from
    * the first failure until the queue is empty.
@@ -164,17 +164,23 @@ export class CommitQueue {
     return groups;
   }
 
-  #schedule(isDue = false): void {
+  /** `firedMs` is the due time of a timer that has just fired, perhaps slightly early. */
+  #schedule(firedMs = -Infinity): void {
     const { clock } = this.#options;
     const [first] = this.#changes;
     if (first === undefined || this.#isCommitting) return;
-    this.#cancelTimer?.();
     const { queuedMs } = this.#changes.length < minBatchChanges ? this.#changes.at(-1)! : first;
     const dueMs = Math.min(queuedMs + batchDelayMs, first.queuedMs + maxDelayMs);
     const delayMs = Math.ceil(dueMs - clock.monotonicMs());
     const isHalfFull = this.#changes.length >= maxChanges / 2 || this.#bytes >= maxBytes / 2;
-    if (!isDue && !isHalfFull && delayMs > 0 && this.#waiters === 0) {
-      this.#cancelTimer = clock.after(delayMs, () => this.#schedule(true));
+    const waits = dueMs > firedMs && delayMs > 0 && !isHalfFull && this.#waiters === 0;
+    // Keep a pending timer that fires in time. That costs less than a new one for each change.
+    const timer = this.#timer;
+    if (waits && timer !== undefined && timer.dueMs > firedMs && timer.dueMs <= dueMs) return;
+    timer?.cancel();
+    this.#timer = undefined;
+    if (waits) {
+      this.#timer = { dueMs, cancel: clock.after(delayMs, () => this.#schedule(dueMs)) };
       return;
     }
     this.#isCommitting = true;

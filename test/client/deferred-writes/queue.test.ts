@@ -37,7 +37,7 @@ function queueOf({ isOrdered }: { isOrdered: boolean }) {
     clock.advance(ms);
     await turn();
   };
-  return { queue, sizes, failures, nextErrors, step };
+  return { clock, queue, sizes, failures, nextErrors, step };
 }
 
 describe("the commit queue", () => {
@@ -52,6 +52,18 @@ describe("the commit queue", () => {
       assert.deepEqual(sizes, [count * steps]);
     });
   }
+
+  it("sets one timer for many changes with deferCommits", async () => {
+    const { clock, step } = queueOf({ isOrdered: true });
+    const after = clock.after.bind(clock);
+    let timers = 0;
+    clock.after = (delayMs, callback) => {
+      timers++;
+      return after(delayMs, callback);
+    };
+    for (let i = 0; i < 20; i++) await step(5, 1);
+    assert.equal(timers, 1);
+  });
 
   it("groups concurrent writers, and stops waiting once they are gone", async () => {
     const { queue, sizes, step } = queueOf({ isOrdered: false });

@@ -37,6 +37,8 @@ interface ScannedListing {
 }
 
 export class DirectoryScan {
+  /** Whether this pass has asked a co-located worker for the places of all files. */
+  isLocated = false;
   /** The files read in this pass over the directory. */
   readonly #read = new Set<InodeId>();
   /** The places in `#names` of the latest reads. */
@@ -71,6 +73,7 @@ export class DirectoryScan {
       this.#parts.clear();
       this.#places = [];
       this.#isInUse = false;
+      this.isLocated = false;
     }
     this.#readMs = nowMs;
     this.#read.add(inode);

@@ -8,7 +8,7 @@
  * 1. Prefetched data is keyed by inode, write id and size, so it cannot be mistaken for another
  *    version. Opening a file still selects the version and checks permissions.
  * 2. A read never fails because of a prefetch. It waits only for a load of its own small file from
- *    the UFS, and all reads that wait for the same batch share one timeout.
+ *    the UFS, or for that file's place. All reads that wait for the same batch share one timeout.
  * 3. Only a read starts a batch, so prefetching stops when the program stops reading.
  */
 import pMap from "p-map";
@@ -34,6 +34,8 @@ import { batchesOf, isSmallSize, rangeOf, type SmallFile, smallFileOf } from "./
 const fetchesAtOnce = 4;
 /** Minimum number of files worth prefetching. For fewer, reading on demand takes fewer requests. */
 const minFiles = 4;
+/** Locating this many files on a co-located worker costs little more than locating one. */
+const maxLocatedSiblings = 64;
 /** Queued small files are dropped once none has been read for this long. */
 const abandonMs = 20_000;
 /** Number of partitions whose reads are remembered. */
@@ -98,6 +100,31 @@ export class Prefetcher {
       const cold = entries.filter((each) => each.state === "unknown" && isCold(each.status));
       if (mayCache && this.scheduler.mayLoad) void this.#announce(cold, batch.done, batch.hurry);
     }
+  }
+
+  /**
+   * Locates a small file on a co-located holder, together with the others of a small directory that
+   * the holder has. This replaces the file's own request and moves no data, so unlike a batch it
+   * needs no evidence that the others will be read. Never rejects.
+   */
+  async locateWithSiblings(layout: FileLayout): Promise<void> {
+    const { leaseHolder, owners, pages, replicas } = this.#options;
+    const file = smallFileOf(layout);
+    const listing = file && leaseHolder?.listings.covered(file.inode)?.listing;
+    if (file === undefined || listing === undefined || this.#has(file)) return;
+    if (listing.entries.size > maxLocatedSiblings) return;
+    const holder = replicas.inOrder(file.locations).find((id) => owners.isNear(id));
+    const scan = this.#scans.get(listing.directory);
+    // Ask once, because the holder may have evicted the files.
+    if (holder === undefined || scan?.isLocated !== false) return;
+    scan.isLocated = true;
+    const shared = await owners.shared(holder).catch(() => undefined);
+    if (shared === undefined) return;
+    const siblings = [...listing.entries.values()]
+      .flatMap(({ layout: its }) => (its && smallFileOf(its)) ?? [])
+      .filter((each) => each.inode !== file.inode && each.locations.includes(holder));
+    const missing = siblings.filter((each) => !this.#has(each));
+    if (missing.length > 0) await pages.locate(shared, [file, ...missing].map(rangeOf));
   }
 
   /** Records that half of a file has been read. Reading only headers prefetches no partitions. */

@@ -27,6 +27,7 @@ import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
 import { firstIn, isMoved, type Layouts, objectWindow } from "./layouts.ts";
 import { samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
+import { isSmallSize } from "../prefetch/small-file.ts";
 import { type Read, ReadAhead, type ReadBudget } from "./read-ahead.ts";
 import {
   blockOffsetOf,
@@ -318,8 +319,12 @@ export class FileReader {
   async #readSegment(read: Read, cursor: Cursor, target: Uint8Array): Promise<number> {
     const { prefetcher, readBytes } = this.#sources;
     const { layout, position } = cursor;
-    if (!this.#hasToldPrefetcher) prefetcher?.onFirstRead(layout);
-    this.#hasToldPrefetcher = true;
+    if (!this.#hasToldPrefetcher && prefetcher !== undefined) {
+      this.#hasToldPrefetcher = true;
+      prefetcher.onFirstRead(layout);
+      // Parallel reads of a large file must reach the read-ahead in order.
+      if (isSmallSize(layout.status.size)) await prefetcher.locateWithSiblings(layout);
+    }
     if (prefetcher?.read(layout, target, position) === true) {
       readBytes.remote += target.length;
       return target.length;

@@ -174,6 +174,8 @@ describe("the costs of real programs on a bucket [needs: fuse] [needs: root]", f
     const costs = await site.costsOf(() => site.sh("git -C work add ."));
     assertCosts(costs, 60, limit);
     assert.ok((costs.master.get("layout") ?? 0) < 12, "files were located one by one");
+    // One for each of the six directories, and a few for Git's own files.
+    assert.ok(costs.worker.get("locatePages")! < 14, "pages were located file by file");
     await assertStored();
   }
 

@@ -18,8 +18,8 @@ import { type ControlledProcess, LocalCluster } from "../../support/local-cluste
 import { startMinio } from "../../support/servers/minio.ts";
 import { S3Tap, type TappedRequest } from "../../support/servers/s3-tap.ts";
 
-/** Bucket requests, log entries, FUSE requests, and calls to the master. */
-const layers = ["bucket", "log", "fuse", "master"] as const;
+/** Bucket requests, log entries, FUSE requests, and calls to the master and to the workers. */
+const layers = ["bucket", "log", "fuse", "master", "worker"] as const;
 type Layer = (typeof layers)[number];
 /** Counts by layer and kind of request. */
 export type Costs = Record<Layer, Map<string, number>>;
@@ -137,17 +137,12 @@ export class CountedMount {
     for (const kind of this.#tap.requests.map(kindOf))
       bucket.set(kind, (bucket.get(kind) ?? 0) + 1);
     const stats = await readFile(join(this.#mountPoint, ".weir/stats"), "utf8");
-    const { metricsUrl } = await this.#cluster.masters[0]!.ready();
-    const metrics = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
-    const calls = countsIn(
-      metrics,
-      /^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm,
-    );
     return {
       bucket,
       log: new Map([["entries", appliedIndex]]),
       fuse: new Map(countsIn(stats, /"operation":"(\w+)","count":(\d+)/g)),
-      master: new Map(calls.filter(([method]) => !periodicCalls.test(method))),
+      master: await callsTo(this.#cluster.masters),
+      worker: await callsTo(this.#cluster.workers),
     };
   }
 }
@@ -169,6 +164,18 @@ export function assertCosts(costs: Costs, units: number, limits: Limits): void {
     if (total > limit)
       throw new OverLimit(`${layer}: expected at most ${limit}\n${lines.join("")}`);
   }
+}
+
+async function callsTo(servers: readonly ControlledProcess[]): Promise<Map<string, number>> {
+  const pattern = /^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm;
+  const calls = new Map<string, number>();
+  for (const server of servers) {
+    const { metricsUrl } = await server.ready();
+    const metrics = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
+    for (const [method, count] of countsIn(metrics, pattern))
+      if (!periodicCalls.test(method)) calls.set(method, (calls.get(method) ?? 0) + count);
+  }
+  return calls;
 }
 
 function countsIn(text: string, pattern: RegExp): [string, number][] {

@@ -66,6 +66,10 @@ export class InodeClient extends InodeCommands implements FileSystem {
     return this.shared.files.has(inode);
   }
 
+  isOpenForWriting(inode: InodeId): boolean {
+    return this.shared.files.get(inode)?.isWritable === true;
+  }
+
   /** Whether this client has written to a file that is still open. */
   get isWriting(): boolean {
     return [...this.shared.files.values()].some(({ writer }) => writer !== undefined);

@@ -195,10 +195,9 @@ export class Planner {
   }
 
   setAttributes(inode: InodeId, changes: AttributeChanges): Plan | undefined {
-    const { overlay } = this.#pending;
     const before = this.#status(inode);
-    if (before === undefined || before.nlink === 0 || this.#isInUse(inode)) return undefined;
-    const directory = before.kind === "directory" ? inode : overlay.originOf(inode)?.parent;
+    if (before === undefined || before.nlink === 0 || this.#mayChange(inode)) return undefined;
+    const directory = before.kind === "directory" ? inode : this.#parentOfUnpersisted(before);
     if (directory === undefined || this.#terms(directory) === undefined) return undefined;
     const seenAt = this.#pending.now(before);
     const status = withAttributes(this.#caller, before, changes, seenAt);
@@ -300,12 +299,29 @@ export class Planner {
     return isDeniedBySticky(this.#caller, parent, child) ? undefined : child;
   }
 
+  /**
+   * Returns the directory whose lease covers a file that is queued or not yet in the UFS. The masters
+   * compare other files with the UFS before they change attributes, and may then refuse.
+   */
+  #parentOfUnpersisted({ inode, lineageId, draft }: FileStatus): InodeId | undefined {
+    const origin = this.#pending.overlay.originOf(inode);
+    if (origin !== undefined) return origin.parent;
+    const parent = this.#leases.parentOfDirty(inode);
+    if (parent === undefined || (lineageId ?? draft) !== undefined) return undefined;
+    return this.#terms(parent)?.mayHaveImmutables === false ? parent : undefined;
+  }
+
   #isInUse(inode: InodeId): boolean {
+    return this.#mayChange(inode) || this.#client.isOpen(inode);
+  }
+
+  /** Returns whether a call or a handle may change the inode outside the queue. */
+  #mayChange(inode: InodeId): boolean {
     const pending = this.#pending;
     return (
       !pending.accepts(inode) ||
       pending.files.get(inode)?.isOpen === true ||
-      this.#client.isOpen(inode)
+      this.#client.isOpenForWriting(inode)
     );
   }
 }

@@ -125,6 +125,13 @@ export class DirectoryLeases {
     return this.#options.cache.leased(inode)?.status;
   }
 
+  /** Returns the leased directory of a file that is not in the UFS, as far as the feed has reported. */
+  parentOfDirty(inode: InodeId): InodeId | undefined {
+    const entry = this.#options.cache.leased(inode);
+    const isDirty = entry?.state === "current" && entry.status.persistence !== "persisted";
+    return isDirty ? entry.listing.directory : undefined;
+  }
+
   /**
    * Returns whether to fetch an inode's status again, because fields that the directory lease does
    * not protect have changed since it was cached.

@@ -90,6 +90,11 @@ export class SharedFile {
     this.inode = inode;
   }
 
+  get isWritable(): boolean {
+    if (this.writer !== undefined || this.pins > 0) return true;
+    return [...this.handles].some((handle) => handle.isWritable);
+  }
+
   get reported(): FileStatus | undefined {
     return this.#reported;
   }
@@ -202,6 +207,10 @@ export class OpenFile implements FileHandle {
     if (!this.#options.read) return undefined;
     const { status, isLocated } = this.#reader;
     return isLocated ? status.version : latest;
+  }
+
+  get isWritable(): boolean {
+    return this.#options.write;
   }
 
   get status(): FileStatus {

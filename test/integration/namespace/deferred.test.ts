@@ -150,6 +150,31 @@ describe("deferred changes", function () {
     await files.close();
   });
 
+  it("queue the chmod of a committed file, unless it is open for writing or persisted", async () => {
+    const { client, files, put, directory, lease } = await mount({ deferCommits: true });
+    const { top, path } = await directory();
+    const isQueued = async (inode: InodeId, mode: number) => {
+      await lease(top);
+      await files.setAttributes(inode, { mode });
+      return (await client.inodes.freshStatus(inode)).mode !== mode;
+    };
+    await (await files.create(top, "cached", { ...owner, writeType: "MUST_CACHE" })).close();
+    const { inode } = await files.lookup(top, "cached");
+    for (const write of [true, false]) {
+      const handle = await files.open(inode, { read: true, write });
+      assert.equal(await isQueued(inode, write ? 0o700 : 0o600), !write);
+      await handle.close();
+    }
+    await put(top, "stored", "text");
+    await files.commitAll();
+    const stored = await files.lookup(top, "stored");
+    await client.inodes.waitPersisted(stored.inode);
+    assert.equal(await isQueued(stored.inode, 0o640), false);
+    assert.equal(await isQueued(inode, 0o400), true);
+    assert.equal((await other.stat(`${path}/cached`)).mode, 0o400);
+    await files.close();
+  });
+
   it("keep both files if the name was taken after the lease was lost", async () => {
     const { create, directory } = await mount({ isDeaf: true });
     const { top, path } = await directory();

@@ -1,9 +1,10 @@
-/** Replays a log on a second master that crashes, restarts and installs snapshots. */
+/** Replays a log on a second master that speculates, crashes, restarts and installs snapshots. */
 import assert from "node:assert/strict";
 import { type Random, seededRandom } from "../../../../src/lib/clock.ts";
 import { type AppliedEntry, applyEntry, rangesOf } from "../../../../src/master/state/machine.ts";
 import { PrefetchPlan } from "../../../../src/master/state/prefetch.ts";
-import type { Metastore } from "../../../../src/master/metastore/types.ts";
+import type { Metastore, PointReader } from "../../../../src/master/metastore/types.ts";
+import { WriteSet } from "../../../../src/master/metastore/write-set.ts";
 import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
 import { asSent, type Machine } from "../machine-fixture.ts";
 
@@ -37,7 +38,10 @@ export async function follow<Store extends Metastore>(
     const ranges = rangesOf(entry, store);
     await store.load(ranges);
     for (const keys of ahead.following(store)) await store.readAhead(keys);
-    const again = applyEntry(store, index, entry);
+    const isSpeculative = ranges.length === 0 && index % 2 === 0;
+    const writes = isSpeculative ? new WriteSet(frozenView(store)) : undefined;
+    const again = applyEntry(writes ?? store, index, entry);
+    writes?.applyTo(store);
     store.release(ranges);
     store.applied(index, 1);
     assert.deepEqual(shown(again), shown(machine.applied[index - 1]!), `entry ${String(index)}`);
@@ -59,6 +63,17 @@ export async function follow<Store extends Metastore>(
   }
   assert.equal(store.hash(), machine.state.hash());
   await store.close();
+}
+
+/** Freezes the records that are read. A change in place would be visible before the commit. */
+function frozenView(store: PointReader): PointReader {
+  return { get: (key) => store.get(key), read: (schema, key) => frozen(store.read(schema, key)) };
+}
+
+function frozen<T>(value: T): T {
+  if (Object.isFrozen(value) || ArrayBuffer.isView(value)) return value;
+  for (const part of Object.values(value as object)) frozen(part);
+  return Object.freeze(value);
 }
 
 function shown({ results, positions, replayed, events, changes }: AppliedEntry) {

@@ -384,6 +384,26 @@ describe("programs on a mount with the kernel transport [needs: fuse] [needs: ro
     assert.equal((await run("findmnt", ["-no", "FSROOT", mnt])).stdout, "/\n");
   });
 
+  it("cannot delete files through a temporary mount, and find none left by a crash", async () => {
+    /** Mounts again. Runs `script` right after the bind, with the temporary mount in $staging. */
+    async function remount(script: string): Promise<void> {
+      await end(server, "SIGKILL");
+      await unmount(mnt, { lazy: true });
+      const wrapper = `#!/bin/sh
+PATH=\${PATH#*:}; mount "$@" || exit; test "$2" = --bind || exit 0
+staging=$(dirname "$3"); cd ${scratch}; ${script}`;
+      await writeFile(join(scratch, "mount"), wrapper, { mode: 0o755 });
+      const PATH = `${scratch}:${process.env["PATH"]}`;
+      const settings = { WEIR_FUSE_ALLOW_OTHER: "true", PATH };
+      server = await startMount(mnt, "kernel", { stderr: "ignore", settings });
+    }
+
+    await assert.rejects(remount('printf %s "$staging" > left; kill -9 $PPID'), /came up/);
+    await remount('echo kept > mnt/f; find "$staging" -type f -delete; true');
+    assert.equal(await readFile(join(mnt, "f"), "utf8"), "kept\n");
+    assert.equal(await mountedAt(await readFile(join(scratch, "left"), "utf8")), undefined);
+  });
+
   it("get an error when the connection is aborted, and no dead mount remains", async () => {
     const { ended } = await waiting("stuck-1");
     const user = spawn("sleep", ["60"], { cwd: mnt });

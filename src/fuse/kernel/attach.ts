@@ -14,7 +14,8 @@ import { dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { rootAliasName } from "../../lib/os/mount-table.ts";
+import { isDeadMount } from "../../lib/os/dead-mount.ts";
+import { isWeirMount, mountTable, rootAliasName } from "../../lib/os/mount-table.ts";
 import { unmount } from "../../lib/os/unmount.ts";
 import { mountedAt } from "../mount-point.ts";
 import type { Device } from "./device.ts";
@@ -51,17 +52,10 @@ export async function attach(device: Device, options: AttachOptions): Promise<At
 }
 
 async function attachAlias(device: Device, options: AttachOptions): Promise<Attachment> {
+  await removeDeadStaging(options.logger);
   // The parent's mode of 0700 keeps out users who cannot reach the real mount point.
   const staging = join(await mkdtemp(join(tmpdir(), "weir-attach-")), "mount");
-  const undo = async () => {
-    try {
-      await unmount(staging, { lazy: true });
-      await rmdir(staging);
-      await rmdir(dirname(staging));
-    } catch (error) {
-      options.logger.warn({ staging, error: String(error) }, "a temporary directory is left");
-    }
-  };
+  const undo = () => removeStaging(staging, options.logger);
   const finish = async () => {
     // A bind mount inherits flags such as `nosuid` and `ro`.
     await runMount(["--bind", join(staging, rootAliasName)], options.mountPoint);
@@ -74,6 +68,24 @@ async function attachAlias(device: Device, options: AttachOptions): Promise<Atta
   } catch (error) {
     await undo();
     throw error;
+  }
+}
+
+/** Removes the temporary mounts of processes that were killed while attaching. They make df fail. */
+async function removeDeadStaging(logger: Logger): Promise<void> {
+  for (const { mountPoint, user } of mountTable().filter(isWeirMount)) {
+    const isStaging = user === 0 && /\/weir-attach-\w{6}\/mount$/.test(mountPoint);
+    if (isStaging && (await isDeadMount(mountPoint))) await removeStaging(mountPoint, logger);
+  }
+}
+
+async function removeStaging(staging: string, logger: Logger): Promise<void> {
+  try {
+    await unmount(staging, { lazy: true });
+    await rmdir(staging);
+    await rmdir(dirname(staging));
+  } catch (error) {
+    logger.warn({ staging, error: String(error) }, "a temporary directory is left");
   }
 }
 

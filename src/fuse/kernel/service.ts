@@ -23,7 +23,7 @@ import { CachedAttributes } from "./caching/cached-attributes.ts";
 import { CachedListings } from "./caching/cached-listings.ts";
 import { CachedNames } from "./caching/cached-names.ts";
 import { Callers } from "./callers.ts";
-import type { Device } from "./device.ts";
+import { type Device, maxBytes } from "./device.ts";
 import { isLastClose } from "./last-close.ts";
 import { KernelLocks } from "./locks.ts";
 import { rootAliasGeneration } from "./nodes.ts";
@@ -452,18 +452,23 @@ export class Service {
     });
   }
 
+  /** Returns whether a request is for the root of the temporary mount; see attach.ts. */
+  #isAboveAlias({ node, generation }: Header): boolean {
+    return node === rootInodeId && generation !== this.#rootGeneration;
+  }
+
   async #lookup(header: Header, name: string): Promise<KernelResponse> {
     const { node, pid } = header;
-    if (node === rootInodeId && header.generation !== this.#rootGeneration) {
-      if (name !== rootAliasName) return { ...done, errno: errnoOf.NotFound };
-      const lifetimes = { ...uncached, generationOf: () => this.#rootGeneration };
-      return this.#entry(header, await this.#own.files.getStatus(node), lifetimes);
-    }
     const inode = this.#dropper.inodeAt(pid, name);
     if (inode !== undefined) {
       const { generationOf } = this.#lifetimes;
       const status = this.#shown(header, await this.#own.files.getStatus(inode));
       return { reply: entryReply(status, { ...uncached, generationOf }) };
+    }
+    if (this.#isAboveAlias(header)) {
+      if (name !== rootAliasName) return { ...done, errno: errnoOf.NotFound };
+      const lifetimes = { ...uncached, generationOf: () => this.#rootGeneration };
+      return this.#entry(header, await this.#own.files.getStatus(node), lifetimes);
     }
     const place = { parent: node, name };
     const nameMs = this.#owners?.areMixed === true ? 0 : this.#leasedNameMs;
@@ -727,6 +732,8 @@ export class Service {
   }
 
   async #openDirectory(header: Header): Promise<KernelResponse> {
+    // A listing would lead a program that cleans the temporary directory to the real files.
+    if (this.#isAboveAlias(header)) return { ...done, errno: errnoOf.NotFound };
     // Let the open succeed even if the directory has been removed. READDIR reports the error later.
     const status = await this.#own.files.getStatus(header.node).catch(undefinedOn("NotFound"));
     if (status !== undefined) await this.#checkAccess(header, permission.read);
@@ -741,7 +748,8 @@ export class Service {
   ): Promise<KernelResponse> {
     const { node } = header;
     const stream = this.#directories.streamOf(handle);
-    const buffer = this.#buffers.take(size);
+    // `max_read` does not limit listings, so a kernel with large pages may ask for more.
+    const buffer = this.#buffers.take(Math.min(size, maxBytes));
     const lifetimes = kind === "readdirplus" ? this.#lifetimes : undefined;
     const reply = new DirectoryReply(buffer, size, lifetimes);
     const own = { inode: node, kind: "directory" } as const;

@@ -44,15 +44,16 @@ class ServedFiles {
   isResending = false;
   #unique = 0;
 
-  constructor(passing?: ServiceOptions["passing"]) {
+  constructor(passing?: ServiceOptions["passing"], hasRootAlias = false) {
     const lifetimes = { nameMs: 0, attributesMs: 0 };
     const { operations } = this;
     const dropper = new PageDropper(undefined);
     dropper.drop = async (inode) => {
       this.dropped.push(inode);
     };
+    dropper.inodeAt = (_, name) => (name === "for-the-dropper" ? this.dropped[0] : undefined);
     const onPassed = () => undefined;
-    const of = { operations, lifetimes, dropper, onPassed, passing };
+    const of = { operations, lifetimes, dropper, onPassed, passing, hasRootAlias };
     const parts = { ...of, clock: systemClock, buffers: new Buffers() };
     const send = (reply: Buffer) => {
       const unique = reply.readUInt32LE(outHeader.unique);
@@ -124,6 +125,21 @@ describe("The FUSE request server", () => {
     assert.deepEqual(await served.ask(opcode.open, 1), { errno: -71, bytes: 16 });
     const missing = await served.ask(opcode.lookup, 1, Buffer.from("missing\0"));
     assert.deepEqual(missing, { errno: -2, bytes: 16 });
+  });
+
+  it("serves a READDIR that is larger than any pooled buffer", async () => {
+    const served = new ServedFiles();
+    await served.ask(opcode.opendir, 1, Buffer.alloc(8));
+    const body = Buffer.concat([served.content.subarray(0, 8)], 40);
+    body.writeUInt32LE(16 * 1024 ** 2, 16);
+    assert.deepEqual(await served.ask(opcode.readdir, 1, body), { errno: 0, bytes: 80 });
+  });
+
+  it("lets only the page dropper reach files through the parent of the root alias", async () => {
+    const served = new ServedFiles(undefined, true);
+    served.dropped.push(await served.make("file"));
+    assert.equal((await served.ask(opcode.lookup, 1, Buffer.from("file\0"))).errno, -2);
+    assert.equal((await served.lookUp("for-the-dropper")).inode, served.dropped[0]);
   });
 
   it("closes a handle that it opened for a caller that has gone", async () => {

@@ -17,7 +17,6 @@ import {
   writebackOp,
 } from "../state/core/model.ts";
 import { baseOf, targetNameOf } from "../state/writeback/base-versions.ts";
-import { guardsObject } from "../state/writeback/overtaking.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
 import {
   inodeOf,
@@ -380,7 +379,6 @@ export class WritebackAttempts {
     const mustGoOn =
       error.code === "PermissionDenied" ||
       op.revokes === true ||
-      guardsObject(reader, op) ||
       (precedesReplacement && !needsNewName);
     const isPermanent =
       failure === "refused" && (isTagging || (attempts >= permanentErrorAttempts && !mustGoOn));

@@ -30,7 +30,7 @@ export async function conflictCommand(
   for await (const each of pendingWritebackOps(reader, op.mountId)) {
     if (each.id > scannedUpTo) break;
     // Skip earlier failed operations: renames may have run since, making their paths outdated.
-    if (each.id < op.id && each.failed !== undefined) continue;
+    if (each.id < op.id && each.failed !== undefined && !each.failed.keepsPlace) continue;
     if (tracker.step(each) !== undefined) affected.push(each.id);
   }
   return { kind: "ufsConflict", op: op.id, obstacle, affected, scannedUpTo };

@@ -4,7 +4,8 @@
  *
  * Invariants
  * 1. An operation waits for all earlier ones on the same path, an ancestor or a descendant. A
- *    permanently failed operation blocks others only if it is a rename or a deletion.
+ *    permanently failed operation blocks others only if it moves, deletes, replaces or restricts
+ *    an entry.
  * 2. Operations are loaded from the metastore until `lookAhead` of them can run. Blocked and failed
  *    operations do not count. Retries may use at most half of the concurrency limit.
  * 3. File deletions and small operations run in batches, and count less toward `lookAhead`. An
@@ -191,7 +192,7 @@ export class MountQueue {
   /**
    * Returns up to `max` failing operations, so that the caller can check whether later changes have
    * made them obsolete. Successive calls rotate through all of them. Only operations that await a
-   * retry, or that failed permanently and block nothing, are returned.
+   * retry, or that failed permanently and are no rename or deletion, are returned.
    */
   nextStuck(max: number): PendingWriteback[] {
     const batch: PendingWriteback[] = [];
@@ -200,7 +201,12 @@ export class MountQueue {
       this.#stuck.delete(pending);
       this.#stuck.add(pending);
     }
-    return batch.filter((pending) => pending.phase === "paused" || this.#failed.has(pending));
+    return batch.filter(
+      (pending) =>
+        pending.phase === "paused" ||
+        this.#failed.has(pending) ||
+        (pending.phase === "waiting" && pending.op.failed?.keepsPlace === true),
+    );
   }
 
   /** Appends a new operation, or replaces a changed one without altering its position. */
@@ -351,7 +357,7 @@ export class MountQueue {
     this.#forget(pending);
     if (pending.attempts >= stuckAttempts) this.#stuck.add(pending);
     if (pending.op.failed === undefined) this.#pause(pending);
-    else this.#failed.add(pending);
+    else if (!blocksOthers(pending.op)) this.#failed.add(pending);
   }
 
   /** Makes a delayed operation due immediately. */
@@ -471,8 +477,8 @@ export function isFileDelete({ action }: WritebackOp): boolean {
 }
 
 /** Whether a permanently failed operation still blocks later ones on its paths. */
-function blocksOthers({ action }: WritebackOp): boolean {
-  return action.kind === "delete" || action.kind === "rename";
+function blocksOthers({ action, failed }: WritebackOp): boolean {
+  return action.kind === "delete" || action.kind === "rename" || failed?.keepsPlace === true;
 }
 
 /**

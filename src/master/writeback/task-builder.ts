@@ -59,6 +59,9 @@ export async function workOf(
   const base = baseOf(reader, sourceNameOf(op));
   switch (action.kind) {
     case "persist": {
+      const atStart = inodeOf(reader, action.inode);
+      if (atStart === undefined) return undefined;
+      const rightsAtStart = rightsOf(reader, atStart);
       const layout = await layoutOf();
       const file = inodeOf(reader, action.inode);
       if (layout === undefined || file === undefined) return undefined;
@@ -69,7 +72,11 @@ export async function workOf(
       if (layout.status.draft === "overwrite" && (previous ?? file).version !== action.version)
         return undefined;
       const { mtime } = previous ?? file;
-      const current = rightsOf(reader, file);
+      // Rights that were granted during the lookup may be meant for bytes that the layout lacks.
+      const current =
+        file.version === layout.status.version
+          ? rightsOf(reader, file)
+          : withLaterRestrictions(reader, file, rightsAtStart);
       const limit = rightsLimitOf(reader, op, previous?.rights ?? current);
       const earlier =
         limit && previous ? limitedTo(limit, previous.rights) : (limit ?? previous?.rights);
@@ -171,9 +178,7 @@ export async function workOf(
       const inode = inodeOf(reader, action.inode);
       const isDirectory = inode?.kind === "directory";
       // An observed object may be replaced or deleted, but it is not this file's to change.
-      const own = isDirectory
-        ? undefined
-        : { ...base, observed: undefined, ...(op.hides && { uploads: [] }) };
+      const own = isDirectory ? undefined : { ...base, observed: undefined };
       const { properties } = action;
       if (properties !== undefined) {
         // If the file's first upload was superseded, the path still has the object it replaces.
@@ -341,7 +346,7 @@ export function isUnchanged(reader: StateReader, { id, revision }: WritebackOp):
 
 /** Returns the command that ends an operation. */
 export function done(
-  { id }: WritebackOp,
+  { id, failed }: WritebackOp,
   result: Partial<Omit<Extract<Command, { kind: "ufsDone" }>, "kind">>,
 ): Command {
   const { fingerprint, aside, error, written, stored, skipped, rights, lacksTags } = result;
@@ -357,6 +362,7 @@ export function done(
     rights,
     lacksTags,
     markerSec: result.markerSec,
+    ...(failed && { hadFailed: true }),
   };
 }
 

@@ -302,6 +302,8 @@ export const leaderCommands = {
     lacksTags: appended(boolean),
     /** The store's time of the directory marker that the operation wrote. */
     markerSec: appended(unsigned()),
+    /** The leader skips a failed operation. Fails with `Stale` if that was retried or replaced since. */
+    hadFailed: appended(boolean),
   },
   /** Adds local disks to those on which a mount must stay. */
   recordDisks: { mount: mountId, disks: localDisks },

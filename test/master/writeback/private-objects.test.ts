@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
+import { done } from "../../../src/master/writeback/task-builder.ts";
 import { isHidden } from "../../support/fakes/memory-ufs.ts";
 import { checkInvariants } from "../state/invariants.ts";
 import { createCommand } from "../state/machine-fixture.ts";
@@ -63,6 +64,10 @@ for (const store of ["file system", "bucket"]) {
       };
       return refusals;
     }
+    function idle(): Promise<void> {
+      let rounds = 100;
+      return runUntil(() => rounds-- === 0);
+    }
     const hasFailed = () => world.machine.pending().some((op) => op.failed);
 
     beforeEach(async () => {
@@ -96,6 +101,10 @@ for (const store of ["file system", "bucket"]) {
     for (const [event, open] of Object.entries({
       "is opened": () => chmod(outer, 0o755),
       "moves out": () => move(outer, "e", world.top),
+      "moves out and back": () => {
+        move(outer, "e", world.top);
+        move(world.top, "e", outer);
+      },
     })) {
       for (const [name, change] of Object.entries(changes)) {
         it(`hides the object of a skipped ${name} before its directory ${event}`, async () => {
@@ -110,17 +119,57 @@ for (const store of ["file system", "bucket"]) {
         ["write", edit],
         ["setAttributes", () => chmod(file(), 0o600)],
       ] as const) {
-        it(`repeats a refused ${kind} before its directory ${event}`, async () => {
+        it(`waits for a failed ${kind} before its directory ${event}`, async () => {
           const refusals = refuse(kind);
           change();
-          await runUntil(() => refusals.count > 6 || hasFailed());
+          await runUntil(hasFailed);
           open();
-          await runUntil(() => refusals.count > 7);
+          await idle();
           refusals.isOver = true;
+          world.decide();
+          await drain();
+        });
+
+        it(`waits for a ${kind} that failed in public before its directory closes and ${event}`, async () => {
+          const bytes = secret;
+          secret = "none";
+          chmod(outer, 0o755);
+          const refusals = refuse(kind);
+          change();
+          await runUntil(hasFailed);
+          chmod(outer, 0o700);
+          await runUntil(() => modeAt("d") === 0o700);
+          secret = bytes;
+          open();
+          world.newLeader();
+          await idle();
+          refusals.isOver = true;
+          world.decide();
           await drain();
         });
       }
     }
+
+    it("does not apply a chmod to the object that a skipped upload has left", async () => {
+      chmod(file(), 0o600);
+      chmod(outer, 0o755);
+      edit();
+      chmod(file(), 0o644);
+      edit();
+      await drain();
+    });
+
+    it("does not take a late skip of a failed upload for the chmod in its place", async () => {
+      const refusals = refuse("write");
+      edit();
+      await runUntil(hasFailed);
+      refusals.isOver = true;
+      const skip = done(world.machine.pending()[0]!, {});
+      chmod(outer, 0o755);
+      edit();
+      assert.equal(world.machine.run(skip).ok, false);
+      await drain();
+    });
 
     it("needs no chmod for a skipped upload if another directory is opened", async () => {
       const refusals = refuse("setAttributes");
@@ -138,8 +187,10 @@ for (const store of ["file system", "bucket"]) {
       await runUntil(() => pathsWith(secret).length === 0);
     });
 
-    it("lets an operator discard a refused chmod", () => {
+    it("lets an operator discard a refused chmod", async () => {
+      refuse("setAttributes");
       chmod(file(), 0o600);
+      await runUntil(hasFailed);
       world.machine.done({ kind: "discardWriteback", op: world.machine.pending()[0]!.id });
     });
 

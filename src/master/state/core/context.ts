@@ -311,6 +311,7 @@ export function patchInternal(
       | "link"
       | "cleared"
       | "extentCount"
+      | "moveOp"
       | "removeOp"
       | "leftAt"
       | "attributesOp"

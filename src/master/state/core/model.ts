@@ -554,6 +554,8 @@ export const inode = struct({
   lastQuotas: appended(list(inodeId)),
   /** A rollback has unlinked the file. No user asked for that, so writes to it must fail. */
   isRolledBack: appended(boolean),
+  /** The latest operation, possibly ended, that moves the inode to another directory. */
+  moveOp: appended(unsigned<WritebackOpId>()),
 });
 export type Inode = Infer<typeof inode>;
 
@@ -899,6 +901,8 @@ export const writebackOp = struct({
       sinceMs: unsigned(),
       /** An `ErrorCode`, possibly from another Weir version. */
       code: appended(text),
+      /** Later operations wait, because they rely on an object being replaced or restricted. */
+      keepsPlace: appended(boolean),
     }),
   ),
   /** The directory entry that a rename or a new hard link is about to create in the UFS. */
@@ -951,8 +955,10 @@ export const writebackOp = struct({
   /** For a directory's attribute update: whether somebody may gain, or lose, access through it. */
   grants: appended(boolean),
   revokes: appended(boolean),
-  /** A chmod that stands for a skipped upload (writeback/private-objects.ts). */
+  /** A chmod that stands for a skipped operation (writeback/private-objects.ts). */
   hides: appended(boolean),
+  /** For a change of a file's rights, the version of the file when it was queued. */
+  forVersion: appended(unsigned()),
 });
 export type WritebackOp = Infer<typeof writebackOp>;
 

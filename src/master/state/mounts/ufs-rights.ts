@@ -41,6 +41,11 @@ import {
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "../writeback/base-versions.ts";
+import {
+  type AttributeChange,
+  limitedToVersion,
+  withChange,
+} from "../writeback/private-objects.ts";
 import { queueAttributes, queueCreate } from "../writeback/queue.ts";
 import { isLocalFingerprint, mayBeSameObject } from "./fingerprints.ts";
 import { privateRights } from "./private-mounts.ts";
@@ -303,8 +308,6 @@ export function withLaterRestrictions(reader: PointReader, file: Inode, rights: 
   return withMode(limited, limited.mode & (file.mode | 0o1777));
 }
 
-type AttributeChange = Extract<WritebackOp["action"], { kind: "setAttributes" }>;
-
 /**
  * Returns the part of a queued attribute change that may reach the UFS now that its turn has come,
  * or undefined if the entry at its path is not the inode's own.
@@ -325,9 +328,23 @@ export function permittedChange(
   if (op.id < (inode.rightsFromOp ?? 0)) {
     return { ...change, mode: undefined, uid: undefined, gid: undefined, acls: undefined };
   }
-  const changesRights = (change.mode ?? change.uid ?? change.gid) !== undefined;
-  if (inode.oldObject?.inode !== inode.id || !changesRights) return change;
-  return { ...change, acls: undefined, ...rightsOfOldObject(reader, inode) };
+  if (inode.oldObject?.inode !== inode.id || op.forVersion === undefined)
+    return limitedToVersion(reader, op, inode, change);
+  const old = rightsOfOldObject(reader, inode);
+  const rights = limitedTo(old, withChange(old, change));
+  return limitedToVersion(reader, op, inode, { ...change, acls: undefined, ...rights });
+}
+
+/**
+ * Call when an upload or chmod has met a later version than it was queued for. It may have withheld
+ * rights, and no further upload may be due.
+ */
+export function restoreRights(context: Context, op: WritebackOp): void {
+  const file = inodeOf(context.state, op.action.inode!);
+  if (!file?.nlink || file.persistedVersion !== file.version) return;
+  const { rights } = baseOf(context.state, sourceNameOf(op));
+  if (rights && !areSameRights(rights, rightsOf(context.state, file)))
+    queueRights(context, file.id);
 }
 
 function isObjectOf(reader: PointReader, { id, source, nlink }: Inode, link: Link): boolean {

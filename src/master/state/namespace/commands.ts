@@ -82,7 +82,8 @@ import {
   queueHardLink,
   requeueUploads,
 } from "../writeback/queue.ts";
-import { ufsMayHold, dequeueOp } from "../writeback/queue-rows.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { dropFailed } from "../writeback/private-objects.ts";
 import { failedLinkWrite } from "../writeback/hard-links.ts";
 import { releaseName } from "../writeback/base-versions.ts";
 import {
@@ -470,7 +471,7 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
       patchInternal(context, source.id, { hasOtherObjects: true });
   }
   if (unwritten !== undefined) {
-    dequeueOp(context, unwritten);
+    dropFailed(context, unwritten);
     // The latest upload of this hard link failed, but the UFS may still have an earlier version
     // under the old name, so queue a delete of the old name.
     queueDelete(context, source, from, "file");

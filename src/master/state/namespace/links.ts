@@ -40,7 +40,8 @@ import {
   queueRename,
   requeueUploads,
 } from "../writeback/queue.ts";
-import { ufsMayHold, dequeueOp } from "../writeback/queue-rows.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { dropFailed } from "../writeback/private-objects.ts";
 import { releaseName } from "../writeback/base-versions.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
 import { withdrawCreation, withdrawUploads } from "../writeback/merging.ts";
@@ -299,7 +300,7 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
       // The rename below puts the content at the next link's UFS path, so a failed upload to that
       // path no longer needs to be retried.
       const unwritten = failedLinkWrite(context, child, successor);
-      if (unwritten !== undefined) dequeueOp(context, unwritten);
+      if (unwritten !== undefined) dropFailed(context, unwritten);
       queueRename(context, child, { from: link, to: successor });
     }
   }
@@ -313,7 +314,7 @@ export function forgetFileLink(context: Context, child: Inode, link: Link): void
     if (child.readers !== undefined) inputRemoved(context, child);
   } else countHardLink(context, child.mountId, -1);
   const unwritten = failedLinkWrite(context, child, link);
-  if (unwritten !== undefined) dequeueOp(context, unwritten);
+  if (unwritten !== undefined) dropFailed(context, unwritten);
   const lastQuotas = child.nlink === 1 ? lastQuotasOf(context, child, link) : undefined;
   removeLink(context, child, link, child.nlink - 1);
   if (child.nlink === 1) patchInternal(context, child.id, { lastParent: link.parent, lastQuotas });

@@ -21,8 +21,8 @@ import {
   victimOf,
 } from "./base-versions.ts";
 import { afterSkipped } from "./conflicts.ts";
-import { asExecuted, guardsObject } from "./overtaking.ts";
-import { hideOldObject, restoreRights } from "./private-objects.ts";
+import { asExecuted } from "./overtaking.ts";
+import { guardsObject, hideOldObject } from "./private-objects.ts";
 import { putOp, attributesEnded, dequeueOp } from "./queue-rows.ts";
 import { markPersisted, moveSource } from "../content/content.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
@@ -43,7 +43,7 @@ import {
 import { isHardLinkWrite, requireDiscardable } from "./hard-links.ts";
 import { queueProperties, settleProperties, trackDefaultHeaders } from "./properties.ts";
 import { endConditional } from "./conditional-writes.ts";
-import { setBaseRights, forgetChange } from "../mounts/ufs-rights.ts";
+import { setBaseRights, forgetChange, restoreRights } from "../mounts/ufs-rights.ts";
 import { beforeOverwrite, previousToUpload } from "../content/previous-content.ts";
 
 function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
@@ -57,6 +57,8 @@ function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"
  */
 export function ufsDone(context: Context, done: CommandOf<"ufsDone">): void {
   const op = requireOp(context, done);
+  if (done.hadFailed === true && op.failed === undefined)
+    refuse("Stale", `operation ${op.id} was retried or replaced`);
   if (op.isConditional === true) endConditional(context, op, done, () => finish(context, op, done));
   else finish(context, asExecuted(context.state, op), done);
   ufsChanged(context, [op]);
@@ -87,8 +89,11 @@ function finish(
   // object at the source or target path.
   if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
   if (done.error !== undefined || op.isConditional === true) return;
-  if (done.written !== undefined) restoreRights(context, op);
-  else if (done.fingerprint === undefined) hideOldObject(context, op);
+  const isEarly =
+    done.written !== undefined && op.id < (mountOf(context.state, op.mountId)!.closedOp ?? 0);
+  const isLate = op.forVersion !== undefined && op.forVersion !== node?.version;
+  if ((done.fingerprint ?? done.stored) === undefined) hideOldObject(context, op);
+  else if (isEarly || isLate) restoreRights(context, op);
 }
 
 /** Records that an object was moved aside for a file that the operation does not name (see `heir`). */
@@ -129,7 +134,9 @@ export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): voi
   if (op.isConditional === true)
     refuse("InvalidArgument", "a conditional write cannot stay queued");
   const { error, attempts, code } = failed;
-  putOp(context, { ...op, failed: { error, attempts, sinceMs: context.clusterTimeMs, code } });
+  const keepsPlace = guardsObject(context.state, op) || undefined;
+  const sinceMs = context.clusterTimeMs;
+  putOp(context, { ...op, failed: { error, attempts, sinceMs, code, keepsPlace } });
   attributesEnded(context, op);
   const inode = persistedBy(context, op);
   if (inode !== undefined) patchInode(context, inode, { persistence: "none" });
@@ -146,16 +153,15 @@ function requireFailed(
   command: CommandOf<"retryWriteback"> | CommandOf<"discardWriteback">,
 ): WritebackOp {
   const op = requireOp(context, command);
-  // These are retried indefinitely, and hold up their directory meanwhile.
-  const neverFails = op.revokes === true || guardsObject(context.state, op);
-  if (neverFails && command.kind === "discardWriteback") return op;
+  // An update that revokes access is retried indefinitely, and holds up its directory meanwhile.
+  if (op.revokes === true && command.kind === "discardWriteback") return op;
   if (op.failed === undefined) refuse("InvalidArgument", `operation ${op.id} has not failed`);
   return op;
 }
 
 /**
- * Retries a failed write-back operation. A delete or rename runs again unchanged. Any other kind is
- * replaced by a new operation built from the inode's current state.
+ * Retries a failed write-back operation. A delete, a rename or a chmod that has kept its place runs
+ * again unchanged. Any other is replaced by a new operation built from the inode's current state.
  */
 export function retryWriteback(context: Context, command: CommandOf<"retryWriteback">): void {
   const op = requireFailed(context, command);
@@ -164,8 +170,14 @@ export function retryWriteback(context: Context, command: CommandOf<"retryWriteb
     putOp(context, { ...op, failed: undefined });
     return;
   }
-  const isLatest = persistedBy(context, op) !== undefined;
   const file = inodeOf(context.state, action.inode);
+  if (action.kind === "setAttributes" && op.failed?.keepsPlace === true) {
+    putOp(context, { ...op, failed: undefined });
+    if (file !== undefined && file.attributesOp === undefined)
+      patchInternal(context, file.id, { attributesOp: op.id });
+    return;
+  }
+  const isLatest = persistedBy(context, op) !== undefined;
   if (isLatest && previousToUpload(file, op) !== undefined) {
     persistFile(context, {
       ...beforeOverwrite(file!),
@@ -177,6 +189,7 @@ export function retryWriteback(context: Context, command: CommandOf<"retryWriteb
   const isAt = (path: string) => (link: Link) => ufsPathOfLink(context.state, link) === path;
   dequeueOp(context, op);
   settle(context, op, { fingerprint: undefined, error: op.failed?.error });
+  hideOldObject(context, op);
   const inode = inodeOf(context.state, action.inode);
   if (inode === undefined) return;
   switch (action.kind) {

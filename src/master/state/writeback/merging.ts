@@ -26,7 +26,7 @@ import {
 import { isObjectStore } from "../mounts/object-stores.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, targetPathOf } from "./base-versions.ts";
-import { type AccessChange, noteAccessChange, precedesUpdateAbove } from "./overtaking.ts";
+import { type AccessChange, noteAccessChange, precedesPathChange } from "./overtaking.ts";
 import { putOp, dequeueOp, isWritable, noteLostName, ufsMayHold } from "./queue-rows.ts";
 import { seal, setMergeable } from "./sealing.ts";
 
@@ -216,7 +216,7 @@ export function mergeAttributes(
   const isRealDirectory = inode.kind === "directory" && !isPlainBucket(context, inode.mountId);
   if (isRealDirectory && !isLast(context, ops[0]!)) return false;
   const changesRights = (change.mode ?? change.uid ?? change.gid) !== undefined;
-  if (changesRights && creations?.some((op) => precedesUpdateAbove(state, op))) return false;
+  if (changesRights && creations?.some((op) => precedesPathChange(state, op))) return false;
   for (const op of ops) {
     const action = withChange(context, op, inode, change);
     const { grants = op.grants, revokes = op.revokes } = creations === undefined ? access : op;

@@ -130,7 +130,11 @@ function restoreInPlace(context: Context, file: Inode): void {
     ctime: context.wallTime,
   });
   cancelQueuedRights(context, file);
-  if (file.attributesOp !== undefined) queueRights(context, file.id);
+  // The object may lack rights that were left to the next upload (private-objects.ts).
+  const wanted = rightsOf(context.state, file);
+  const { rights = wanted } = baseOf(context.state, linksOf(context.state, file.id)[0]!);
+  if (file.attributesOp !== undefined || !areSameRights(rights, wanted))
+    queueRights(context, file.id);
   writeMissingLinks(context, file.id);
 }
 

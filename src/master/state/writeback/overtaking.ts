@@ -10,11 +10,11 @@ import {
   withoutAcls,
 } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchMount } from "../core/context.ts";
-import type { WritebackOp } from "../core/model.ts";
+import { type Context, patchInternal, patchMount } from "../core/context.ts";
+import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, linksOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
-import { baseOf, isVacant, sourceNameOf, targetNameOf, targetPathOf } from "./base-versions.ts";
+import { baseOf, isVacant, sourceNameOf } from "./base-versions.ts";
 
 export type AccessChange = Pick<WritebackOp, "grants" | "revokes">;
 
@@ -27,7 +27,7 @@ export function accessChangeOf(before: Rights | undefined, after: Rights): Acces
 }
 
 /** The owner's permissions do not count, because the owner can change them. */
-function admitsMore(rights: Rights, other: Rights): boolean {
+export function admitsMore(rights: Rights, other: Rights): boolean {
   if (rights.uid !== other.uid && rights.uid !== 0) return true;
   return ((limitedTo(rights, other).mode ^ rights.mode) & 0o1077) !== 0;
 }
@@ -56,8 +56,12 @@ export function noteAccessChange(context: Context, mount: MountId, access: Acces
 }
 
 /** Call after a rename is queued. */
-export function noteMove(context: Context, { mountId, directories }: WritebackOp): void {
+export function noteMove(
+  context: Context,
+  { id, mountId, action, directories }: WritebackOp,
+): void {
   if (directories.length < 2) return;
+  patchInternal(context, action.inode!, { moveOp: id });
   const [from, to] = directories.map((each) => guardsOf(context.state, each));
   noteAccessChange(context, mountId, {
     grants: [...from!].some((each) => !to!.has(each)),
@@ -71,49 +75,28 @@ export function precedes(
   op: WritebackOp,
   change: "openedOp" | "closedOp",
 ): boolean {
-  if (op.id >= (mountOf(reader, op.mountId)?.[change] ?? 0)) return false;
-  const link = targetNameOf(op);
-  if (ufsPathOfLink(reader, link) !== targetPathOf(op)) return true;
-  const file = op.action.inode && inodeOf(reader, op.action.inode);
-  const hasLeft =
-    file?.nlink && linksOf(reader, file.id).every(({ parent }) => parent !== link.parent);
-  return hasLeft === true || precedesUpdateAbove(reader, { ...op, directories: [link.parent] });
+  return op.id < (mountOf(reader, op.mountId)?.[change] ?? 0) && precedesPathChange(reader, op);
 }
 
 /**
- * Returns whether an upload or chmod must not fail for good, because a directory could then be opened
- * while it holds an object that the operation was to replace or restrict.
+ * Returns whether the entry that `op` writes moves afterwards, or a directory above it moves or gets
+ * its rights. Comparing paths would miss a move that a later one undoes. The current ancestors
+ * suffice, because they include the lowest directory that has moved.
  */
-export function guardsObject(reader: PointReader, op: WritebackOp): boolean {
-  const { action } = op;
-  if (op.hides === true) return true;
-  if (op.isConditional || (action.kind !== "persist" && action.kind !== "setAttributes"))
-    return false;
-  const [file, link] = [inodeOf(reader, action.inode), sourceNameOf(op)];
-  if (file?.kind !== "file") return false;
-  const { object, rights = rightsOf(reader, file) } = baseOf(reader, link);
-  const restricts =
-    action.kind === "persist"
-      ? (rights.mode & 0o77) !== 0
-      : (action.mode ?? action.uid ?? action.gid) !== undefined &&
-        admitsMore(rights, rightsOf(reader, file));
-  if (object === undefined || !restricts) return false;
-  if (precedes(reader, op, "openedOp")) return true;
-  // A later upload or delete takes over, and must not wait.
-  const hasSuccessor =
-    file.nlink === 0 || file.retained !== undefined || (file.persistOp ?? 0) > op.id;
-  return !hasSuccessor && guardsOf(reader, link.parent).size > 0;
+export function precedesPathChange(reader: PointReader, op: WritebackOp): boolean {
+  const entry = op.action.inode && inodeOf(reader, op.action.inode);
+  if (entry === undefined || (entry.moveOp ?? 0) > op.id) return true;
+  let above = inodeOf(reader, op.directories.at(-1)!);
+  while (above !== undefined && lastOpOf(above) < op.id) {
+    if (above.mountPoint) return false;
+    above = above.link && inodeOf(reader, above.link.parent);
+  }
+  // The history of a removed directory is unknown.
+  return true;
 }
 
-/** Returns whether a directory above gets its rights after `op`, which may make it private. */
-export function precedesUpdateAbove(
-  reader: PointReader,
-  { id, directories }: WritebackOp,
-): boolean {
-  let above = inodeOf(reader, directories[0]!);
-  while (above !== undefined && Math.max(above.attributesOp ?? 0, above.persistOp ?? 0) < id)
-    above = above.mountPoint ? undefined : above.link && inodeOf(reader, above.link.parent);
-  return above !== undefined;
+function lastOpOf({ attributesOp, persistOp, moveOp }: Inode): number {
+  return Math.max(attributesOp ?? 0, persistOp ?? 0, moveOp ?? 0);
 }
 
 /**
@@ -131,7 +114,7 @@ export function rightsLimitOf(
   const isInPlace = linksOf(reader, action.inode).some(
     (link) => link.parent === directories[0] && ufsPathOfLink(reader, link) === action.path,
   );
-  return isInPlace && !precedesUpdateAbove(reader, op) ? undefined : action.rights;
+  return isInPlace && !precedesPathChange(reader, op) ? undefined : action.rights;
 }
 
 /**

@@ -1,33 +1,91 @@
 /**
- * Leaves an object to its owner alone while its bytes are older or newer than the directories above
- * it assume. Waiting instead would starve a file that keeps changing, or its directory.
+ * Protects an object that is not what later operations assume, because the operation that was to
+ * replace or restrict it has not run.
+ *
+ * Invariants
+ * 1. If that operation has failed, it keeps its place in the queue.
+ * 2. If it is dropped before its path opens, a chmod takes its place and leaves the object to its
+ *    owner alone. Waiting for the next upload would starve the directory of a file that keeps changing.
+ * 3. A change of rights grants access only to the version for which it was queued.
  */
-import type { InodeId } from "../../../lib/ids.ts";
-import { forOwner } from "../../../rpc/inode-rules/rights.ts";
+import { forOwner, limitedTo, type Rights, withMode } from "../../../rpc/inode-rules/rights.ts";
+import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal, patchMount } from "../core/context.ts";
-import type { WritebackOp } from "../core/model.ts";
+import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
-import { cancelQueuedRights, queueRights } from "../mounts/ufs-rights.ts";
 import { baseOf, targetNameOf, targetPathOf } from "./base-versions.ts";
-import { precedes } from "./overtaking.ts";
-import { putOp } from "./queue-rows.ts";
+import { admitsMore, precedes } from "./overtaking.ts";
+import { dequeueOp, putOp } from "./queue-rows.ts";
+
+export type AttributeChange = Extract<WritebackOp["action"], { kind: "setAttributes" }>;
+
+export function withChange(rights: Rights, change: AttributeChange): Rights {
+  const { mode = rights.mode, uid = rights.uid, gid = rights.gid } = change;
+  return { mode, uid, gid, acls: change.mode === undefined ? rights.acls : change.acls };
+}
+
+/** Returns whether an operation, now that its turn has come, replaces or restricts an object. */
+export function guardsObject(reader: PointReader, op: WritebackOp): boolean {
+  const { action } = op;
+  if (op.hides === true) return true;
+  const { object, rights } = baseOf(reader, targetNameOf(op));
+  if (object === undefined) return false;
+  if (action.kind !== "setAttributes") return action.kind === "persist";
+  if (op.forVersion === undefined) return false;
+  if (rights === undefined) return true;
+  const changed = withChange(rights, action);
+  // A later chmod may rely on the new group.
+  return changed.gid !== rights.gid || admitsMore(rights, changed);
+}
+
+/** Returns a file's change of rights without its grants, if the object may be another version. */
+export function limitedToVersion(
+  reader: PointReader,
+  op: WritebackOp,
+  { version, persistedVersion }: Inode,
+  change: AttributeChange,
+): AttributeChange {
+  if (op.forVersion === undefined || (op.forVersion === version && version === persistedVersion))
+    return change;
+  const { rights, uploads } = baseOf(reader, targetNameOf(op));
+  // After an upload of unknown outcome, the object's rights are unknown too.
+  if (uploads.length > 0) return { ...change, ...ownerOnly(change.mode) };
+  if (rights === undefined) return change;
+  const wanted = withChange(rights, change);
+  if (!admitsMore(wanted, rights)) return change;
+  const limited = limitedTo(rights, wanted);
+  const { mode, uid, gid, acls } = withMode(limited, limited.mode & (wanted.mode | 0o1777));
+  return { ...change, mode, uid, gid, acls };
+}
+
+function ownerOnly(mode = 0o600) {
+  return { mode: mode & 0o700, uid: undefined, gid: undefined, acls: undefined };
+}
+
+/** Removes a failed operation whose work a later one takes over. */
+export function dropFailed(context: Context, op: WritebackOp): void {
+  dequeueOp(context, op);
+  hideOldObject(context, op);
+}
 
 /**
- * Call when an upload, or the rename that follows it, has ended without storing anything. If the old
- * object would become public, a chmod takes the operation's id, and thus its place in the queue. The
- * next upload restores the rights.
+ * Call when an operation has left the queue without changing the UFS. If the old object would become
+ * public, a chmod takes the operation's id, and thus its place. The next upload restores the rights.
  */
 export function hideOldObject(context: Context, op: WritebackOp): void {
   const { state } = context;
-  const { id, mountId, action } = op;
-  if (action.kind !== "persist" && action.kind !== "rename") return;
-  if (op.failed !== undefined || !precedes(state, op, "openedOp")) return;
+  const { id, mountId, action, failed } = op;
+  if (action.kind !== "persist" && action.kind !== "rename" && op.forVersion === undefined) return;
+  if ((failed !== undefined && !failed.keepsPlace) || !precedes(state, op, "openedOp")) return;
   const link = targetNameOf(op);
-  const { object, inode, rights: { mode } = { mode: 0o644 } } = baseOf(state, link);
-  if (object === undefined || inode === undefined || (mode & 0o77) === 0) return;
-  const [file, owner] = [inodeOf(state, action.inode), inodeOf(state, inode)];
+  const base = baseOf(state, link);
+  const { inode = action.inode!, rights: { mode } = { mode: 0o644 } } = base;
+  // An attempt without a response may have left an object too.
+  if (base.uploads.length === 0 && (base.inode === undefined || (mode & 0o77) === 0)) return;
+  const [file, owner] = [inodeOf(state, action.inode!), inodeOf(state, inode)];
   // No upload follows for an object that is current, as after a revert.
-  if (owner?.nlink && owner.persistedVersion === owner.version) return;
+  if (failed === undefined && owner?.nlink && owner.persistedVersion === owner.version) return;
+  if (file?.persistOp === id) patchInternal(context, file.id, { persistOp: undefined });
   if (file?.oldObject !== undefined) {
     const oldObject = { ...file.oldObject, rights: forOwner(file.oldObject.rights) };
     patchInternal(context, file.id, { oldObject });
@@ -35,8 +93,7 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
   // A sync must not take the new mode for an outside change.
   if (owner !== undefined && owner.attributesOp === undefined)
     patchInternal(context, inode, { attributesOp: id });
-  else if (owner?.nlink) requeueRights(context, inode);
-  const change = { mode: mode & 0o700, uid: undefined, gid: undefined, mtime: undefined };
+  const change = { ...ownerOnly(mode), mtime: undefined };
   patchMount(context, mountId, { pendingOps: mountOf(state, mountId)!.pendingOps + 1 });
   putOp(context, {
     id,
@@ -48,18 +105,4 @@ export function hideOldObject(context: Context, op: WritebackOp): void {
     queuedMs: op.queuedMs,
     hides: true,
   });
-}
-
-/** Call when an upload has stored a later version, which it may have left to the owner alone. */
-export function restoreRights(context: Context, op: WritebackOp): void {
-  const { state } = context;
-  const file = op.action.inode && inodeOf(state, op.action.inode);
-  if (!file?.nlink || op.id >= (mountOf(state, op.mountId)!.closedOp ?? 0)) return;
-  if (baseOf(state, targetNameOf(op)).rights?.mode !== file.mode) requeueRights(context, file.id);
-}
-
-/** Moves a file's changes of rights to the end of the queue. */
-function requeueRights(context: Context, id: InodeId): void {
-  cancelQueuedRights(context, inodeOf(context.state, id)!);
-  queueRights(context, id);
 }

@@ -45,6 +45,7 @@ import {
 } from "./merging.ts";
 import { type AccessChange, accessChangeOf, noteAccessChange, noteMove } from "./overtaking.ts";
 import type { Rights } from "../../../rpc/inode-rules/rights.ts";
+import { dropFailed } from "./private-objects.ts";
 import { enterNames } from "./pending-names.ts";
 import {
   aclsFieldOf,
@@ -62,11 +63,11 @@ import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { ufsMayHold, isWritable, dequeueOp, noteLostName } from "./queue-rows.ts";
+import { ufsMayHold, isWritable, noteLostName } from "./queue-rows.ts";
 
 interface Queued
   extends AccessChange,
-    Pick<WritebackOp, "mergeable" | "takesAttributes" | "formerPaths" | "formerId"> {
+    Pick<WritebackOp, "mergeable" | "takesAttributes" | "formerPaths" | "formerId" | "forVersion"> {
   readonly mountId: MountId;
   readonly action: WritebackOpAction;
   readonly directories: readonly InodeId[];
@@ -99,6 +100,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     takesAttributes: request.takesAttributes,
     grants: request.grants,
     revokes: request.revokes,
+    forVersion: request.forVersion,
   };
   sealBefore(context, op);
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op), true);
@@ -418,7 +420,7 @@ export function queueHardLink(context: Context, inode: Inode, link: Link): void 
  */
 export function forgetFailed(context: Context, inode: Inode): void {
   const op = persistOpOf(context.state, inode);
-  if (op?.failed !== undefined) dequeueOp(context, op);
+  if (op?.failed !== undefined) dropFailed(context, op);
 }
 
 /** Returns whether the file's current version is in the UFS or queued for upload. */
@@ -490,6 +492,7 @@ export function queueAttributes(
       directories: link === undefined || inode.mountPoint ? [] : [link.parent],
       mergeable,
       ...access,
+      forVersion: changesRights && inode.kind === "file" ? inode.version : undefined,
     });
     patchInternal(context, inode.id, { attributesOp: op });
   }

@@ -42,13 +42,21 @@ function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: 
   return (file.source ?? file.oldObject) !== undefined && !isUnfinished(file);
 }
 
+/** Returns whether a later upload or removal takes over from a failed chmod, and must not wait. */
+function hasSuccessor(reader: PointReader, { id, action }: WritebackOp): boolean {
+  const file = inodeOf(reader, action.inode!);
+  return !file?.nlink || file.retained !== undefined || (file.persistOp ?? 0) > id;
+}
+
 /**
- * Returns whether a queued upload or migration is obsolete, for example because the file was
+ * Returns whether a queued operation is obsolete, for example because the file was
  * deleted, changed or queued again. The leader then marks it as done without running it.
  */
 export function isSuperseded(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;
   if (op.isConditional === true) return op.isOutdated === true;
+  if (op.failed?.keepsPlace === true && op.forVersion !== undefined)
+    return hasSuccessor(reader, op);
   if (action.kind !== "persist" && action.kind !== "migrate") return false;
   const file = inodeOf(reader, action.inode);
   if (file !== undefined && updatesReplacement(op, file)) return false;

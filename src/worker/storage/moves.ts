@@ -82,7 +82,10 @@ export class BlockFileMoves {
     const target = { directory, key, record };
     const source = { directory: blockFile.directory, key, record: blockFile.record };
     const reserved = blockFile.bytes + bytes;
-    directory.usedBytes += reserved;
+    // Compaction counts a record once. Its copies would take a full tier over its watermark, and the
+    // evictions would cause the next compaction.
+    const credit = rewrite === "repack" ? blockFile.bytes : 0;
+    directory.usedBytes += reserved - credit;
     const sync = blockFile.dirty && directory.persistent && !isLazy;
     const isDurable = blockFile.directory.persistent && blockFile.syncedRevision > 0;
     assert(sync || !isDurable || !blockFile.dirty, "a move undoes the fsync of dirty data");
@@ -93,7 +96,7 @@ export class BlockFileMoves {
       this.#options.noteDamage(blockFile, damaged);
       if (blockFile.dropped) throw wasDropped(key);
     } catch (error) {
-      directory.usedBytes -= reserved;
+      directory.usedBytes -= reserved - credit;
       // If the disk was full, record that again. Otherwise the reservation that was just released
       // would count as free space.
       if (isFullDisk(error)) directory.noteError(error, "write");
@@ -117,12 +120,13 @@ export class BlockFileMoves {
     } catch (error) {
       // Switch back to the old location, unless the block file was deleted in the meantime.
       if (!blockFile.dropped) {
-        directory.usedBytes -= blockFile.bytes;
+        directory.usedBytes -= blockFile.bytes - credit;
         this.#setLocation(blockFile, { ...former, record: source.record, syncedRevision });
         await this.#remove(target);
         throw error;
       }
     }
+    directory.usedBytes += credit;
     blockFile.isUnverified = false;
     blockFile.isStranded = false;
     blockFile.hasFailedSync = false;

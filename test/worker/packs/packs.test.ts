@@ -111,6 +111,22 @@ describe("packed block files", () => {
       160_000,
     ));
 
+  it("count once while they are compacted, so that nothing is evicted for their copies", () =>
+    World.with(["SSD"], async (world) => {
+      await world.put(range(0, 20));
+      await world.restart("process");
+      await world.drop(range(0, 12));
+      const { directory } = world;
+      const seen = new Set<number>();
+      const openFile = directory.openFile.bind(directory);
+      directory.openFile = (path, flags) => {
+        seen.add(directory.usedBytes);
+        return openFile(path, flags);
+      };
+      await world.compact();
+      assert.deepEqual([[...seen], directory.usedBytes, world.packBytes()], [[8000], 8000, 8000]);
+    }));
+
   it("are evicted unless pinned, and leave bounded dead space without compaction", () =>
     World.with(
       ["MEM"],

@@ -391,18 +391,21 @@ export class Session {
     };
     const scheduleKeepAlive = (delayMs = timeoutMs / 3) => {
       open.stopKeeping = this.#clock.after(delayMs, () => {
-        let nextMs = timeoutMs / 3;
+        // The interval counts from here, so that a slow renewal does not also delay the next one.
+        let dueMs = this.#clock.monotonicMs() + timeoutMs / 3;
         const deadlineMs = Math.min(this.#timeoutMs, timeoutMs / 3);
-        this.#keepAlive(open, deadlineMs, { reportsLapse: true })
+        // A call that waited out a stalled master would leave no time to hold the session.
+        this.#keepAlive(open, deadlineMs, { failsFast: true })
           .catch((error: unknown) => this.#hold(open, ticket, deadlineMs, error))
           .catch((error: unknown) => {
             this.#logger.warn({ error: String(error) }, "session keep-alive failed");
             // After another full interval, the session would have expired.
-            nextMs /= 10;
+            dueMs = this.#clock.monotonicMs() + timeoutMs / 30;
             if (hasCode(error, "Unauthenticated")) this.#options.onRefused?.();
           })
           .finally(() => {
-            if (this.#shared.open === open) scheduleKeepAlive(nextMs);
+            if (this.#shared.open === open)
+              scheduleKeepAlive(Math.max(0, dueMs - this.#clock.monotonicMs()));
           });
       });
     };
@@ -433,13 +436,13 @@ export class Session {
   async #keepAlive(
     open: OpenSession,
     deadlineMs: number,
-    { reportsLapse = false } = {},
+    { failsFast = false } = {},
   ): Promise<void> {
     try {
       await this.#options.masters.call(
         masterApi.keepSession,
         { session: open.id },
-        { deadlineMs, idempotent: true, reportsLapse },
+        { deadlineMs, idempotent: true, failsFast },
       );
       open.lastHeardMs = this.#clock.monotonicMs();
     } catch (error) {

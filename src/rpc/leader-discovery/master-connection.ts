@@ -42,10 +42,11 @@ export interface CallOptions {
    * consistency.
    */
   readonly from?: "leader" | "any" | undefined;
-  /** Keeps `deadlineMs` even during an outage. For cleanup, and for reports on that outage. */
+  /**
+   * Keeps `deadlineMs` even during an outage, and never waits for a new token (see `TokenLapse`).
+   * For cleanup, for calls that a timer repeats, and for reports on that outage.
+   */
   readonly failsFast?: boolean | undefined;
-  /** Fails with `Unauthenticated` even if other calls wait for a new token (see `TokenLapse`). */
-  readonly reportsLapse?: boolean | undefined;
   /** The wait of the operation that this call is a part of. Default: a wait of its own. */
   readonly wait?: OutageWait | undefined;
 }
@@ -294,11 +295,11 @@ export class MasterConnection {
   }
 
   /** Returns the pause before a refused call is repeated, or undefined if it must fail. */
-  #pauseForToken(refusal: WeirError, { failsFast, reportsLapse }: CallOptions): number | undefined {
+  #pauseForToken(refusal: WeirError, { failsFast }: CallOptions): number | undefined {
     if (!this.outages?.limitMs) return undefined;
     // Even a call that fails records the lapse, which gives its operation more time.
     const pauseMs = this.outages.lapse?.pauseAfter(refusal);
-    return failsFast || reportsLapse ? undefined : pauseMs;
+    return failsFast ? undefined : pauseMs;
   }
 
   get #hasContact(): boolean {

@@ -177,6 +177,8 @@ describe("A lapsed token [needs: fuse] [needs: root]", function () {
     const head = async (path: string) => (await text(admin.readFile(path))).slice(0, 4);
     async function lockingWriter(user: string, path: string) {
       const client = await clientOf(user);
+      // A master stalls below.
+      client.waitOutOutages(60_000);
       const file = await written(client, path);
       await lock(client, path);
       return { client, close: () => file.write(0, Buffer.from("late")).then(() => file.close()) };
@@ -192,6 +194,8 @@ describe("A lapsed token [needs: fuse] [needs: root]", function () {
     const { expiresAtMs } = await issue("bob", timeoutMs);
     const expired = await lockingWriter("bob", "/home/kept");
     const granted = [lock(reader, "/home/awaited", true), lock(admin, "/home/kept", true)];
+    // If this test fails, closing the clients rejects these during another one.
+    void Promise.allSettled(granted);
     await sleep(Math.max(0, expiresAtMs - Date.now()));
     // This deletes the record of the expired token, as a revocation would.
     await admin.users.createToken("bob");
@@ -203,7 +207,12 @@ describe("A lapsed token [needs: fuse] [needs: root]", function () {
     await assert.rejects(lock(reader, "/home/polled"), { code: "Locked" });
     await assert.rejects(reader.open("/home/polled", "r+"), { code: "PermissionDenied" });
     await buffer(reader.readFile("/home/polled"));
-    await sleep(1.5 * timeoutMs);
+    // A refused client tries the masters in turn, and must not wait for a stalled one.
+    const leader = admin.masters.each.indexOf(admin.masters.leader);
+    const follower = cluster.masters[(leader + 1) % cluster.masters.length]!;
+    follower.pause();
+    await sleep(2 * timeoutMs);
+    follower.resume();
     await Promise.all([issue("ann"), issue("bob")]);
     await Promise.all([awaited, polled, expired].map((each) => each.close()));
     for (const path of ["/home/awaited", "/home/polled", "/home/kept"]) {

@@ -196,6 +196,8 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     leaseHolder?.table.close();
     await Promise.all([session.close(), traffic.close()]);
     await feed.close();
+    // This also wakes the calls that wait for a lock, which then fail.
+    inodes.onLive(false);
     await blocks.close();
     await pool.close();
     masters.close();

@@ -178,7 +178,7 @@ export class FileLocks {
 
   /**
    * Waits until a queued lock request is granted. Returns undefined if the masters report that it
-   * is neither granted nor still queued.
+   * is neither granted nor still queued, or if its session has ended.
    */
   async #awaitGrant(
     inode: InodeId,
@@ -186,9 +186,10 @@ export class FileLocks {
     wait: Position,
     signal: AbortSignal | undefined,
   ): Promise<FileStatus | undefined> {
-    const { clock, cache } = this.#options;
+    const { clock, cache, session } = this.#options;
     const isInterrupted = () => signal?.aborted === true;
-    for (;;) {
+    // To a closed client, the masters seem to be down for good.
+    while (session.current === lock.session) {
       let wake: () => void = () => undefined;
       const woken = new Promise<void>((resolve) => {
         wake = resolve;
@@ -222,6 +223,7 @@ export class FileLocks {
         signal?.removeEventListener("abort", wake);
       }
     }
+    return undefined;
   }
 
   /** Cancels a queued lock request. If it has already been granted, keeps the lock and succeeds. */

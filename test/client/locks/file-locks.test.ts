@@ -147,6 +147,16 @@ describe("file locks", () => {
     await one.lock(file, exclusive);
   });
 
+  it("stop waiting when their client closes", async () => {
+    await one.lock(file, exclusive);
+    const locked = refused("Unavailable", two.lock(file, exclusive, { waits: true }));
+    await waiting();
+    master.refuses = "testLock";
+    await clients[1]!.session.close();
+    two.onLive(false);
+    await locked;
+  });
+
   it("are lost with the session, after which the former owner's writes fail", async () => {
     const handle = await one.open(file, { read: true, write: true });
     await one.lock(file, exclusive);

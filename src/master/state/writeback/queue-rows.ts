@@ -1,8 +1,8 @@
 /** Replaces and removes queued write-back operations, and tells which inodes can need any. */
 import type { InodeId, MountId } from "../../../lib/ids.ts";
-import { type Context, patchInternal, patchMount } from "../core/context.ts";
-import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
-import { type Inode, type WritebackOp, writebackOp } from "../core/model.ts";
+import { type Context, patchInternal } from "../core/context.ts";
+import { mountKey, ufsMoveKey, writebackOpKey } from "../core/keys.ts";
+import { type Inode, mount as mountRow, type WritebackOp, writebackOp } from "../core/model.ts";
 import { fileRemovedBy, inodeOf, isMove, mountOf } from "../core/queries.ts";
 import { releaseName, sourceNameOf, targetNameOf, targetPathOf } from "./base-versions.ts";
 import { leaveNames } from "./pending-names.ts";
@@ -31,12 +31,21 @@ export function noteLostName(context: Context, directory: InodeId): void {
     patchInternal(context, directory, { hasLostNames: true });
 }
 
+/** Changes a mount's count of queued operations, with one read of its row. */
+export function addPendingOps({ state }: Context, id: MountId, count: number): void {
+  const mount = mountOf(state, id)!;
+  state.write(
+    mountRow,
+    mountKey(id),
+    mountRow.with(mount, { pendingOps: mount.pendingOps + count }),
+  );
+}
+
 /** Removes an operation from the queue, and lets metadata syncs see the names it affected again. */
 export function dequeueOp(context: Context, op: WritebackOp): void {
   context.state.delete(writebackOpKey(op.mountId, op.id));
   if (isMove(op)) context.state.delete(ufsMoveKey(op.mountId, op.id));
-  const pendingOps = mountOf(context.state, op.mountId)!.pendingOps - 1;
-  patchMount(context, op.mountId, { pendingOps });
+  addPendingOps(context, op.mountId, -1);
   leaveNames(context, op);
   if (op.tombstone !== undefined) releaseName(context, sourceNameOf(op));
   attributesEnded(context, op);

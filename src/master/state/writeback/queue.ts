@@ -17,14 +17,7 @@
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
 import { releaseName } from "./base-versions.ts";
-import {
-  type Context,
-  patchInode,
-  patchMount,
-  patchInternal,
-  refuse,
-  allocateId,
-} from "../core/context.ts";
+import { type Context, patchInode, patchInternal, refuse, allocateId } from "../core/context.ts";
 import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
 import {
   type Inode,
@@ -63,7 +56,7 @@ import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { ufsMayHold, isWritable, noteLostName } from "./queue-rows.ts";
+import { addPendingOps, ufsMayHold, isWritable, noteLostName } from "./queue-rows.ts";
 
 interface Queued
   extends AccessChange,
@@ -105,8 +98,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
   sealBefore(context, op);
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op), true);
   if (isMove(op)) context.state.write(storedId, ufsMoveKey(mountId, id), id);
-  const pendingOps = mountOf(context.state, mountId)!.pendingOps + 1;
-  patchMount(context, mountId, { pendingOps });
+  addPendingOps(context, mountId, 1);
   if (action.kind === "rename") noteMove(context, op);
   else noteAccessChange(context, mountId, op);
   const left = directoryLosingEntry(op);

@@ -14,7 +14,7 @@ import { type Access, setsAtime } from "../../rpc/inode-rules/change-times.ts";
 import { needsAtimeUpdate, timestampAt } from "../../rpc/inode-rules/relatime.ts";
 import type { ReadOnlyMounts } from "./read-only-mounts.ts";
 
-const flushIntervalMs = 5000;
+export const flushIntervalMs = 5000;
 /** How long a committed update is still overlaid, because caches may not have it yet. */
 const lingerMs = 5000;
 const maxSent = 100 * maxAtimes;

@@ -8,6 +8,7 @@ import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
+import { callsIn, scrape } from "../../support/rpc-counts.ts";
 
 type Counts = Map<string, number>;
 /** For each kind of call, the number of loops that make it and their shortest interval. */
@@ -23,7 +24,6 @@ const idleBudget: Budget = {
   trafficHistory: { loops: 2, everyMs: 5000 },
   entries: { loops: 1, everyMs: 10_000 },
 };
-const callCounts = /^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm;
 
 describe("periodic calls", function () {
   this.timeout(300_000);
@@ -49,10 +49,8 @@ describe("periodic calls", function () {
   async function calls(): Promise<Counts> {
     const counts: Counts = new Map();
     for (const master of cluster.masters) {
-      const { metricsUrl } = await master.ready();
-      const text = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
-      for (const [, method, count] of text.matchAll(callCounts))
-        counts.set(method!, (counts.get(method!) ?? 0) + Number(count));
+      for (const [method, count] of callsIn(await scrape(master)))
+        counts.set(method, (counts.get(method) ?? 0) + count);
     }
     // Scraping the leader causes these.
     counts.delete("ownProblems");

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { promisify } from "node:util";
 import pMap from "p-map";
 import { WeirClient } from "../../../src/client/client.ts";
+import { flushIntervalMs } from "../../../src/client/metadata/atimes.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
@@ -15,6 +16,7 @@ import { eventually } from "../../support/eventually.ts";
 import { cachesListings } from "../../support/kernel-release.ts";
 import { aclOf, setHostAcl } from "../../support/host-acls.ts";
 import { type ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
+import { callsBetween, scrape } from "../../support/rpc-counts.ts";
 
 const run = promisify(execFile);
 const range = (length: number) => Array.from({ length }, (_, i) => i);
@@ -42,26 +44,19 @@ describe("reads under directory leases [needs: fuse]", function () {
     return process;
   }
 
-  /** Counts the calls that the master has served, except those of workers and timers. */
-  async function callCounts(): Promise<Map<string, number>> {
-    const { metricsUrl } = await cluster.masters[0]!.ready();
-    const text = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
-    const rows = text.matchAll(/^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm);
-    const counts = [...rows].map(([, method, count]) => [method!, Number(count)] as const);
-    const periodic = /heartbeat|pinned|taskResults|keepSession|confirmFeed|pollRelay|traffic/i;
-    return new Map(counts.filter(([method]) => !periodic.test(method)));
-  }
-
   /** Asserts the master requests of `work` on a fresh mount, up to the end of the unmount. */
   async function assertRequests(limit: number, work: () => Promise<unknown>): Promise<void> {
     const process = await mount("a");
-    const before = await callCounts();
+    const before = await scrape(cluster.masters[0]!);
     // Unmounting sends the remaining access times.
     await work().finally(() => process.stop());
-    const calls = [...(await callCounts())].flatMap(([method, total]) => {
-      const count = total - (before.get(method) ?? 0);
-      return count > 0 ? [[method, count] as const] : [];
-    });
+    const after = await scrape(cluster.masters[0]!);
+    const counts = callsBetween(before, after);
+    const atimeFlushes = Math.floor((after.answeredMs - before.askedMs) / flushIntervalMs);
+    counts.set("mutate", Math.max(0, (counts.get("mutate") ?? 0) - atimeFlushes));
+    // Workers send these.
+    counts.delete("taskResults");
+    const calls = [...counts];
     const sum = calls.reduce((all, [, count]) => all + count, 0);
     assert.ok(sum > 0 && sum <= limit, `expected at most ${limit} calls: ${calls.join(" ")}`);
   }

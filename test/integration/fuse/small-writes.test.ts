@@ -19,6 +19,8 @@ import { weirIn } from "../support/weir-command.ts";
 
 /** The archive has ten files of up to 32 KiB in each directory. */
 const fileCount = 1000;
+/** Deferred changes are due after this time, however few a starved machine has made by then. */
+const commitIntervalMs = 100;
 
 describe("small files written through a mount [needs: fuse] [needs: root]", function () {
   this.timeout(300_000);
@@ -75,10 +77,12 @@ describe("small files written through a mount [needs: fuse] [needs: root]", func
     it(`cost at most ${limit} log entries for each untarred file with -o ${mount}`, async () => {
       const tree = `tree-${mount}`;
       const before = await settledIndex();
+      const startMs = performance.now();
       await sh(`mkdir ${mount}/${tree}; tar -xf archive.tar -C ${mount}/${tree}; sync ${mount}`);
-      const entries = ((await settledIndex()) - before) / fileCount;
+      const due = mount === "defer_commits" ? (performance.now() - startMs) / commitIntervalMs : 0;
+      const entries = (await settledIndex()) - before;
       await sh(`tar -df archive.tar -C ${other}/${tree}; diff -r source root/${tree}`);
-      assert.ok(entries <= limit, `${entries} entries for each file`);
+      assert.ok(entries <= Math.max(limit * fileCount, due), `${entries} entries`);
     });
 
     it(`survive a restart of the mount while open with -o ${mount}`, async () => {

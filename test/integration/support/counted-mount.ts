@@ -15,6 +15,7 @@ import { s3Store } from "../../ecosystem/stores/support/s3-store.ts";
 import type { TestBucket, TestStore } from "../../ecosystem/stores/support/store.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
+import { callsBetween, type Scrape, scrape } from "../../support/rpc-counts.ts";
 import { startMinio } from "../../support/servers/minio.ts";
 import { S3Tap, type TappedRequest } from "../../support/servers/s3-tap.ts";
 
@@ -26,8 +27,6 @@ export type Costs = Record<Layer, Map<string, number>>;
 export type Limits = Partial<Record<Layer, number>>;
 
 const waitMs = 300_000;
-/** The calls of timers, and those with which this file waits for write-back. */
-const periodicCalls = /heartbeat|pinned|keepSession|confirmFeed|pollRelay|traffic|^writeback/i;
 
 export class CountedMount {
   directory!: string;
@@ -118,15 +117,18 @@ export class CountedMount {
   async costsOf(work: () => Promise<unknown>): Promise<Costs> {
     const before = await this.#settledTotals();
     await work();
-    const costs = await this.#settledTotals();
-    for (const layer of layers) {
+    const { masters, workers, ...costs } = await this.#settledTotals();
+    const master = totalCalls(before.masters, masters);
+    // `settle` polls with this call.
+    master.delete(masterApi.pendingWritebackOps.name);
+    for (const layer of ["bucket", "log", "fuse"] as const) {
       for (const [kind, count] of before[layer])
         costs[layer].set(kind, costs[layer].get(kind)! - count);
     }
-    return costs;
+    return { ...costs, master, worker: totalCalls(before.workers, workers) };
   }
 
-  async #settledTotals(): Promise<Costs> {
+  async #settledTotals() {
     await this.settle();
     const { appliedIndex } = await this.client.masters.call(
       masterApi.getStatus,
@@ -139,10 +141,10 @@ export class CountedMount {
     const stats = await readFile(join(this.#mountPoint, ".weir/stats"), "utf8");
     return {
       bucket,
-      log: new Map([["entries", appliedIndex]]),
+      log: new Map<string, number>([["entries", appliedIndex]]),
       fuse: new Map(countsIn(stats, /"operation":"(\w+)","count":(\d+)/g)),
-      master: await callsTo(this.#cluster.masters),
-      worker: await callsTo(this.#cluster.workers),
+      masters: await Promise.all(this.#cluster.masters.map(scrape)),
+      workers: await Promise.all(this.#cluster.workers.map(scrape)),
     };
   }
 }
@@ -166,15 +168,10 @@ export function assertCosts(costs: Costs, units: number, limits: Limits): void {
   }
 }
 
-async function callsTo(servers: readonly ControlledProcess[]): Promise<Map<string, number>> {
-  const pattern = /^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm;
+function totalCalls(before: readonly Scrape[], after: readonly Scrape[]): Map<string, number> {
   const calls = new Map<string, number>();
-  for (const server of servers) {
-    const { metricsUrl } = await server.ready();
-    const metrics = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
-    for (const [method, count] of countsIn(metrics, pattern))
-      if (!periodicCalls.test(method)) calls.set(method, (calls.get(method) ?? 0) + count);
-  }
+  for (const [method, count] of after.flatMap((each, i) => [...callsBetween(before[i]!, each)]))
+    calls.set(method, (calls.get(method) ?? 0) + count);
   return calls;
 }
 

@@ -2,26 +2,20 @@
 import assert from "node:assert/strict";
 import { GetObjectCommand } from "@aws-sdk/client-s3";
 import { eventually } from "../../../support/eventually.ts";
-import type { ControlledProcess } from "../../../support/local-cluster.ts";
+import { callsBetween, type Scrape, scrape } from "../../../support/rpc-counts.ts";
 import { useS3Cluster } from "./s3-cluster.ts";
 
 const count = 50;
 const objectBytes = 4096;
 /**
- * Calls that a timer makes, or whose result is cached for some time. `mutate` sends access times.
+ * More calls that a timer makes, or whose result is cached for some time. `mutate` sends access times.
  * The lease that short-circuit I/O takes on unpersisted data is released by a timer too.
  */
-const periodic =
-  /heartbeat|pinned|taskResults|Session|pollRelay|traffic|touch|release|status|confirmFeed|workerChanges|S3Key|verifyToken|mutate/i;
+const periodic = /taskResults|Session|touch|release|status|workerChanges|S3Key|verifyToken|mutate/i;
 
-/** Counts a server's RPCs by method. Reads over NATS count as `streamed`. */
-async function requestsOf(server: ControlledProcess): Promise<Map<string, number>> {
-  const { metricsUrl } = await server.ready();
-  const text = await (await fetch(new URL("/metrics", metricsUrl as string))).text();
-  const rows = text.matchAll(/^weir_rpc_duration_seconds_count\{.*method="(\w+)".*\} (\d+)$/gm);
-  const streamedBytes = /^weir_worker_streamed_bytes_total\S* (\d+)$/m.exec(text)?.[1] ?? 0;
-  const calls = new Map([...rows].map(([, method, total]) => [method!, Number(total)]));
-  return calls.set("streamed", Number(streamedBytes) / objectBytes);
+/** Counts a worker's reads over NATS. */
+function streamedIn({ text }: Scrape): number {
+  return Number(/^weir_worker_streamed_bytes_total\S* (\d+)$/m.exec(text)?.[1] ?? 0) / objectBytes;
 }
 
 for (const shortCircuit of [true, false]) {
@@ -48,15 +42,14 @@ for (const shortCircuit of [true, false]) {
         await get(count);
 
         const servers = [cluster.masters[0]!, cluster.workers[0]!];
-        const before = await Promise.all(servers.map(requestsOf));
+        const before = await Promise.all(servers.map(scrape));
         for (let index = 0; index < count; index++) await get(index);
-        const after = await Promise.all(servers.map(requestsOf));
+        const after = await Promise.all(servers.map(scrape));
         for (const [place, totals] of after.entries()) {
-          const calls = [...totals].flatMap(([method, total]) => {
-            const added = total - (before[place]!.get(method) ?? 0);
-            return added > 0 && !periodic.test(method) ? [[method, added] as const] : [];
-          });
-          const sum = calls.reduce((all, [, added]) => all + added, 0);
+          const all = callsBetween(before[place]!, totals);
+          all.set("streamed", streamedIn(totals) - streamedIn(before[place]!));
+          const calls = [...all].filter(([method]) => !periodic.test(method));
+          const sum = calls.reduce((total, [, added]) => total + added, 0);
           assert.equal(sum, count, `${servers[place]!.name}: ${calls.join(" ")}`);
         }
       });

@@ -12,7 +12,16 @@ import { World } from "../support/writeback-world.ts";
 /** The read bits of a member of the group, and of any other user. */
 const readers = [0o40, 0o4];
 const kinds = [
-  ...(["write", "write", "write", "overwrite", "append", "save", "remove"] as const),
+  ...([
+    "write",
+    "write",
+    "writeOpen",
+    "writeOpen",
+    "overwrite",
+    "append",
+    "save",
+    "remove",
+  ] as const),
   ...(["chmod", "chmod", "chmodDirectory", "chmodDirectory", "move", "moveDirectory"] as const),
   ...(["moveDirectory", "run", "fail", "retry", "newLeader"] as const),
 ];
@@ -82,7 +91,7 @@ class History {
         this.#move(machine.child(from, "tmp")!, parent, name);
       } else {
         if (kind === "overwrite") machine.done({ kind: "truncate", inode: file, size: 0 }, session);
-        world.writeEnd(file, { from: 0, to: size, release: true });
+        world.writeEnd(file, { from: 0, to: size, release: kind !== "writeOpen" });
       }
     }
     for (const each of this.#files()) this.#noteShown(each);

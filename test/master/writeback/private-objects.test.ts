@@ -98,6 +98,26 @@ for (const store of ["file system", "bucket"]) {
       },
     };
 
+    const editOpen = (inode = file()) => world.writeEnd(inode, { from: 0, to: 24, release: false });
+    const cacheOnly = () => {
+      world.machine.done({ kind: "unlink", parent: inner, name: "f", held: false });
+      world.machine.done(createCommand(inner, "f", { writeType: "MUST_CACHE" }));
+      edit();
+      secret = world.contentOf(file());
+      world.machine.done({ kind: "persist", inode: file() });
+      return drain();
+    };
+    const unqueuedChanges: Record<string, () => unknown> = {
+      "an open file": editOpen,
+      "a MUST_CACHE file": () => cacheOnly().then(edit),
+      "an overwritten MUST_CACHE file": () => cacheOnly().then(changes.overwrite),
+      "a file that an open one replaces": () => {
+        const create = createCommand(inner, "tmp", { lease: true, draft: true });
+        editOpen(world.machine.done(create, world.session).status!.inode);
+        move(inner, "tmp", inner, "f");
+      },
+    };
+
     for (const [event, open] of Object.entries({
       "is opened": () => chmod(outer, 0o755),
       "moves out": () => move(outer, "e", world.top),
@@ -111,6 +131,23 @@ for (const store of ["file system", "bucket"]) {
           change();
           open();
           change();
+          await drain();
+        });
+      }
+
+      for (const [name, change] of Object.entries(unqueuedChanges)) {
+        it(`hides the stored version of ${name} before its directory ${event}`, async () => {
+          await change();
+          assert.deepEqual(world.machine.pending(), []);
+          open();
+          await runUntil(() => world.machine.pending().length === 0);
+          const { id: inode, version } = world.machine.inode(file());
+          world.close(inode);
+          world.machine.done(
+            { kind: "endDraft", inode, version, outcome: "complete" },
+            world.session,
+          );
+          world.machine.done({ kind: "persist", inode });
           await drain();
         });
       }
@@ -149,6 +186,21 @@ for (const store of ["file system", "bucket"]) {
         });
       }
     }
+
+    it("keeps a hidden version private when its file reverts to it", async () => {
+      await cacheOnly();
+      edit();
+      chmod(outer, 0o755);
+      await world.settle();
+      world.revert(file());
+      assert.equal(world.machine.inode(file()).mode, 0o600);
+    });
+
+    it("hides nothing for a file that has only grown", () => {
+      world.writeEnd(file(), { from: 24, to: 40, release: false });
+      chmod(outer, 0o755);
+      assert.equal(world.machine.pending().length, 1);
+    });
 
     it("does not apply a chmod to the object that a skipped upload has left", async () => {
       chmod(file(), 0o600);

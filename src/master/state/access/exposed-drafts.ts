@@ -1,10 +1,11 @@
 /**
  * Keeps the previous content of a file private when the directories above it stop doing so. A new
  * name or wider permissions are meant for the new content, but the old UFS object stays until the
- * overwrite ends, and returns if it fails.
+ * overwrite ends, and returns if it fails. After an edit in place, it stays until the next upload.
  *
- * Invariant: every private directory that was above a file when its overwrite began lists the file
- * in `overwrites`, unless the previous content is its owner's alone. Lists may have stale entries.
+ * Invariant: every private directory that was above a file when its overwrite began, or at an edit
+ * that queued no upload, lists the file in `overwrites`, unless the previous content is its owner's
+ * alone. Lists may have stale entries.
  */
 import type { InodeId } from "../../../lib/ids.ts";
 import { forOwner } from "../../../rpc/inode-rules/rights.ts";
@@ -13,16 +14,23 @@ import { patchPrevious, previousOf } from "../content/previous-content.ts";
 import { type Context, patchInternal } from "../core/context.ts";
 import { ancestorsOf, inodeOf, linksOf } from "../core/queries.ts";
 import { queueRights } from "../mounts/ufs-rights.ts";
+import { hasOutdatedObject, hideObjects } from "../writeback/outdated-objects.ts";
 import { isPrivate } from "../writeback/overtaking.ts";
 
 /** Beyond these limits, previous content is protected at once instead of being listed. */
 const maxListed = 4096;
 const maxPrivateAncestors = 64;
 const maxAncestors = 4096;
+const sampleStep = 64;
 
 /** Call when the overwrite of a file begins. */
 export function noteOverwrite(context: Context, id: InodeId): void {
   if (isExposable(context.state, id) && !listInGuards(context, id)) protect(context, id);
+}
+
+/** Call after any other change of a file's content. */
+export function noteEdit(context: Context, id: InodeId): void {
+  if (previousOf(inodeOf(context.state, id)) === undefined) noteOverwrite(context, id);
 }
 
 /** Lists a file in the private directories above it. Returns false if that exceeds a limit. */
@@ -34,13 +42,18 @@ function listInGuards(context: Context, id: InodeId): boolean {
   for (const guard of guards) {
     let { overwrites = [] } = inodeOf(state, guard)!;
     if (overwrites.includes(id)) continue;
-    // Pruning at powers of two keeps its average cost constant.
-    if (Number.isInteger(Math.log2(overwrites.length)))
-      overwrites = overwrites.filter((each) => previousOf(inodeOf(state, each)) !== undefined);
+    if (isWorthPruning(state, overwrites))
+      overwrites = overwrites.filter((each) => isExposable(state, each));
     if (overwrites.length >= maxListed) return false;
     patchInternal(context, guard, { overwrites: [...overwrites, id] });
   }
   return true;
+}
+
+/** Keeps the average cost of pruning constant, even if `MUST_CACHE` files fill a list for good. */
+function isWorthPruning(reader: PointReader, files: readonly InodeId[]): boolean {
+  if (files.length < maxListed) return Number.isInteger(Math.log2(files.length));
+  return files.some((each, i) => i % sampleStep === 0 && !isExposable(reader, each));
 }
 
 /** Call before a file or directory in the directory `from` gets a name in `to`. */
@@ -50,7 +63,9 @@ export function protectMoved(context: Context, id: InodeId, from: InodeId, to: I
   // The upload that replaces the old object may be skipped, even if the overwrite is complete.
   const old = moved.retained === undefined && moved.oldObject?.size ? moved.oldObject : undefined;
   const previous = previousOf(moved);
-  if (from === to || (moved.kind !== "directory" && (previous ?? old) === undefined)) return;
+  if (from === to) return;
+  const isEdited = (previous ?? old) === undefined && hasOutdatedObject(state, moved);
+  if (moved.kind !== "directory" && (previous ?? old) === undefined && !isEdited) return;
   const staying = new Set(ancestorsOf(state, to));
   const left = [...ancestorsOf(state, from)].filter((each) => !staying.has(each));
   if (moved.kind !== "directory") {
@@ -58,7 +73,7 @@ export function protectMoved(context: Context, id: InodeId, from: InodeId, to: I
     // No chmod reaches another file's object, so the rename deletes it (writeback/overtaking.ts).
     if (old !== undefined && old.inode !== id && moved.persistedVersion === 0)
       patchInternal(context, id, { oldObject: undefined, hasOtherObjects: true });
-    if (previous !== undefined || old?.inode === id) protect(context, id);
+    if (previous !== undefined || old?.inode === id || isEdited) protect(context, id);
     return;
   }
   const files = new Set(left.flatMap((each) => inodeOf(state, each)!.overwrites ?? []));
@@ -88,13 +103,18 @@ function protect(context: Context, id: InodeId): void {
   if (previous !== undefined)
     patchPrevious(context, id, { isReadable: false, rights: forOwner(previous.rights) });
   const { oldObject } = file;
-  if (oldObject?.inode === id)
+  const isEdited = previous === undefined && hasOutdatedObject(context.state, file);
+  if (oldObject !== undefined && (oldObject.inode === id || isEdited))
     patchInternal(context, id, { oldObject: { ...oldObject, rights: forOwner(oldObject.rights) } });
-  queueRights(context, id);
+  if (isEdited) hideObjects(context, file);
+  else queueRights(context, id);
 }
 
-function isExposable(reader: PointReader, file: InodeId): boolean {
-  return ((previousOf(inodeOf(reader, file))?.rights.mode ?? 0) & 0o77) !== 0;
+function isExposable(reader: PointReader, id: InodeId): boolean {
+  const file = inodeOf(reader, id);
+  const previous = previousOf(file);
+  if (previous !== undefined) return (previous.rights.mode & 0o77) !== 0;
+  return file !== undefined && hasOutdatedObject(reader, file);
 }
 
 /** Returns the directories above a file's names. Stops once there are more than `maxAncestors`. */

@@ -61,7 +61,7 @@ import {
 } from "../writeback/queue.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { previousOf } from "./previous-content.ts";
-import { noteOverwrite } from "../access/exposed-drafts.ts";
+import { noteEdit, noteOverwrite } from "../access/exposed-drafts.ts";
 import { undoJoin } from "../multipart/join.ts";
 import { requireLeasable, requireOutsideUpload, requirePartAppend } from "../multipart/parts.ts";
 
@@ -131,11 +131,15 @@ export function commit(context: Context, command: CommandOf<"commit">): StatusRe
     const { isWhole } = changeContent(context, inode, { added: extents, size, unreferencedBytes });
     dropPrivileges(context, inode);
     preserveReportedTime(context, inode);
-    if (!isWhole) return recordPartialCommit(context, inode.id, command.baseVersion);
+    if (!isWhole) {
+      noteEdit(context, inode.id);
+      return recordPartialCommit(context, inode.id, command.baseVersion);
+    }
   }
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
   if (inode.draft ?? inode.pendingRestore) noteCommit(context, inode, command.release);
   if (command.release) endLease(context, inode.id);
+  noteEdit(context, inode.id);
   return statusResult(context, inode.id);
 }
 
@@ -244,6 +248,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
   if (previous !== undefined) noteOverwrite(context, inode.id);
   dropPrivileges(context, inode);
   if (inode.lease === undefined) persistByWriteType(context, inode.id);
+  noteEdit(context, inode.id);
   return statusResult(context, inode.id);
 }
 
@@ -256,6 +261,7 @@ export function punch(context: Context, command: CommandOf<"punch">): StatusResu
   const { isWhole } = punchRange(context, inode, range);
   const isChanged = inodeOf(context.state, inode.id)!.version !== inode.version;
   if (isChanged) dropPrivileges(context, inode);
+  noteEdit(context, inode.id);
   if (!isWhole) {
     const detail = `it removes more than ${replaceLimit} extents and was partly applied; retry to continue`;
     return { ok: false, code: "Busy", detail };

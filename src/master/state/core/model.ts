@@ -518,7 +518,7 @@ export const inode = struct({
   rightsFromOp: appended(unsigned<WritebackOpId>()),
   /** The last version whose object got default headers, because it had none to inherit. */
   plainVersion: appended(unsigned()),
-  /** For a private directory, files below it that are being overwritten (access/exposed-drafts.ts). */
+  /** For a private directory, files below it with old content to protect (access/exposed-drafts.ts). */
   overwrites: appended(list(unsigned<InodeId>())),
   /** The multipart upload that this file was created for. Stays set after the upload has ended. */
   upload: appended(unsigned()),
@@ -955,7 +955,7 @@ export const writebackOp = struct({
   /** For a directory's attribute update: whether somebody may gain, or lose, access through it. */
   grants: appended(boolean),
   revokes: appended(boolean),
-  /** A chmod that stands for a skipped operation (writeback/private-objects.ts). */
+  /** A chmod that leaves an outdated object to its owner (writeback/private-objects.ts). */
   hides: appended(boolean),
   /** For a change of a file's rights, the version of the file when it was queued. */
   forVersion: appended(unsigned()),

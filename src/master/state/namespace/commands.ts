@@ -101,7 +101,7 @@ import { preserveRights } from "../writeback/markers.ts";
 import { hasReservedEntries } from "../writeback/reserved-entries.ts";
 import { acceptObserved, markObserved } from "../writeback/observed-objects.ts";
 import { patchPrevious } from "../content/previous-content.ts";
-import { protectBelow, protectMoved } from "../access/exposed-drafts.ts";
+import { noteEdit, protectBelow, protectMoved } from "../access/exposed-drafts.ts";
 import { beginPart, requirePlainUnnamed } from "../multipart/parts.ts";
 import { moveToTrash } from "../trash/deletion.ts";
 
@@ -445,6 +445,7 @@ export function rename(context: Context, command: CommandOf<"rename">): ResultOf
   if (target !== undefined && prepareReplacement(context, source, target)) {
     forgetFileLink(context, target, to);
     moveLink(context, source, { from, to, isShown: true });
+    noteEdit(context, source.id);
     return result(source.id);
   }
   if (renameBeforeUpload(context, source, { from, to, target })) return result(source.id);

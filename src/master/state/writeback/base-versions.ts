@@ -187,7 +187,7 @@ export function advanceBase(
   const put = (now: Partial<BaseVersion>) => putBase(context, target, { ...now, observed });
   let { copyOf } = base;
   if (action.kind === "persist") copyOf = action.primary ? undefined : action.version;
-  const inode = action.kind === "rename" ? base.inode : action.inode;
+  const inode = action.kind === "rename" || op.hides === true ? base.inode : action.inode;
   const { rights = base.rights } = done;
   // An observed object never had an inode, so Weir does not know its rights.
   const isForeign =

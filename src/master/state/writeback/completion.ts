@@ -93,7 +93,7 @@ function finish(
     done.written !== undefined && op.id < (mountOf(context.state, op.mountId)!.closedOp ?? 0);
   const isLate = op.forVersion !== undefined && op.forVersion !== node?.version;
   if ((done.fingerprint ?? done.stored) === undefined) hideOldObject(context, op);
-  else if (isEarly || isLate) restoreRights(context, op);
+  else if (isEarly || isLate || op.hides === true) restoreRights(context, op);
 }
 
 /** Records that an object was moved aside for a file that the operation does not name (see `heir`). */

@@ -4,6 +4,7 @@ import { baseOf, targetNameOf, patchBase } from "./base-versions.ts";
 import { startClearing } from "../content/clearing.ts";
 import { withoutRunning } from "../content/compaction.ts";
 import { moveAside } from "./conflicts.ts";
+import { isHidden } from "./outdated-objects.ts";
 import { putOp } from "./queue-rows.ts";
 import { type Context, createInode, patchInode, patchInternal } from "../core/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
@@ -13,7 +14,7 @@ import { inodeOf, linksOf, writebackOpOf, rightsOf } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { persistFile, queueHardLink } from "./queue.ts";
 import { withoutHeaders } from "./properties.ts";
-import { areSameRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import { areSameRights, forOwner, type Rights } from "../../../rpc/inode-rules/rights.ts";
 import {
   adoptRights,
   cancelQueuedRights,
@@ -47,8 +48,10 @@ export function objectToRestore(context: Context, file: Inode): Inode["oldObject
   if (link === undefined || ufsPathOf(state, file) === undefined) return undefined;
   if (file.oldObject !== undefined) return file.oldObject;
   const object = objectStayingAt(context, link);
+  if (object?.inode !== file.id) return object;
   // A partly changed file still exposes its object, so the file's current rights apply to it.
-  return object?.inode === file.id ? { ...object, rights: rightsOf(state, file) } : object;
+  const rights = rightsOf(state, file);
+  return { ...object, rights: isHidden(state, file) ? forOwner(rights) : rights };
 }
 
 function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {

@@ -58,7 +58,7 @@ export function limitedToVersion(
   return { ...change, mode, uid, gid, acls };
 }
 
-function ownerOnly(mode = 0o600) {
+export function ownerOnly(mode = 0o600) {
   return { mode: mode & 0o700, uid: undefined, gid: undefined, acls: undefined };
 }
 

@@ -68,6 +68,7 @@ interface Queued
   readonly arrival?: Link;
   readonly moves?: boolean;
   readonly isConditional?: true;
+  readonly hides?: true;
 }
 
 export function queue(context: Context, request: Queued): WritebackOpId {
@@ -94,6 +95,7 @@ export function queue(context: Context, request: Queued): WritebackOpId {
     grants: request.grants,
     revokes: request.revokes,
     forVersion: request.forVersion,
+    hides: request.hides,
   };
   sealBefore(context, op);
   context.state.add(writebackOp, writebackOpKey(mountId, id), enterNames(context, op), true);
@@ -333,7 +335,7 @@ export const maxWritebackOps = 10_000;
  * Fails with `Busy` if `names` more operations, one per hard link of a file, would take this log
  * entry over `maxWritebackOps`.
  */
-function requireEntryBudget(context: Context, names: number): void {
+export function requireEntryBudget(context: Context, names: number): void {
   if (names < 2 || context.session === 0) return;
   if (context.notes.events.length + names <= maxWritebackOps) return;
   refuse("Busy", "too many write-back operations were requested at once; try again");

@@ -1,0 +1,53 @@
+/**
+ * Finds and hides objects with bytes that their file no longer has, and that no queued upload will
+ * replace: the file is still open, or is `MUST_CACHE`. access/exposed-drafts.ts decides when.
+ */
+import type { PointReader } from "../../metastore/types.ts";
+import { type Context, patchInternal } from "../core/context.ts";
+import { arrivalKey } from "../core/keys.ts";
+import type { Inode } from "../core/model.ts";
+import { linksOf, persistOpOf, writebackOpOf } from "../core/queries.ts";
+import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
+import { baseOf } from "./base-versions.ts";
+import { ownerOnly } from "./private-objects.ts";
+import { queue, requireEntryBudget } from "./queue.ts";
+import { isWritable, ufsMayHold } from "./queue-rows.ts";
+
+/** Returns whether a file may have such an object, with rights for more than its owner. */
+export function hasOutdatedObject(reader: PointReader, file: Inode): boolean {
+  const { kind, version, persistedVersion, appends, oldObject } = file;
+  if (kind !== "file" || file.nlink === 0) return false;
+  if (version === persistedVersion || !ufsMayHold(file)) return false;
+  if (appends?.until === version && appends.base.version <= persistedVersion) return false;
+  const upload = persistOpOf(reader, file)?.action;
+  if (upload?.kind === "persist" ? upload.version === version : oldObject?.size === 0) return false;
+  return !isHidden(reader, file);
+}
+
+/** Returns whether a file's objects are certain to be their owner's alone once the queue has run. */
+export function isHidden(reader: PointReader, { id, attributesOp, persistOp }: Inode): boolean {
+  if ((persistOp ?? 0) > (attributesOp ?? 0)) return false;
+  if (attributesOp !== undefined) return writebackOpOf(reader, attributesOp)?.hides === true;
+  return linksOf(reader, id).every((link) => {
+    const { rights, uploads } = baseOf(reader, link);
+    if (rights === undefined || (rights.mode & 0o77) !== 0 || uploads.length > 0) return false;
+    return reader.get(arrivalKey(link.parent, link.name)) === undefined;
+  });
+}
+
+/** Queues a chmod that leaves a file's objects to their owner. The next upload restores the rights. */
+export function hideObjects(context: Context, { id: inode, mountId, mode, nlink }: Inode): void {
+  if (!isWritable(context, mountId)) return;
+  requireEntryBudget(context, nlink);
+  for (const link of linksOf(context.state, inode)) {
+    const path = ufsPathOfLink(context.state, link);
+    if (path === undefined) continue;
+    const attributesOp = queue(context, {
+      mountId,
+      action: { kind: "setAttributes", path, inode, ...ownerOnly(mode), mtime: undefined },
+      directories: [link.parent],
+      hides: true,
+    });
+    patchInternal(context, inode, { attributesOp });
+  }
+}

@@ -32,13 +32,12 @@ import { type RunningMount, startFuse } from "./server.ts";
 import { SessionFile } from "./session-file.ts";
 import { awaitTurn, crash, onHandOver, saveLine, notifySupervisor } from "./supervisor/link.ts";
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
-import { tuneHeapGrowth } from "../lib/os/heap-growth.ts";
+import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 
 const operation = "Cannot run the mount";
 
 async function main(): Promise<void> {
-  tuneHeapGrowth();
   const { values } = parseArgs({
     options: {
       config: { type: "string" },
@@ -51,6 +50,8 @@ async function main(): Promise<void> {
       source: { type: "string" },
     },
   });
+  tuneHeapGrowth();
+  retainCompiledCode();
   const mount = values.mount === undefined ? undefined : resolve(values.mount);
   const config = await configOfProcess(values.config, {
     ...(values.masters === undefined ? {} : settingsOfMasters(values.masters)),

@@ -2,7 +2,7 @@
 import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
-import { tuneHeapGrowth } from "../lib/os/heap-growth.ts";
+import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { startGateway } from "./server.ts";
 
 const operation = "Cannot run the gateway";
@@ -11,7 +11,6 @@ const dieAsGateway = (thrown: unknown) => die(thrown, operation);
 const asNumber = (text?: string) => (/^\d+$/.test(text ?? "") ? Number(text) : text);
 
 async function main(): Promise<void> {
-  tuneHeapGrowth();
   const { values } = parseArgs({
     options: {
       config: { type: "string" },
@@ -21,6 +20,8 @@ async function main(): Promise<void> {
       "s3-port": { type: "string" },
     },
   });
+  tuneHeapGrowth();
+  retainCompiledCode();
   const config = await configOfProcess(values.config, {
     "security.insecure": values.insecure,
     "gateway.host": values.host,

@@ -1,6 +1,7 @@
 /** Runs one master as a process: `node … main.js --config weir.yaml --name master-1`. */
 import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
+import { retainCompiledCode } from "../lib/os/gc-tuning.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { serveMonitor } from "../metrics/server.ts";
@@ -25,6 +26,7 @@ async function main(): Promise<void> {
   monitor.whyNotReady = () => "opening the journal and the metastore";
   const master = await startMaster(config, name, logger, monitor);
   monitor.warnIfMoved();
+  retainCompiledCode();
   stopOnSignals({ stop: () => master.stop(), monitor, logger, operation });
   void master.failure.then(dieAsMaster);
   // A master that is waiting to join a cluster is not ready until it has been added.

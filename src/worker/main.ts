@@ -7,7 +7,7 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
-import { tuneHeapGrowth } from "../lib/os/heap-growth.ts";
+import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import {
   printErrorLine,
   configOfProcess,
@@ -23,10 +23,11 @@ const operation = "Cannot run the worker";
 const dieAsWorker = (thrown: unknown) => die(thrown, operation);
 
 async function main(): Promise<void> {
-  tuneHeapGrowth();
   const { values } = parseArgs({
     options: { config: { type: "string" }, insecure: { type: "boolean" } },
   });
+  tuneHeapGrowth();
+  retainCompiledCode();
   const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
   if (values.config !== undefined) {
     config.worker.hiddenPaths = [...config.worker.hiddenPaths, resolve(values.config)];

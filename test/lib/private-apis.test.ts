@@ -24,11 +24,11 @@ describe("private APIs", () => {
     assert.equal(request, "request");
   });
 
-  it("V8 has the flag --heap-growing-percent", () => {
-    assert.match(
-      String(execFileSync(process.execPath, ["--v8-options"])),
-      /--heap-growing-percent /,
-    );
+  it("V8 has the flags that tune its garbage collector", () => {
+    const options = String(execFileSync(process.execPath, ["--v8-options"]));
+    for (const flag of ["heap-growing-percent", "retain-maps-for-n-gc", "flush-bytecode"])
+      assert.ok(options.includes(`--${flag} `), flag);
+    assert.match(options, /default: --gc-memory-reducer-start-delay-ms=(8000|30000)\b/);
   });
 
   it("nkeys encodes a raw public key", () => {

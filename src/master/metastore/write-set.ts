@@ -47,11 +47,11 @@ export class WriteSet implements StateWriter {
   }
 
   write<T>(schema: Schema<T>, key: string, value: T): void {
-    this.#record("write", key, schema as Schema<unknown>, value);
+    this.#record("write", key, schema, value);
   }
 
   add<T>(schema: Schema<T>, key: string, value: T, isReadSoon?: boolean): void {
-    this.#record("add", key, schema as Schema<unknown>, value, isReadSoon);
+    this.#record("add", key, schema, value, isReadSoon);
   }
 
   delete(key: string): void {

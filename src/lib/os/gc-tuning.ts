@@ -1,4 +1,8 @@
-/** Sets how far V8 lets the heap grow between full garbage collections. */
+/**
+ * Adapts V8's garbage collector, whose defaults suit a browser tab, to servers. Call these functions
+ * after parsing the arguments: the build runs `--help` to make a code cache, which is valid only for
+ * the flags that are set at that time.
+ */
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 
 const largeHeapBytes = 96 * 2 ** 20;
@@ -15,4 +19,13 @@ export function tuneHeapGrowth(): void {
     setFlagsFromString("--heap-growing-percent=80");
     clearInterval(timer);
   }, 1000).unref();
+}
+
+/**
+ * Keeps compiled code through full collections. By default, a few collections between two bursts of
+ * requests discard the object shapes of requests, and all optimized code that refers to them.
+ */
+export function retainCompiledCode(): void {
+  setFlagsFromString("--retain-maps-for-n-gc=1000");
+  setFlagsFromString("--no-flush-bytecode");
 }

@@ -103,6 +103,18 @@ def parent_and_tmpfile():
     assert error_of(os.open, ".", os.O_TMPFILE | os.O_RDWR) == "ENOTSUP"
 
 
+def names_in_root():
+    first, second = f"../{place}-1", f"../{place}-2"
+    write("file", b"data")
+    os.rename("file", first)
+    os.rename(first, second)
+    os.link(second, first)
+    os.rename(second, "back")
+    os.unlink(first)
+    assert read(f"{other}/back") == b"data"
+    assert [each for each in os.listdir("..") if each.startswith(place)] == [place]
+
+
 def immutable():
     write("mine", b"")
     assert error_of(os.mkdir, "../sets/v1/new") == "EPERM"
@@ -118,7 +130,7 @@ def immutable():
             (os.rename, path, "moved"),
             (os.rename, "mine", path),
         ):
-            assert error_of(call, *args) == "EPERM", (call, args)
+            assert (error := error_of(call, *args)) == "EPERM", (call, args, error)
 
 
 def crash_with_passthrough():

@@ -75,6 +75,8 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
       scenario("parent_and_tmpfile", mount));
   }
 
+  it("renames and links in the root of a shared mount", () => scenario("names_in_root"));
+
   it("refuses every change to an immutable path until it is unmarked", async () => {
     await mkdir(at("one/sets/v1"), { recursive: true });
     await writeFile(at("one/alias"), Buffer.alloc(300_000, "i"));

@@ -411,7 +411,7 @@ function renameOf(message: Buffer, at: number, flags: number): Body {
   return {
     kind: "rename",
     name,
-    newParent: readU64(message, inHeader.bytes + input.rename.newParent) as InodeId,
+    newParent: readNode(message, inHeader.bytes + input.rename.newParent).inode,
     newName: nameAt(message, at + name.length + 1),
     flags,
   };

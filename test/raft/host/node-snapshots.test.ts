@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { existsSync, statSync } from "node:fs";
 import { sleep } from "../../../src/lib/clock.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type Logger, silentLogger } from "../../../src/lib/logger.ts";
@@ -140,6 +140,9 @@ describe("raft node: snapshots", function () {
     const { startLate, late } = await withFollowersBehind({ masters: 3, behind: 1, count: 100 });
     const proxy = proxies[0]!;
     proxy.cutAt = 4 * 1024 * 1024;
+    // The cut loses the bytes in flight, of which a slow receiver has many.
+    const spooled = () => statSync(cluster.spoolOf(late[0]!), { throwIfNoEntry: false })?.size ?? 0;
+    proxy.beforeCut = () => eventually("the receiver", () => spooled() > 3.25 * 1024 * 1024);
     await startLate();
     assert.equal((await cluster.converged()).length, 101);
     const size = cluster.members[await cluster.leader()]!.machine.snapshotBytes;

@@ -11,6 +11,8 @@ export class RaftProxy {
   bytesPer10Ms: number | undefined;
   /** Cuts a snapshot connection after this many bytes. Applies once. */
   cutAt: number | undefined;
+  /** Delays the cut. Nothing passes meanwhile. */
+  beforeCut: () => Promise<unknown> = () => Promise.resolve();
   /** Corrupts the byte at this offset of the next snapshot connection. Applies once. */
   flipAt: number | undefined;
   readonly #server: Server;
@@ -93,7 +95,8 @@ export class RaftProxy {
       to.write(piece);
       if (this.cutAt !== undefined && at + piece.length >= this.cutAt) {
         this.cutAt = undefined;
-        from.destroy();
+        from.pause();
+        void this.beforeCut().finally(() => from.destroy());
       }
     };
     passOn(first);

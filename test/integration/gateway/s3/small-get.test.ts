@@ -9,9 +9,10 @@ const count = 50;
 const objectBytes = 4096;
 /**
  * More calls that a timer makes, or whose result is cached for some time. `mutate` sends access times.
- * The lease that short-circuit I/O takes on unpersisted data is released by a timer too.
+ * The lease that short-circuit I/O takes on unpersisted data is renewed and released by timers.
  */
-const periodic = /taskResults|Session|touch|release|status|workerChanges|S3Key|verifyToken|mutate/i;
+const periodic =
+  /taskResults|Session|touch|release|renewLeases|status|workerChanges|S3Key|verifyToken|mutate/i;
 
 /** Counts a worker's reads over NATS. */
 function streamedIn({ text }: Scrape): number {

@@ -50,6 +50,7 @@ import {
   readingsOf,
   workerOf,
   blockFileInodeOf,
+  statusOf,
 } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { requireTime } from "../namespace/times.ts";
@@ -139,6 +140,9 @@ export function commit(context: Context, command: CommandOf<"commit">): StatusRe
   if (command.mtime !== undefined) patchInode(context, inode.id, { mtime: command.mtime });
   if (inode.draft ?? inode.pendingRestore) noteCommit(context, inode, command.release);
   if (command.release) endLease(context, inode.id);
+  // Most commits have just queued an upload, which will replace the outdated object.
+  const file = inodeOf(context.state, inode.id)!;
+  if ((file.persistOp ?? 0) > (inode.persistOp ?? 0)) return { status: statusOf(file) };
   noteEdit(context, inode.id);
   return statusResult(context, inode.id);
 }

@@ -1,6 +1,6 @@
 /** A cluster with a FUSE mount in front of a synthetic bucket, for tests that count requests. */
 import assert from "node:assert/strict";
-import { chmod, mkdtemp, rm, stat, statfs } from "node:fs/promises";
+import { chmod, mkdtemp, rm, stat, statfs, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { missesPerPage } from "../../../src/client/directory-leases/demand.ts";
@@ -14,16 +14,25 @@ import {
 import { type RaftProgress, raftProgress } from "../../support/raft-progress.ts";
 import { type ReadCase, shuffled, wholeFiles } from "../../support/read-costs/cases.ts";
 import { runPass, settledCounts } from "../../support/read-costs/pass.ts";
+import { callsBetween, scrape } from "../../support/rpc-counts.ts";
 import {
   type BucketCounts,
   type DataSet,
   SyntheticBucket,
 } from "../../support/servers/synthetic-bucket.ts";
 import { configOfUser } from "../../support/users.ts";
-import { weir } from "../support/weir-command.ts";
+import { weir, weirIn } from "../support/weir-command.ts";
 
 interface Options extends Omit<LocalClusterOptions, "directory"> {
   readonly latencyMs: number;
+}
+
+export interface Costs extends BucketCounts {
+  /** Log entries, without session renewals. */
+  readonly entries: number;
+  /** Calls to the master, without those that follow the clock. */
+  readonly calls: number;
+  readonly byMethod: Record<string, number>;
 }
 
 export class CountedCluster {
@@ -84,12 +93,48 @@ export class CountedCluster {
   async read(
     name: string,
     { set, reads }: ReadCase,
-    { uid = 0, at = "mnt" } = {},
+    { uid = 0, at = "mnt", readers = 8 } = {},
   ): Promise<BucketCounts> {
     const root = join(this.cluster.directory, at, name);
-    const { count } = await runPass({ root, set, uid, reads: shuffled(reads, this.#passes++) });
+    const { count } = await runPass({
+      root,
+      set,
+      uid,
+      readers,
+      reads: shuffled(reads, this.#passes++),
+    });
     assert.equal(count, reads.length);
     return this.takeCounts();
+  }
+
+  /** Runs `weir fs load --from-list` as a user, and returns the requests that this caused. */
+  async loadList(paths: readonly string[], uid: number): Promise<BucketCounts> {
+    const list = join(this.cluster.directory, "list.txt");
+    await writeFile(list, `${paths.join("\n")}\n`);
+    const { token } = (await configOfUser(this.cluster, { uid })).security;
+    const args = ["fs", "load", "--from-list", list, "--config", this.cluster.configPath];
+    const { status, stderr } = await weirIn({ environment: { WEIR_TOKEN: token! } }, args);
+    assert.equal(status, 0, stderr);
+    return this.takeCounts();
+  }
+
+  /** Adds what `work` costs the master to the counts that it returns. */
+  async costsOf(work: () => Promise<BucketCounts>): Promise<Costs> {
+    const master = this.cluster.masters[0]!;
+    const [before, began] = [await scrape(master), await this.#progress()];
+    // Reading the metrics makes the master check the buckets.
+    await this.takeCounts();
+    const counts = await work();
+    const [after, ended] = [await scrape(master), await this.#progress()];
+    const calls = callsBetween(before, after);
+    // `takeCounts` makes these.
+    calls.delete("statFs");
+    return {
+      ...counts,
+      entries: ended.entries - began.entries - (ended.renewals - began.renewals),
+      calls: [...calls.values()].reduce((sum, count) => sum + count, 0),
+      byMethod: Object.fromEntries(calls),
+    };
   }
 
   takeCounts(): Promise<BucketCounts> {

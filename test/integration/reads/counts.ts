@@ -10,16 +10,13 @@ import {
   type Read,
   type ReadCase,
   readCases,
-  wholeFiles,
 } from "../../support/read-costs/cases.ts";
 import { s3ClientOf, s3KeyOf } from "../../support/s3-api.ts";
 import { type BucketCounts, contentOf, keyOf } from "../../support/servers/synthetic-bucket.ts";
 import { CountedCluster } from "./counted-cluster.ts";
+import { describeTrainingCounts } from "./training-counts.ts";
 
-const { headers, ranges, flat, scan, oversized } = readCases;
-// Fewer files than in the benchmark, for CI's time. Fixed costs then weigh more in each limit.
-const sample = wholeFiles(readCases.sample.set, 300);
-const epoch = wholeFiles({ ...readCases.epoch.set, files: 1500 });
+const { headers, ranges, scan, oversized } = readCases;
 /** Long enough that concurrent misses overlap. */
 const latencyMs = 10;
 
@@ -27,12 +24,6 @@ function assertBytes(counts: BucketCounts, { reads }: ReadCase, limit: number): 
   const ratio = counts.bytes / bytesOf(reads);
   const message = `fetched ${ratio.toFixed(2)} bytes per byte read: ${JSON.stringify(counts)}`;
   assert.ok(ratio > 0 && ratio <= limit, message);
-}
-
-function assertRequests(counts: BucketCounts, { reads }: ReadCase, limit: number): void {
-  const ratio = counts.requests / reads.length;
-  const message = `made ${ratio.toFixed(2)} requests per file: ${JSON.stringify(counts)}`;
-  assert.ok(ratio >= 1 && ratio <= limit, message);
 }
 
 /** Ignores requests for metadata, which are due whenever the sync interval ends. */
@@ -56,8 +47,7 @@ export function describeCounts(mount: Mount): void {
   describe("of a bucket", function () {
     this.timeout(600_000);
     const world = new CountedCluster({ latencyMs, overrides });
-    describeSmallFiles(world);
-    describeEpochs(world);
+    describeTrainingCounts(world);
     describeLargeFiles(world);
   });
 
@@ -165,34 +155,5 @@ function describeLargeFiles(world: CountedCluster): void {
         assertCached(await getAll(name, each));
       });
     }
-  });
-}
-
-/** Declares the tests of the requests that small files cost. */
-function describeSmallFiles(world: CountedCluster): void {
-  for (const [title, each, limit] of [
-    ["sample", sample, 3.2],
-    ["flat", flat, 2.1],
-    ["epoch as root", epoch, 1.1],
-  ] as const) {
-    it(`${title}: makes at most ${limit} requests per file, and fetches nothing again`, async () => {
-      const name = await world.attach(each.set);
-      assertRequests(await world.read(name, each), each, limit);
-      assertCached(await world.read(name, each));
-    });
-  }
-}
-
-/** Declares the tests of epochs as other users. */
-function describeEpochs(world: CountedCluster): void {
-  it("epoch as another user: makes at most 1.1 requests per file", async () => {
-    const name = await world.attach(epoch.set);
-    assertRequests(await world.read(name, epoch, { uid: 4321 }), epoch, 1.1);
-  });
-
-  it("epoch with a user's token: makes at most 1.1 requests per file", async () => {
-    await world.mountWithToken("user-mnt", 4321);
-    const name = await world.attach(epoch.set);
-    assertRequests(await world.read(name, epoch, { at: "user-mnt" }), epoch, 1.1);
   });
 }

@@ -11,13 +11,15 @@ export interface Pass extends Pick<ReadCase, "set" | "reads"> {
   readonly root: string;
   /** The user and group that read. Default: those of this process. */
   readonly uid?: number | undefined;
+  /** The number of threads. Default: 8. */
+  readonly readers?: number | undefined;
   /** No read starts after this time. */
   readonly maxSeconds?: number | undefined;
 }
 
 /** Reads with reader.py. Returns how many of the reads were made, and their duration. */
 export async function runPass(pass: Pass): Promise<{ count: number; seconds: number }> {
-  const { root, uid, maxSeconds, set } = pass;
+  const { root, uid, maxSeconds, set, readers = 8 } = pass;
   const reads = pass.reads.map(({ file, offset, length }) => [
     keyOf(set, file),
     file,
@@ -25,7 +27,7 @@ export async function runPass(pass: Pass): Promise<{ count: number; seconds: num
     length,
   ]);
   const running = promisify(execFile)("python3", [join(import.meta.dirname, "reader.py")]);
-  running.child.stdin!.end(JSON.stringify({ root, uid, maxSeconds, reads }));
+  running.child.stdin!.end(JSON.stringify({ root, uid, maxSeconds, readers, reads }));
   return JSON.parse((await running).stdout) as { count: number; seconds: number };
 }
 

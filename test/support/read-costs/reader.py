@@ -1,4 +1,4 @@
-"""Reads ranges of a synthetic bucket with eight threads, and checks every byte.
+"""Reads ranges of a synthetic bucket with several threads, and checks every byte.
 
 Standard input holds the JSON of a `Pass` (pass.ts) with [key, file, offset, length] for each read.
 Files are read with Python's buffered `open`, which reads at least `st_blksize` bytes at a time.
@@ -71,6 +71,6 @@ if job.get("uid", 0) != 0:
     os.setuid(job["uid"])
 began = time.monotonic()
 deadline = began + job.get("maxSeconds", float("inf"))
-with ThreadPoolExecutor(8) as pool:
-    completed = sum(pool.map(read_all, range(8)))
+with ThreadPoolExecutor(job["readers"]) as pool:
+    completed = sum(pool.map(read_all, range(job["readers"])))
 json.dump({"count": completed, "seconds": time.monotonic() - began}, sys.stdout)

@@ -1,0 +1,99 @@
+/** Limits what an ordinary user's reads of small files cost the bucket and the masters. */
+import assert from "node:assert/strict";
+import { sleep } from "../../../src/lib/clock.ts";
+import {
+  bytesOf,
+  type ReadCase,
+  readCases,
+  shuffled,
+  wholeFiles,
+} from "../../support/read-costs/cases.ts";
+import { keyOf } from "../../support/servers/synthetic-bucket.ts";
+import type { Costs, CountedCluster } from "./counted-cluster.ts";
+
+const uid = 4321;
+const { flat } = readCases;
+// Fewer files than in the benchmark, for CI's time. Fixed costs then weigh more in each limit.
+const sample = wholeFiles(readCases.sample.set, 300);
+const crowdedSample = wholeFiles(readCases.sample.set, 640);
+const epoch = wholeFiles({ ...readCases.epoch.set, files: 1500 });
+const minAgeMs = 15_000;
+
+/** The two ways in which an ordinary user reads through FUSE. */
+const mounts = { "root's mount": { uid }, "a user's mount": { at: "user-mnt" } };
+
+type Limits = Partial<Record<"requests" | "get" | "entries" | "calls", number>>;
+
+function assertPerFile(costs: Costs, { reads }: ReadCase, limits: Limits): void {
+  const details = `${reads.length} files cost ${JSON.stringify(costs)}`;
+  if (process.env.WEIR_TEST_VERBOSE) console.log(details);
+  for (const [name, limit] of Object.entries(limits)) {
+    const each = costs[name as keyof Limits] / reads.length;
+    assert.ok(each <= limit, `${name}: ${each.toFixed(3)} per file, over ${limit}; ${details}`);
+  }
+}
+
+function assertCold(costs: Costs, each: ReadCase, limits: Limits): void {
+  assert.ok(costs.get >= each.reads.length, `not cold: ${JSON.stringify(costs)}`);
+  assertPerFile(costs, each, limits);
+}
+
+/** Declares the tests. The cluster's sync interval must outlast them. */
+export function describeTrainingCounts(world: CountedCluster): void {
+  /** The first epoch. It ages while the other tests run. */
+  let aging: { name: string; sinceMs: number } | undefined;
+
+  before(() => world.mountWithToken("user-mnt", uid));
+
+  for (const [title, each, requests] of [
+    ["epoch", epoch, 1.1],
+    ["flat", flat, 1.1],
+    ["sample", sample, 2.1],
+  ] as const) {
+    for (const [where, how] of Object.entries(mounts)) {
+      it(`${title} on ${where}: ${requests} requests per file, then 0.05 calls to masters`, async () => {
+        const name = await world.attach(each.set);
+        const cold = await world.costsOf(() => world.read(name, each, how));
+        const cached = await world.costsOf(() => world.read(name, each, how));
+        if (each === epoch) aging ??= { name, sinceMs: performance.now() };
+        assertCold(cold, each, { requests });
+        assertPerFile(cached, each, { get: 0, calls: 0.05 });
+      });
+    }
+  }
+
+  it("64 readers: 0.25 log entries per cold file", async () => {
+    const name = await world.attach(crowdedSample.set);
+    const costs = await world.costsOf(() => world.read(name, crowdedSample, { uid, readers: 64 }));
+    assertCold(costs, crowdedSample, { entries: 0.25 });
+  });
+
+  it("from a list: 1.1 requests and 0.05 log entries per file", async () => {
+    const name = await world.attach(epoch.set);
+    const paths = shuffled(epoch.reads, 0).map(({ file }) => `/${name}/${keyOf(epoch.set, file)}`);
+    const costs = await world.costsOf(() => world.loadList(paths, uid));
+    assertCold(costs, epoch, { requests: 1.1, entries: 0.05 });
+    assert.equal((await world.read(name, epoch, { uid })).get, 0);
+  });
+
+  it("a reader that stops after 5 %: 4 bytes fetched per byte", async () => {
+    const { set } = readCases.epoch;
+    const start = wholeFiles(set, set.files / 20);
+    const counts = await world.read(await world.attach(set), start, { uid });
+    const ratio = counts.bytes / bytesOf(start.reads);
+    assert.ok(ratio >= 1 && ratio <= 4, `${ratio} bytes per byte: ${JSON.stringify(counts)}`);
+  });
+
+  it("aged epoch: 0.02 requests per file", async () => {
+    const name = aging?.name ?? (await world.attach(epoch.set));
+    if (aging === undefined) await world.read(name, epoch, { uid });
+    const sinceMs = aging?.sinceMs ?? performance.now();
+    await sleep(Math.max(0, sinceMs + minAgeMs - performance.now()));
+    // All metadata is older than this interval, which is longer on a slower machine.
+    const interval = `${Math.floor((0.9 * (performance.now() - sinceMs)) / 1000)}s`;
+    await world.command("policy", "set", `/${name}`, "--sync-interval", interval);
+    const costs = await world.costsOf(() => world.read(name, epoch, { uid }));
+    assert.ok(costs.list > 0, "the metadata had not aged");
+    assertPerFile(costs, epoch, { get: 0, requests: 0.02 });
+  });
+}

@@ -50,7 +50,7 @@ const benches: Readonly<Record<string, Bench>> = {
 const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
                                 [--filled] [--apart] [--job-kib N] [--file-mib N] [--only LIST]
-                                [--profile DIR] [--systems LIST] [--runs N] [--aged]
+                                [--profile DIR] [--systems LIST] [--runs N] [--fresh]
                                 [--clients N] [--proxied] [--users LIST] [--small]
   NAME          one of ${known}
   --json        print one JSON object per line instead of a table
@@ -75,15 +75,16 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                   walk-aged, remove, rsync, pip-install
                 scale-out: speedup, shared, masters
                 fuse: native, kernel, passthrough
-                reads: sample, epoch, flat, headers, ranges, scan, duckdb (no read starts after
-                  --seconds), oversized, scale (with --files, default: 300000)
+                reads: sample, immutable, start, epoch, flat, headers, ranges, scan, duckdb,
+                  oversized, leader, scale (with --files, default: 300000)
+                dlio: unet3d, images
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
                 workday: weir, deferred (Weir with defer_commits), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
   --runs N      reads, workday: report the median of N runs (default: 3)
-  --aged        reads: start the cached passes of sample and epoch a minute after the cold ones
+  --fresh       reads: start each cached pass at once, instead of a minute after the cold one
   --clients N   scale-out: number of light clients, five per simulated worker (default: 1000)
   --proxied     scale-out: limit links with proxies, as on a kernel without tbf
   --profile DIR metadata: write CPU profiles of the client and masters to DIR (skips etcd)
@@ -109,7 +110,7 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     runs: { type: "string" },
     clients: { type: "string" },
     proxied: { type: "boolean", default: false },
-    aged: { type: "boolean", default: false },
+    fresh: { type: "boolean", default: false },
   },
 });
 const name = positionals[0] ?? "";
@@ -166,7 +167,7 @@ try {
     users: values.users?.split(",") ?? [],
     small: values.small,
     runs,
-    aged: values.aged,
+    fresh: values.fresh,
     clients,
     proxied: values.proxied,
   };

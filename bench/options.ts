@@ -30,8 +30,8 @@ export interface BenchOptions {
   readonly small: boolean;
   /** `reads` and `workday`: the number of runs of which the median is reported. */
   readonly runs: number;
-  /** `reads`: let the metadata age before the cached passes of `sample` and `epoch`. */
-  readonly aged: boolean;
+  /** `reads`: start the cached passes at once, before the metadata has aged. */
+  readonly fresh: boolean;
   /** `scale-out`: limit links with proxies even if the kernel could. */
   readonly proxied: boolean;
   /** `scale-out`: the number of light clients. There is a simulated worker for every five. */

@@ -1,7 +1,6 @@
 /**
- * `dlio`: the accelerator utilisation of DLIO, the engine of MLPerf Storage, on a distant bucket. The
- * workload is UNet3D on one simulated H100, with smaller samples. An epoch lasts `--seconds` if the
- * accelerator never waits.
+ * `dlio`: the accelerator utilisation of DLIO, the engine of MLPerf Storage, on a distant bucket. An
+ * epoch lasts `--seconds` if the simulated accelerator never waits.
  */
 import { execFile, execFileSync } from "node:child_process";
 import { mkdir, mkdtemp, readdir, readFile, rm, symlink } from "node:fs/promises";
@@ -17,10 +16,30 @@ import { type BucketReader, distance, rclone, WeirReader } from "../reads/system
 
 const execute = promisify(execFile);
 
-/** As in DLIO's unet3d_h100.yaml. */
-const unet3d = { sampleBytes: 146_600_628, batchSize: 7, stepSeconds: 0.323 };
-const scale = 32;
-const sampleBytes = Math.round(unet3d.sampleBytes / scale);
+/** Both demand more than two cores deliver from a bucket, so that utilisation ranks the systems. */
+const workloads = {
+  /** DLIO's unet3d_h100.yaml, with smaller samples. */
+  unet3d: {
+    title: "UNet3D at 1/8",
+    format: "npz",
+    sampleBytes: Math.round(146_600_628 / 8),
+    batchSize: 7,
+    stepSeconds: 0.323,
+    readers: 4,
+  },
+  /** The sample size and rate of resnet50_a100.yaml, with a file per sample and no decoding. */
+  images: {
+    title: "ResNet-50 on small files",
+    format: "npy",
+    sampleBytes: 114_660,
+    batchSize: 400 / 8,
+    stepSeconds: 0.435 / 8,
+    readers: 8,
+  },
+};
+type Workload = (typeof workloads)[keyof typeof workloads];
+/** The size of a sample after reading. It is small, so that the CPU time goes to storage. */
+const resizedBytes = 4096;
 const peers = { rclone: "rclone", disk: "local disk" };
 
 /** In percent. */
@@ -28,6 +47,7 @@ type Utilisation = Record<"cold" | "cached", number>;
 
 /** Runs DLIO on `files` samples in `DATA/train`. */
 class Dlio {
+  readonly workload: Workload;
   readonly files: number;
   readonly #output: string;
   readonly #python = execFileSync("sh", [join(import.meta.dirname, "dlio.sh")], {
@@ -35,7 +55,8 @@ class Dlio {
     encoding: "utf8",
   }).trim();
 
-  constructor(files: number, output: string) {
+  constructor(workload: Workload, files: number, output: string) {
+    this.workload = workload;
     this.files = files;
     this.#output = output;
   }
@@ -55,8 +76,11 @@ class Dlio {
 
   /** A real data set exceeds the page cache of the machine that trains. */
   async dropPageCache(data: string): Promise<void> {
-    const script = 'for f in "$0"/train/*; do dd if="$f" iflag=nocache count=0 status=none; done';
-    await execute("sh", ["-ec", script, data]);
+    const script = `import os, sys
+for entry in os.scandir(sys.argv[1]):
+    with open(entry, "rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)`;
+    await execute(this.#python, ["-c", script, join(data, "train")]);
   }
 
   async #epoch(data: string): Promise<number> {
@@ -67,6 +91,7 @@ class Dlio {
   }
 
   async #run(data: string, more: object): Promise<void> {
+    const { format, sampleBytes, batchSize, stepSeconds, readers } = this.workload;
     const settings = Object.entries({
       "output.folder": this.#output,
       "workflow.checkpoint": false,
@@ -74,7 +99,11 @@ class Dlio {
       "dataset.num_files_train": this.files,
       "dataset.record_length": sampleBytes,
       "dataset.record_length_stdev": 0,
-      "dataset.record_length_resize": 2 ** 21 / scale,
+      "dataset.record_length_resize": resizedBytes,
+      "dataset.format": format,
+      "reader.batch_size": batchSize,
+      "reader.read_threads": readers,
+      "train.computation_time": stepSeconds,
       "train.epochs": 1,
       ...more,
     }).map(([key, value]) => `++workload.${key}=${value}`);
@@ -85,11 +114,20 @@ class Dlio {
   }
 }
 
-export function run(options: BenchOptions): Promise<Figure[]> {
+export async function run(options: BenchOptions): Promise<Figure[]> {
+  const names = chosen(options.only, Object.keys(workloads));
+  const figures: Figure[] = [];
+  for (const [name, workload] of Object.entries(workloads)) {
+    if (names.includes(name)) figures.push(...(await measure(name, workload, options)));
+  }
+  return figures;
+}
+
+function measure(name: string, workload: Workload, options: BenchOptions): Promise<Figure[]> {
   const systems = chosen(options.systems, ["local", "remote", ...Object.keys(peers)]);
-  const steps = Math.max(2, Math.ceil(options.seconds / unet3d.stepSeconds));
+  const steps = Math.max(2, Math.ceil(options.seconds / workload.stepSeconds));
   return withTempDir(async (directory) => {
-    const dlio = new Dlio(steps * unet3d.batchSize, join(directory, "output"));
+    const dlio = new Dlio(workload, steps * workload.batchSize, join(directory, "output"));
     const onDisk = join(directory, "data");
     const content = await dlio.generate(onDisk);
     await execute("sync", ["--file-system", onDisk]);
@@ -99,10 +137,10 @@ export function run(options: BenchOptions): Promise<Figure[]> {
       const result = await (system === "disk"
         ? dlio.coldAndCached(onDisk)
         : onBucket(dlio, { system, content, directory }));
-      process.stderr.write(`${system}: ${JSON.stringify(result)}\n`);
+      process.stderr.write(`${name}, ${system}: ${JSON.stringify(result)}\n`);
       results.set(system, result);
     }
-    return figuresOf(results, dlio.files);
+    return figuresOf(name, dlio, results);
   });
 }
 
@@ -111,7 +149,8 @@ async function onBucket(
   { system, content, directory }: { system: string; content: Buffer; directory: string },
 ): Promise<Utilisation> {
   const { files } = dlio;
-  const set = { files, perDirectory: files, fileBytes: content.length, content, suffix: ".npz" };
+  const suffix = `.${dlio.workload.format}`;
+  const set = { files, perDirectory: files, fileBytes: content.length, content, suffix };
   const home = await mkdtemp(join(directory, "system-"));
   const settings = { client: { shortCircuit: system === "local" } };
   const reader: BucketReader = system === "rclone" ? rclone(home) : new WeirReader(home, settings);
@@ -132,14 +171,19 @@ async function onBucket(
   }
 }
 
-function figuresOf(results: ReadonlyMap<string, Utilisation>, files: number): Figure[] {
-  const demand = (sampleBytes * unet3d.batchSize) / unet3d.stepSeconds / 1e6;
-  const setup = `UNet3D at 1/${scale}: ${files} samples of ${shown(sampleBytes / 1e6)} MB, ${shown(demand)} MB/s needed; bucket at ${distance.latencyMs} ms and ${distance.bytesPerSecond / 1e6} MB/s per request`;
+function figuresOf(
+  prefix: string,
+  { workload, files }: Dlio,
+  results: ReadonlyMap<string, Utilisation>,
+): Figure[] {
+  const { title, sampleBytes, batchSize, stepSeconds } = workload;
+  const demand = (sampleBytes * batchSize) / stepSeconds / 1e6;
+  const setup = `${title}: ${files} samples of ${shown(sampleBytes / 1e6)} MB, ${shown(demand)} MB/s needed; bucket at ${distance.latencyMs} ms and ${distance.bytesPerSecond / 1e6} MB/s per request`;
   return [...results]
     .filter(([system]) => !(system in peers))
     .flatMap(([system, result]) =>
       (["cold", "cached"] as const).flatMap((epoch) => {
-        const ours = figure("dlio", `utilisation-${epoch}-${system}`, result[epoch], "%", setup);
+        const ours = figure("dlio", `${prefix}-${epoch}-${system}`, result[epoch], "%", setup);
         const rows = Object.entries(peers).flatMap(([peer, name]) => {
           const value = results.get(peer)?.[epoch];
           return value === undefined ? [] : [compare(ours, { name, value })];

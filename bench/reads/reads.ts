@@ -6,33 +6,21 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { sleep } from "../../src/lib/clock.ts";
-import {
-  bytesOf,
-  oversizedCacheBytes,
-  type ReadCase,
-  readCases,
-  shuffled,
-  wholeFiles,
-} from "../../test/support/read-costs/cases.ts";
+import { oversizedCacheBytes, readCases, wholeFiles } from "../../test/support/read-costs/cases.ts";
 import { runPass, settledCounts } from "../../test/support/read-costs/pass.ts";
-import {
-  type BucketCounts,
-  type DataSet,
-  SyntheticBucket,
-} from "../../test/support/servers/synthetic-bucket.ts";
+import { type BucketCounts, SyntheticBucket } from "../../test/support/servers/synthetic-bucket.ts";
 import { chosen } from "../chosen.ts";
 import { compare, type Figure, figure, percentile, shown } from "../figure.ts";
 import { onInterruption } from "../interruption.ts";
 import type { BenchOptions } from "../options.ts";
 import { busyMs, memoryOf } from "../process-figures.ts";
-import { prepareQuery } from "./parquet.ts";
+import { leaderCosts, leaderFigures } from "./leader.ts";
 import { type BucketReader, distance, plainGets, rclone, WeirReader } from "./systems.ts";
+import { type Pass, sharedCases, sharedWorkload, type Workload, workloadOf } from "./workloads.ts";
 
-const sharedCases = ["sample", "epoch", "flat", "headers", "ranges", "scan", "duckdb"] as const;
-const allCases = [...sharedCases, "oversized", "scale"];
+const allCases = [...sharedCases, "oversized", "leader", "scale"];
 const allSystems = ["local", "remote", "plain", "rclone"];
-/** The cached passes of these cases wait for the default sync interval to end. */
-const agedCases = new Set(["sample", "epoch"]);
+/** Real epochs last longer than the default sync interval, so cached passes wait for it to end. */
 const ageMs = 60_000;
 
 interface Sample {
@@ -44,14 +32,6 @@ interface Sample {
   readonly cpuSecondsPerGib: number;
 }
 
-interface Workload {
-  readonly summary: string;
-  readonly unit: string;
-  readonly set: DataSet;
-  /** Returns a function that makes one pass. Later passes read only what the first one reached. */
-  open(root: string): () => Promise<{ rate: number; reads: number; bytes: number }>;
-}
-
 export async function run(options: BenchOptions): Promise<Figure[]> {
   const cases = chosen(options.only, allCases);
   const systems = chosen(options.systems, allSystems);
@@ -60,15 +40,14 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
   try {
     const workloads = new Map<string, Workload>();
     for (const name of sharedCases.filter((each) => cases.includes(each))) {
-      const workload =
-        name === "duckdb" ? await queryIn(directory) : workloadOf(readCases[name], options.seconds);
-      workloads.set(name, workload);
+      workloads.set(name, await sharedWorkload(name, directory, options.seconds));
     }
     for (let left = options.runs; left > 0; left--) {
       for (const system of systems) {
         if (workloads.size > 0) await bench.coldAndCached(system, workloads);
         if (cases.includes("oversized") && isWeir(system)) await bench.oversized(system);
       }
+      if (cases.includes("leader")) await bench.leader();
     }
     for (const system of cases.includes("scale") ? systems.filter(isWeir) : []) {
       await bench.scale(system);
@@ -87,6 +66,7 @@ class ReadsBench {
   /** By the name of the pass and of the system, such as `scan-cold-remote`. */
   readonly #results = new Map<string, { workload: Workload; samples: Sample[] }>();
   readonly #scaleFigures: Figure[] = [];
+  readonly #leaderRuns: ReadonlyMap<string, number>[] = [];
 
   constructor(directory: string, bucket: SyntheticBucket, options: BenchOptions) {
     this.#directory = directory;
@@ -102,12 +82,15 @@ class ReadsBench {
     return this.#using(create, async (reader) => {
       const later: (() => Promise<unknown>)[] = [];
       for (const [name, workload] of workloads) {
-        const pass = workload.open(await reader.attach(this.bucket, this.bucket.add(workload.set)));
+        const root = await reader.attach(this.bucket, this.bucket.add(workload.set), workload.flag);
+        const { pass, fill } = workload.open(root);
         await this.#measure(`${name}-cold-${system}`, workload, pass);
-        if (system === "plain") continue;
+        if (system === "plain" || name === "start") continue;
+        await fill?.();
+        await settledCounts(this.bucket);
         const cached = () => this.#measure(`${name}-cached-${system}`, workload, pass);
         const dueMs = performance.now() + ageMs;
-        if (this.#options.aged && isWeir(system) && agedCases.has(name)) {
+        if (!this.#options.fresh && isWeir(system)) {
           later.push(() => sleep(Math.max(0, dueMs - performance.now())).then(cached));
         } else await cached();
       }
@@ -120,10 +103,17 @@ class ReadsBench {
     const create = (home: string) => new WeirReader(home, { ...settingsOf(system), worker });
     return this.#using(create, async (weir) => {
       const workload = workloadOf(readCases.oversized);
-      const pass = workload.open(await weir.attach(this.bucket, this.bucket.add(workload.set)));
+      const { pass } = workload.open(await weir.attach(this.bucket, this.bucket.add(workload.set)));
       for (const epoch of [1, 2, 3]) {
         await this.#measure(`oversized-${epoch}-${system}`, workload, pass);
       }
+    });
+  }
+
+  leader(): Promise<void> {
+    const create = (home: string) => new WeirReader(home, {});
+    return this.#using(create, async (weir) => {
+      this.#leaderRuns.push(await leaderCosts(weir, this.bucket, this.#directory));
     });
   }
 
@@ -140,7 +130,7 @@ class ReadsBench {
         const workload = workloadOf(wholeFiles({ files, perDirectory: 100, fileBytes: 4096 }));
         const name = near.add(workload.set);
         const root = await weir.attach(near, name, "--immutable");
-        const pass = workload.open(root);
+        const { pass } = workload.open(root);
         await weir.command("fs", "load", `/${name}`);
         for (let left = runs; left > 0; left--) {
           await weir.remount();
@@ -204,7 +194,7 @@ class ReadsBench {
       }
       return rows;
     });
-    return [...figures, ...this.#scaleFigures];
+    return [...figures, ...leaderFigures(this.#leaderRuns), ...this.#scaleFigures];
   }
 
   #median(name: string, field: keyof Sample): number | undefined {
@@ -215,7 +205,7 @@ class ReadsBench {
   async #measure(
     name: string,
     workload: Workload,
-    pass: ReturnType<Workload["open"]>,
+    pass: Pass,
     bucket = this.bucket,
   ): Promise<BucketCounts> {
     bucket.takeCounts();
@@ -254,30 +244,6 @@ class ReadsBench {
       await rm(home, { recursive: true, force: true });
     }
   }
-}
-
-function workloadOf({ summary, set, reads: planned }: ReadCase, maxSeconds?: number): Workload {
-  const isScan = planned.length === 1;
-  const open = (root: string) => {
-    let reached = planned;
-    let passes = 0;
-    return async () => {
-      const reads = shuffled(reached, passes++);
-      const { count, seconds } = await runPass({ root, set, reads, maxSeconds });
-      reached = reads.slice(0, count);
-      const bytes = bytesOf(reached);
-      return { rate: (isScan ? bytes / 2 ** 20 : count) / seconds, reads: count, bytes };
-    };
-  };
-  return { summary, set, unit: isScan ? "MiB/s" : "reads/s", open };
-}
-
-async function queryIn(directory: string): Promise<Workload> {
-  const query = await prepareQuery(directory);
-  const open = (root: string) => async () => {
-    return { rate: 1 / (await query.secondsAt(root)), reads: 1, bytes: query.bytes };
-  };
-  return { summary: query.summary, set: query.set, unit: "queries/s", open };
 }
 
 function isWeir(system: string): boolean {

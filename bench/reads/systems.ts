@@ -14,8 +14,8 @@ export const distance = { latencyMs: 30, bytesPerSecond: 50e6 };
 
 export interface BucketReader {
   start(): Promise<unknown>;
-  /** Returns the directory or the URL that holds the keys of the bucket `name`. */
-  attach(bucket: SyntheticBucket, name: string): Promise<string>;
+  /** Returns the directory or the URL that holds the keys of the bucket `name`. `flag` is for Weir. */
+  attach(bucket: SyntheticBucket, name: string, flag?: string): Promise<string>;
   /** Ends all processes. Synchronous, so that a signal handler can call it. */
   destroy(): void;
 }
@@ -49,11 +49,25 @@ export class WeirReader extends Weir implements BucketReader {
   }
 
   async progress(): Promise<RaftProgress> {
+    return raftProgress(await this.#metricsUrls());
+  }
+
+  /** Returns the CPU time of the leader's process so far, with all its threads. */
+  async leaderCpuSeconds(): Promise<number> {
+    for (const url of await this.#metricsUrls()) {
+      const text = await (await fetch(new URL("/metrics", url))).text();
+      if (/^weir_raft_is_leader\S* 1$/m.test(text))
+        return Number(/^process_cpu_seconds_total\S* (\S+)$/m.exec(text)![1]);
+    }
+    throw new Error("the cluster has no leader");
+  }
+
+  #metricsUrls(): Promise<string[]> {
     const urls = [1, 2, 3].map(async (number) => {
       const log = await readFile(join(this.#home, `.weir/logs/master-${number}.log`), "utf8");
       return [...log.matchAll(/^READY .*"metricsUrl":"([^"]+)"/gm)].at(-1)![1]!;
     });
-    return raftProgress(await Promise.all(urls));
+    return Promise.all(urls);
   }
 }
 

@@ -48,3 +48,17 @@ export async function withTimeout<T>(
     unlink();
   }
 }
+
+/** Returns the promise's result, or rejects with the signal's reason if it aborts first. */
+export function raced<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
+  promise.catch(() => undefined);
+  return new Promise((resolve, reject) => {
+    const onAbort = () => reject(signal.reason as Error);
+    if (signal.aborted) onAbort();
+    signal.addEventListener("abort", onAbort, { once: true });
+    promise
+      .then(resolve, reject)
+      .finally(() => signal.removeEventListener("abort", onAbort))
+      .catch(() => undefined);
+  });
+}

@@ -440,6 +440,22 @@ export type StatHint =
   | "toChange"
   | "copy";
 
+/** A running download of the first `length` bytes of the file version that `stat` describes. */
+export interface FileStart {
+  readonly stat: UfsStat;
+  readonly length: number;
+  /** May fail or end early. It has no timeout. */
+  readonly chunks: AsyncIterable<Uint8Array>;
+  readonly cancel: () => void;
+}
+
+/** Asks `stat` for up to `length` bytes of a file, if they cost no further request. */
+export interface StartRequest {
+  readonly length: number;
+  /** Must consume or cancel the download. */
+  readonly take: (start: FileStart) => void;
+}
+
 export interface UnderFileSystem {
   /** The URI for display, without credentials. */
   readonly uri: string;
@@ -457,7 +473,7 @@ export interface UnderFileSystem {
    */
   listTree?(path: string, options: TreeOptions): Promise<readonly TreeDirectory[] | undefined>;
   /** Returns a path's status, or undefined if it is missing. */
-  stat(path: string, hint?: StatHint): Promise<UfsStat | undefined>;
+  stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**

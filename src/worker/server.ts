@@ -291,6 +291,7 @@ export async function startWorker(
     openQueue(target.uri, decryptedOptions(target, keyring?.known ?? [])),
   );
   const executor = new TaskExecutor({
+    earlyReads: loader.earlyReads,
     queues,
     logs,
     blockStore,

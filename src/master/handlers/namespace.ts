@@ -38,6 +38,7 @@ import {
   mountOf,
   workersOf,
 } from "../state/core/queries.ts";
+import type { PathToLoad } from "../ufs-sync/paths/load.ts";
 import { recordRootDisks } from "../ufs-sync/disk-workers.ts";
 import { type PathOptions, pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import {
@@ -151,7 +152,8 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     };
     checkLength(path);
     const find = () => resolvePath(metastore, path, options);
-    const read = () => whenLoaded(parts, find, call, respond);
+    const whole = { ...options, path, willRead: request.willRead };
+    const read = () => whenLoaded(parts, find, call, respond, whole);
     const target = () =>
       Array.from(pathSteps(metastore, path, options), ({ directory }) => directory);
     const resolveNow = () =>
@@ -592,30 +594,43 @@ function whenLoaded<T>(
   find: () => Found,
   call: CallContext,
   respond: (found: Found) => T,
+  whole?: PathToLoad & PathOptions,
 ): T | Promise<T> {
   const found = find();
   const isKnown = pendingIn(found) === undefined && (found.found || found.unloaded === undefined);
   if (isKnown) return respond(found);
-  return waitForUfs(call.signal, known(parts, find, call.signal)).then(respond);
+  return waitForUfs(call.signal, known(parts, find, call.signal, whole)).then(respond);
 }
 
-async function known(parts: MasterParts, find: () => Found, signal: AbortSignal): Promise<Found> {
+async function known(
+  parts: MasterParts,
+  find: () => Found,
+  signal: AbortSignal,
+  whole?: PathToLoad & PathOptions,
+): Promise<Found> {
+  const willRead = whole?.willRead;
+  let untried = whole;
   for (let asked: UnloadedName | undefined; ; ) {
     const { observer } = await parts.leader(signal);
     const found = find();
     const pending = pendingIn(found);
     if (pending !== undefined) {
-      await observer.loadWithReadAhead(pending, signal);
+      await observer.loadWithReadAhead(pending, signal, willRead);
       continue;
     }
     if (found.found || found.unloaded === undefined) return found;
-    const { directory, name, isAncestor } = found.unloaded;
+    const { directory, name, isAncestor, below } = found.unloaded;
+    if (untried !== undefined && below !== undefined) {
+      await observer.loadPaths([untried], untried, signal);
+      untried = undefined;
+      continue;
+    }
     if (directory === asked?.directory && name === asked.name) return found;
     asked = found.unloaded;
     // A lookup returns final attributes, which no entry may have before its ancestors.
     await observer.loadAttributes([directory], signal);
     const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
-    await observer.loadName(directory, name, signal, { sinceMs, isAncestor });
+    await observer.loadName(directory, name, signal, { sinceMs, isAncestor, willRead });
   }
 }
 

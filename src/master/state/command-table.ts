@@ -28,7 +28,7 @@ import { archiveRun, expireRun, tagRun } from "./lineage/history-commands.ts";
 import { inheritOutputRights } from "./lineage/output-rights.ts";
 import { stepOutputs } from "./lineage/output-work.ts";
 import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
-import { loadPage } from "./mounts/load-commands.ts";
+import { loadPage, reserveLookupIds } from "./mounts/load-commands.ts";
 import { abortUpload, putPart, reapUpload, startUpload } from "./multipart/commands.ts";
 import { createOrJoin, joinParts } from "./multipart/join.ts";
 import * as mounts from "./mounts/commands.ts";
@@ -335,6 +335,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   finishStaging: describe(finishStaging, "leader", inode, "noQuota", "noScan"),
   forgetStaging: describe(forgetStaging, "leader", inode, "noQuota", "noScan"),
   loadPage: describe(loadPage, "leader", listed, "noQuota", "noScan"),
+  reserveLookupIds: describe(reserveLookupIds, "leader", "noInodes", "noQuota", "noScan"),
   loadAttributes: describe(loadAttributes, "leader", loaded, "noQuota", "noScan"),
   markPrefixes: describe(markPrefixes, "leader", prefixes, "noQuota", "noScan"),
   recordDisks: describe(recordDisks, "leader", "noInodes", "noQuota", "noScan"),

@@ -12,6 +12,7 @@ import { ancestorsOf, inodeOf, mountOf, primaryLinkOf, workersOf } from "../stat
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { requestsOfBatch } from "../workers/task-dispatcher.ts";
 import { type MountQueue, possiblePaths, type SyncContext } from "./context.ts";
+import type { ReadRoute, WillRead } from "./first-reads.ts";
 
 const inodesPerTask = 64;
 /**
@@ -33,11 +34,15 @@ const operation = "Cannot read attributes from the UFS";
  */
 export type LoadAttributes = (inodes: readonly InodeId[], signal: AbortSignal) => Promise<void>;
 
-/** Loads the attributes of the inodes and of their ancestors, which permission checks need. */
+/**
+ * Loads the attributes of the inodes and of their ancestors, which permission checks need. The
+ * requests for the files in `reads` may fetch their first bytes too.
+ */
 export async function loadAttributes(
   sync: SyncContext,
   inodes: readonly InodeId[],
   signal: AbortSignal,
+  reads?: ReadonlyMap<InodeId, WillRead>,
 ): Promise<void> {
   const { reader } = sync;
   const isPending = (inode: InodeId) => hasPendingAttributes(reader, inode);
@@ -51,7 +56,7 @@ export async function loadAttributes(
     if (attempt === maxAttempts) {
       throw new WeirError("Unavailable", `${operation}: the file is being moved, try again`);
     }
-    await abortable(Promise.all(pending.map((id) => enqueue(sync, id))), signal, operation);
+    await abortable(Promise.all(pending.map((id) => enqueue(sync, id, reads))), signal, operation);
   }
 }
 
@@ -63,11 +68,14 @@ export async function loadWithReadAhead(
   sync: SyncContext,
   inode: InodeId,
   signal: AbortSignal,
+  willRead?: WillRead,
 ): Promise<void> {
   const { reader } = sync;
   const link = primaryLinkOf(reader, inode);
   if (link === undefined || sync.flights.get("attributes", inode))
     return loadAttributes(sync, [inode], signal);
+  if (inodeOf(reader, inode)!.kind === "file")
+    sync.history.recordDemand(inodeOf(reader, link.parent)!);
   const scan = sync.scans.get(link.parent);
   const count = scan?.next === inode ? scan.count : 1;
   const following = await namesBelow(reader, link.parent, count, link.name);
@@ -75,18 +83,26 @@ export async function loadWithReadAhead(
   const next = ahead.length === count ? ahead.pop() : undefined;
   if (next !== undefined)
     sync.scans.set(link.parent, { next, count: Math.min(2 * count, maxReadAhead) });
-  const loading = loadAttributes(sync, [inode], signal);
+  const loading = loadAttributes(sync, [inode], signal, new Map([[inode, willRead]]));
   loadAttributes(sync, ahead, sync.leaderTerm.signal).catch(() => undefined);
   await loading;
 }
 
-function enqueue(sync: SyncContext, inode: InodeId): Promise<void> {
+function enqueue(
+  sync: SyncContext,
+  inode: InodeId,
+  reads: ReadonlyMap<InodeId, WillRead> | undefined,
+): Promise<void> {
   return sync.flights.share("attributes", inode, () => {
-    const { mountId } = inodeOf(sync.reader, inode)!;
+    const { mountId, kind, size } = inodeOf(sync.reader, inode)!;
+    const mayRead = reads?.has(inode) === true && kind === "file" && size > 0;
+    const route = mayRead
+      ? sync.firstReads.routeOf(mountOf(sync.reader, mountId), inode, reads.get(inode))
+      : {};
     const queue = sync.queues.get(mountId) ?? { waiting: [], runningRequests: 0 };
     sync.queues.set(mountId, queue);
     if (queue.waiting.length === 0) queueMicrotask(() => drain(sync, mountId, queue));
-    return { ended: new Promise<void>((settle) => queue.waiting.push({ inode, settle })) };
+    return { ended: new Promise<void>((settle) => queue.waiting.push({ inode, route, settle })) };
   }).ended;
 }
 
@@ -95,13 +111,10 @@ function drain(sync: SyncContext, mountId: MountId, queue: MountQueue): void {
   const limit = requestsPerWorker * Math.max(1, live.length);
   while (queue.waiting.length > 0 && queue.runningRequests < limit) {
     const batch = queue.waiting.splice(0, inodesPerTask);
-    const requests = requestsOfBatch(batch.length);
+    const tasks = new Set(batch.map(({ route }) => route.worker)).size;
+    const requests = tasks * requestsOfBatch(Math.ceil(batch.length / tasks));
     queue.runningRequests += requests;
-    const end = fetchBatch(
-      sync,
-      mountId,
-      batch.map(({ inode }) => inode),
-    );
+    const end = fetchBatch(sync, mountId, new Map(batch.map(({ inode, route }) => [inode, route])));
     for (const { settle } of batch) settle(end);
     const next = () => {
       queue.runningRequests -= requests;
@@ -114,20 +127,24 @@ function drain(sync: SyncContext, mountId: MountId, queue: MountQueue): void {
 async function fetchBatch(
   sync: SyncContext,
   mountId: MountId,
-  ids: readonly InodeId[],
+  routes: ReadonlyMap<InodeId, ReadRoute>,
 ): Promise<void> {
   const { reader, renamesOf, lister, reconciler } = sync;
   const { signal } = sync.leaderTerm;
   const startedAtMs = sync.clusterTimeMs();
   const renames = renamesOf(mountId);
-  const asked = ids
+  const asked = [...routes.keys()]
     .flatMap((id) => inodeOf(reader, id) ?? [])
     .map((inode) => ({ inode, paths: possiblePaths(reader, inode, renames) }));
   const wanted = asked.flatMap(({ inode, paths }) =>
-    paths.map((path) => ({ path, isDirectory: inode.kind === "directory" })),
+    paths.map((path) => ({
+      path,
+      isDirectory: inode.kind === "directory",
+      ...routes.get(inode.id),
+    })),
   );
   const mount = mountOf(reader, mountId);
-  const entries = await lister.statPaths(mount, wanted, operation, signal);
+  const entries = await sync.groupCommit.join(lister.statPaths(mount, wanted, operation, signal));
   const found = new Map(entries.map((entry) => [entry.name, entry]));
   const renamesNow = renamesOf(mountId);
   const loaded = asked

@@ -9,8 +9,11 @@ import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { edgeOf, inodeOf, pathInUfs } from "../state/core/queries.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { ChangedNames } from "./changed-names.ts";
+import { FirstReads, type ReadRoute } from "./first-reads.ts";
 import { Flights, type SyncCounts } from "./flights.ts";
 import { Freshness, isFreshSince } from "./freshness.ts";
+import { GroupCommit } from "./group-commit.ts";
+import { ListSlots } from "./paths/list-slots.ts";
 import { LookupHistory } from "./lookup-history.ts";
 import { Reconciler } from "./reconciler.ts";
 import { UfsLister, type UfsListerOptions } from "./ufs-lister.ts";
@@ -49,7 +52,11 @@ export interface CachedProperties {
 
 /** The inodes of one mount whose attributes are to be fetched. */
 export interface MountQueue {
-  readonly waiting: { readonly inode: InodeId; readonly settle: (end: Promise<void>) => void }[];
+  readonly waiting: {
+    readonly inode: InodeId;
+    readonly route: ReadRoute;
+    readonly settle: (end: Promise<void>) => void;
+  }[];
   runningRequests: number;
 }
 
@@ -61,6 +68,8 @@ export function createContext(options: SyncOptions) {
   const shared = {
     ...options,
     waits,
+    firstReads: new FirstReads(options),
+    groupCommit: new GroupCommit(options.clock),
     flights: new Flights(),
     freshness: new Freshness(options.clusterTimeMs),
     changed: new ChangedNames(reader),
@@ -69,6 +78,7 @@ export function createContext(options: SyncOptions) {
   return {
     ...shared,
     reconciler: new Reconciler(shared),
+    listSlots: new ListSlots(),
     history: new LookupHistory(reader),
     /** Results of recently completed syncs. */
     done: lru<InodeId, { startedAtMs: number; counts: SyncCounts }>(maxRecent),

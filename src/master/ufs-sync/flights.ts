@@ -49,6 +49,8 @@ interface Kinds {
   page: Flight;
   /** By `nameKey`. */
   name: Flight;
+  /** The lookups of a list of paths, by the `nameKey` of each first unknown name. */
+  list: Flight;
   attributes: Flight<void>;
   /** By the state of the inode. */
   properties: Flight<ClientProperties>;

@@ -1,11 +1,11 @@
 /** Chooses the cheapest UFS requests for a name, judging by earlier lookups. Does no I/O. */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import type { LookupHint } from "../../rpc/protocol/tasks.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode } from "../state/core/model.ts";
-import { ancestorsOf, edgeOf, mountOf } from "../state/core/queries.ts";
+import { ancestorsOf, edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
+import { isBucket } from "./first-reads.ts";
 import { pageLength } from "./ufs-lister.ts";
 
 const maxTracked = 100_000;
@@ -14,6 +14,14 @@ const maxTracked = 100_000;
  * directories end there. A page that loads new entries costs more than one that confirms them.
  */
 const lookupsPerPage = { first: 3, firstAgain: 2, loading: 64, confirming: 16 };
+/** The price of a first page where the last one at that depth did not complete its directory. */
+const lookupsPerLargeFirstPage = 16;
+/**
+ * In a bucket, a listed name still costs a request and a log entry for its attributes. A further page
+ * therefore pays off through missing names, or through prefetching if the files are read densely.
+ * Any other lookup counts only this much.
+ */
+const weightOfFound = 1 / 16;
 /** A name is expected to be a file once this many lookups at its depth have found only files. */
 const minFileStreak = 8;
 
@@ -22,6 +30,7 @@ export class LookupHistory {
   /** Each directory's lookups since its last listing, and the cluster time of the first. */
   readonly #lookups = lru<InodeId, { count: number; readonly firstAtMs: number }>(maxTracked);
   readonly #fileStreaks = lru<string, number>(maxTracked);
+  readonly #largeLevels = lru<string, true>(maxTracked);
 
   constructor(reader: PointReader) {
     this.#reader = reader;
@@ -37,16 +46,30 @@ export class LookupHistory {
   ): boolean {
     const known = this.#lookups.get(directory.id);
     const lookups = known && known.firstAtMs >= sinceMs ? known : { count: 0, firstAtMs: nowMs };
-    const isDue = ++lookups.count >= this.#priceOf(directory, isLarge);
+    lookups.count += isLarge && this.#isPartOfBucket(directory) ? weightOfFound : 1;
+    const isDue = lookups.count >= this.#priceOf(directory, isLarge);
     if (isDue) this.#lookups.delete(directory.id);
     else this.#lookups.set(directory.id, lookups);
     return isDue;
   }
 
-  /** Returns what to expect under a name that was not looked up before. */
-  hintFor(directory: Inode): LookupHint {
-    const streak = this.#fileStreaks.get(this.#levelOf(directory)) ?? 0;
-    const hasSubdirectories = directory.nlink > 2;
+  /** Counts a use of a partly listed directory that speaks for its next page; see `weightOfFound`. */
+  recordDemand(directory: Inode): void {
+    const lookups = this.#lookups.get(directory.id);
+    if (lookups !== undefined && this.#isPartOfBucket(directory)) lookups.count++;
+  }
+
+  /** Learns from the first page that lookups have paid for. */
+  recordFirstPage(id: InodeId): void {
+    const directory = inodeOf(this.#reader, id);
+    if (directory?.loaded === true) this.#largeLevels.delete(this.#levelOf(directory));
+    else if (directory !== undefined) this.#largeLevels.set(this.#levelOf(directory), true);
+  }
+
+  /** Returns what to expect under a new name, `depth` unknown directories below `directory`. */
+  hintFor(directory: Inode, depth = 0): LookupHint {
+    const streak = this.#fileStreaks.get(this.#levelOf(directory, depth)) ?? 0;
+    const hasSubdirectories = depth === 0 && directory.nlink > 2;
     return streak >= minFileStreak && !hasSubdirectories ? "likelyFile" : "unknown";
   }
 
@@ -60,22 +83,28 @@ export class LookupHistory {
     else this.#fileStreaks.set(level, Math.min(streak + 1, 2 * minFileStreak));
   }
 
-  #priceOf({ mountId, loaded, childCount }: Inode, isLarge: boolean): number {
+  #isPartOfBucket({ loaded, mountId }: Inode): boolean {
+    return !loaded && isBucket(mountOf(this.#reader, mountId));
+  }
+
+  #priceOf(directory: Inode, isLarge: boolean): number {
+    const { mountId, loaded, childCount } = directory;
     if (isLarge) {
       const pages = Math.ceil(childCount / pageLength);
       return loaded ? pages * lookupsPerPage.confirming : lookupsPerPage.loading;
     }
     // Only in a bucket does a lookup tell more than a listing. Elsewhere a page includes the
     // attributes of its entries, and in a union a lookup takes more requests than a page.
-    const mount = mountOf(this.#reader, mountId);
-    const isBucket = mount !== undefined && !mount.layers && isObjectStoreUri(mount.uri);
-    if (!isBucket) return 1;
-    if (!loaded) return lookupsPerPage.first;
+    if (!isBucket(mountOf(this.#reader, mountId))) return 1;
+    if (!loaded)
+      return this.#largeLevels.has(this.#levelOf(directory))
+        ? lookupsPerLargeFirstPage
+        : lookupsPerPage.first;
     // A lookup must check the directory's rights separately, so it takes more requests than a page.
     return Math.ceil((childCount / pageLength) * lookupsPerPage.firstAgain);
   }
 
-  #levelOf({ id, mountId }: Inode): string {
-    return `${mountId}/${[...ancestorsOf(this.#reader, id)].length}`;
+  #levelOf({ id, mountId }: Inode, depth = 0): string {
+    return `${mountId}/${[...ancestorsOf(this.#reader, id)].length + depth}`;
   }
 }

@@ -18,6 +18,7 @@ import {
   isUnloaded,
   type SyncContext,
 } from "./context.ts";
+import { expectsFile, noRead, type WillRead } from "./first-reads.ts";
 import { nameKey } from "./flights.ts";
 import { joinListing, listSince, loadFirstPage } from "./listings.ts";
 import { pageLength } from "./ufs-lister.ts";
@@ -31,7 +32,11 @@ const maxCreations = 100;
 /** A lookup is repeated if its directory was renamed meanwhile. */
 const maxLookups = 3;
 
-export type NameOptions = Partial<{ sinceMs: number; isAncestor: boolean | undefined }>;
+export type NameOptions = Partial<{
+  sinceMs: number;
+  isAncestor: boolean | undefined;
+  willRead: WillRead;
+}>;
 
 /** Implements `UfsObserver.loadName`. */
 export async function loadName(
@@ -39,7 +44,7 @@ export async function loadName(
   directory: InodeId,
   name: string,
   signal: AbortSignal,
-  { sinceMs = -Infinity, isAncestor }: NameOptions = {},
+  { sinceMs = -Infinity, isAncestor, willRead }: NameOptions = {},
 ): Promise<void> {
   const link = { parent: directory, name };
   const mayHide = () =>
@@ -54,16 +59,22 @@ export async function loadName(
   // Only a listing tells reliably under which name an unusual key is shown.
   const isUnusual = mayListOutOfOrder(name) && isUnlisted(sync, directory);
   if (isUnusual || shouldList(sync, directory, -Infinity)) {
-    if (isUnlisted(sync, directory)) await loadFirstPage(sync, directory, signal);
-    else joinListing(sync, directory, false);
+    if (isUnlisted(sync, directory)) {
+      await loadFirstPage(sync, directory, signal);
+      sync.history.recordFirstPage(directory);
+    } else joinListing(sync, directory, false);
   }
   for (let count = 0; count < maxLookups && isUnknown(sync, directory, name); count++) {
     const inode = inodeOf(sync.reader, directory)!;
     const withSelf = hasOldRights(sync, directory, sinceMs);
-    const hint = isAncestor ? "unknown" : sync.history.hintFor(inode);
-    const end = await sync.reconciler.lookUp(link, { hint, withSelf }, signal);
+    const expected = expectsFile(willRead) ? "likelyFile" : sync.history.hintFor(inode);
+    const hint = isAncestor ? "unknown" : expected;
+    const first = { willRead: isAncestor ? noRead : willRead };
+    const end = await sync.reconciler.lookUp(link, { hint, withSelf, first }, signal);
     if (end === "unsure") continue;
     sync.history.record(inode, name);
+    if (!isUnlisted(sync, directory) && !edgeOf(sync.reader, directory, name))
+      sync.history.recordDemand(inode);
     return;
   }
 }

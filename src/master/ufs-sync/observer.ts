@@ -29,11 +29,13 @@ import {
   type SyncContext,
   type SyncOptions,
 } from "./context.ts";
+import type { WillRead } from "./first-reads.ts";
 import { nameKey, noCounts, type SyncCounts } from "./flights.ts";
 import type { Freshness } from "./freshness.ts";
 import { ListingPrefetch, type PrefetchBudget } from "./listing-prefetch.ts";
 import { forgetPages, joinListing, listSince, loadFirstPage, nextPage } from "./listings.ts";
 import { freshenName, lacks, loadName, type NameOptions } from "./lookups.ts";
+import { loadPaths, type LoadPathsOptions, type PathToLoad } from "./paths/load.ts";
 import { type Expiry, loadProperties } from "./properties.ts";
 import type { NameEnd } from "./reconciler.ts";
 import { type NamesRequest, observeNames } from "./replaced-names.ts";
@@ -128,6 +130,14 @@ export class UfsObserver {
   }
 
   /**
+   * Tries to load the unknown names and pending attributes on absolute paths, all at once. The
+   * caller must still resolve each path, and load what is left. Rejects only if `signal` aborts.
+   */
+  loadPaths(paths: readonly PathToLoad[], options: LoadPathsOptions, signal: AbortSignal) {
+    return loadPaths(this.#sync, paths, options, signal);
+  }
+
+  /**
    * Returns true if a lookup in the UFS confirms that `name` is absent from a directory that is not
    * fully loaded. A false result does not mean that the name exists: the caller must check the
    * metastore, and may need a full listing.
@@ -141,8 +151,8 @@ export class UfsObserver {
     loadAttributes(this.#sync, inodes, signal);
 
   /** Like `loadAttributes`, with read-ahead for a scan of the inode's directory. */
-  loadWithReadAhead(inode: InodeId, signal: AbortSignal): Promise<void> {
-    return loadWithReadAhead(this.#sync, inode, signal);
+  loadWithReadAhead(inode: InodeId, signal: AbortSignal, willRead?: WillRead): Promise<void> {
+    return loadWithReadAhead(this.#sync, inode, signal, willRead);
   }
 
   /**
@@ -279,6 +289,10 @@ export class UfsObserver {
   /** Returns the ends of the running lookups of a name, and of pages of its directory. */
   requestsFor(link: Link): Promise<unknown>[] {
     const { flights } = this.#sync;
-    return [...flights.ends("page", link.parent), ...flights.ends("name", nameKey(link))];
+    return [
+      ...flights.ends("page", link.parent),
+      ...flights.ends("name", nameKey(link)),
+      ...flights.ends("list", nameKey(link)),
+    ];
   }
 }

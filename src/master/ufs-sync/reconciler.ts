@@ -23,7 +23,7 @@ import { namesBelow } from "../reads/listings.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
 import type { Inode, Link } from "../state/core/model.ts";
-import { edgeOf, inodeOf, primaryLinkOf } from "../state/core/queries.ts";
+import { edgeOf, inodeOf, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
@@ -33,6 +33,8 @@ import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
+import { type FirstReads, isBucket, type WillRead } from "./first-reads.ts";
+import type { GroupCommit } from "./group-commit.ts";
 import type { Freshness } from "./freshness.ts";
 import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
 
@@ -55,12 +57,14 @@ export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
   readonly keepsMissing?: boolean | undefined;
   /** Leaves the loaded entries as they are, except for a file that hides a directory. */
   readonly addsOnly?: boolean | undefined;
+  /** Marks a reader's lookup of an unknown name, which shares its log entry and may fetch bytes. */
+  readonly first?: { readonly willRead: WillRead } | undefined;
   /** Called when all entries up to this name are loaded. Returning false stops the sync. */
   onPage?(upTo: string): boolean;
 }
 
 type LookupOptions = Partial<
-  Pick<SyncRun, "counts" | "hint" | "withSelf" | "addsOnly" | "keepsMissing">
+  Pick<SyncRun, "counts" | "hint" | "withSelf" | "addsOnly" | "keepsMissing" | "first">
 >;
 
 /** Result of a single-name sync. `unsure` means that the directory was moved meanwhile. */
@@ -72,6 +76,8 @@ interface ReconcilerOptions {
   readonly changed: ChangedNames;
   readonly freshness: Freshness;
   readonly flights: Flights;
+  readonly firstReads: FirstReads;
+  readonly groupCommit: GroupCommit;
   readonly propose: Propose;
   readonly clusterTimeMs: () => number;
 }
@@ -174,7 +180,9 @@ export class Reconciler {
     if (name !== "" && (!isValidName(name) || name.startsWith(temporaryPrefix))) return "known";
     const request = { only: name, hint: run.hint, withSelf: run.withSelf };
     for (let retries = 0; ; retries++) {
-      const listing = await this.#options.lister.list(run.directory, request, signal);
+      const listing = await (run.first && retries === 0
+        ? this.#findFirst(run, request, signal)
+        : this.#options.lister.list(run.directory, request, signal));
       if (listing === undefined) return "unsure";
       const known = this.#known(run.directory, name);
       const listed = entriesByName(listing);
@@ -194,9 +202,24 @@ export class Reconciler {
     }
   }
 
-  /** Stores the attributes of a subdirectory that was only listed before, which saves a request. */
+  async #findFirst(
+    { directory, first }: SyncRun,
+    request: ListRequest,
+    signal: AbortSignal,
+  ): Promise<Listing | undefined> {
+    const { reader, lister, firstReads, groupCommit } = this.#options;
+    const mount = mountOf(reader, inodeOf(reader, directory)!.mountId);
+    // A missing name needs no id, and must be reported even if the journal is full.
+    const id = isBucket(mount) ? await firstReads.takeId().catch(() => undefined) : undefined;
+    const route = id && firstReads.routeOf(mount, id, first!.willRead);
+    const lookup = lister.list(directory, { ...request, ...route }, signal);
+    const listing = await groupCommit.join(lookup, (found) => found?.entries.length === 1);
+    return listing && { ...listing, reservedId: id };
+  }
+
+  /** Stores the attributes of an entry that was only listed before, which saves a request. */
   async #keepAttributes(
-    { directory, startedAtMs }: SyncRun,
+    { directory, startedAtMs, first }: SyncRun,
     name: string,
     { entries }: Listing,
     signal: AbortSignal,
@@ -204,8 +227,12 @@ export class Reconciler {
     const { reader } = this.#options;
     const entry = entries.find((each) => each.name === name);
     const edge = edgeOf(reader, directory, name);
-    if (entry?.kind !== "directory" || entry.attributesPending === true) return;
-    if (edge?.kind !== "directory" || !hasPendingAttributes(reader, edge.child)) return;
+    if (entry === undefined || entry.attributesPending === true) return;
+    if (edge?.kind !== entry.kind || !hasPendingAttributes(reader, edge.child)) return;
+    // A listing can add a file while its first lookup is in flight.
+    const isSameFile =
+      first && inodeOf(reader, edge.child)!.source?.fingerprint === entry.fingerprint;
+    if (entry.kind !== "directory" && !isSameFile) return;
     if (hasPendingAttributes(reader, directory)) return;
     await this.storeAttributes(
       [{ inode: inodeOf(reader, edge.child)!, entry }],
@@ -443,6 +470,7 @@ export class Reconciler {
       omitsChanged,
       hasMarker,
       self,
+      ids: listing.reservedId && [listing.reservedId],
     };
     const [result] = await propose([command], signal);
     if (result?.ok === true) {

@@ -3,7 +3,7 @@ import { withTimeout } from "../../lib/abort.ts";
 import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
-import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -17,6 +17,7 @@ import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { nameOf } from "../state/writeback/conflicts.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { runListing } from "./disk-workers.ts";
+import type { ReadRoute } from "./first-reads.ts";
 import { remainingNames, withRemaining } from "./remaining-entries.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
 
@@ -50,6 +51,8 @@ export interface Listing {
   readonly isGone: boolean;
   /** The directory had the same path, and no pending rename, before and after the listing. */
   readonly isSteady: boolean;
+  /** The inode id for the name that a lookup has found; see first-reads.ts. */
+  readonly reservedId?: InodeId | undefined;
 }
 
 export type ListedDirectory = NonNullable<
@@ -63,13 +66,20 @@ interface TreeRequest {
 }
 
 /** Asks for the page after `after`, or for the name `only`. */
-export interface ListRequest {
+export interface ListRequest extends ReadRoute {
   readonly after?: string | undefined;
   readonly only?: string | undefined;
   /** Makes a lookup cheaper. Not for names that are about to be modified. */
   readonly hint?: LookupHint | undefined;
   /** Whether a lookup in a bucket must also fetch the directory's own rights. */
   readonly withSelf?: boolean | undefined;
+}
+
+export interface PathRequest extends ReadRoute {
+  readonly path: string;
+  readonly isDirectory: boolean;
+  /** For a path that no listing has shown. It replaces `isDirectory`. */
+  readonly hint?: LookupHint | undefined;
 }
 
 export interface UfsListerOptions {
@@ -137,16 +147,18 @@ export class UfsLister {
         limit: pageLength,
         only: request.only,
         hint: request.hint,
+        earlyRead: request.earlyRead,
         known: this.#knownObject(directory, request),
         withSelf: this.#needsSelf(directory, mount, request),
         findsDisks: "onPath",
       },
       signal,
+      request,
     );
     if (this.#awaitsOutage(directory, mount, result) && request.hint !== "known") {
       await sleepOn(clock, outagePauseMs, signal);
       signal.throwIfAborted();
-      return this.list(directory, request, signal);
+      return this.list(directory, { ...request, worker: undefined, earlyRead: undefined }, signal);
     }
     const disks = result.kind === "listed" ? result.disks : undefined;
     if (disks !== undefined && disksWith(mount, disks)?.length !== mount.disks?.length) {
@@ -235,19 +247,28 @@ export class UfsLister {
   /** Returns the entries that exist, named by their paths. @throws WeirError the UFS's error */
   async statPaths(
     mount: Mount | undefined,
-    paths: readonly { path: string; isDirectory: boolean }[],
+    paths: readonly PathRequest[],
     operation: string,
     signal: AbortSignal,
   ): Promise<readonly UfsEntry[]> {
     if (mount === undefined || paths.length === 0) return [];
-    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "", paths };
-    const result = await this.#run(
-      { ...task, after: undefined, limit: 0 },
-      signal,
-      lookupTimeoutMs,
-    );
-    if (result.kind !== "listed") throw failureOf(result, operation);
-    return result.entries;
+    const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
+    const parts = Array.from(new Set(paths.map(({ worker }) => worker)), async (worker) => {
+      const own = paths.filter((each) => each.worker === worker);
+      const limits = { worker, timeoutMs: lookupTimeoutMs };
+      const result = await this.#run(
+        { ...task, paths: own, after: undefined, limit: 0 },
+        signal,
+        limits,
+      );
+      if (result.kind !== "listed") throw failureOf(result, operation);
+      return result.entries;
+    });
+    return (await Promise.all(parts)).flat();
+  }
+
+  hasWorkers(): boolean {
+    return workersOf(this.#options.reader).some((worker) => worker.state === "live");
   }
 
   /** Returns the properties of the first path that exists. @throws WeirError the UFS's error */
@@ -258,7 +279,7 @@ export class UfsLister {
     signal: AbortSignal,
   ) {
     const task = { ...request, kind: "readProperties" as const, mount: mountTargetOf(mount) };
-    const result = await this.#run(task, signal, lookupTimeoutMs);
+    const result = await this.#run(task, signal, { timeoutMs: lookupTimeoutMs });
     if (result.kind !== "properties") throw failureOf(result, operation);
     return result.found;
   }
@@ -340,16 +361,27 @@ export class UfsLister {
     if (result.kind !== "listed") throw noRoot(mount, result);
   }
 
-  #run(task: Parameters<TaskDispatcher["run"]>[0], signal: AbortSignal, timeoutMs = pageTimeoutMs) {
+  #run(
+    task: Parameters<TaskDispatcher["run"]>[0],
+    signal: AbortSignal,
+    {
+      timeoutMs = pageTimeoutMs,
+      worker,
+    }: { timeoutMs?: number; worker?: WorkerId | undefined } = {},
+  ) {
     return withTimeout(timeoutMs, signal, (limit) =>
-      task.kind === "listDirectory"
+      task.kind === "listDirectory" && worker === undefined
         ? runListing(this.#options, task, limit)
-        : this.#options.dispatcher.run(task, { urgent: true }, limit),
+        : this.#options.dispatcher.run(
+            task,
+            { urgent: true, prefer: worker ? [worker] : [] },
+            limit,
+          ),
     );
   }
 
   #checkWorkers(): void {
-    if (workersOf(this.#options.reader).some((worker) => worker.state === "live")) return;
+    if (this.hasWorkers()) return;
     throw new WeirError(
       "Unavailable",
       "Cannot list a UFS directory: no worker is registered; start one with: weir worker",

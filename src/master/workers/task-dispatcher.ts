@@ -19,6 +19,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WorkerId } from "../../lib/ids.ts";
 import { batchConcurrency, opsOf, type Task, type TaskResult } from "../../rpc/protocol/tasks.ts";
+import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { notLeader } from "../../rpc/tcp/wire.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
@@ -168,6 +169,13 @@ export class TaskDispatcher {
       this.#queue.push(queued);
       this.#planRound();
     });
+  }
+
+  /** Returns whether a task on the mount that prefers this worker is likely to start soon. */
+  isResponsive(worker: WorkerId, mount: MountId): boolean {
+    const registry = this.#registry;
+    const isUp = registry.mayBeRunning(worker) && registry.silentMs(worker) <= silentAfterMs;
+    return isUp && this.#takesTasks(worker) && registry.reaches(worker, mount);
   }
 
   /** Returns the ids of the tasks that the worker must cancel. */

@@ -61,6 +61,8 @@ export const ufsEntry = struct({
 });
 export type UfsEntry = Infer<typeof ufsEntry>;
 
+export const idsPerLookupRange = 4096;
+
 /** Maximum number of directory entries that one `expire` command removes. */
 export const maxExpired = 250;
 
@@ -254,7 +256,11 @@ export const leaderCommands = {
     hasMarker: appended(boolean),
     /** The status of the directory itself, taken after the listing. */
     self: appended(ufsEntry),
+    /** For each of `entries`, the id of its inode if the name is new. See `reserveLookupIds`. */
+    ids: appended(list(inode)),
   },
+  /** Reserves `idsPerLookupRange` inode ids from `inode` on. The leader must use each only once. */
+  reserveLookupIds: returning(["inode"], {}),
   /**
    * Stores the mode, owner and mtime fetched from the UFS for inodes that had only placeholders.
    */

@@ -237,6 +237,10 @@ export type UfsAction = Infer<typeof ufsAction>;
 const lookupHint = word("likelyFile", "unknown", "known");
 export type LookupHint = Infer<typeof lookupHint>;
 
+/** Lets a lookup fetch a file's first bytes. Without `length`, the worker decides by recent reads. */
+const earlyRead = struct({ length: optional(unsigned()) });
+export type EarlyRead = Infer<typeof earlyRead>;
+
 export const task = union({
   /** Lists one page of a UFS directory, starting after `after`. */
   listDirectory: {
@@ -250,11 +254,21 @@ export const task = union({
     /** Looks up only this name. An empty name stands for the directory and its marker. */
     only: appended(name),
     /** Looks up these mount-relative paths instead of listing. Each result's name is its path. */
-    paths: appended(list(struct({ path: name, isDirectory: boolean }))),
+    paths: appended(
+      list(
+        struct({
+          path: name,
+          isDirectory: boolean,
+          hint: appended(lookupHint),
+          earlyRead: appended(earlyRead),
+        }),
+      ),
+    ),
     /** Also return the status of the directory itself. If `only` is empty, return nothing else. */
     withSelf: appended(boolean),
     /** What to expect under `only`; see `StatHint` in ufs/types.ts. */
     hint: appended(lookupHint),
+    earlyRead: appended(earlyRead),
     /** The object that was last seen under `only`. See `copyOf` in the result. */
     known: appended(struct({ fingerprint: text, size: unsigned() })),
   },

@@ -120,6 +120,10 @@ export class Container extends ObjectStore {
     );
   }
 
+  override describesDownloads(): boolean {
+    return true;
+  }
+
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {
     const { offset, length, fingerprint, signal } = wanted;
     const operation = `Cannot read "${key}" in az://${this.#client.containerName}`;
@@ -136,10 +140,10 @@ export class Container extends ObjectStore {
       throw new WeirError("NotFound", `${operation}: there is no such blob`);
     });
     if (response === undefined) return undefined;
-    const head = headOf(response);
+    const head = { ...headOf(response), ContentRange: response.contentRange };
     wanted.onAttributes?.(statOf(head, this.options));
     const chunks = chunksOf(response.readableStreamBody!, operation, signal);
-    return { chunks, length: head.ContentLength ?? 0, fingerprint: objectFingerprint(head) };
+    return { chunks, length: head.ContentLength ?? 0, fingerprint: objectFingerprint(head), head };
   }
 
   list(range: KeyRange, operation: string, signal?: AbortSignal): Promise<ListedPage> {

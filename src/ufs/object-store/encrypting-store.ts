@@ -64,6 +64,7 @@ class EncryptingStore extends ObjectStore {
   checkWritable = (operation: string) => this.#inner.checkWritable(operation);
   override enforces: ObjectStore["enforces"] = (condition) => this.#inner.enforces(condition);
   override mayHaveDirectories = () => this.#inner.mayHaveDirectories();
+  override describesDownloads = () => this.#inner.describesDownloads();
   override unsafeNames = () => this.#inner.unsafeNames();
   override learnNames = async (path: string, operation: string) =>
     this.#inner.learnNames?.(path, operation);

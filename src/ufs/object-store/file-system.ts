@@ -43,6 +43,7 @@ import {
   type ReadOptions,
   type Removal,
   type RetainOptions,
+  type StartRequest,
   type StatHint,
   type SweepOptions,
   type SweepPage,
@@ -112,9 +113,9 @@ export class ObjectFileSystem implements UnderFileSystem {
     return listTreeBelow(this.#store, { key, path }, options, operation);
   }
 
-  async stat(path: string, hint?: StatHint): Promise<UfsStat | undefined> {
+  async stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
-    return statKey(this.#store, await this.#locate(path, operation), hint, operation);
+    return statKey(this.#store, await this.#locate(path, operation), hint, operation, start);
   }
 
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {

@@ -2,8 +2,8 @@
  * Finds out whether a key is a file, a directory or neither, with few requests. If it is both an
  * object and a prefix, the directory takes precedence.
  */
-import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
-import { defaultDirectory, type StatHint, type UfsStat } from "../types.ts";
+import { failureClassOf, ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
+import { defaultDirectory, type StartRequest, type StatHint, type UfsStat } from "../types.ts";
 import { below, compareKeys, fromMetadata, timestampOf } from "./keys.ts";
 import { asListed } from "./listing.ts";
 import type { KeyLocation } from "./locations.ts";
@@ -20,9 +20,10 @@ export async function statKey(
   location: KeyLocation,
   hint: StatHint | undefined,
   operation: string,
+  start?: StartRequest,
 ): Promise<UfsStat | undefined> {
   try {
-    return await statByHint(store, location, hint, operation);
+    return await statByHint(store, location, hint, operation, start);
   } catch (thrown) {
     const { key, isObject } = location;
     if (!isRefusal(thrown) || isObject || key === store.root) throw thrown;
@@ -40,6 +41,7 @@ async function statByHint(
   { key, isObject }: KeyLocation,
   hint: StatHint | undefined,
   operation: string,
+  start?: StartRequest,
 ): Promise<UfsStat | undefined> {
   if (hint === "toChange" || hint === "copy") {
     let head = await store.describe(key, operation);
@@ -60,10 +62,13 @@ async function statByHint(
     return statDirectory(store, key, hint === "marked", operation);
   if (hint === "likelyFile" || hint === "unknown" || hint === "known") {
     // Without stored attributes, a listing tells everything.
-    return lookUp(store, key, store.options.attributes ? hint : "known", operation);
+    return lookUp(store, key, store.options.attributes ? hint : "known", operation, start);
   }
-  const statAs = hint === "directory" ? statPrefix : statObject;
-  const listed = hint && (await statAs(store, key, operation));
+  const listed =
+    hint &&
+    (await (hint === "directory"
+      ? statPrefix(store, key, operation)
+      : statObject(store, key, operation, start)));
   if (listed !== undefined) return listed;
   const [object, hasBelow] = await Promise.all([
     statObject(store, key, operation),
@@ -77,9 +82,10 @@ async function lookUp(
   key: string,
   hint: "likelyFile" | "unknown" | "known",
   operation: string,
+  start?: StartRequest,
 ): Promise<UfsStat | undefined> {
   if (hint === "likelyFile") {
-    const object = await statObject(store, key, operation);
+    const object = await statObject(store, key, operation, start);
     // Some tools store an empty object beside each directory.
     if (object !== undefined && object.size > 0) return object;
     return (await statPrefix(store, key, operation)) ?? object;
@@ -94,7 +100,8 @@ async function lookUp(
     : await statPrefix(store, key, operation);
   const object = keys.find((each) => each.key === key);
   if (directory !== undefined || object === undefined) return directory;
-  if (hint === "unknown") return statObject(store, key, operation);
+  if (hint === "unknown")
+    return statObject(store, key, operation, object.size > 0 ? start : undefined);
   return asListed(store, fileEntry("", object, store.options), object, operation);
 }
 
@@ -150,7 +157,41 @@ async function statObject(
   store: ObjectStore,
   key: string,
   operation: string,
+  start?: StartRequest,
 ): Promise<UfsStat | undefined> {
+  if (start !== undefined && store.describesDownloads()) {
+    try {
+      const stat = await statByGet(store, key, start);
+      if (stat !== undefined) return stat;
+    } catch (thrown) {
+      const error = store.toError(thrown, operation);
+      if (error.code === "NotFound") return undefined;
+      // An object that cannot be read, such as an archived one, still has attributes.
+      if (failureClassOf(error) === "throttled") throw error;
+    }
+  }
   const head = await store.describe(key, operation);
   return head && statOf(head, store.options);
+}
+
+/** Returns undefined if the response cannot stand for that of a HEAD request, as for an empty object. */
+async function statByGet(
+  store: ObjectStore,
+  key: string,
+  start: StartRequest,
+): Promise<UfsStat | undefined> {
+  const download = new AbortController();
+  const cancel = () => download.abort();
+  const body = await store.get(key, { offset: 0, length: start.length, signal: download.signal });
+  if (body === undefined) return undefined;
+  const { head, chunks, length } = body;
+  const size = Number(/^bytes 0-\d+\/(\d+)$/.exec(head?.ContentRange ?? "")?.[1]);
+  // A server that ignores the range or converts the encoding describes other bytes than it stores.
+  if (length !== Math.min(size, start.length) || head?.ContentEncoding) {
+    cancel();
+    return undefined;
+  }
+  const stat = statOf({ ...head, ContentLength: size }, store.options);
+  start.take({ stat, length, chunks, cancel });
+  return stat;
 }

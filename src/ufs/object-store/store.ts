@@ -31,6 +31,8 @@ export interface Download {
   readonly chunks: AsyncIterable<Uint8Array>;
   readonly length: number;
   readonly fingerprint: string;
+  /** The headers of the response, if the store `describesDownloads`. */
+  readonly head?: Head & { readonly ContentRange?: string | undefined };
 }
 
 export interface CopyOptions extends Conditional {
@@ -107,6 +109,11 @@ export abstract class ObjectStore {
   /** Returns whether uploads of one request are known to obey a condition. Never rejects. */
   enforces(_condition: PutCondition): Promise<boolean> {
     return Promise.resolve(false);
+  }
+
+  /** Returns whether a download tells as much about an object's attributes as `head`. */
+  describesDownloads(): boolean {
+    return false;
   }
 
   /** Returns whether prefixes may be real directories, which cannot share a name with an object. */

@@ -10,7 +10,7 @@
  * 4. Throttling lowers that bound, and each success raises it again (AIMD). Throttled reads and
  *    lookups are repeated here, because a program waits for them. Write-back repeats changes.
  */
-import { joinSignals, linkAbort } from "../../lib/abort.ts";
+import { joinSignals, linkAbort, raced } from "../../lib/abort.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { cancellation, refuseIfAborted } from "../errors.ts";
@@ -36,6 +36,7 @@ import type {
   PropertyTarget,
   ReadOptions,
   Removal,
+  StartRequest,
   StatHint,
   SweepOptions,
   SweepPage,
@@ -127,8 +128,10 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  stat(path: string, hint?: StatHint): Promise<UfsStat | undefined> {
-    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) => ufs.stat(path, hint));
+  stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined> {
+    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) =>
+      ufs.stat(path, hint, start),
+    );
   }
 
   propertiesOf(path: string): Promise<PortableProperties | undefined> {
@@ -726,18 +729,4 @@ function reportIfStillRunning(
     const forget = () => signal.removeEventListener("abort", report);
     change.then(forget, forget);
   }
-}
-
-/** Returns the promise's result, or rejects with the signal's reason if it aborts first. */
-function raced<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
-  promise.catch(() => undefined);
-  return new Promise((resolve, reject) => {
-    const onAbort = () => reject(signal.reason as Error);
-    if (signal.aborted) onAbort();
-    signal.addEventListener("abort", onAbort, { once: true });
-    promise
-      .then(resolve, reject)
-      .finally(() => signal.removeEventListener("abort", onAbort))
-      .catch(() => undefined);
-  });
 }

@@ -190,6 +190,10 @@ export class Bucket extends ObjectStore {
     }
   }
 
+  override describesDownloads(): boolean {
+    return true;
+  }
+
   async get(
     key: string,
     { offset, length, fingerprint, signal, onAttributes }: ReadOptions,
@@ -212,7 +216,12 @@ export class Bucket extends ObjectStore {
         throw new WeirError("Stale", `Cannot read "${key}": it has changed`);
       }
       onAttributes?.(statOf(response, this.options));
-      return { chunks: body, length: response.ContentLength ?? 0, fingerprint: print };
+      return {
+        chunks: body,
+        length: response.ContentLength ?? 0,
+        fingerprint: print,
+        head: response,
+      };
     } catch (thrown) {
       if (httpStatusOf(thrown) === 416) return undefined;
       throw thrown;

@@ -6,6 +6,7 @@ import { hasCode, partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
 import {
+  type EarlyRead,
   type RunJobTask,
   type Task,
   type TaskResult,
@@ -27,6 +28,7 @@ import type { LogStore } from "../jobs/log-store.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
 import { performBatch } from "../writeback/batch.ts";
 import { replacedParents } from "../writeback/replaced-directories.ts";
+import type { EarlyReads } from "../ufs-load/early-reads.ts";
 import type { UfsMounts } from "./ufs-mounts.ts";
 import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
 import type { Attempt } from "./task-table.ts";
@@ -43,6 +45,7 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   /** Whether jobs may run here, and how many at once. */
   readonly jobs: boolean;
   readonly jobSlots: number;
+  readonly earlyReads: Pick<EarlyReads, "stat">;
   readonly logs: LogStore;
   readonly queues: QueuePoller;
   readonly logger: Logger;
@@ -97,7 +100,10 @@ export class TaskExecutor {
           const disks =
             task.findsDisks &&
             (await ufs.newDisks?.(task.findsDisks === "all" ? undefined : task.path));
-          const page = { ...(await listIn(ufs, task, signal)), ...(disks?.length && { disks }) };
+          const page = {
+            ...(await listIn(ufs, task, this.#options, signal)),
+            ...(disks?.length && { disks }),
+          };
           // In a bucket, the status is worth its requests only if there is something to protect.
           const isBeforeChange = (task.only ?? "") !== "" && task.hint === undefined;
           const isFutile = isObjectStoreUri(ufs.uri) && isBeforeChange && page.entries.length === 0;
@@ -270,16 +276,35 @@ async function requireWritable(ufs: UnderFileSystem): Promise<void> {
 /** Lists a page of a UFS directory, or stats the names given in `only` or `paths`. */
 async function listIn(
   ufs: UnderFileSystem,
-  { path, after, limit, only, paths, hint, known }: Extract<Task, { kind: "listDirectory" }>,
+  {
+    path,
+    after,
+    limit,
+    only,
+    paths,
+    hint,
+    known,
+    mount,
+    earlyRead,
+  }: Extract<Task, { kind: "listDirectory" }>,
+  { earlyReads }: Pick<TaskOptions, "earlyReads">,
   signal: AbortSignal,
 ): Promise<
   Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after" | "hasMarker">
 > {
+  const statAt = (at: string, expected: StatHint | undefined, read: EarlyRead | undefined) =>
+    read
+      ? earlyReads.stat({ ufs, mountId: mount.id, path: at }, expected, read)
+      : ufs.stat(at, expected);
   if (paths !== undefined) {
     const found = await pMap(
       paths,
-      async ({ path: name, isDirectory }) => {
-        const stat = await ufs.stat(name, isDirectory ? "directory" : "file");
+      async ({ path: name, isDirectory, ...each }) => {
+        const stat = await statAt(
+          name,
+          each.hint ?? (isDirectory ? "directory" : "file"),
+          each.earlyRead,
+        );
         return stat === undefined ? [] : [{ ...stat, name }];
       },
       requestConcurrency,
@@ -291,7 +316,7 @@ async function listIn(
     const { hasMarker } = await ufs.list(path, { limit: 1, signal });
     return { entries: [], last: false, hasMarker };
   }
-  const stat = only === "" ? undefined : await ufs.stat(joinPath(path, only), hint);
+  const stat = only === "" ? undefined : await statAt(joinPath(path, only), hint, earlyRead);
   // A second name would become a second inode, without the rights that were set on the first.
   if (stat === undefined || stat.isUnlisted === true) return { entries: [], last: false };
   // An object or a note that is unreadable must not fail the sync of its whole directory.

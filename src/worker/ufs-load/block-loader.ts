@@ -81,6 +81,10 @@ export class BlockLoader {
     return this.#ufs.bytes;
   }
 
+  get earlyReads(): UfsReads["early"] {
+    return this.#ufs.early;
+  }
+
   get byMount(): UfsReads["byMount"] {
     return this.#ufs.byMount;
   }
@@ -208,6 +212,7 @@ export class BlockLoader {
 
   async close(): Promise<void> {
     this.#closing.abort(new WeirError("Unavailable", "The worker is stopping"));
+    this.#ufs.early.close();
     await this.settle();
   }
 

@@ -10,6 +10,7 @@ import { isRefusal } from "../../lib/ufs-failures.ts";
 import type { Keyring } from "../../security/keyring.ts";
 import { openFingerprint } from "../../security/sealed-fingerprints.ts";
 import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
+import { EarlyReads } from "./early-reads.ts";
 
 export interface UfsReadsOptions {
   readonly mounts: { get(id: MountId): Promise<UnderFileSystem> };
@@ -33,6 +34,11 @@ export class UfsReads {
   missBytes = 0;
   /** The fetches that are not reported yet. */
   readonly byMount = new MountCounters();
+  readonly early = new EarlyReads((mountId, bytes) => {
+    this.bytes += bytes;
+    this.byMount.of(mountId).fetchRequests++;
+    this.byMount.of(mountId).fetchedBytes += bytes;
+  });
   readonly #options: UfsReadsOptions;
   readonly #refusals = new LRUCache<string, { ufs: UnderFileSystem; error: WeirError }>({
     max: 1024,
@@ -63,6 +69,17 @@ export class UfsReads {
     if (refusal?.ufs === ufs) throw refusal.error;
     const buffered = range.length <= pageBytes;
     const options = { fingerprint, signal, buffered, onAttributes, ...range };
+    const start = await this.early.take(
+      { ufs, mountId: source.mountId, path: source.path },
+      options,
+    );
+    if (start !== undefined) {
+      if (source.isPreload !== true) this.missBytes += start.length;
+      yield start;
+      const rest = { offset: range.offset + start.length, length: range.length - start.length };
+      yield* this.read(inode, source, rest, signal);
+      return;
+    }
     const counters = () => this.byMount.of(source.mountId);
     let got = 0;
     const count = (bytes: number) => {

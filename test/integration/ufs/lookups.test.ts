@@ -127,6 +127,74 @@ describe("A lookup in a bucket [needs: s3]", function () {
     assert.equal((await resolve("marked/dir")).status.kind, "directory");
   });
 
+  function resolveToRead(name: string, { offset = 0, masters = admin.masters } = {}) {
+    const request = { path: `${root}/${name}`, consistency: "linearizable" } as const;
+    const read = { forReading: true, willRead: { offset, length: 100 } };
+    return masters.call(masterApi.resolve, { ...request, ...read }, limits);
+  }
+
+  it("fetches a new or a listed file with the request for its attributes", async () => {
+    await put("d/new", "d/new", { "weir-mode": "640" });
+    await mount(["d/listed", "d/tail"]);
+    const parent = (await resolve("d")).status.inode;
+    const read = (name: string, mode: number) =>
+      costOf(async () => {
+        assert.equal((await resolveToRead(name)).status.mode & 0o777, mode);
+        assert.equal(await text(admin.readFile(`${root}/${name}`)), name);
+      });
+    assert.deepEqual(await read("d/new", 0o640), ["GET"]);
+    await list(parent);
+    assert.deepEqual(await read("d/listed", 0o644), ["GET"]);
+    assert.deepEqual(await costOf(() => resolveToRead("d/tail", { offset: 2 ** 20 })), ["HEAD"]);
+  });
+
+  it("describes large, empty, encoded, unreadable and missing objects to a reader", async () => {
+    await Promise.all([put("large/f", "ab".repeat(200_000)), put("empty/f", "")]);
+    const encoded = {
+      Key: keyOf("encoded/f"),
+      Body: Buffer.alloc(300_000),
+      ContentEncoding: "gzip",
+    };
+    await sdk.send(new library.PutObjectCommand({ Bucket, ...encoded }));
+    await mount(["archived/f", "tree/f/below"]);
+    const refusal = { status: 403, code: "InvalidObjectState" };
+    tap.beforeCall = ({ method, path }) =>
+      Promise.resolve(method === "GET" && path.endsWith("archived/f") ? refusal : true);
+    const sizeOf = async (name: string) => (await resolveToRead(`${name}/f`)).status.size;
+    const sizes = await pMap(["large", "empty", "encoded", "archived"], sizeOf).finally(
+      () => (tap.beforeCall = () => Promise.resolve(true)),
+    );
+    assert.deepEqual(sizes, [400_000, 0, 300_000, 10]);
+    assert.equal(await text(admin.readFile(`${root}/large/f`)), "ab".repeat(200_000));
+    assert.equal((await resolveToRead("tree/f")).status.kind, "directory");
+    await assert.rejects(resolveToRead("large/no"), { code: "NotFound" });
+  });
+
+  it("asks for all names of a path at once, and only once", async () => {
+    await mount(["a/b/c/file", "other"]);
+    await resolve("other");
+    let arrived = 0;
+    tap.beforeCall = async () => {
+      arrived++;
+      await eventually("all requests", () => arrived >= 4);
+      return true;
+    };
+    const cost = await costOf(() => pMap([1, 2, 3], () => resolveToRead("a/b/c/file"))).finally(
+      () => (tap.beforeCall = () => Promise.resolve(true)),
+    );
+    assert.deepEqual(cost.sort(), ["GET", "probe", "probe", "probe"]);
+  });
+
+  it("refuses a reader by the rights that it finds, and loads nothing behind them", async () => {
+    await put("a/private/", "", { "weir-mode": "700" });
+    await put("b/secret", "secret", { "weir-mode": "600" });
+    await mount(["a/private/file"]);
+    const masters = admin.masters.as(user);
+    for (const name of ["a/private/file", "b/secret"])
+      await assert.rejects(resolveToRead(name, { masters }), { code: "PermissionDenied" });
+    assert.deepEqual(await costOf(() => resolve("a/private/file")), ["probe", "HEAD"]);
+  });
+
   /** Mounts both `last/a` and `last/a/b`, after enough files that the next lookup expects one. */
   async function mountTwins(more = {}): Promise<void> {
     const names = Array.from({ length: 9 }, (_, i) => `d${i}/file`);

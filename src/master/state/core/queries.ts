@@ -326,6 +326,8 @@ function readAcl(reader: PointReader, id: InodeId, name: string): Acl {
  * A name whose existence is unknown, because its directory has not been listed from the UFS yet.
  */
 export interface UnloadedName {
+  /** The names that follow in the path, if any. */
+  readonly below?: readonly string[];
   readonly directory: InodeId;
   readonly name: string;
   /** The path continues below this name. */

@@ -8,8 +8,8 @@
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import { pickVersion } from "../../../rpc/inode-rules/object-versions.ts";
-import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
+import { idsPerLookupRange, type UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import {
   adoptBase,
   baseOf,
@@ -28,7 +28,7 @@ import {
 } from "../core/context.ts";
 import { mayBeSameObject, isSameHostFile } from "./fingerprints.ts";
 import { currentLinkObjects, hasDiverged, failedLinkWrite } from "../writeback/hard-links.ts";
-import { arrivalKey, tombstoneKey } from "../core/keys.ts";
+import { arrivalKey, counterKey, tombstoneKey } from "../core/keys.ts";
 import {
   addEdge,
   forgetDirectory,
@@ -38,7 +38,7 @@ import {
   maxTargetBytes,
 } from "../namespace/links.ts";
 import { requireDepthToLoad } from "../namespace/heights.ts";
-import type { Inode, Link, Mount } from "../core/model.ts";
+import { type Inode, type Link, type Mount, storedId } from "../core/model.ts";
 import { placeholdersFor, settlePrefix } from "./pending-attributes.ts";
 import {
   edgeOf,
@@ -47,6 +47,7 @@ import {
   isReachable,
   linksOf,
   mountOf,
+  nextId,
   primaryLinkOf,
   rightsOf,
 } from "../core/queries.ts";
@@ -90,13 +91,20 @@ export function loadPage(context: Context, command: CommandOf<"loadPage">): void
   const { hasMarker, listedAtIndex: seenAtIndex } = command;
   if (hasMarker !== undefined) noteMarker(context, directory, { hasMarker, seenAtIndex });
   if (command.entries.length > 0) markInUfs(context, directory);
-  for (const entry of command.entries) {
-    if (isValidName(entry.name)) mergeEntry(context, { directory, mount, listedAtIndex }, entry);
+  for (const [place, entry] of command.entries.entries()) {
+    if (isValidName(entry.name))
+      mergeEntry(context, { directory, mount, listedAtIndex }, entry, command.ids?.[place]);
   }
   for (const { name, inode } of command.missing ?? []) {
     removeIfClean(context, { directory, mount, listedAtIndex }, name, { inode, isReplaced: false });
   }
   if (command.last) finishListing(context, directory, command.startedAtMs);
+}
+
+export function reserveLookupIds({ state }: Context): ResultOf<"reserveLookupIds"> {
+  const first = nextId(state, "Inode") as InodeId;
+  state.write(storedId, counterKey("Inode"), first + idsPerLookupRange);
+  return { inode: first };
 }
 
 /** Returns the last log index at which the directory or an ancestor in its mount was moved. */
@@ -139,12 +147,19 @@ function hasArrival(
   return mount.pendingOps > 0 && state.get(arrivalKey(directory.id, name)) !== undefined;
 }
 
-function mergeEntry(context: Context, at: ListedDirectory, entry: UfsEntry): void {
+function mergeEntry(
+  context: Context,
+  at: ListedDirectory,
+  entry: UfsEntry,
+  id: InodeId | undefined,
+): void {
   const { directory } = at;
   if (isOffLimits(context, at, entry.name)) return;
   const existing = edgeOf(context.state, directory.id, entry.name);
   if (existing === undefined) {
-    addEntry(context, at, entry);
+    if (id !== undefined && (id >= nextId(context.state, "Inode") || inodeOf(context.state, id)))
+      refuse("InvalidArgument", `inode id ${id} is in use or was not reserved`);
+    addEntry(context, at, entry, id);
     return;
   }
   if (hasArrival(context, at, entry.name)) return;
@@ -238,6 +253,7 @@ function addEntry(
   context: Context,
   { directory, listedAtIndex }: ListedDirectory,
   entry: UfsEntry,
+  id?: InodeId,
 ): void {
   const { kind, mode, uid, gid, target, mtime, size, fingerprint } = entry;
   if (kind === "symlink" && (target === undefined || target.length > maxTargetBytes)) return;
@@ -254,6 +270,7 @@ function addEntry(
     context,
     { kind, mode, uid, gid, mountId: directory.mountId, target: isFile ? undefined : target },
     {
+      ...(id !== undefined && { id }),
       ...placeholdersFor(entry),
       loaded: false,
       mtime,

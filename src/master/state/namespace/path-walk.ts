@@ -46,7 +46,8 @@ export function* pathSteps(
     const step: UnloadedName = { directory: above.id, name, isAncestor };
     yield step;
     at = lookup(reader, above.id, name, caller);
-    if (!at.found && at.unloaded !== undefined) return { ...at, unloaded: step };
+    if (!at.found && at.unloaded !== undefined)
+      return { ...at, unloaded: rest.length === 0 ? step : { ...step, below: rest.reverse() } };
     if (at.found && isAncestor && mayHideDirectory(reader, step))
       return { found: false, code: "NotDirectory", unloaded: step };
     const target: string | undefined = at.found && !noSymlinks ? at.inode.target : undefined;

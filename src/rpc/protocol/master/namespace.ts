@@ -62,6 +62,11 @@ export const namespaceMethods = {
       withProperties: appended(boolean),
       /** Properties to check against the limits of the mount that the path is on. */
       checkProperties: appended(clientProperties),
+      /**
+       * The range that the caller reads next, which may exceed the file. The lookup of a cold file
+       * then fetches its start. A length of 0 forbids that. Default: recent reads decide.
+       */
+      willRead: appended(struct({ offset: unsigned(), length: unsigned() })),
     }),
     struct({
       appliedIndex,

@@ -343,6 +343,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     manifest: present.id(present.marked("inputgc/")),
   }),
   refuseCommand: () => ({ kind: "refuseCommand", code: "Unavailable", detail: "no store" }),
+  reserveLookupIds: () => ({ kind: "reserveLookupIds" }),
   markRestored: () => ({ kind: "markRestored", restoredId: "cluster" }),
   fenceLease: (present) => {
     const recalled = present.marked("recall/");

@@ -1,0 +1,66 @@
+/**
+ * Holds the results of concurrent lookups briefly and releases them together, so that the proposer
+ * puts them into one log entry. An entry costs the masters more CPU time than a lookup.
+ *
+ * Invariants
+ * 1. A result waits only while another lookup is in flight, so a lone lookup never does.
+ * 2. A slow lookup delays the others by at most `maxDelay` times a typical lookup's duration.
+ */
+import type { Clock } from "../../lib/clock.ts";
+
+/**
+ * With this many concurrent lookups, a result may wait as long as it took. The delay grows with the
+ * square of their number: a few readers are limited by latency, and many by the masters.
+ */
+const crowd = 24;
+const maxDelay = 2;
+/** A longer lookup counts as this long. */
+const maxDurationMs = 200;
+const peakHalfLifeMs = 2000;
+
+export class GroupCommit {
+  readonly #clock: Clock;
+  readonly #held: (() => void)[] = [];
+  #inFlight = 0;
+  /** The decaying maximum of the lookups that are in flight or held, as of `#peakAtMs`. */
+  #peak = 0;
+  #peakAtMs: number;
+  #typicalMs: number | undefined;
+  #cancelTimer: (() => void) | undefined;
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+    this.#peakAtMs = clock.monotonicMs();
+  }
+
+  /** Returns the result of a lookup that has just started. Only one that `needsEntry` is held. */
+  async join<T>(lookup: Promise<T>, needsEntry: (result: T) => boolean = () => true): Promise<T> {
+    const startMs = this.#clock.monotonicMs();
+    const decayed = this.#peak / 2 ** ((startMs - this.#peakAtMs) / peakHalfLifeMs);
+    this.#peak = Math.max(decayed, ++this.#inFlight + this.#held.length);
+    this.#peakAtMs = startMs;
+    try {
+      const result = await lookup;
+      if (!needsEntry(result)) return result;
+      const tookMs = Math.min(maxDurationMs, this.#clock.monotonicMs() - startMs);
+      this.#typicalMs = 0.9 * (this.#typicalMs ?? tookMs) + 0.1 * tookMs;
+      return new Promise<T>((resolve) => this.#held.push(() => resolve(result)));
+    } finally {
+      this.#inFlight--;
+      if (this.#held.length > 0) this.#schedule();
+    }
+  }
+
+  #schedule(): void {
+    const delayMs = this.#typicalMs! * Math.min(maxDelay, (this.#peak / crowd) ** 2);
+    // Waiting for all readers would leave the UFS idle while the masters work, and the reverse.
+    if (this.#inFlight === 0 || this.#held.length >= this.#peak / 2 || delayMs < 1) this.#release();
+    else this.#cancelTimer ??= this.#clock.after(Math.round(delayMs), () => this.#release());
+  }
+
+  #release(): void {
+    this.#cancelTimer?.();
+    this.#cancelTimer = undefined;
+    for (const release of this.#held.splice(0)) release();
+  }
+}

@@ -1,0 +1,162 @@
+/**
+ * Lets a lookup fetch the start of a file with its attributes, and keeps those bytes for the read
+ * that follows. Unless the caller has named a range, that happens only while the mount's recent
+ * lookups are followed by reads.
+ *
+ * Invariants
+ * 1. The bytes only stand in for a UFS read of the same path and fingerprint, which has been
+ *    authorized as usual. That read also decides whether they are cached.
+ * 2. A download that fails or expires costs the reader a request, and never an error.
+ */
+import { maxEarlyReadBytes, pageBytes } from "../../blocks/pages.ts";
+import { raced } from "../../lib/abort.ts";
+import { type Clock, systemClock } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
+import type { MountId } from "../../lib/ids.ts";
+import type { EarlyRead } from "../../rpc/protocol/tasks.ts";
+import type {
+  FileStart,
+  ReadOptions,
+  StatHint,
+  UfsStat,
+  UnderFileSystem,
+} from "../../ufs/types.ts";
+
+/** Beyond this, lookups fetch only attributes. Each download counts as at least `minBytes`. */
+const maxBytes = 64 * 1024 ** 2;
+const minBytes = 16 * 1024;
+const keepMs = 20_000;
+const sweepMs = 1000;
+/**
+ * Each file that a lookup finds costs one credit, and a read of its start earns `perRead`. Lookups
+ * fetch from `needed` on, so they do if over half are followed by reads, but not after a single one.
+ */
+const credits = { perRead: 2, needed: 3, max: 16 };
+/** Credit ends this long after the last read. */
+const creditMs = 5000;
+
+export interface MountedPath {
+  readonly ufs: UnderFileSystem;
+  readonly mountId: MountId;
+  readonly path: string;
+}
+
+interface Kept extends Pick<FileStart, "stat" | "length" | "cancel"> {
+  readonly ufs: UnderFileSystem;
+  readonly bytes: Promise<Buffer | undefined>;
+  readonly untilMs: number;
+}
+
+export class EarlyReads {
+  readonly #onFetch: (mountId: MountId, bytes: number) => void;
+  readonly #clock: Clock;
+  /** Oldest first. */
+  readonly #kept = new Map<string, Kept>();
+  #keptBytes = 0;
+  #cancelSweep: (() => void) | undefined;
+  /** The sizes of files that were looked up without a range, until their first read. */
+  readonly #unread = lru<string, number>(4096);
+  readonly #habits = lru<MountId, { credit: number; length: number; untilMs: number }>(1024);
+
+  constructor(onFetch: (mountId: MountId, bytes: number) => void, clock: Clock = systemClock) {
+    this.#onFetch = onFetch;
+    this.#clock = clock;
+  }
+
+  /** Like `stat` of the UFS. It does not wait for the bytes. */
+  async stat(
+    at: MountedPath,
+    hint: StatHint | undefined,
+    wanted: EarlyRead,
+  ): Promise<UfsStat | undefined> {
+    const habit = this.#habitOf(at);
+    const guess = habit !== undefined && habit.credit >= credits.needed ? habit.length : 0;
+    const length = Math.min(maxEarlyReadBytes, wanted.length ?? guess);
+    const isFetched = length > 0 && this.#keptBytes < maxBytes;
+    const take = (start: FileStart) => this.#keep(at, start);
+    const stat = await at.ufs.stat(at.path, hint, isFetched ? { length, take } : undefined);
+    if (wanted.length === undefined && stat?.kind === "file") {
+      this.#unread.set(keyOf(at), stat.size);
+      const now = this.#habitOf(at);
+      if (now !== undefined) now.credit = Math.max(0, now.credit - 1);
+    }
+    return stat;
+  }
+
+  /** Returns as much of the start of a range as a lookup has fetched. Call it before each UFS read. */
+  async take(
+    at: MountedPath,
+    read: ReadOptions & { readonly signal: AbortSignal },
+  ): Promise<Uint8Array | undefined> {
+    if (read.offset >= maxEarlyReadBytes) return undefined;
+    const [key, end] = [keyOf(at), read.offset + read.length];
+    if (read.offset === 0) this.#learn(at, end);
+    const kept = this.#kept.get(key);
+    if (kept?.ufs !== at.ufs || kept.stat.fingerprint !== read.fingerprint) return undefined;
+    if (read.offset >= kept.length) return undefined;
+    const bytes = await raced(kept.bytes, read.signal);
+    if (end >= kept.length && this.#kept.get(key) === kept) this.#remove(key);
+    if (bytes !== undefined) read.onAttributes?.(kept.stat);
+    return bytes?.subarray(read.offset, end);
+  }
+
+  close(): void {
+    this.#cancelSweep?.();
+    for (const key of this.#kept.keys()) this.#remove(key)?.cancel();
+  }
+
+  #habitOf({ mountId }: MountedPath) {
+    const habit = this.#habits.get(mountId);
+    return habit && this.#clock.monotonicMs() < habit.untilMs ? habit : undefined;
+  }
+
+  #learn(at: MountedPath, end: number): void {
+    const size = this.#unread.get(keyOf(at));
+    this.#unread.delete(keyOf(at));
+    // A longer read needs a request of its own anyway.
+    if (size === undefined || end > maxEarlyReadBytes) return;
+    this.#habits.set(at.mountId, {
+      credit: Math.min(credits.max, (this.#habitOf(at)?.credit ?? 0) + credits.perRead),
+      // The next file may be larger, and will be read whole too.
+      length: end >= size ? maxEarlyReadBytes : Math.ceil(end / pageBytes) * pageBytes,
+      untilMs: this.#clock.monotonicMs() + creditMs,
+    });
+  }
+
+  #keep(at: MountedPath, start: FileStart): void {
+    const { stat, length, cancel } = start;
+    const bytes = bytesOf(start).catch(() => undefined);
+    const untilMs = this.#clock.monotonicMs() + keepMs;
+    this.#remove(keyOf(at))?.cancel();
+    this.#kept.set(keyOf(at), { ufs: at.ufs, stat, length, cancel, bytes, untilMs });
+    this.#keptBytes += Math.max(minBytes, length);
+    this.#onFetch(at.mountId, length);
+    if (this.#cancelSweep === undefined) this.#sweep();
+  }
+
+  #sweep(): void {
+    for (const [key, { untilMs }] of this.#kept) {
+      if (untilMs > this.#clock.monotonicMs()) break;
+      this.#remove(key)?.cancel();
+    }
+    this.#cancelSweep =
+      this.#kept.size === 0 ? undefined : this.#clock.after(sweepMs, () => this.#sweep());
+  }
+
+  #remove(key: string): Kept | undefined {
+    const kept = this.#kept.get(key);
+    if (this.#kept.delete(key)) this.#keptBytes -= Math.max(minBytes, kept!.length);
+    return kept;
+  }
+}
+
+function keyOf({ mountId, path }: MountedPath): string {
+  return `${mountId} ${path}`;
+}
+
+async function bytesOf({ chunks, length }: FileStart): Promise<Buffer | undefined> {
+  const parts: Uint8Array[] = [];
+  for await (const chunk of chunks) parts.push(chunk);
+  const bytes = Buffer.concat(parts);
+  return bytes.length === length ? bytes : undefined;
+}

@@ -1,0 +1,36 @@
+import assert from "node:assert/strict";
+import { setImmediate } from "node:timers/promises";
+import { GroupCommit } from "../../../src/master/ufs-sync/group-commit.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+
+/** Starts lookups that take 30 ms. `finish` ends some, and returns how many have been released. */
+function start(count: number) {
+  const clock = new ManualClock();
+  const group = new GroupCommit(clock);
+  const ends: (() => void)[] = [];
+  let released = 0;
+  for (let i = 0; i < count; i++)
+    void group.join(new Promise<void>((end) => ends.push(end))).then(() => released++);
+  clock.advance(30);
+  const finish = async (more: number) => {
+    for (const end of ends.splice(0, more)) end();
+    await setImmediate();
+    return released;
+  };
+  return { clock, group, finish };
+}
+
+describe("GroupCommit", () => {
+  it("releases half of a crowd at a time, and a lone lookup after it at once", async () => {
+    const { group, finish } = start(64);
+    assert.deepEqual([await finish(31), await finish(1), await finish(32)], [0, 32, 64]);
+    assert.equal(await group.join(Promise.resolve("lone")), "lone");
+  });
+
+  it("stops waiting for slow lookups", async () => {
+    const { clock, finish } = start(64);
+    assert.equal(await finish(3), 0);
+    clock.advance(60);
+    assert.equal(await finish(0), 3);
+  });
+});

@@ -7,7 +7,7 @@ import type { RaftNode } from "../../raft/host/node.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { syncIntervalsKey } from "../state/core/keys.ts";
-import { clusterOf, inodeOf } from "../state/core/queries.ts";
+import { clusterOf, edgeOf, inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { type Freshness, isFreshSince, listedAtMs } from "../ufs-sync/freshness.ts";
 import type { Metastore } from "../metastore/types.ts";
@@ -158,6 +158,34 @@ export function withReadBarrier<T>(
   );
 }
 
+/**
+ * Like a linearizable `withReadBarrier`, for a read on the leader that will probably commit an entry.
+ * Leadership is confirmed after the read. An entry that was appended and committed meanwhile does
+ * that without a round of its own.
+ */
+export async function withLateBarrier<T>(
+  parts: MasterParts,
+  call: CallContext,
+  read: () => T | Promise<T>,
+): Promise<T> {
+  const { leadership, raft, machine } = parts;
+  const { term, commitIndex, lastIndex } = raft.status;
+  if (leadership.leaderTerm?.term !== term)
+    return withReadBarrier(parts, "linearizable", call, read);
+  const confirm = async () => {
+    if (raft.status.commitIndex <= lastIndex)
+      await raft.readIndex().catch(() => Promise.reject(leadership.error()));
+    if (raft.status.term !== term) throw leadership.error();
+  };
+  if (machine.appliedIndex < commitIndex) await machine.waitApplied(commitIndex, call.signal);
+  try {
+    return await read();
+  } finally {
+    // An error such as `NotFound` is a result too.
+    await confirm();
+  }
+}
+
 /** Returns the leader-only services after a linearizable read barrier. */
 export async function confirmedLeader(
   parts: MasterParts,
@@ -208,6 +236,9 @@ export async function isFreshAtLeader(
   name?: string,
 ): Promise<boolean> {
   if (isFresh(parts, directory, name)) return true;
+  // Only the leader can answer for a name that is not loaded, however fresh its absence is.
+  const isPartial = inodeOf(parts.metastore, directory)?.loaded === false;
+  if (isPartial && name !== undefined && !edgeOf(parts.metastore, directory, name)) return false;
   if (parts.leading() === undefined) await parts.follower.freshness.fetch(directory, name);
   return isFresh(parts, directory, name);
 }

@@ -9,7 +9,7 @@ import type { CallContext } from "../../rpc/tcp/server.ts";
 import { abortable } from "../runtime/signals.ts";
 import { maxRecallsPerEntry, readClaims, recallsFor } from "../state/directory-leases/claims.ts";
 import { hasOtherHolders } from "../state/directory-leases/table.ts";
-import { type MasterParts, withReadBarrier } from "./context.ts";
+import { type MasterParts, withLateBarrier, withReadBarrier } from "./context.ts";
 import { undefinedOn } from "../../lib/errors.ts";
 
 interface Read {
@@ -49,20 +49,18 @@ export function leaseBarrier(
 
 /**
  * Calls `read` once this master is as up to date as the request demands, and other clients have
- * committed their deferred changes to the target.
+ * committed their deferred changes to the target. `isCold` predicts that it loads from the UFS.
  */
 export function withBarriers<T>(
   parts: MasterParts,
-  request: Read & { readonly target: Target },
+  request: Read & { readonly target: Target; readonly isCold?: boolean },
   call: CallContext,
   read: () => T | Promise<T>,
 ): T | Promise<T> {
-  return withReadBarrier(
-    parts,
-    request.consistency,
-    call,
-    () => leaseBarrier(parts, request, request.target, call)?.then(read) ?? read(),
-  );
+  const run = () => leaseBarrier(parts, request, request.target, call)?.then(read) ?? read();
+  if (request.isCold === true && request.consistency !== "stale")
+    return withLateBarrier(parts, call, run);
+  return withReadBarrier(parts, request.consistency, call, run);
 }
 
 /**

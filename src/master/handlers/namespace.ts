@@ -123,7 +123,8 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     checkLength(name);
     const find = () => lookup(metastore, parent, name, caller);
     const read = () => whenLoaded(parts, find, call, respond);
-    const found = withBarriers(parts, { consistency, holder, target: parent }, call, () =>
+    const isCold = isColdAtLeader(parts, find);
+    const found = withBarriers(parts, { consistency, holder, target: parent, isCold }, call, () =>
       consistency === "stale" || isFresh(parts, parent, name)
         ? read()
         : freshen(parts, parent, name, call.signal).then(read),
@@ -157,10 +158,14 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const target = () =>
       Array.from(pathSteps(metastore, path, options), ({ directory }) => directory);
     const resolveNow = () =>
-      withBarriers(parts, { consistency, holder, target }, call, () =>
-        isNeverSynced(parts) || consistency === "stale"
-          ? read()
-          : freshenAlong(parts, path, options, call.signal).then(read),
+      withBarriers(
+        parts,
+        { consistency, holder, target, isCold: isColdAtLeader(parts, find) },
+        call,
+        () =>
+          isNeverSynced(parts) || consistency === "stale"
+            ? read()
+            : freshenAlong(parts, path, options, call.signal).then(read),
       );
     const resolveObject = async () => {
       const first = await resolveNow();
@@ -597,8 +602,7 @@ function whenLoaded<T>(
   whole?: PathToLoad & PathOptions,
 ): T | Promise<T> {
   const found = find();
-  const isKnown = pendingIn(found) === undefined && (found.found || found.unloaded === undefined);
-  if (isKnown) return respond(found);
+  if (isLoaded(found)) return respond(found);
   return waitForUfs(call.signal, known(parts, find, call.signal, whole)).then(respond);
 }
 
@@ -632,6 +636,14 @@ async function known(
     const sinceMs = freshSinceOf(parts, existingInode(parts.metastore, directory));
     await observer.loadName(directory, name, signal, { sinceMs, isAncestor, willRead });
   }
+}
+
+function isLoaded(found: Found): boolean {
+  return pendingIn(found) === undefined && (found.found || found.unloaded === undefined);
+}
+
+function isColdAtLeader(parts: MasterParts, find: () => Found): boolean {
+  return parts.leading() !== undefined && !isLoaded(find());
 }
 
 /** Returns the inode whose attributes must be loaded before the lookup is answered. */

@@ -22,7 +22,7 @@ import { type MasterParts, readBarrier } from "./context.ts";
 import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
-import { prepareLeaseGrant } from "../writeback/lease-grant.ts";
+import { LeaseGrants } from "../writeback/lease-grant.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import { hasRole } from "../../security/principal.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
@@ -54,6 +54,8 @@ const checkedPerSecond = 10_000;
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config } = parts;
   const { workerSuspectMs } = workerTimeoutsOf(config.master);
+  const writebackLeaseMs = writebackLeaseMsOf(workerSuspectMs);
+  const grants = new LeaseGrants(parts, writebackLeaseMs);
 
   server.handle(masterApi.registerWorker, async (request, { signal }) => {
     const { blockSizeBytes: own, secretFingerprints, ...command } = request;
@@ -103,8 +105,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     const register = leadership.leaderTerm !== undefined && (state !== "live" || isSuspect);
     const { leaderTerm } = leadership;
     const released = leaderTerm === undefined || isRead !== true ? [] : releasedOf(parts, beat);
-    const writebackLeaseMs = writebackLeaseMsOf(workerSuspectMs);
-    const grantLease = prepareLeaseGrant(parts, writebackLeaseMs);
+    const grantLease = grants.prepare();
     // Limit the long poll to a third of the worker's write-back lease. The lease must last for two
     // polls: it starts with this poll and is renewed when the next one ends. If it expired in
     // between, long write-backs would be cancelled on every attempt.

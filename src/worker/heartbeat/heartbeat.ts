@@ -24,7 +24,7 @@ import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { OrphanedData } from "./orphaned-data.ts";
 import { Reporter } from "./reporter.ts";
-import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
+import { isLookup, WorkerTasks, type Attempt } from "../tasks/task-table.ts";
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
@@ -75,6 +75,8 @@ const retryMs = 200;
 /** A late response still renews the write-back lease. Pings detect a master that is gone. */
 const responseTimeoutMs = 15_000;
 const resultsPerCall = 64;
+/** While `minLookups` are running, messages about lookups wait a little, so that each carries several. */
+const linger = { minLookups: 8, msPerLookup: 0.5, maxMs: 8 };
 
 interface Reporting {
   readonly ending: AbortController;
@@ -320,6 +322,7 @@ export class WorkerHeartbeat {
         // Avoid a busy loop if the master responds immediately without tasks.
         const tookMs = performance.now() - startedMs;
         if (!report.more && reply.tasks.length === 0 && tookMs < 20) await sleep(20, signal);
+        else if (hadTasks && reply.tasks.every(isLookup)) await this.#linger();
       } catch (err) {
         if (signal.aborted) return;
         if (!silent) {
@@ -357,6 +360,12 @@ export class WorkerHeartbeat {
     if (reply.obsolete !== undefined) await this.#orphans.take(reply.obsolete);
   }
 
+  async #linger(): Promise<void> {
+    const { lookups } = this.#tasks;
+    if (lookups >= linger.minLookups)
+      await sleep(Math.min(linger.maxMs, Math.floor(lookups * linger.msPerLookup)));
+  }
+
   async #deliver(): Promise<void> {
     const { masters, logger } = this.#options;
     const { signal } = this.#stopping;
@@ -374,6 +383,7 @@ export class WorkerHeartbeat {
         const options = { deadlineMs: 5000, signal, idempotent: true };
         await masters.call(masterApi.taskResults, { worker, results }, options);
         this.#tasks.delivered(results);
+        if (results.every(({ kind }) => kind === "listed")) await this.#linger();
       } catch (thrown) {
         if (signal.aborted) return;
         const err = toWeirError(thrown, "Cannot deliver results");

@@ -61,6 +61,8 @@ interface WritebackEntry {
 export type Orders = Pick<HeartbeatReply, "term" | "tasks" | "cancelled" | "writebackLeaseMs">;
 
 export class WorkerTasks {
+  /** Number of running lookups of single names. */
+  lookups = 0;
   readonly retries: RetryHistory;
   readonly #execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
   readonly #onResult: () => void;
@@ -199,7 +201,9 @@ export class WorkerTasks {
     }
     const result =
       task.kind === "writebackOp" ? this.#runWriteback(task, running) : this.#run(task, running);
+    if (isLookup(task)) this.lookups++;
     void result.then((answer) => {
+      if (isLookup(task)) this.lookups--;
       running.result = answer;
       this.#onResult();
     });
@@ -264,6 +268,10 @@ export class WorkerTasks {
       );
     this.#lease.check();
   }
+}
+
+export function isLookup(task: Task): boolean {
+  return task.kind === "listDirectory" && (task.only !== undefined || task.paths?.length === 1);
 }
 
 function isJob(running: Running | JobRun): running is JobRun {

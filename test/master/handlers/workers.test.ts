@@ -203,6 +203,18 @@ describe("a heartbeat response", () => {
     assert.equal(await leaseWith(() => new Promise(() => undefined)), 0, "cut off");
   });
 
+  it("shares a recent confirmation, without extending the lease beyond it", async () => {
+    const machine = ObservedMachine.start();
+    let rounds = 0;
+    const { answer, clock } = answering(machine, new Locations(), () => Promise.resolve(rounds++));
+    const beat = { worker: machine.worker("a"), incarnation: "a", full: true, sequence: 0 };
+    const leaseMs = (await answer(beat)).writebackLeaseMs!;
+    clock.advance(20);
+    assert.deepEqual([(await answer(beat)).writebackLeaseMs, rounds], [leaseMs - 20, 1]);
+    clock.advance(leaseMs / 10);
+    assert.deepEqual([(await answer(beat)).writebackLeaseMs, rounds], [leaseMs, 2]);
+  });
+
   it("carries tasks only for workers that follow this leader", async () => {
     const machine = ObservedMachine.start();
     const worker = machine.worker("a");

@@ -22,7 +22,10 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
   const closing = new AbortController();
   setMaxListeners(0, closing.signal);
   return {
-    readBatch: (worker, request) => readBatch({ pool, clusterName, worker, deadlineMs }, request),
+    readBatch: (worker, request) => {
+      const { signal } = closing;
+      return readBatch({ pool, clusterName, worker, deadlineMs, signal, closing: signal }, request);
+    },
     read: (worker, request, { signal }) =>
       readBlock({
         pool,

@@ -38,21 +38,24 @@ import { blockToken } from "../security/block-tokens.ts";
 const worker = unsigned<WorkerId>();
 const blockFile = struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>() });
 
+const ufsSource = struct({
+  mountId: unsigned<MountId>(),
+  path: name,
+  fingerprint: text,
+  blockOffset: unsigned(),
+});
+const range = {
+  blockFile,
+  blockIndex: unsigned(),
+  blockLength: unsigned(),
+  offset: unsigned(),
+  length: unsigned(),
+};
+
 export const header = union({
   read: {
-    blockFile,
-    blockIndex: unsigned(),
-    blockLength: unsigned(),
-    offset: unsigned(),
-    length: unsigned(),
-    ufs: optional(
-      struct({
-        mountId: unsigned<MountId>(),
-        path: name,
-        fingerprint: text,
-        blockOffset: unsigned(),
-      }),
-    ),
+    ...range,
+    ufs: optional(ufsSource),
     cache: boolean,
     /** Number of bytes that the worker may send before it must wait for a `grant` message. */
     credit: unsigned(),
@@ -91,17 +94,20 @@ export const header = union({
   close: { id: unsigned(), keep: boolean },
   /** Acknowledges a `flush` or `close`. The other fields are as in `opened`. */
   done: { id: unsigned(), holders: list(worker), trouble: optional(text) },
-  /**
-   * Requests the first `length` bytes of each block file. Sent on the same NATS subject as `read`.
-   */
+  /** See `BatchRead`. It is sent on the subject of `read`, and answered like that. */
   readBatch: {
-    files: list(
-      struct({ inode: unsigned<InodeId>(), writeId: unsigned<WriteId>(), length: unsigned() }),
+    reads: list(
+      struct({
+        ...range,
+        cache: boolean,
+        ufs: appended(ufsSource),
+        holders: appended(list(worker)),
+      }),
     ),
+    credit: unsigned(),
     token: optional(blockToken),
+    keep: appended(word("hint", "load")),
   },
-  /** Answers `readBatch`. The payload is the concatenation of the files that were found. */
-  batch: { found: list(boolean), crc: unsigned() },
   error: { code: text, message: text },
   cancel: {},
   alive: {},

@@ -116,7 +116,7 @@ export function serveBlocks(
     streams.set(key, entry);
     const run = (slots?: CreditPool) => {
       if (header.kind === "read") return serveRead(service, header, stream, { fairBytes, turn });
-      if (header.kind === "readBatch") return serveBatch(header, stream, turn);
+      if (header.kind === "readBatch") return serveBatch(header, stream, turn, limitedName(user));
       return write(header, stream, turn, slots);
     };
     const name = limitedName(user);

@@ -52,13 +52,20 @@ export interface BlockRead {
   readonly token?: BlockToken | undefined;
 }
 
-/** Asks for the first `length` bytes of several small block files. One token covers them all. */
+export type BatchRange = Omit<BlockRead, "promote" | "purpose" | "token">;
+
+/** Asks for ranges of several block files. One token covers them all. */
 export interface BatchRead {
-  readonly files: readonly (BlockFileId & { readonly length: number })[];
+  readonly reads: readonly BatchRange[];
   readonly token: BlockToken | undefined;
+  /** Only fetches the ranges: for a read that follows soon, or as an explicit load. */
+  readonly keep?: "hint" | "load" | undefined;
 }
 
-/** The bytes of each file of a batch; undefined if the worker did not send that file. */
+/**
+ * The bytes of each range of a batch; undefined if it failed. With `keep`, there is one byte
+ * instead: 1 if the worker has the range, and 0 if it has no space.
+ */
 export type BatchContents = readonly (Uint8Array | undefined)[];
 
 /**
@@ -96,7 +103,7 @@ export const fileCostBytes = 16 * 1024;
 
 /** The worker's storage operations, called by the block server. */
 export interface BlockService {
-  /** Reads those block files of a batch that are cached and intact. */
+  /** Serves each range of a batch like `read`. One that fails does not affect the others. */
   readBatch?(request: BatchRead, signal: AbortSignal): Promise<BatchContents>;
   /**
    * Yields the requested bytes of a block in chunks. If `demand` is given, each chunk is read only
@@ -174,7 +181,7 @@ export async function writeChunks(
 export interface BlockClient {
   /** Returns a read token, or its renewal if it has expired. Never rejects. */
   currentToken?(token: BlockToken): Promise<BlockToken>;
-  /** Reads small cached block files with one message; see read-batch.ts for the limits. */
+  /** Reads or caches many ranges with one request; see read-batch.ts for the limits. */
   readBatch?(worker: WorkerId, request: BatchRead): Promise<BatchContents>;
   read(
     worker: WorkerId,

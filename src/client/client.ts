@@ -17,6 +17,9 @@ import {
 } from "../rpc/protocol/namespace.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
 import { type AccessLists, readAcls, writeAcls } from "./metadata/acls.ts";
+import { type CachedFile, cacheFiles, type Keep } from "./batch/cache-files.ts";
+import { type Chunk, readFiles } from "./batch/read-files.ts";
+import type { FileRange, Stream } from "./batch/resolver.ts";
 import { defaultCaller } from "./caller.ts";
 import { type ClientOptions, type Connection, connectionAs, openConnection } from "./connection.ts";
 import { Replicas } from "./admin/replicas.ts";
@@ -400,6 +403,22 @@ export class WeirClient {
     range: { offset?: number; length?: number } = {},
   ): AsyncGenerator<Uint8Array> {
     yield* bytesOf(await this.open(path), range);
+  }
+
+  /**
+   * Yields the last complete versions of many files or ranges in order, and fetches up to
+   * `aheadBytes` ahead. Throws only if `ranges` does, or if a call to the masters fails as a whole.
+   */
+  readFiles(ranges: Stream<FileRange>, aheadBytes?: number): AsyncGenerator<Chunk> {
+    return readFiles(this.#paths, ranges, aheadBytes);
+  }
+
+  /**
+   * Has the workers fetch many files, and yields the outcomes in order. A `hint` reports only paths
+   * that cannot be opened. Throws like `readFiles`.
+   */
+  cacheFiles(paths: Stream<string>, keep: Keep): AsyncGenerator<CachedFile> {
+    return cacheFiles(this.#paths, paths, keep);
   }
 
   /** Creates or replaces a file. Resolves once it is as durable as the write type requires. */

@@ -19,6 +19,7 @@ import { InodeCommands } from "./metadata/inode-commands.ts";
 import { OpenFiles } from "./files/open-files.ts";
 import { type InodeClientOptions, makeSharedParts, type SharedParts } from "./shared-parts.ts";
 import type { Workers } from "./workers.ts";
+import { Transfers } from "./batch/transfers.ts";
 import { Commits } from "./commit/commits.ts";
 
 export class InodeClient extends InodeCommands implements FileSystem {
@@ -86,6 +87,10 @@ export class InodeClient extends InodeCommands implements FileSystem {
 
   get prefetcher(): SharedParts["prefetcher"] {
     return this.shared.prefetcher;
+  }
+
+  get transfers(): Transfers {
+    return new Transfers(this.shared, this.options.blocks);
   }
 
   get byMount(): SharedParts["byMount"] {

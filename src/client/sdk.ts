@@ -12,6 +12,7 @@
  */
 import { loadConfig } from "../lib/config/config.ts";
 import { findConfig, readConfig } from "../lib/config/find-config.ts";
+import type { WeirError } from "../lib/errors.ts";
 import { silentLogger } from "../lib/logger.ts";
 import type {
   Caller,
@@ -23,6 +24,7 @@ import type {
 } from "../rpc/protocol/namespace.ts";
 import type { Problem } from "../rpc/protocol/problems.ts";
 import type { AccessLists } from "./metadata/acls.ts";
+import type { FileRange } from "./batch/resolver.ts";
 import { WeirClient, type WriteFileOptions } from "./client.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { atMountPoint } from "./lineage/lineages.ts";
@@ -58,6 +60,13 @@ export type {
 import { metricsOf, type RunDifferences } from "./lineage/history/diff.ts";
 import type { Metrics, RunInfo } from "../rpc/protocol/lineage/history.ts";
 export type { JobFreshness, LogEntry, Problem, ReadLogOptions, RecoveryWait, ReproStep };
+
+export type { FileRange };
+
+/** The outcome of one item of `readFiles`. */
+export type ReadResult =
+  | { readonly path: string; readonly bytes: Uint8Array; readonly error?: undefined }
+  | { readonly path: string; readonly bytes?: undefined; readonly error: WeirError };
 
 export interface ConnectOptions {
   /** Path of the configuration file. Default: searched for as described at `connect`. */
@@ -381,6 +390,47 @@ export class Weir {
     range: { offset?: number; length?: number } = {},
   ): AsyncGenerator<Uint8Array> {
     return this.#client.readFile(fromText(path), range);
+  }
+
+  /**
+   * Reads many files or byte ranges with few requests, and yields one result per item, in order.
+   * It takes items and fetches up to 64 MiB ahead of the caller, so `items` may be endless. Each
+   * result is held in memory whole. Ranges of one path are read from one version, or fail with
+   * `Stale`. An item that fails has the `error` that `readFile` would throw.
+   * @example
+   * ```ts
+   * for await (const { path, bytes, error } of weir.readFiles(["/a", { path: "/b", start: -8 }]))
+   *   console.log(path, error?.code ?? bytes?.length);
+   * ```
+   */
+  async *readFiles(
+    items: Iterable<string | FileRange> | AsyncIterable<string | FileRange>,
+  ): AsyncGenerator<ReadResult> {
+    const ranges = mapped(items, (item) =>
+      typeof item === "string" ? { path: fromText(item) } : { ...item, path: fromText(item.path) },
+    );
+    const earlier: Uint8Array[] = [];
+    for await (const chunk of this.#client.readFiles(ranges)) {
+      const path = toText(chunk.path);
+      if (chunk.error !== undefined) {
+        earlier.length = 0;
+        yield { path, error: chunk.error };
+      } else if (!chunk.isLast) earlier.push(chunk.bytes);
+      else if (earlier.length === 0) yield { path, bytes: chunk.bytes };
+      else yield { path, bytes: Buffer.concat([...earlier.splice(0), chunk.bytes]) };
+    }
+  }
+
+  /**
+   * Announces files that will be read soon, through any interface. The workers fetch the first
+   * 64 MiB of each from the UFS, as far as they have space. Yields each path in order once that is
+   * done, with an `error` if it cannot be opened. Nothing happens unless the result is iterated.
+   */
+  prefetchFiles(
+    paths: Iterable<string> | AsyncIterable<string>,
+  ): AsyncGenerator<{ path: string; error: WeirError | undefined }> {
+    const outcomes = this.#client.cacheFiles(mapped(paths, fromText), "hint");
+    return mapped(outcomes, ({ path, error }) => ({ path: toText(path), error }));
   }
 
   /**
@@ -753,4 +803,8 @@ function decodeLineage(lineage: LineageInfo): LineageInfo {
 
 function decodeStatus(status: FileStatus): FileStatus {
   return status.target === undefined ? status : { ...status, target: toText(status.target) };
+}
+
+async function* mapped<T, U>(items: Iterable<T> | AsyncIterable<T>, convert: (item: T) => U) {
+  for await (const item of items) yield convert(item);
 }

@@ -64,9 +64,9 @@ export function withTokenRenewal(
 
   return {
     currentToken,
-    async readBatch(worker, { files, token }) {
+    async readBatch(worker, { token, ...batch }) {
       const read = async (token: BlockToken | undefined) =>
-        (await client.readBatch?.(worker, { files, token })) ?? [];
+        (await client.readBatch?.(worker, { ...batch, token })) ?? [];
       return read(token && (await currentToken(token))).catch(async (error: unknown) =>
         read(await renewAfter(error, token)),
       );

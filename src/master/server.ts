@@ -52,6 +52,7 @@ import { serveMultipart } from "./handlers/multipart.ts";
 import { serveLineage } from "./handlers/lineage/lineage.ts";
 import { serveNamespace } from "./handlers/namespace.ts";
 import { servePrefetch } from "./handlers/prefetch.ts";
+import { serveResolveFiles } from "./handlers/resolve-files.ts";
 import { servePaths } from "./handlers/paths.ts";
 import { Relay } from "./monitoring/relay.ts";
 import { serveProcesses } from "./monitoring/processes.ts";
@@ -409,6 +410,7 @@ async function start(
   serveUsers(server, parts);
   serveNamespace(authorized, parts);
   serveBlockTokens(authorized, parts);
+  serveResolveFiles(authorized, parts);
   servePaths(authorized, parts);
   servePrefetch(authorized, parts);
   serveSync(authorized, parts);

@@ -2,8 +2,11 @@
  * Serves block reads and writes. Reads use the local replica if it is intact, fall back to the UFS,
  * and otherwise fail. Corrupt data is never returned.
  */
+import { setMaxListeners } from "node:events";
+import pMap from "p-map";
 import {
   type BatchContents,
+  type BatchRange,
   type BatchRead,
   type BlockRead,
   type BlockService,
@@ -13,7 +16,8 @@ import {
   type Demand,
   type BlockPut,
 } from "../blocks/types.ts";
-import { WeirError } from "../lib/errors.ts";
+import { hasCode, WeirError } from "../lib/errors.ts";
+import { bulkLoadConcurrency } from "../rpc/protocol/bulk-reads.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
@@ -52,24 +56,39 @@ export class WorkerBlockService implements BlockService {
     return this.#streamedBytes;
   }
 
-  async readBatch({ files }: BatchRead, signal: AbortSignal): Promise<BatchContents> {
-    const contents: (Uint8Array | undefined)[] = [];
-    for (const file of files) {
+  readBatch({ reads, keep }: BatchRead, signal: AbortSignal): Promise<BatchContents> {
+    setMaxListeners(0, signal);
+    const serve = (range: BatchRange) => {
       signal.throwIfAborted();
-      // Return no data for a missing or corrupt file. The client then retries it with an ordinary
-      // read, which reports any error.
-      contents.push(await this.#readStart(file, file.length).catch(() => undefined));
-    }
-    return contents;
+      const served = keep ? this.#keep(range, keep, signal) : this.#readAll(range, signal);
+      return served.catch(() => undefined);
+    };
+    return pMap(reads, serve, { concurrency: bulkLoadConcurrency });
   }
 
-  async #readStart(id: BlockFileId, length: number): Promise<Uint8Array> {
+  async #readAll(range: BatchRange, signal: AbortSignal): Promise<Uint8Array> {
+    const request: BlockRead = range.ufs === undefined ? { ...range, purpose: "probe" } : range;
     const pieces: Uint8Array[] = [];
-    for await (const piece of this.#blockStore.read(id, 0, { offset: 0, length }))
-      pieces.push(piece);
-    this.#streamedBytes += length;
+    for await (const piece of this.read(request, signal)) pieces.push(piece);
     // Copy the data, because a small slice would keep its whole underlying buffer in memory.
     return Buffer.concat(pieces);
+  }
+
+  async #keep(range: BatchRange, keep: BatchRead["keep"], signal: AbortSignal) {
+    const { ufs, holders, offset, length } = range;
+    const { stripes, uses } = this.#blockStore;
+    this.#requireValid(range);
+    if (ufs === undefined) return undefined;
+    // Otherwise the next files of the list could evict what is already cached of this one.
+    const cached = stripes.find(range, offset, offset + length)?.blockFile;
+    if (cached !== undefined) uses[keep === "load" ? "reloaded" : "hinted"](cached);
+    try {
+      if (keep === "load") await this.#loader.hold(range, ufs, { reason: "load", holders, signal });
+      else await this.#loader.hint(range, ufs, signal);
+      return Uint8Array.of(1);
+    } catch (error) {
+      return hasCode(error, "NoSpace") ? Uint8Array.of(0) : undefined;
+    }
   }
 
   read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
@@ -86,17 +105,21 @@ export class WorkerBlockService implements BlockService {
     signal: AbortSignal,
     options: { demand?: Demand | undefined; mayForward?: boolean },
   ): AsyncIterable<Uint8Array> {
+    this.#requireValid(request);
+    const staged = () => this.#stagedSource(request, signal);
+    for await (const piece of this.#loader.read(request, signal, { ...options, staged })) {
+      this.#streamedBytes += piece.length;
+      yield piece;
+    }
+  }
+
+  #requireValid(request: BlockRead): void {
     const end = request.offset + request.length;
     if (end > request.blockLength || request.blockLength > this.#blockStore.blockSizeBytes) {
       throw new WeirError(
         "InvalidArgument",
         `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}" up to ${end}: the requested block length is ${request.blockLength} and the block size is ${this.#blockStore.blockSizeBytes}`,
       );
-    }
-    const staged = () => this.#stagedSource(request, signal);
-    for await (const piece of this.#loader.read(request, signal, { ...options, staged })) {
-      this.#streamedBytes += piece.length;
-      yield piece;
     }
   }
 

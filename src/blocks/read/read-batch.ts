@@ -1,78 +1,142 @@
 /**
- * Reads several small block files with one request and one response. The response fits in one
- * message, so there is no flow control. Only cached data is returned.
+ * Reads or caches ranges of many block files with one request. The response is sent like a block,
+ * with its checksums and flow control: one byte per range that says whether it succeeded, and then
+ * the contents of those that did. The client repeats a failed range alone, and so learns the error.
  */
-import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { Overloaded } from "../../lib/fair-queue.ts";
-import { ClientStream, type StreamOptions } from "../client-stream.ts";
-import type { Message } from "../messages.ts";
-import type { ConnectionPool } from "../nats-connection/pool.ts";
+import type { ReadBatchHeader } from "../messages.ts";
+import { recycle } from "../nats-connection/message-buffers.ts";
+import { stripeBytes } from "../pages.ts";
 import type { ServerStream } from "../server-stream.ts";
 import {
   type BatchContents,
+  type BatchRange,
   type BatchRead,
   type BlockService,
   fileCostBytes,
   type Turn,
 } from "../types.ts";
+import { readBlock, type ReadOptions } from "./read-stream.ts";
+import { serveRead } from "./serve-read.ts";
 
-/** Limits of one batch. The header of the response must fit in `headerReserveBytes`. */
+const MiB = 1024 * 1024;
 export const maxReadBatchFiles = 128;
-export const maxReadBatchBytes = 512 * 1024;
-/** Maximum number of batch reads that a worker serves concurrently. This limits buffer memory. */
-const maxRunning = 128;
+export const maxReadBatchBytes = 4 * MiB;
+/** The limit for a batch that only caches. */
+const maxKeptBytes = 4 * stripeBytes;
+/** A header has at most 64 KiB, and the token needs the rest. */
+const maxHeaderBytes = 24 * 1024;
+/** A worker's memory for the batches that it serves, and an ordinary user's part of that. */
+const maxRunningBytes = { all: 256 * MiB, user: 128 * MiB };
 const operation = "Cannot read a batch of block files";
+
+/** Divides items into batches within the limits. No single range may exceed them. */
+export function splitBatch<T extends { readonly range: BatchRange }>(
+  items: readonly T[],
+  keep?: BatchRead["keep"],
+): T[][] {
+  const batches: T[][] = [];
+  let room = { files: 0, bytes: 0, headerBytes: 0 };
+  for (const item of items) {
+    const { length, ufs } = item.range;
+    const headerBytes = 96 + (ufs ? 2 * ufs.path.length + ufs.fingerprint.length : 0);
+    if (room.files === 0 || length > room.bytes || headerBytes > room.headerBytes) {
+      batches.push([]);
+      room = { files: maxReadBatchFiles, bytes: maxBytesOf(keep), headerBytes: maxHeaderBytes };
+    }
+    batches.at(-1)!.push(item);
+    room.files--;
+    room.bytes -= length;
+    room.headerBytes -= headerBytes;
+  }
+  return batches;
+}
 
 /** Implements `BlockClient.readBatch`. */
 export async function readBatch(
-  options: Pick<StreamOptions, "clusterName" | "worker" | "deadlineMs"> & { pool: ConnectionPool },
-  { files, token }: BatchRead,
+  options: Omit<ReadOptions, "request">,
+  batch: BatchRead,
 ): Promise<BatchContents> {
-  const connection = await options.pool.connect(options.worker, options.deadlineMs);
-  let stream: ClientStream | undefined;
-  const { header, payload } = await new Promise<Message>((onMessage, onFailure) => {
-    stream = new ClientStream({ ...options, connection, operation, onMessage, onFailure });
-    stream.request("read", { kind: "readBatch", files, token });
-  }).finally(() => stream?.end({ cancel: false }));
-  if (header.kind !== "batch" || header.crc !== crc32(payload)) {
-    throw new WeirError("Corrupt", `${operation}: worker ${options.worker} sent damaged data`);
+  const { reads } = batch;
+  if (reads.length === 0) return [];
+  const sizes = contentSizesOf(batch);
+  const body = Buffer.allocUnsafe(reads.length + sum(sizes));
+  const request = { ...reads[0]!, offset: 0, length: body.length };
+  let received = 0;
+  for await (const chunk of readBlock({ ...options, request, batch })) {
+    body.set(chunk, received);
+    received += chunk.length;
+    recycle(chunk);
   }
-  let end = 0;
-  return files.map(({ length }, index) => {
-    if (header.found[index] !== true) return undefined;
-    end += length;
-    // Copy, so that one retained file does not keep the whole message in memory.
-    return end > payload.length ? undefined : Buffer.from(payload.subarray(end - length, end));
-  });
+  let end = reads.length;
+  // Copy, so that one retained file does not keep the whole response in memory.
+  const contents = sizes.map((size, index) =>
+    body[index] === 1 ? Buffer.from(body.subarray(end, (end += size))) : undefined,
+  );
+  if (end === received) return contents;
+  throw new WeirError("ProtocolError", `${operation}: got ${received} bytes, expected ${end}`);
 }
 
 /**
- * Returns the worker's handler for batch reads. The handler throws if a batch has too many files,
- * or if too many batches are already running.
+ * Returns the worker's handler for batches. It throws if a batch exceeds the limits, or if too many
+ * are running. `user` is the name of an ordinary user.
  */
 export function batchReadServer(service: BlockService) {
-  let running = 0;
-  return async ({ files, token }: BatchRead, stream: ServerStream, turn: Turn): Promise<void> => {
-    if (files.length > maxReadBatchFiles) {
-      const reason = `it has ${files.length} files, expected at most ${maxReadBatchFiles}`;
-      throw new WeirError("InvalidArgument", `${operation}: ${reason}`);
-    }
-    let room = stream.maxChunkBytes;
-    const fitting = files.filter(({ length }) => (room -= length) >= 0);
-    const leave = await turn(fitting.reduce((sum, { length }) => sum + length + fileCostBytes, 0));
-    running++;
+  let runningBytes = 0;
+  const bytesByUser = new Map<string, number>();
+  /** Returns whether the running batches are within their limits after a change. */
+  const count = (user: string | undefined, bytes: number) => {
+    const own = user === undefined ? 0 : (bytesByUser.get(user) ?? 0) + bytes;
+    if (own > 0) bytesByUser.set(user!, own);
+    else bytesByUser.delete(user!);
+    return (runningBytes += bytes) <= maxRunningBytes.all && own <= maxRunningBytes.user;
+  };
+  return async (batch: ReadBatchHeader, stream: ServerStream, turn: Turn, user?: string) => {
+    const { reads, credit } = batch;
+    requireValid(batch);
+    const bytes = sum(contentSizesOf(batch)) + reads.length * fileCostBytes;
+    const leave = await turn(bytes);
     try {
-      if (running > maxRunning) throw new Overloaded(`${operation}: the worker is overloaded`);
+      if (!count(user, bytes)) throw new Overloaded(`${operation}: the worker is overloaded`);
       stream.startIoTimeout();
-      const contents = (await service.readBatch?.({ files: fitting, token }, stream.signal)) ?? [];
-      const payload = Buffer.concat(contents.filter((each) => each !== undefined));
-      const found = contents.map((each) => each !== undefined);
-      await stream.sendChunk({ kind: "batch", found, crc: crc32(payload) }, payload);
-      stream.end();
+      const body = bodyOf((await service.readBatch?.(batch, stream.signal)) ?? []);
+      stream.signal.throwIfAborted();
+      const read = async function* () {
+        yield body;
+      };
+      const whole = { ...reads[0]!, ufs: undefined, offset: 0, length: body.length, credit };
+      const inThisTurn = { fairBytes: () => body.length, turn: () => () => undefined };
+      await serveRead({ read }, { kind: "read", ...whole }, stream, inThisTurn);
     } finally {
-      running--;
+      count(user, -bytes);
       leave();
     }
   };
+}
+
+function bodyOf(contents: BatchContents): Buffer {
+  const flags = Uint8Array.from(contents, (each) => Number(each !== undefined));
+  return Buffer.concat([flags, ...contents.filter((each) => each !== undefined)]);
+}
+
+function requireValid({ reads, keep }: BatchRead): void {
+  const [bytes, maxBytes] = [sum(reads.map(({ length }) => length)), maxBytesOf(keep)];
+  if (reads.length > 0 && reads.length <= maxReadBatchFiles && bytes <= maxBytes) return;
+  throw new WeirError(
+    "InvalidArgument",
+    `${operation}: it has ${reads.length} ranges of ${bytes} bytes, expected 1 to ${maxReadBatchFiles} of at most ${maxBytes}`,
+  );
+}
+
+function maxBytesOf(keep: BatchRead["keep"]): number {
+  return keep === undefined ? maxReadBatchBytes : maxKeptBytes;
+}
+
+function contentSizesOf({ reads, keep }: BatchRead): number[] {
+  return reads.map(({ length }) => (keep === undefined ? length : 1));
+}
+
+function sum(values: readonly number[]): number {
+  return values.reduce((total, each) => total + each, 0);
 }

@@ -10,13 +10,15 @@ import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message } from "../messages.ts";
 import { pageBytes } from "../pages.ts";
-import { type BlockRead, blockFileName } from "../types.ts";
+import { type BatchRead, type BlockRead, blockFileName } from "../types.ts";
 
 export interface ReadOptions {
   readonly pool: ConnectionPool;
   readonly clusterName: string;
   readonly worker: WorkerId;
   readonly request: BlockRead;
+  /** Is sent in place of `request`, whose length is then an upper bound for the response. */
+  readonly batch?: BatchRead;
   readonly deadlineMs: number;
   readonly signal: AbortSignal;
   /** Aborted when the client closes. */
@@ -60,7 +62,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
       );
     }
     nextOffset += payload.length;
-    if (nextOffset > endOffset || (header.last && nextOffset !== endOffset)) {
+    if (nextOffset > endOffset || (header.last && nextOffset !== endOffset && !options.batch)) {
       throw new WeirError(
         "ProtocolError",
         `${operation}: received data up to offset ${nextOffset}, expected ${endOffset}`,
@@ -102,12 +104,9 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   const signals = [signal, options.closing];
   for (const each of signals) each.addEventListener("abort", onAbort, { once: true });
   try {
-    stream.request("read", {
-      kind: "read",
-      ...request,
-      ufs: request.ufs,
-      credit: grantedTo - request.offset,
-    });
+    const credit = grantedTo - request.offset;
+    if (options.batch) stream.request("read", { kind: "readBatch", ...options.batch, credit });
+    else stream.request("read", { kind: "read", ...request, ufs: request.ufs, credit });
     for (;;) {
       const chunk = received.shift();
       if (chunk !== undefined) {

@@ -16,7 +16,7 @@ const maxTurnBytes = 512 * 1024;
  * caps each read from storage, so that a reader cannot tie up memory by granting a huge credit.
  */
 export async function serveRead(
-  service: BlockService,
+  service: Pick<BlockService, "read">,
   request: ReadHeader,
   stream: ServerStream,
   { fairBytes, turn }: { readonly fairBytes: () => number; readonly turn: Turn },

@@ -290,8 +290,8 @@ export class Prefetcher {
     const { unread, budgetBytes } = this.scheduler;
     const contents = batch.flatMap((file) => unread.reserve(file, budgetBytes) ?? []);
     if (contents.length === 0) return;
-    const files = contents.map(({ file }) => ({ length: file.size, ...file }));
-    const request = { files, token: batch[0]!.token };
+    const reads = contents.map(({ file }) => ({ ...rangeOf(file), cache: false }));
+    const request = { reads, token: batch[0]!.token };
     try {
       const found = await this.#options.blocks.readBatch?.(worker, request);
       for (const [index, content] of contents.entries()) content.bytes = found?.[index];

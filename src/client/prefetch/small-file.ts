@@ -50,7 +50,7 @@ export function rangeOf({ inode, writeId, size }: SmallFile): PageRange {
   };
 }
 
-/** Divides files into batches that each use one access token and fit in one message. */
+/** Divides files into batches that each use one access token and fit in one request. */
 export function batchesOf(files: readonly SmallFile[]): SmallFile[][] {
   const batches: SmallFile[][] = [];
   let bytes = 0;

@@ -281,7 +281,7 @@ export function isMoved(layout: FileLayout, now: FileStatus): boolean {
 }
 
 /** Applies the client's read type to a layout, unless a path policy has set one. */
-function readAs(layout: FileLayout, readType: ReadType): FileLayout {
+export function readAs(layout: FileLayout, readType: ReadType): FileLayout {
   if (readType === "CACHE" || (layout.cache ?? layout.promote) !== undefined) return layout;
   return readType === "NO_CACHE" ? { ...layout, cache: false } : { ...layout, promote: true };
 }

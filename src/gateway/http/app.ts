@@ -26,6 +26,7 @@ import { lineageRoutes } from "./routes/lineage.ts";
 import { recoveryRoutes } from "./routes/recovery.ts";
 import { jobLogRoutes } from "./routes/job-logs.ts";
 import { reproRoutes } from "./routes/repro.ts";
+import { batchRoutes } from "./routes/batches.ts";
 import { clusterRoutes } from "./routes/cluster.ts";
 import { downloadRoutes } from "./routes/downloads.ts";
 import { fileRoutes } from "./routes/files.ts";
@@ -38,6 +39,7 @@ const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   whoamiRoutes,
   fileRoutes,
   downloadRoutes,
+  batchRoutes,
   uploadRoutes,
   statsRoutes,
   processRoutes,

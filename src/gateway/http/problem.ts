@@ -10,17 +10,28 @@ import type { ProblemDetails } from "../../api/schemas/common.ts";
 
 export const problemType = "application/problem+json";
 
-export function sendProblem(
-  reply: FastifyReply,
+export function problemOf(
   { code, message, outcome }: WeirError,
   status = httpStatusOf[code],
+): ProblemDetails {
+  return {
+    title: STATUS_CODES[status] ?? code,
+    status,
+    code,
+    detail: toApiMessage(message),
+    outcome,
+  };
+}
+
+export function sendProblem(
+  reply: FastifyReply,
+  error: WeirError,
+  status = httpStatusOf[error.code],
 ): void {
-  const title = STATUS_CODES[status] ?? code;
-  const problem: ProblemDetails = { title, status, code, detail: toApiMessage(message), outcome };
   if (status === 401) reply.header("www-authenticate", 'Bearer realm="weir"');
   if (status === 429 || status === 503) reply.header("retry-after", "1");
   reply.code(status).headers(securityHeaders).type(problemType);
-  reply.send(Buffer.from(JSON.stringify(problem)));
+  reply.send(Buffer.from(JSON.stringify(problemOf(error, status))));
 }
 
 /** Responds to anything that a route or the framework throws. */

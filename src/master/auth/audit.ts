@@ -1,14 +1,16 @@
 /**
- * Turns the outcomes of a master's calls into audit records, one per method call or command.
+ * Turns the outcomes of a master's calls into audit records, one per call, command or opened file.
  *
  * Invariant: only the request fields that are listed here are recorded, so a new field that holds
  * a secret stays out of the log.
  */
+import type { Infer } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type Actor, type FileStatus, uidOf } from "../../rpc/protocol/namespace.ts";
 import type { CallOutcome } from "../../rpc/tcp/server.ts";
 import { type AuditCategory, type AuditLog, isDenial } from "../../security/audit-log.ts";
@@ -20,6 +22,7 @@ import { rolesOfCommand } from "../state/command-table.ts";
 import { publicApi } from "../../rpc/protocol/master/logins.ts";
 
 type Fields = Readonly<Record<string, unknown>>;
+type ResolveFiles = typeof masterApi.resolveFiles;
 
 /**
  * Calls that are not logged as administrative actions, because they change nothing and monitoring
@@ -78,6 +81,14 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     });
     log.record(category, { principal, peer, operation, result, details });
   };
+  if (method === "resolveFiles" && error === undefined) {
+    const { paths } = request as Infer<ResolveFiles["request"]>;
+    for (const [place, own] of (response as Infer<ResolveFiles["response"]>).outcomes.entries()) {
+      const [target, result] = own.kind === "found" ? [own, "ok"] : [paths[place], own.code];
+      record(method, { ...target, forReading: true }, rolesOfMethod(method), result);
+    }
+    return;
+  }
   if (request.commands === undefined) {
     record(method, request, rolesOfMethod(method), error?.code ?? "ok");
     return;

@@ -38,6 +38,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   closeSession: readers,
   mutate: readers,
   lookup: readers,
+  resolveFiles: readers,
   getStatus: readers,
   getXattr: readers,
   listXattrs: readers,

@@ -582,7 +582,7 @@ async function revalidateOpened(
 }
 
 /** Syncs each component of a path whose sync interval has elapsed. */
-async function freshenAlong(
+export async function freshenAlong(
   parts: MasterParts,
   path: string,
   options: PathOptions,
@@ -594,7 +594,7 @@ async function freshenAlong(
 }
 
 /** Loads the UFS metadata that `find` depends on, then passes its result to `respond`. */
-function whenLoaded<T>(
+export function whenLoaded<T>(
   parts: MasterParts,
   find: () => Found,
   call: CallContext,
@@ -686,7 +686,7 @@ async function dropCached(
 }
 
 /** Throws `NameTooLong` if the path or one of its components is too long. */
-function checkLength(path: string): void {
+export function checkLength(path: string): void {
   if (path.length <= maxNameBytes) return;
   if (path.length > maxPathBytes) {
     throw new WeirError(
@@ -703,7 +703,7 @@ function checkLength(path: string): void {
 }
 
 /** Throws `NotDirectory` if a path with a trailing slash does not resolve to a directory. */
-function checkTrailingSlash(path: string, { kind }: { readonly kind: FileKind }): void {
+export function checkTrailingSlash(path: string, { kind }: { readonly kind: FileKind }): void {
   if (kind === "directory" || !path.endsWith("/")) return;
   const hint = 'expected a directory, since the path ends in "/"';
   throw new WeirError("NotDirectory", `Cannot find ${quoted(path)}: it is a ${kind}, ${hint}`);
@@ -711,7 +711,7 @@ function checkTrailingSlash(path: string, { kind }: { readonly kind: FileKind })
 
 type Missing = Extract<Found, { found: false }>["code"];
 
-function missing(code: Missing, operation: string, caller: Actor): WeirError {
+export function missing(code: Missing, operation: string, caller: Actor): WeirError {
   const reasons = {
     NotFound: "no such file or directory",
     NotDirectory: "a path component is not a directory",

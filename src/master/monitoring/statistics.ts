@@ -58,6 +58,7 @@ export function metadataOpsOf({ method, request, result, principal }: CallOutcom
   if (request === undefined || principal?.role === "worker") return 0;
   if (hasCode(result, "NotLeader")) return 0;
   if (method === "mutate") return (request as { commands: unknown[] }).commands.length;
+  if (method === "resolveFiles") return (request as { paths: unknown[] }).paths.length;
   // Do not count a stat of the root, with which clients check that a master has recovered.
   if (method === "getStatus" && (request as { inode: number }).inode === rootInodeId) return 0;
   return namespaceReads.has(method) ? 1 : 0;

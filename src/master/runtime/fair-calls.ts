@@ -45,6 +45,8 @@ const controlCostPerSecond = 256;
 
 /** Rows that an ordinary command accesses, as core/row-budget.ts counts them, with a margin. */
 const rowsPerUnit = 200;
+/** A path in a batch needs no message, barrier or token of its own. */
+const pathsPerUnit = 2;
 
 /** Returns the cost of a request that has been applied. */
 export function costOfRows(rows: number): number {
@@ -70,7 +72,8 @@ export function fairCalls(
       const { caller, commands } = request as Partial<Request>;
       const user = (caller && uidOf(caller)) ?? (principal.kind === "token" ? principal.uid : 0);
       const answersRecall = commands?.every(({ kind }) => kind === "releaseDirectories") === true;
-      const cost = Math.max(1, commands?.length ?? 0, sizeCost);
+      const paths = method === "resolveFiles" ? (request as { paths: unknown[] }).paths.length : 0;
+      const cost = Math.max(1, commands?.length ?? 0, paths / pathsPerUnit, sizeCost);
       if (answersRecall || controlMethods.has(method)) {
         return ordinaryUserOf(principal) && isFlood(user, cost)
           ? ordinary.enter(`${user} control`, cost)

@@ -6,6 +6,11 @@ export const maxBulkFileBytes = 256 * 1024;
 export const maxBulkLoadFiles = 128;
 /** Concurrent UFS reads of one `loadObjects` task. */
 export const bulkLoadConcurrency = 24;
+/** Limits of one `resolveFiles` call: the number of paths, and their total length. */
+export const maxResolvedFiles = 128;
+export const maxResolvedPathBytes = 128 * 1024;
+/** Maximum number of files or ranges in one request to the gateway. */
+export const maxBatchItems = 4096;
 /** Maximum number of ranges in one `locatePages` or `touchPages` call. */
 export const maxLocatedFiles = 1024;
 

@@ -8,7 +8,7 @@
  * has expired. Likewise, a `create` token proves only that a new file's inode id was reserved at
  * the time.
  */
-import { allowsRead, coversBytes, readGrant } from "../../blocks/access.ts";
+import { allowsRead, readGrant } from "../../blocks/access.ts";
 import {
   type BatchContents,
   type BatchRead,
@@ -85,16 +85,14 @@ export class BlockGuard implements BlockService {
   }
 
   async readBatch(request: BatchRead, signal: AbortSignal): Promise<BatchContents> {
-    const { service, tokens } = this.#options;
-    let [current] = request.files;
+    const { service, tokens, blockSizeBytes } = this.#options;
+    let [current] = request.reads;
     try {
       const token = tokens.verify(request.token);
-      for (current of request.files) {
-        const grant = token.mode === "read" ? grantFor(token, current) : undefined;
-        if (!grant || !coversBytes(grant, { from: 0, to: current.length })) throw notCovered();
-      }
+      for (current of request.reads)
+        if (!allowsRead(token, current, blockSizeBytes)) throw notCovered();
     } catch (error) {
-      if (current !== undefined) this.#audit("readBlock", current, request.token, error);
+      if (current !== undefined) this.#audit("readBlock", current.blockFile, request.token, error);
       throw error;
     }
     return (await service.readBatch?.(request, signal)) ?? [];

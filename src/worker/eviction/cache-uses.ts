@@ -10,7 +10,7 @@ import type { BlockFile, Tier } from "../storage/block-file.ts";
 import type { BlockFileIndex } from "../storage/block-file-index.ts";
 import { hashOf } from "../storage/id-rows.ts";
 import type { Capacity } from "../tiers/capacity.ts";
-import { Admission, type Miss, type Usage } from "./eviction-policy.ts";
+import { Admission, type Miss, oneUseMs, type Usage } from "./eviction-policy.ts";
 import { markSecondCopy } from "./second-copies.ts";
 
 /** `load` is an explicit load, a pin or a replica. `secondCopy` is data that another worker owns. */
@@ -72,7 +72,7 @@ export class CacheUses {
       return true;
     }
     const needed = this.#expectedBytes + bytes;
-    const hasRoom = this.#options.tiers.some((tier) => space.fitsBelowWatermark(tier, needed));
+    const hasRoom = this.hasRoomFor(bytes);
     const coldest = hasRoom ? undefined : space.coldestFor(bytes);
     if (isSecondCopy && !hasRoom && coldest?.isSecondCopy !== true) return false;
     // To a sole copy, the space of a second copy is as good as free.
@@ -98,6 +98,12 @@ export class CacheUses {
     return true;
   }
 
+  /** Returns whether a miss would be cached without evicting anything. */
+  hasRoomFor(bytes: number): boolean {
+    const { tiers, space } = this.#options;
+    return tiers.some((tier) => space.fitsBelowWatermark(tier, this.#expectedBytes + bytes));
+  }
+
   /** Gives back the room of an admitted miss that was not fetched. */
   cancel(id: BlockFileId, bytes: number): void {
     this.#arrived(blockFileName(id), bytes);
@@ -112,6 +118,14 @@ export class CacheUses {
   reloaded(blockFile: BlockFile): void {
     markSecondCopy(blockFile, false);
     this.#options.index.setUsage(blockFile, { usedMs: this.#nowMs(), isReused: true });
+  }
+
+  /** Moves a block file that will be read soon away from eviction. Only that read counts as a use. */
+  hinted(blockFile: BlockFile): void {
+    const { index } = this.#options;
+    const usage = index.usageOf(blockFile);
+    const usedMs = Math.max(usage.usedMs, this.#nowMs() - oneUseMs.max);
+    index.setUsage(blockFile, { ...usage, usedMs });
   }
 
   /** Call when a clean block file grows. */

@@ -39,7 +39,7 @@ interface Recent {
 }
 
 /** Limits of the time within which reads count as one use, since data is read in chunks. */
-const oneUseMs = { min: 50, max: 1000 };
+export const oneUseMs = { min: 50, max: 1000 };
 /** Number of recent misses whose exact time is remembered. */
 const maxRecent = 2048;
 /** The history stores times as ticks of a coarse clock, which wraps around after this many. */

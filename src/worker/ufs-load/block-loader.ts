@@ -20,13 +20,14 @@ import { type BlockRead, blockFileName, type Demand, type UfsSource } from "../.
 import { waitAtMost } from "../../lib/clock.ts";
 import { noteUfsWait, waitForUfs } from "../../lib/waits.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
 import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile } from "../storage/block-file.ts";
 import { Fetch, FetchQueue, follow } from "./fetch.ts";
+import { HintedRanges } from "./hinted-ranges.ts";
 import type { Peers } from "./peers.ts";
 import { type Source, UfsReads, type UfsReadsOptions } from "./ufs-reads.ts";
 
@@ -67,6 +68,7 @@ export class BlockLoader {
   readonly #refused = lru<string, true>(4096);
   readonly #queue = new FetchQueue(maxBytes.own);
   readonly #forwardQueue = new FetchQueue(maxBytes.forwarded);
+  readonly #hinted = new HintedRanges();
   readonly #ufs: UfsReads;
   readonly #closing = new AbortController();
 
@@ -185,7 +187,7 @@ export class BlockLoader {
    */
   async hold(block: Block & Range, source: Source, miss: Miss): Promise<void> {
     const { reason, signal } = miss;
-    const counted = { ...source, isPreload: reason !== "read" };
+    const counted = { isPreload: reason !== "read", ...source };
     const end = block.offset + block.length;
     const fetches: Fetch[] = [];
     for (let from = block.offset; from < end; ) {
@@ -210,7 +212,41 @@ export class BlockLoader {
     }
   }
 
+  /**
+   * Fetches a range within one stripe for a read that follows soon: into free space of the tiers,
+   * else into memory, and else in place of cached data if admission allows that.
+   * @throws WeirError as `hold`
+   */
+  async hint(range: BlockRead, ufs: UfsSource, signal: AbortSignal): Promise<void> {
+    const { blockStore, peers } = this.#options;
+    const { blockFile, offset, length, cache, holders } = range;
+    const [key, end] = [this.#stripeKey(range, offset), offset + length];
+    await Promise.all([this.#lookUp(range, offset), peers?.refresh()]);
+    if (this.#hinted.has(key) || this.#fetchAt(range, offset) !== undefined) return;
+    if (blockStore.stripes.find(range, offset, end)?.end === end) return;
+    // The read will not count as a miss, so this does.
+    const source = { ...ufs, isPreload: false };
+    const miss: Miss = { reason: "prefetch", holders, signal };
+    const store = () => this.hold(range, source, miss).then(() => true);
+    const hasRoom = cache && blockStore.uses.hasRoomFor(length);
+    if (hasRoom && (await store().catch(undefinedOn("NoSpace")))) return;
+    const request = { mountId: ufs.mountId, inode: blockFile.inode, length };
+    const others = this.#othersFor(range, ufs, miss, {});
+    const isKept = await this.#hinted.add(key, range, {
+      enqueue: (work) => this.#queue.run(request, work),
+      fetch: async () => {
+        const chunks: Uint8Array[] = [];
+        const from = { source, others, signal: this.#closing.signal, isHint: true };
+        for await (const chunk of this.#uncached(range, { offset, length }, from))
+          chunks.push(chunk);
+        return Buffer.concat(chunks);
+      },
+    });
+    if (!isKept && !(cache && (await store()))) throw noSpace(range);
+  }
+
   async close(): Promise<void> {
+    this.#hinted.clear();
     this.#closing.abort(new WeirError("Unavailable", "The worker is stopping"));
     this.#ufs.early.close();
     await this.settle();
@@ -278,10 +314,13 @@ export class BlockLoader {
     if (request.promote === true) blockStore.promoteSoon(stored.blockFile);
   }
 
+  #stripeKey(block: Block, offset: number): string {
+    return blockFileName(this.#options.blockStore.stripes.idOf(block, offset));
+  }
+
   #fetchAt(block: Block, offset: number): Fetch | undefined {
     if (this.#fetches.size === 0) return undefined;
-    const key = blockFileName(this.#options.blockStore.stripes.idOf(block, offset));
-    for (const fetch of this.#fetches.get(key) ?? []) {
+    for (const fetch of this.#fetches.get(this.#stripeKey(block, offset)) ?? []) {
       if (fetch.from <= offset && offset < fetch.to) return fetch;
     }
     return undefined;
@@ -426,13 +465,23 @@ export class BlockLoader {
       fetch.add(chunk);
   }
 
-  /** Reads a range from other workers as far as they have it, and the rest from the UFS. */
+  /** Reads a range from a hint, or from other workers as far as they have it and then the UFS. */
   async *#uncached(
-    { blockFile: { inode } }: Block,
+    block: Block,
     range: Range,
-    from: { source: Source; others: Others | undefined; signal: AbortSignal; onUfs?: () => void },
+    from: {
+      source: Source;
+      others: Others | undefined;
+      signal: AbortSignal;
+      onUfs?: () => void;
+      isHint?: boolean;
+    },
   ): AsyncIterable<Uint8Array> {
     const { source, others, signal } = from;
+    const { inode } = block.blockFile;
+    const hint = !from.isHint && this.#hinted.take(this.#stripeKey(block, range.offset), range);
+    const hinted = hint && (await hint);
+    if (hinted) return void (yield hinted);
     let got = 0;
     try {
       for await (const chunk of others?.(range, signal) ?? []) {

@@ -10,6 +10,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type GatewayRequest, startGateway } from "../../support/gateway.ts";
 import { configOfUser } from "../../support/users.ts";
+import { describeBatches } from "./batches.ts";
 import { assertProblem, beginUpload, useGatewayCluster } from "./gateway-cluster.ts";
 
 const mib = 1024 * 1024;
@@ -33,6 +34,8 @@ describe("the files API", () => {
   const list = async (path: string) =>
     fileList.parse(await (await send(`/list?path=${path}`)).json());
   const inUfs = (path: string) => join(parts.cluster.directory, "root", path);
+
+  describe("in batches", () => describeBatches(parts));
 
   it("stores any content type, and serves it as an inert attachment", async () => {
     for (const type of ["application/json", "text/html", "text/plain", "not a type"]) {

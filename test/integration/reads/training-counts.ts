@@ -1,5 +1,6 @@
 /** Limits what an ordinary user's reads of small files cost the bucket and the masters. */
 import assert from "node:assert/strict";
+import { connect } from "../../../src/client/sdk.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import {
   bytesOf,
@@ -8,7 +9,8 @@ import {
   shuffled,
   wholeFiles,
 } from "../../support/read-costs/cases.ts";
-import { keyOf } from "../../support/servers/synthetic-bucket.ts";
+import { contentOf, keyOf } from "../../support/servers/synthetic-bucket.ts";
+import { configOfUser } from "../../support/users.ts";
 import type { Costs, CountedCluster } from "./counted-cluster.ts";
 
 const uid = 4321;
@@ -74,6 +76,23 @@ export function describeTrainingCounts(world: CountedCluster): void {
     const costs = await world.costsOf(() => world.loadList(paths, uid));
     assertCold(costs, epoch, { requests: 1.1, entries: 0.05 });
     assert.equal((await world.read(name, epoch, { uid })).get, 0);
+  });
+
+  it("from a list with the SDK: the same, and no call per file", async () => {
+    const name = await world.attach(epoch.set);
+    const files = shuffled(epoch.reads, 0).map(({ file }) => file);
+    const paths = files.map((file) => `/${name}/${keyOf(epoch.set, file)}`);
+    const { token } = (await configOfUser(world.cluster, { uid })).security;
+    const weir = await connect({ configFile: world.cluster.configPath, token });
+    const readAll = async () => {
+      for await (const { bytes, error } of weir.readFiles(paths))
+        assert.ok(bytes && contentOf(files.shift()!, 0, epoch.set.fileBytes).equals(bytes), error);
+      return world.takeCounts();
+    };
+    const costs = await world.costsOf(readAll).finally(() => weir.close());
+    assert.deepEqual(files, []);
+    assertCold(costs, epoch, { requests: 1.1, entries: 0.05 });
+    assert.equal(costs.byMethod["resolve"] ?? costs.byMethod["layout"], undefined);
   });
 
   it("a reader that stops after 5 %: 4 bytes fetched per byte", async () => {

@@ -129,6 +129,16 @@ describe("A secure cluster on its host", () => {
     await audited("master-1/audit/files.log", /"resolve".*"\/payroll".*"forReading":true/);
   });
 
+  it("audits each file of a batch", async () => {
+    await admin.writeFile("/batch-open", Buffer.from("1"));
+    await admin.writeFile("/batch-closed", Buffer.from("1"), { mode: 0o600 });
+    await admin.symlink("/batch-open", "/batch-link");
+    const user = admin.as({ uid: 778, gid: 778, groups: [] });
+    for await (const _ of user.readFiles([{ path: "/batch-link" }, { path: "/batch-closed" }]));
+    await audited("master-1/audit/files.log", /"resolveFiles".*"\/batch-open".*"forReading":true/);
+    await audited("master-1/audit/denied.log", /"resolveFiles".*"uid":778.*"\/batch-closed"/);
+  });
+
   it("audits the denials of a worker", async () => {
     const within = { deadlineMs: 5000, idempotent: true };
     const { workers } = await admin.masters.call(

@@ -109,7 +109,7 @@ describe("Bytes that were removed from a file", () => {
           await assert.rejects(ask(9, 2), denied);
           await assert.rejects(ask(0, original.length), denied);
           const batch = (length: number) =>
-            raw.readBatch!(worker, { files: [{ ...read.blockFile, length }], token });
+            raw.readBatch!(worker, { reads: [{ ...read, offset: 0, length }], token });
           await batch(4);
           await assert.rejects(batch(5), denied);
         }

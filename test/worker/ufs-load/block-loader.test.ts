@@ -25,6 +25,7 @@ import {
   never,
   openStore,
   readOf,
+  shuffled,
   temporaryDirectory,
   twoTiers,
   until,
@@ -390,6 +391,31 @@ describe("the block loader", () => {
     assert.equal(pagesOf(1).bytes, 2 * MiB);
     nowMs += 2000;
     await hold(2, 0, MiB, "prefetch", MiB);
+  });
+
+  it("has every hinted file ready, and keeps its share of a scan that exceeds the cache", async () => {
+    const [files, size, window] = [120, 1000, 10];
+    await start([60 * size, 1]);
+    for (let epoch = 1; epoch <= 4; epoch++) {
+      const order = shuffled(files, epoch).map((index) => index + 1);
+      let demanded = 0;
+      storeReads = [];
+      for (let at = -window; at < files; at++) {
+        nowMs += 2000;
+        const reads = order
+          .slice(at + window, at + window + 1)
+          .map((inode) => requestOf(inode, 0, size, size));
+        await service.readBatch({ reads, token: undefined, keep: "hint" }, never);
+        demanded -= storeReads.length;
+        if (at >= 0) await read(order[at]!, 0, size, size);
+        await loader.settle();
+        demanded += storeReads.length;
+      }
+      // The second epoch evicts the last files that were used only once, even if they are hinted.
+      assert.ok(demanded <= (epoch === 2 ? window : 0), `${demanded} misses in epoch ${epoch}`);
+      const limit = epoch < 3 ? files : files - 0.9 * 60;
+      assert.ok(storeReads.length <= limit, `${storeReads.length} fetches in epoch ${epoch}`);
+    }
   });
 
   it("joins no stripes that have a gap, even if their bytes add up to the size", async () => {

@@ -2,7 +2,7 @@
  * `weir fs load|free|persist`. For a tree or glob the masters run a data job, whose
  * progress the command follows. A single file is freed or persisted directly.
  */
-import { Option } from "commander";
+import { type Command, Option } from "commander";
 import type { WeirClient } from "../../../client/client.ts";
 import type { DataJob } from "../../../rpc/protocol/namespace.ts";
 import { withPaths, ignoreMissing } from "../../attempt.ts";
@@ -12,6 +12,7 @@ import { parsePath } from "../../paths.ts";
 import { parseReplicas, parseSize } from "../../format/units.ts";
 import { loadMetadata } from "../mounts/sync.ts";
 import { followTreeOp } from "./data-jobs.ts";
+import { loadList } from "./load-list.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
 
@@ -19,6 +20,12 @@ interface JobOptions extends CommonOptions {
   readonly background?: true;
   /** Maximum transfer rate across all workers, in bytes per second. */
   readonly limit?: number;
+}
+
+interface LoadOptions extends JobOptions {
+  readonly metadataOnly?: true;
+  readonly replicas?: number;
+  readonly fromList?: string;
 }
 
 export const backgroundOption = [
@@ -32,11 +39,12 @@ export const limitOption = [
 ] as const;
 
 export function registerCaching(command: AddCommand, context: CliContext): void {
-  command("load <path>", "Load a file, tree or glob from the UFS into the cache", [
+  command("load [path]", "Load a file, tree, glob or list of files from the UFS into the cache", [
     "load /data",
     "load '/data/**/*.parquet' --limit 50MB",
     "load --replicas 3 --background /models/current",
     "load --metadata-only /data",
+    "load --from-list train.txt /data",
   ])
     .option(...limitOption)
     .option(...backgroundOption)
@@ -51,7 +59,16 @@ export function registerCaching(command: AddCommand, context: CliContext): void 
         "Load only the tree's metadata, not the file contents",
       ).conflicts(["replicas", "limit", "background"]),
     )
-    .action((path: string, options: JobOptions & { metadataOnly?: true; replicas?: number }) => {
+    .addOption(
+      new Option(
+        "--from-list <file>",
+        "Load the files named in a local file, one per line, absolute or relative to the path (- is standard input)",
+      ).conflicts(["replicas", "limit", "background", "metadataOnly"]),
+    )
+    .action((path: string | undefined, options: LoadOptions, self: Command) => {
+      const { fromList: list } = options;
+      if (list !== undefined) return loadList(context, { list, directory: path }, options);
+      if (path === undefined) return self.error("error: missing required argument 'path'");
       if (options.metadataOnly === true) return loadMetadata(context, path, options);
       const { replicas } = options;
       return run(context, path, options, {

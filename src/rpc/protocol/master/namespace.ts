@@ -9,6 +9,7 @@ import {
   optional,
   struct,
   text,
+  union,
   unsigned,
 } from "../../../lib/codec/schema.ts";
 import { leaseGrant, leaseMode } from "../directory-leases.ts";
@@ -78,6 +79,28 @@ export const namespaceMethods = {
       properties: appended(clientProperties),
       /** The first limit that `checkProperties` violates. */
       propertyFault: appended(propertyFaultSchema),
+    }),
+  ),
+  /**
+   * Opens up to `maxResolvedFiles` paths for reading, following symbolic links, and returns an
+   * outcome for each. `layouts` and `token` are as in `list`. Only the leader answers.
+   */
+  resolveFiles: method(
+    "resolveFiles",
+    struct({
+      paths: list(
+        struct({ path: name, willRead: struct({ offset: unsigned(), length: unsigned() }) }),
+      ),
+      /** No reader is waiting for these files yet. */
+      isBackground: boolean,
+      caller: optionalCaller,
+      holder,
+    }),
+    struct({
+      appliedIndex,
+      outcomes: list(union({ found: { inode }, failed: { code: text, message: text } })),
+      layouts: list(fileLayout),
+      token: optional(blockToken),
     }),
   ),
   /** Returns an inode's status, after checking the `access` permission bits if given. */

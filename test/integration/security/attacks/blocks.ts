@@ -108,17 +108,28 @@ export const attacks: Attack[] = [
       for (const file of ["open", "closed"]) await text(admin.readFile(`/${name}/${file}`));
       await admin.writeFile(`/${name}-own`, Buffer.from(secret), { mode: 0o600 });
       const written = await firstReadOf(admin, `/${name}-own`);
-      const all = [open, closed, written].map(({ blockFile, length }) => ({
-        ...blockFile,
-        length,
-      }));
-      for (const files of [[{ ...open.blockFile, length: 4096 }], all]) {
+      const cached = [open, closed, written].map((read) => ({ ...read, ufs: undefined }));
+      const beyond = { ...cached[0]!, blockLength: 4096, length: 4096 };
+      for (const reads of [[beyond], cached, [open, closed], [{ ...open, ufs: closed.ufs }]]) {
         const contents = await overNats(scene, (blocks, worker) =>
-          blocks.readBatch!(worker, { files, token: open.token }),
+          blocks.readBatch!(worker, { reads, token: open.token }),
         );
         if (contents?.some((each) => each && Buffer.from(each).includes(secret))) return true;
       }
       return false;
+    },
+  },
+  {
+    goal: "cache a private object as a public file with a batch",
+    async run(scene) {
+      const { open, closed } = await mountFiles(scene);
+      const reads = [{ ...open, ufs: closed.ufs }];
+      for (const keep of ["hint", "load"] as const) {
+        await overNats(scene, (blocks, worker) =>
+          blocks.readBatch!(worker, { reads, token: open.token, keep }),
+        );
+      }
+      return (await read(scene, open)) === secret;
     },
   },
   {

@@ -1,0 +1,83 @@
+/** `weir fs load --from-list`. The list is streamed, so its length costs no memory. */
+import { createReadStream } from "node:fs";
+import { stat } from "node:fs/promises";
+import { resolve } from "node:path";
+import { bytesText } from "../../../lib/bytes-text.ts";
+import { partsOf, toWeirError, WeirError } from "../../../lib/errors.ts";
+import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
+import { countOf, printResult } from "../../format/output.ts";
+import { joinPath, parsePath, showMessage, showPath } from "../../paths.ts";
+import { printNotice, withProgress } from "../../progress/progress.ts";
+
+const maxLineBytes = 65_536;
+
+/** Loads the files that `list` names, a local file or `-`. Relative names start at `directory`. */
+export async function loadList(
+  context: CliContext,
+  { list, directory }: { readonly list: string; readonly directory: string | undefined },
+  options: CommonOptions,
+): Promise<void> {
+  const base = directory === undefined ? undefined : parsePath(directory);
+  const totals = { files: 0, bytes: 0, failed: 0 };
+  let listed: number | undefined;
+  const paths = async function* () {
+    let count = 0;
+    for await (const line of linesOf(context, list)) {
+      count++;
+      yield base === undefined || line.startsWith("/") ? line : joinPath(base, line);
+    }
+    listed = count;
+  };
+  const total = async (signal: AbortSignal) => listed ?? countLines(context, list, signal);
+  const task = { label: "Loading", unit: "files", total };
+  await withClient(context, options, async (client, output) => {
+    await withProgress(context, options, task, async (progress) => {
+      for await (const { path, size, error } of client.cacheFiles(paths(), "load")) {
+        progress.add(1);
+        totals[error ? "failed" : "files"]++;
+        if (error === undefined) totals.bytes += size;
+        else printNotice(context.stderr, failureText(showPath(path), error, output.json));
+      }
+    });
+    printResult(output, totals, ({ files, bytes, failed }) => {
+      const loaded = `Loaded ${countOf(files, "file")} (${bytesText(bytes)})`;
+      return failed === 0 ? loaded : `${loaded}; ${countOf(failed, "file")} failed`;
+    });
+  });
+  if (totals.failed > 0) context.setExitCode(1);
+}
+
+function failureText(path: string, error: WeirError, isJson: boolean): string {
+  const message = `Cannot load "${path}": ${showMessage(partsOf(error.message).reason)}`;
+  return isJson ? JSON.stringify({ failure: { path, code: error.code, message } }) : message;
+}
+
+/** Counts the names of a list, if it can be read twice. */
+async function countLines(context: CliContext, list: string, signal: AbortSignal) {
+  if (list === "-" || !(await stat(resolve(context.cwd, list))).isFile()) return undefined;
+  let count = 0;
+  for await (const _ of linesOf(context, list)) {
+    signal.throwIfAborted();
+    count++;
+  }
+  return count;
+}
+
+/** Yields the lines that are not empty, as latin1 strings like all namespace paths. */
+async function* linesOf({ stdin, cwd }: CliContext, list: string): AsyncGenerator<string> {
+  const operation = `Cannot read the list "${list}"`;
+  const chunks: typeof stdin = list === "-" ? stdin : createReadStream(resolve(cwd, list));
+  let rest = "";
+  try {
+    for await (const chunk of chunks) {
+      const lines = (rest + Buffer.from(chunk).toString("latin1")).split(/\r?\n/);
+      rest = lines.pop()!;
+      yield* lines.filter((line) => line !== "");
+      if (rest.length > maxLineBytes)
+        throw new WeirError("InvalidArgument", `${operation}: expected one path per line`);
+    }
+  } catch (thrown) {
+    throw toWeirError(thrown, operation);
+  }
+  if (rest !== "") yield rest;
+}

@@ -1,0 +1,190 @@
+/**
+ * Moves pieces of many files with few requests per worker. It chooses workers as `SegmentReader`
+ * does, but never retries: a piece that fails is left to the ordinary reader.
+ */
+import pMap from "p-map";
+import { stripeBytes } from "../../blocks/pages.ts";
+import { sourceOf } from "../../blocks/read/layout-reader.ts";
+import { splitBatch } from "../../blocks/read/read-batch.ts";
+import type { BatchRange, BatchRead, BlockClient } from "../../blocks/types.ts";
+import { batchesOf } from "../../lib/collections/batches.ts";
+import { hasCode } from "../../lib/errors.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
+import { objectWindow, segmentAt, segmentEnd } from "../read/layouts.ts";
+import { blockOffsetOf } from "../read/segment-reader.ts";
+import type { SharedParts } from "../shared-parts.ts";
+
+const localReadsAtOnce = 4;
+
+/** A range within one stripe of a block file. */
+export interface Piece {
+  readonly layout: FileLayout;
+  readonly range: BatchRange & { readonly holders: readonly WorkerId[] };
+  /** Set once the piece has succeeded; see `BatchContents`. */
+  content?: Uint8Array | undefined;
+}
+
+/** A worker to ask, and whether it may load the piece from the UFS. */
+interface Route {
+  readonly worker: WorkerId;
+  readonly isLocal: boolean;
+  readonly loads: boolean;
+}
+
+type Sources = Pick<SharedParts, "owners" | "replicas" | "pages" | "readBytes" | "byMount">;
+
+/** Yields the pieces of a range within a file, without its holes. */
+export function* piecesOf(
+  first: FileLayout,
+  { offset, length }: { readonly offset: number; readonly length: number },
+): Generator<Piece> {
+  for (let position = offset; position < offset + length; ) {
+    const layout = first.objectHolders ? objectWindow(first, position) : first;
+    const segment = segmentAt(layout, position);
+    let size = Math.min(offset + length, segmentEnd(layout, position)) - position;
+    if (segment?.block !== undefined) {
+      const { block, locations: holders } = segment;
+      const at = blockOffsetOf({ layout, segment, position });
+      size = Math.min(size, stripeBytes - (at.offset % stripeBytes));
+      const source = { ufs: sourceOf(layout, block), holders, cache: layout.cache !== false };
+      yield { layout, range: { ...at, blockLength: block.length, length: size, ...source } };
+    }
+    position += size;
+  }
+}
+
+export class Transfers {
+  readonly #sources: Sources;
+  readonly #blocks: BlockClient;
+
+  constructor(sources: Sources, blocks: BlockClient) {
+    this.#sources = sources;
+    this.#blocks = blocks;
+  }
+
+  /** Reads pieces of up to `maxReadBatchBytes`. */
+  async read(pieces: readonly Piece[]): Promise<void> {
+    const { owners, byMount } = this.#sources;
+    await this.#readLocated(pieces);
+    await owners.ready();
+    const known = new Map<WorkerId, Promise<boolean>>();
+    const isShared = (id: WorkerId) =>
+      known.get(id) ?? known.set(id, owners.shared(id).then(Boolean)).get(id)!;
+    const routes = new Map<Piece, Route[]>();
+    for (const piece of pieces)
+      if (piece.content === undefined) routes.set(piece, await this.#routesOf(piece, isShared));
+    await this.#follow(routes);
+    for (const { layout, range, content } of pieces) {
+      if (content === undefined || layout.ufs?.writeId !== range.blockFile.writeId) continue;
+      const counts = byMount.of(layout.ufs.mountId);
+      counts.readBytes += range.length;
+      counts.readRequests++;
+    }
+  }
+
+  /** Has the owners cache pieces that are in a UFS. */
+  async keep(pieces: readonly Piece[], keep: NonNullable<BatchRead["keep"]>): Promise<void> {
+    const { owners } = this.#sources;
+    await owners.ready();
+    const routesOf = (piece: Piece) => owners.of(stripeOf(piece)).slice(0, 1).map(toOwner);
+    await this.#follow(new Map(pieces.map((piece) => [piece, routesOf(piece)])), keep);
+  }
+
+  async #routesOf(piece: Piece, isShared: (id: WorkerId) => Promise<boolean>): Promise<Route[]> {
+    const { owners, replicas } = this.#sources;
+    const { ufs, holders, cache } = piece.range;
+    const candidates = ufs === undefined ? [] : owners.local(stripeOf(piece));
+    const routes: Route[] = [];
+    const holder = replicas
+      .inOrder(holders)
+      .find((id) => ufs === undefined || (id !== candidates[0] && owners.isNear(id)));
+    if (holder !== undefined)
+      routes.push({ worker: holder, isLocal: await isShared(holder), loads: false });
+    for (const worker of candidates) {
+      if (!(await isShared(worker))) continue;
+      routes.push({ worker, isLocal: true, loads: cache });
+      break;
+    }
+    return [...routes, ...candidates.slice(0, 1).map(toOwner)];
+  }
+
+  /** Tries each piece's routes in turn. Pieces with the same route and token travel together. */
+  async #follow(routes: ReadonlyMap<Piece, Route[]>, keep?: BatchRead["keep"]): Promise<void> {
+    for (;;) {
+      const groups = new Map<string, { route: Route; pieces: Piece[] }>();
+      for (const [piece, left] of routes) {
+        const route = piece.content === undefined ? left.shift() : undefined;
+        if (route === undefined) continue;
+        const key = [
+          route.worker,
+          route.isLocal,
+          route.loads,
+          piece.layout.tokens?.[0]?.signature,
+        ].join();
+        if (!groups.has(key)) groups.set(key, { route, pieces: [] });
+        groups.get(key)!.pieces.push(piece);
+      }
+      if (groups.size === 0) return;
+      const requests = [...groups.values()].flatMap(({ route, pieces }) =>
+        route.isLocal
+          ? batchesOf(pieces, maxLocatedFiles).map((some) => this.#locate(route, some))
+          : splitBatch(pieces, keep).map((some) => this.#request(route, some, keep)),
+      );
+      await Promise.all(requests);
+    }
+  }
+
+  async #locate(route: Route, pieces: readonly Piece[]): Promise<void> {
+    const { owners, pages } = this.#sources;
+    const shared = await owners.shared(route.worker);
+    if (shared === undefined) return;
+    const token = route.loads ? pieces[0]!.layout.tokens?.[0] : undefined;
+    const tokens = token && [(await this.#blocks.currentToken?.(token)) ?? token];
+    await pages.locate(shared, rangesOf(route, pieces), { tokens });
+    await this.#readLocated(pieces);
+  }
+
+  async #readLocated(pieces: readonly Piece[]): Promise<void> {
+    const { pages, readBytes } = this.#sources;
+    const located = pieces.filter(({ range }) => pages.has(range, range.length));
+    const read = async (piece: Piece) => {
+      const target = Buffer.allocUnsafeSlow(piece.range.length);
+      if ((await pages.read(piece.range, target)) !== target.length) return;
+      piece.content = target;
+      readBytes.local += target.length;
+    };
+    await pMap(located, read, { concurrency: localReadsAtOnce });
+  }
+
+  async #request(route: Route, pieces: readonly Piece[], keep: BatchRead["keep"]): Promise<void> {
+    const { replicas, readBytes } = this.#sources;
+    if (replicas.isDown(route.worker)) return;
+    const request = { reads: rangesOf(route, pieces), token: pieces[0]!.layout.tokens?.[0], keep };
+    const read = replicas.begin(route.worker);
+    try {
+      const contents = await this.#blocks.readBatch?.(route.worker, request);
+      for (const [index, piece] of pieces.entries()) {
+        piece.content = contents?.[index];
+        if (keep === undefined) readBytes.remote += piece.content?.length ?? 0;
+      }
+      read.ended("done");
+    } catch (error) {
+      read.ended(hasCode(error, "Unavailable") ? "failed" : "done");
+    }
+  }
+}
+
+function toOwner(worker: WorkerId): Route {
+  return { worker, isLocal: false, loads: true };
+}
+
+function rangesOf({ loads }: Route, pieces: readonly Piece[]): BatchRange[] {
+  return pieces.map(({ range }) => (loads ? range : { ...range, ufs: undefined }));
+}
+
+function stripeOf({ layout: { status, blockSizeBytes }, range }: Piece) {
+  const offset = range.blockIndex * blockSizeBytes + range.offset;
+  return { inode: status.inode, offset, blockSizeBytes };
+}

@@ -1,0 +1,89 @@
+/** The RPC handler that opens many paths for reading at once. */
+import { setMaxListeners } from "node:events";
+import { batchesOf } from "../../lib/collections/batches.ts";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { ownLoopIteration } from "../../lib/event-loop.ts";
+import { quoted } from "../../lib/truncate-text.ts";
+import { waitForUfs } from "../../lib/waits.ts";
+import { permission } from "../../rpc/inode-rules/access.ts";
+import { maxResolvedFiles, maxResolvedPathBytes } from "../../rpc/protocol/bulk-reads.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
+import { requireAccess } from "../auth/read-permissions.ts";
+import { type Found, statusOf } from "../state/core/queries.ts";
+import { pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
+import { listedLayouts } from "./block-tokens.ts";
+import { confirmedLeader, isNeverSynced, type MasterParts, type MasterServer } from "./context.ts";
+import { leaseBarrier } from "./lease-barrier.ts";
+import { checkLength, checkTrailingSlash, freshenAlong, missing, whenLoaded } from "./namespace.ts";
+
+/** Symbolic links can make a path expensive, so a batch must not run in one event loop iteration. */
+const pathsPerIteration = 16;
+
+export function serveResolveFiles(server: MasterServer, parts: MasterParts): void {
+  const { metastore } = parts;
+
+  server.handle(masterApi.resolveFiles, async ({ paths, isBackground, caller, holder }, call) => {
+    const { signal } = call;
+    requireFew(paths);
+    setMaxListeners(0, signal);
+    const { observer } = await confirmedLeader(parts, signal);
+    // This walks all paths in one iteration, so those with symbolic links are loaded singly below.
+    const together = { caller, isBackground, noSymlinks: true };
+    await waitForUfs(signal, observer.loadPaths(paths, together, signal));
+    const options = { caller, follow: true };
+    const read = { consistency: "linearizable", caller, holder } as const;
+    const open = async ({ path, willRead }: (typeof paths)[number]) => {
+      checkLength(path);
+      const directories = () =>
+        Array.from(pathSteps(metastore, path, options), ({ directory }) => directory);
+      await leaseBarrier(parts, read, directories, call);
+      if (!isNeverSynced(parts)) await freshenAlong(parts, path, options, signal);
+      const find = () => resolvePath(metastore, path, options);
+      const respond = (found: Found) => readable(parts, found, { path, caller });
+      return whenLoaded(parts, find, call, respond, { ...options, path, willRead });
+    };
+    const opening: Promise<FileStatus | WeirError>[] = [];
+    for (const some of batchesOf(paths, pathsPerIteration)) {
+      if (opening.length > 0) await ownLoopIteration();
+      for (const each of some)
+        opening.push(open(each).catch((thrown) => toWeirError(thrown, "Cannot resolve a path")));
+    }
+    const opened = await Promise.all(opening);
+    signal.throwIfAborted();
+    for (const each of opened) if (hasCode(each, "NotLeader")) throw each;
+    const { appliedIndex } = metastore;
+    const found = opened.flatMap((status) => (status instanceof WeirError ? [] : { status }));
+    const outcomes = opened.map((each) =>
+      each instanceof WeirError
+        ? { kind: "failed" as const, code: each.code, message: each.message }
+        : { kind: "found" as const, inode: each.inode },
+    );
+    return { appliedIndex, outcomes, ...(await listedLayouts(parts, found, read, call)) };
+  });
+}
+
+/** Returns the status of a regular file that the caller may read, and otherwise throws. */
+function readable(
+  { metastore }: MasterParts,
+  found: Found,
+  { path, caller }: { readonly path: string; readonly caller: Actor },
+): FileStatus {
+  const operation = `Cannot read ${quoted(path)}`;
+  if (!found.found) throw missing(found.code, operation, caller);
+  const { inode } = found;
+  checkTrailingSlash(path, inode);
+  requireAccess(metastore, caller, inode, permission.read, operation);
+  if (inode.kind === "file") return statusOf(inode);
+  const code = inode.kind === "directory" ? "IsDirectory" : "InvalidArgument";
+  throw new WeirError(code, `${operation}: it is a ${inode.kind}, expected a file`);
+}
+
+function requireFew(paths: readonly { readonly path: string }[]): void {
+  const bytes = paths.reduce((sum, { path }) => sum + path.length, 0);
+  if (paths.length <= maxResolvedFiles && bytes <= maxResolvedPathBytes) return;
+  throw new WeirError(
+    "InvalidArgument",
+    `Cannot resolve ${paths.length} paths of ${bytes} bytes: expected at most ${maxResolvedFiles} of ${maxResolvedPathBytes}`,
+  );
+}

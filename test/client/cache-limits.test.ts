@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { MetadataCache } from "../../src/client/metadata/cache.ts";
+import { Credit } from "../../src/client/prefetch/credit.ts";
 import { DirectoryScan, DirectoryScans, idleMs } from "../../src/client/prefetch/directory-scan.ts";
 import { Layouts } from "../../src/client/read/layouts.ts";
 import { systemClock } from "../../src/lib/clock.ts";
@@ -33,7 +34,7 @@ describe("a client that keeps reading new files", () => {
     const scans = new DirectoryScans();
     for (const [i, directory] of inodes.entries()) {
       const scan = new DirectoryScan();
-      scan.onRead(9 as InodeId, i * idleMs);
+      scan.onRead({ inode: 9 as InodeId, size: 1 }, new Credit(), i * idleMs);
       scans.keep(directory, scan);
     }
     const kept = inodes.map((directory) => scans.get(directory) !== undefined);

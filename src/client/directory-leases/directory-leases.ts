@@ -111,12 +111,6 @@ export class DirectoryLeases {
     return { names: listing.names, ms: this.table.promise(directory, wantedMs) };
   }
 
-  /** If a running prefetch will load this entry's missing attributes, waits briefly for it. */
-  untilPrefetched(directory: InodeId, name: string): Promise<void> | undefined {
-    const entry = this.#holder.listings.of(directory)?.entries.get(name);
-    return entry?.state === "unknown" ? entry.untilPrefetched?.() : undefined;
-  }
-
   /**
    * Returns an inode's cached status, without this client's uncommitted changes. Some fields can
    * change without the directory lease being recalled, so they may be outdated.
@@ -181,8 +175,6 @@ export class DirectoryLeases {
    * `layouts`. Returns undefined if the open must go to the masters.
    */
   async open(inode: InodeId, layouts: Layouts): Promise<FileStatus | undefined> {
-    const prefetch = this.#holder.listings.covered(inode)?.untilPrefetched?.();
-    if (prefetch !== undefined) await prefetch;
     const opened = this.#open(inode, layouts);
     if (opened !== "missing") return opened;
     const { listings, demand } = this.#holder;
@@ -276,14 +268,16 @@ export class DirectoryLeases {
     const place = bisect(names.length, (at) => names[at]! < name);
     const start = place - (place % pageSize);
     const page = names.slice(start, start + pageSize).map((each) => entries.get(each)!);
+    // Do not load the attributes of small files from the UFS now. Prefetching will get them in the
+    // same UFS request as the content, and their layouts too.
+    const namesOnly = isSmallSize(status.size) && this.#options.config.client.prefetchBytes > 0;
     // Skip the fetch if most of this page was fetched before. Otherwise a program that reads each
     // file right after writing it would reload a whole page for every few new files.
-    const untried = page.filter(({ isLocated }) => !isLocated);
+    const untried = page.filter(
+      (each) => !each.isLocated && !(namesOnly && each.status.attributesPending === true),
+    );
     if (!loading.has(directory) && untried.length * 2 < page.length) return;
     for (const entry of untried) entry.isLocated = true;
-    // Do not load the attributes of small files from the UFS now. Prefetching will get them in the
-    // same UFS request as the content.
-    const namesOnly = isSmallSize(status.size) && this.#options.config.client.prefetchBytes > 0;
     const request = { after: names[start - 1], limit: pageSize, namesOnly };
     // Ignore errors. They may concern another file in the page, and must not fail this open.
     await this.#loader.load(directory, request).catch(() => undefined);

@@ -56,8 +56,6 @@ export abstract class InodeMetadata {
   /** @throws WeirError `NotFound`, `NotDirectory` */
   async lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus> {
     const { leases } = this;
-    const prefetch = leases?.untilPrefetched(parent, name);
-    if (prefetch !== undefined) await prefetch;
     let leased = leases?.child(parent, name);
     const isMiss = (leased ?? this.cache.name(parent, name)) === undefined;
     if (isMiss && leases !== undefined && (await leases.onMiss(parent))) {

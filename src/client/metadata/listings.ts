@@ -42,8 +42,6 @@ export class Entry {
   touchedIndex = 0;
   /** Whether this client has ever received or requested the file's layout (its block locations). */
   isLocated = false;
-  /** Set while the file is being prefetched from the UFS. Waits for that, for a limited time. */
-  untilPrefetched: (() => Promise<void>) | undefined;
   readonly #status = new PackedStatus();
   #statusPosition = 0;
   #layout: string | undefined;

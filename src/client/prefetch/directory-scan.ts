@@ -1,12 +1,14 @@
 /**
  * Decides which files of a directory to prefetch. The sorted listing is divided into fixed-size
  * groups called parts. Once enough of the directory is in use, or it is read in order, reading a
- * file triggers a prefetch of its part and the next one. Does no I/O.
+ * file triggers a prefetch of its part and the next one. Files that are only in the UFS wait in
+ * their part until a read finds enough credit for them. Does no I/O.
  */
 import { LRUCache } from "lru-cache";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { filesPerRead, maxBulkLoadFiles, nearNames } from "../../rpc/protocol/bulk-reads.ts";
+import type { Credit } from "./credit.ts";
 
 /** Prefetching starts no sooner than when this many different files have been read. */
 const leadingReads = 3;
@@ -22,10 +24,21 @@ const resortMs = 1000;
 /** Limit on the files that all scans remember. A scan can outlive its listing, and keeps its names. */
 const maxFiles = 2_000_000;
 
+/** Minimum number of files worth prefetching. For fewer, reading on demand takes fewer requests. */
+export const minFiles = 4;
+
+export interface ColdFile {
+  readonly name: string;
+  readonly inode: InodeId;
+  readonly size: number;
+}
+
 export interface Part {
   /** The directory entry that precedes `names`; undefined at the start of the directory. */
   readonly after: string | undefined;
   readonly names: readonly string[];
+  /** The files that were not found in a cache, and have not been requested yet. In name order. */
+  cold: ColdFile[];
   /** When the prefetch of these files finished. Infinity until the caller sets it. */
   endedMs: number;
 }
@@ -39,8 +52,16 @@ interface ScannedListing {
 export class DirectoryScan {
   /** Whether this pass has asked a co-located worker for the places of all files. */
   isLocated = false;
+  /** Names the data set that the directory belongs to, once that is known. */
+  dataSet: string | undefined;
+  readonly #id = Symbol();
   /** The files read in this pass over the directory. */
   readonly #read = new Set<InodeId>();
+  /** The sizes of the unread files that are charged to `#credit`. */
+  readonly #charged = new Map<InodeId, number>();
+  #credit: Credit | undefined;
+  /** The size of this directory that `#credit` knows of. */
+  #countedFiles = 0;
   /** The places in `#names` of the latest reads. */
   #places: number[] = [];
   #isInUse = false;
@@ -64,11 +85,15 @@ export class DirectoryScan {
     return this.#read.has(inode);
   }
 
-  /** Records a file's first read after an open. */
-  onRead(inode: InodeId, nowMs: number): void {
+  /** Records a file's first read after an open. `credit` is that of the directory's data set. */
+  onRead({ inode, size }: Omit<ColdFile, "name">, credit: Credit, nowMs: number): void {
     const isMostlyRead = this.#read.size >= Math.max(leadingReads, this.#names.length / 2);
     const isOver = (isMostlyRead && this.#read.has(inode)) || this.#read.size >= maxFiles;
-    if (isOver || nowMs - this.#readMs > idleMs) {
+    if (isOver || nowMs - this.#readMs > idleMs || credit !== this.#credit) {
+      this.#credit = credit;
+      credit.directories++;
+      this.#countedFiles = 0;
+      this.#charged.clear();
       this.#read.clear();
       this.#parts.clear();
       this.#places = [];
@@ -76,7 +101,49 @@ export class DirectoryScan {
       this.isLocated = false;
     }
     this.#readMs = nowMs;
+    if (!this.#read.has(inode)) credit.onRead(this.#id, size);
     this.#read.add(inode);
+    this.refund(inode);
+  }
+
+  /** Returns the charge for a file that has been read, or that was not loaded after all. */
+  refund(inode: InodeId): void {
+    this.#credit!.unreadBytes -= this.#charged.get(inode) ?? 0;
+    this.#charged.delete(inode);
+  }
+
+  hasColdNear(name: string): boolean {
+    return this.#partsNear(name).some(({ cold }) => cold.length > 0);
+  }
+
+  /**
+   * Takes the next batch of files to load for a reader of `name`, and charges them to the credit.
+   * `freeBytes` of the client's `budgetBytes` are available.
+   */
+  takeCold(name: string, space: { freeBytes: number; budgetBytes: number }): ColdFile[] {
+    const credit = this.#credit!;
+    const parts = this.#partsNear(name);
+    const cold = parts.flatMap((part) => part.cold).filter(({ inode }) => !this.#read.has(inode));
+    const wanted = [
+      ...cold.filter((file) => file.name > name),
+      ...cold.filter((file) => file.name < name),
+    ].slice(0, maxBulkLoadFiles);
+    const freeBytes = Math.min(space.freeBytes, credit.limitBytes - credit.unreadBytes);
+    let leftBytes = freeBytes;
+    const taken = wanted.filter(({ size }) => (leftBytes -= size) >= 0);
+    // Save up, because a batch costs tasks and log entries however small it is.
+    const isSmall =
+      taken.length < minFiles || freeBytes < Math.min(credit.limitBytes, space.budgetBytes) / 4;
+    if (isSmall && taken.length < wanted.length) return [];
+    for (const { inode, size } of taken) {
+      this.refund(inode);
+      this.#charged.set(inode, size);
+      credit.unreadBytes += size;
+    }
+    const gone = new Set(taken);
+    for (const part of parts)
+      part.cold = part.cold.filter((file) => !gone.has(file) && !this.#read.has(file.inode));
+    return taken;
   }
 
   /** Returns the groups of files to prefetch after `onRead` of the file called `name`. */
@@ -89,26 +156,38 @@ export class DirectoryScan {
     }
     const place = this.#placeOf(name);
     if (place === undefined) return [];
+    const files = Math.max(this.#names.length, listing.self.status.size);
+    this.#credit!.onListed({ place, files, countedFiles: this.#countedFiles });
+    this.#countedFiles = files;
     if (!this.#isInUse) {
       const places = [...this.#places.filter((each) => each !== place), place].slice(-leadingReads);
       const isInOrder =
         places.length === leadingReads && Math.max(...places) - Math.min(...places) < nearNames;
-      const files = Math.max(this.#names.length, listing.self.status.size);
       this.#places = places;
       this.#isInUse = this.#read.size >= Math.max(leadingReads, files / filesPerRead);
       if (!this.#isInUse && !isInOrder) return [];
     }
-    const start = place - (place % maxBulkLoadFiles);
-    return [start, start + maxBulkLoadFiles].flatMap((from) => {
+    return startsAt(place).flatMap((from) => {
       const first = this.#names[from];
       if (first === undefined) return [];
       const known = this.#parts.get(first);
       if (known !== undefined && (isHit || nowMs < known.endedMs + repeatMs)) return [];
       const names = this.#names.slice(from, from + maxBulkLoadFiles);
-      const part = { after: this.#names[from - 1], names, endedMs: Number.POSITIVE_INFINITY };
+      const part = {
+        after: this.#names[from - 1],
+        names,
+        cold: [],
+        endedMs: Number.POSITIVE_INFINITY,
+      };
       this.#parts.set(first, part);
       return part;
     });
+  }
+
+  #partsNear(name: string): Part[] {
+    const place = this.#placeOf(name);
+    if (place === undefined) return [];
+    return startsAt(place).flatMap((from) => this.#parts.get(this.#names[from] ?? "") ?? []);
   }
 
   #placeOf(name: string): number | undefined {
@@ -122,6 +201,12 @@ export class DirectoryScan {
       if ((this.#placeOf(first) ?? 1) % maxBulkLoadFiles !== 0) this.#parts.delete(first);
     }
   }
+}
+
+/** Returns where the part of `place` and the next part start. */
+function startsAt(place: number): number[] {
+  const start = place - (place % maxBulkLoadFiles);
+  return [start, start + maxBulkLoadFiles];
 }
 
 /** The scans of the directories that were read most recently. */

@@ -1,45 +1,42 @@
 /**
  * Chooses the files to prefetch, and hands them to the `Scheduler` in batches. Small files are
  * chosen from the listing of a leased directory. If a worker on this machine has one, only its
- * place is fetched, and if a remote worker has it, its content. Partitions of a data set, such as
- * zarr chunks, are chosen by the leader, because they can be spread over many directories.
+ * place is fetched, and if a remote worker has it, its content. For larger files, see partitions.ts.
  *
  * Invariants
  * 1. Prefetched data is keyed by inode, write id and size, so it cannot be mistaken for another
  *    version. Opening a file still selects the version and checks permissions.
- * 2. A read never fails because of a prefetch. It waits only for a load of its own small file from
- *    the UFS, or for that file's place. All reads that wait for the same batch share one timeout.
+ * 2. A read never fails because of a prefetch, and never waits for a batch.
  * 3. Only a read starts a batch, so prefetching stops when the program stops reading.
  */
-import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import {
-  isPartitionSize,
-  maxPartitionBytes,
-  partitionSamples,
-} from "../../rpc/protocol/bulk-reads.ts";
-import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { LeaseHolder } from "../directory-leases/holder.ts";
-import type { Entry, Listing } from "../metadata/listings.ts";
+import { type Entry, type Listing, positionOfRead } from "../metadata/listings.ts";
 import { PageLoader, type PageLoaderOptions } from "../directory-leases/page-loader.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";
-import { DirectoryScan, DirectoryScans, idleMs, type Part } from "./directory-scan.ts";
+import { Credit } from "./credit.ts";
+import {
+  type ColdFile,
+  DirectoryScan,
+  DirectoryScans,
+  idleMs,
+  minFiles,
+  type Part,
+} from "./directory-scan.ts";
+import { Partitions } from "./partitions.ts";
 import { Scheduler, type SchedulerOptions } from "./scheduler.ts";
 import { batchesOf, isSmallSize, rangeOf, type SmallFile, smallFileOf } from "./small-file.ts";
 
-/** Concurrent requests of one batch for the content of files on one remote worker. */
-const fetchesAtOnce = 4;
-/** Minimum number of files worth prefetching. For fewer, reading on demand takes fewer requests. */
-const minFiles = 4;
 /** Locating this many files on a co-located worker costs little more than locating one. */
 const maxLocatedSiblings = 64;
 /** Queued small files are dropped once none has been read for this long. */
 const abandonMs = 20_000;
-/** Number of partitions whose reads are remembered. */
-const maxRemembered = 20_000;
+/** Number of data sets whose credit is remembered. */
+const maxCredits = 1000;
 
 export interface PrefetcherOptions extends PageLoaderOptions, SchedulerOptions {
   /** Without directory leases, only partitions are prefetched. */
@@ -54,20 +51,13 @@ export class Prefetcher {
   readonly #options: PrefetcherOptions;
   readonly #scans = new DirectoryScans();
   #smallReadMs = Number.NEGATIVE_INFINITY;
-  /** When partitions were read. */
-  readonly #partitionReadMs = lru<InodeId, number>(maxRemembered);
-  /** The latest partitions that were read, oldest first, and how many were read without a pause. */
-  #samples: InodeId[] = [];
-  #partitionReads = 0;
-  /** The leader has to list directories to judge the reads, so it is not asked after each. */
-  #neededReads = partitionSamples;
-  /** The partition after which the next batch starts. Undefined if nothing is left to load. */
-  #cursor: InodeId | undefined;
-  #partitionBatch: "none" | "running" | "due again" = "none";
+  readonly #credits = lru<string, { credit: Credit; usedMs: number }>(maxCredits);
+  readonly #partitions: Partitions;
 
   constructor(options: PrefetcherOptions) {
     this.#options = options;
     this.scheduler = new Scheduler(options);
+    this.#partitions = new Partitions(this.scheduler, options.clock);
   }
 
   /** Fills `target` from `position`, if the file's content was prefetched. */
@@ -88,18 +78,16 @@ export class Prefetcher {
     const scan = this.#scans.get(directory) ?? new DirectoryScan();
     this.#smallReadMs = clock.monotonicMs();
     // Reads from before the lease count too, because each file that is read on demand costs more.
-    scan.onRead(file.inode, this.#smallReadMs);
+    scan.onRead(file, this.#creditOf(directory, scan), this.#smallReadMs);
     const parts = entry ? scan.partsAt(entry.listing, entry.name, this.#has(file)) : [];
     this.#scans.keep(directory, scan);
-    for (const part of parts) {
-      const { listing } = entry!;
-      const entries = part.names.flatMap((each) => listing.entries.get(each) ?? []);
-      const mayCache = layout.cache !== false;
-      const batch = this.scheduler.enqueue(() => this.#prefetch(listing, part, entries, mayCache));
-      void batch.done.then(() => (part.endedMs = clock.monotonicMs()));
-      const cold = entries.filter((each) => each.state === "unknown" && isCold(each.status));
-      if (mayCache && this.scheduler.mayLoad) void this.#announce(cold, batch.done, batch.hurry);
-    }
+    if (entry === undefined) return;
+    const load = () => {
+      if (layout.cache !== false) this.#loadNear(entry, scan);
+    };
+    for (const part of parts)
+      this.scheduler.enqueue(() => this.#survey(entry.listing, part).then(load));
+    load();
   }
 
   /**
@@ -128,54 +116,23 @@ export class Prefetcher {
   }
 
   /** Records that half of a file has been read. Reading only headers prefetches no partitions. */
-  onHalfRead({ status: { inode, size }, ufs, cache }: FileLayout): void {
-    if (!isPartitionSize(size) || ufs === undefined || cache === false) return;
-    if (this.#wasRead(inode)) return;
-    this.#partitionReadMs.set(inode, this.#options.clock.monotonicMs());
-    if (!this.scheduler.onUsed(inode)) this.#cursor = inode;
-    if (!this.#wasRead(this.#samples.at(-1))) {
-      this.#partitionReads = 0;
-      this.#neededReads = partitionSamples;
-    }
-    this.#samples = [...this.#samples, inode].slice(-partitionSamples);
-    if (++this.#partitionReads >= this.#neededReads) this.#schedulePartitions();
+  onHalfRead(layout: FileLayout): void {
+    this.#partitions.onHalfRead(layout);
   }
 
   close(): void {
     this.#smallReadMs = Number.NEGATIVE_INFINITY;
-    this.#cursor = undefined;
+    this.#partitions.close();
   }
 
-  #wasRead(partition: InodeId | undefined): boolean {
-    const atMs = partition && this.#partitionReadMs.get(partition);
-    return atMs !== undefined && this.#options.clock.monotonicMs() - atMs < idleMs;
-  }
-
-  /** Runs one batch of partitions at a time, because each continues where the last one ended. */
-  #schedulePartitions(): void {
-    const isRunning = this.#partitionBatch !== "none";
-    this.#partitionBatch = isRunning ? "due again" : "running";
-    if (isRunning) return;
-    this.scheduler.enqueue(() =>
-      this.#loadPartitions().finally(() => {
-        const isDue = this.#partitionBatch === "due again";
-        this.#partitionBatch = "none";
-        if (isDue) this.#schedulePartitions();
-      }),
-    );
-  }
-
-  async #loadPartitions(): Promise<void> {
-    const { unread, budgetBytes, mayLoad } = this.scheduler;
-    const [after, maxBytes] = [this.#cursor, unread.freeBytes(budgetBytes)];
-    if (after === undefined || maxBytes <= 0 || !mayLoad) return;
-    const partitions = { samples: this.#samples, reads: this.#partitionReads, after, maxBytes };
-    const wasRead = (inode: InodeId) => this.#wasRead(inode);
-    const { loaded, isSparse } = await this.scheduler.load({ partitions }, wasRead);
-    // A client cannot tell a hit from a miss, so it backs off while the leader finds nothing to load.
-    const hadBudget = maxBytes >= Math.min(maxPartitionBytes, budgetBytes / 2);
-    if (isSparse || (loaded.length === 0 && hadBudget)) this.#neededReads = 2 * partitions.reads;
-    if (this.#cursor === after) this.#cursor = loaded.at(-1)?.inode;
+  #creditOf(directory: InodeId, scan: DirectoryScan): Credit {
+    const status = scan.dataSet === undefined ? this.#options.cache.status(directory) : undefined;
+    if (status !== undefined) scan.dataSet = `${status.mountId}/${status.parent}`;
+    const [key, usedMs] = [scan.dataSet ?? `${directory}`, this.#smallReadMs];
+    const known = this.#credits.get(key);
+    const credit = known && usedMs - known.usedMs <= idleMs ? known.credit : new Credit();
+    this.#credits.set(key, { credit, usedMs });
+    return credit;
   }
 
   get #isActive(): boolean {
@@ -191,46 +148,70 @@ export class Prefetcher {
     return this.#isActive && this.#scans.get(listing.directory)?.wasRead(inode) === false;
   }
 
-  async #prefetch(listing: Listing, part: Part, entries: Entry[], mayCache: boolean) {
-    if (entries.filter((entry) => this.#isWanted(entry)).length < minFiles) return;
-    const missing = (await this.#gather(entries)).filter((entry) => this.#isWanted(entry));
-    if (missing.length === 0 || !mayCache || !this.scheduler.mayLoad) return;
-    await this.#announce(missing, this.#loadAndGather(listing, part, missing));
+  /** Prefetches the cached files of a part, and notes the others in it. */
+  async #survey(listing: Listing, part: Part): Promise<void> {
+    const { unread } = this.scheduler;
+    const entries = part.names.flatMap((name) => listing.entries.get(name) ?? []);
+    try {
+      if (entries.filter((entry) => this.#isWanted(entry)).length < minFiles) return;
+      // Files that were used or written before may be cached, and then need no credit.
+      if (entries.filter(lacksOnlyLayout).length >= minFiles) {
+        const request = { after: part.after, limit: part.names.length, namesOnly: true };
+        await new PageLoader(this.#options, this.#options.leaseHolder!).load(
+          listing.directory,
+          request,
+        );
+      }
+      const missing = new Set(await this.#gather(entries));
+      part.cold = entries
+        .filter((entry) => missing.has(entry) && !unread.isLoading(entry.inode))
+        .map(({ name, inode, status }) => ({ name, inode, size: status.size }));
+    } finally {
+      part.endedMs = this.#options.clock.monotonicMs();
+    }
   }
 
-  /** Makes readers of these files wait for `work`, instead of loading each file themselves. */
-  async #announce(entries: readonly Entry[], work: Promise<void>, hurry?: () => void) {
-    let waiting: Promise<void> | undefined;
-    const wait = () => {
-      hurry?.();
-      return (waiting ??= this.scheduler.waitFor(work));
-    };
-    for (const entry of entries) entry.untilPrefetched ??= wait;
-    await work.finally(() => {
-      for (const entry of entries) entry.untilPrefetched = undefined;
-    });
+  /** Queues loads of the files near one that was read, as far as credit and budget allow. */
+  #loadNear({ listing, name }: Entry, scan: DirectoryScan): void {
+    while (scan.hasColdNear(name) && this.scheduler.mayLoad) {
+      const { unread, budgetBytes } = this.scheduler;
+      const taken = scan.takeCold(name, { budgetBytes, freeBytes: unread.freeBytes(budgetBytes) });
+      if (taken.length === 0) return;
+      // Reserve the budget now, because several batches run at once.
+      for (const { inode, size } of taken) unread.add(inode, size, budgetBytes);
+      this.scheduler.enqueue(() => this.#load(listing, scan, taken));
+    }
   }
 
-  async #loadAndGather(listing: Listing, { after, names }: Part, entries: Entry[]): Promise<void> {
+  /** Has files loaded from the UFS, and caches their attributes, layouts and places or content. */
+  async #load(listing: Listing, scan: DirectoryScan, taken: readonly ColdFile[]): Promise<void> {
     const { directory } = listing;
     const leaseHolder = this.#options.leaseHolder!;
-    const { loading, listings } = leaseHolder;
-    // Reserve the budget first, because several batches run at once.
-    const { unread, budgetBytes } = this.scheduler;
-    const fitting = entries.filter(({ inode, status }) =>
-      unread.add(inode, status.size, budgetBytes),
-    );
-    if (fitting.length === 0) return;
-    const files = { directory, inodes: fitting.map(({ inode }) => inode) };
-    await this.scheduler.load({ files }, (inode) => unread.get(inode) === undefined);
-    const missing = await this.#gather(entries);
-    if (missing.length === 0) return;
-    // List the files again, to get their attributes and locations now that they are cached.
-    while (loading.has(directory)) await loading.get(directory);
-    if (!this.#isActive || listings.of(directory) !== listing) return;
-    const request = { after, limit: names.length, namesOnly: true };
-    await new PageLoader(this.#options, leaseHolder).load(directory, request);
-    await this.#gather(missing);
+    const { listings } = leaseHolder;
+    const { unread, mayLoad } = this.scheduler;
+    const wasRead = (inode: InodeId) => unread.get(inode) === undefined;
+    const notLoaded = new Set(taken.map(({ inode }) => inode));
+    const inodes = [...notLoaded].filter((inode) => !wasRead(inode));
+    try {
+      if (inodes.length === 0 || !mayLoad || !this.#isActive) return;
+      const files = { directory, inodes };
+      const { loaded, located } = await this.scheduler.load({ files }, wasRead);
+      for (const { inode } of loaded) notLoaded.delete(inode);
+      // As with a page of the listing, the lease must have been held throughout.
+      if (located === undefined || listings.of(directory) !== listing) return;
+      for (const layout of located.layouts) {
+        const { status } = layout;
+        if (listings.covered(status.inode)?.listing !== listing) continue;
+        listings.update(status.inode, status, positionOfRead(located.appliedIndex));
+        leaseHolder.onLayout(layout, located.token);
+      }
+    } finally {
+      for (const inode of notLoaded) {
+        scan.refund(inode);
+        unread.delete(inode);
+      }
+    }
+    await this.#gather(inodes.flatMap((inode) => listings.covered(inode) ?? []));
   }
 
   /**
@@ -279,8 +260,9 @@ export class Prefetcher {
     const { owners, pages, logger } = this.#options;
     const shared = this.#isActive ? await owners.shared(worker) : undefined;
     if (shared !== undefined) return pages.locate(shared, files.map(rangeOf));
-    const fetch = (batch: SmallFile[]) => this.#fetchBatch(worker, batch.filter(isWanted));
-    await pMap(batchesOf(files), fetch, { concurrency: fetchesAtOnce }).catch((err: unknown) =>
+    const fetch = (batch: SmallFile[]) =>
+      this.scheduler.transfers.run(() => this.#fetchBatch(worker, batch.filter(isWanted)));
+    await Promise.all(batchesOf(files).map(fetch)).catch((err: unknown) =>
       logger.debug({ err, worker }, "prefetch failed"),
     );
   }
@@ -301,7 +283,6 @@ export class Prefetcher {
   }
 }
 
-/** A small file without attributes has not been read before, so a batch will have to load it. */
-function isCold({ kind, size, attributesPending }: FileStatus): boolean {
-  return kind === "file" && isSmallSize(size) && attributesPending === true;
+function lacksOnlyLayout({ state, status, isLocated }: Entry): boolean {
+  return !isLocated && state !== "unknown" && status.kind === "file" && isSmallSize(status.size);
 }

@@ -5,7 +5,7 @@
  * 1. Each file is loaded on its owner, so a read that overtakes the prefetch shares its fetch.
  * 2. After the workers have declined a batch, nothing is loaded for a while.
  */
-import { type Clock, waitAtMost } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -18,11 +18,10 @@ import { UnreadFiles } from "./unread-files.ts";
 
 /** Twice as many as a worker loads at once, so that its next batch is always waiting. */
 const batchesAtOnce = 4;
+/** Concurrent requests for content. They leave half of the flow-control credit to readers. */
+const transfersAtOnce = 4;
 /** Unread files may fill this fraction of the workers' tiers, so they do not evict each other. */
 const tierShare = 1 / 4;
-/** A reader stops waiting once no batch has ended for this long, or after `maxWaits` times that. */
-const waitMs = 5000;
-const maxWaits = 3;
 const minPauseMs = 5000;
 const maxPauseMs = 60_000;
 
@@ -37,14 +36,36 @@ export interface SchedulerOptions {
 
 type Selection = Pick<Infer<typeof masterApi.prefetch.request>, "files" | "partitions">;
 
+/** Runs a limited number of calls at once, in order of arrival. */
+class Slots {
+  /** Calls that are running or waiting. */
+  count = 0;
+  readonly #limit: number;
+  readonly #waiting: (() => void)[] = [];
+
+  constructor(limit: number) {
+    this.#limit = limit;
+  }
+
+  async run(work: () => Promise<void>): Promise<void> {
+    const isFree = this.count++ < this.#limit;
+    await new Promise<void>((start) => (isFree ? start() : this.#waiting.push(start)));
+    try {
+      await work();
+    } finally {
+      this.count--;
+      this.#waiting.shift()?.();
+    }
+  }
+}
+
 export class Scheduler {
   /** Bytes that were loaded from the UFS and then read. To a worker, these misses look like hits. */
   missBytes = 0;
   readonly unread: UnreadFiles;
+  readonly transfers = new Slots(transfersAtOnce);
   readonly #options: SchedulerOptions;
-  readonly #queue: (() => void)[] = [];
-  #running = 0;
-  #ended = 0;
+  readonly #batches = new Slots(batchesAtOnce);
   #pauseMs = minPauseMs;
   #pausedUntilMs = Number.NEGATIVE_INFINITY;
 
@@ -55,7 +76,7 @@ export class Scheduler {
 
   /** Number of batches that are running or queued. */
   get batches(): number {
-    return this.#running + this.#queue.length;
+    return this.#batches.count;
   }
 
   get mayLoad(): boolean {
@@ -81,28 +102,11 @@ export class Scheduler {
     return true;
   }
 
-  /** Queues a batch. `done` never rejects, and `hurry` moves the batch to the front. */
-  enqueue(batch: () => Promise<void>): { done: Promise<void>; hurry: () => void } {
-    let start: () => void;
-    const done = new Promise<void>((resolve) => this.#queue.push((start = resolve)))
-      .then(batch)
-      .catch((err: unknown) => this.#options.logger.debug({ err }, "prefetch failed"))
-      .finally(() => this.#startNext(1));
-    this.#startNext(0);
-    const hurry = () => {
-      const place = this.#queue.indexOf(start);
-      if (place > 0) this.#queue.unshift(...this.#queue.splice(place, 1));
-    };
-    return { done, hurry };
-  }
-
-  /** Waits for a batch, unless it seems stuck. A reader that gives up costs an extra request. */
-  async waitFor(work: Promise<void>): Promise<void> {
-    const done = work.catch(() => undefined).then(() => true);
-    for (let count = 0, ended = -1; count < maxWaits && ended !== this.#ended; count++) {
-      ended = this.#ended;
-      if (await waitAtMost(waitMs, done)) return;
-    }
+  /** Queues a batch, and ignores its failure. */
+  enqueue(batch: () => Promise<void>): void {
+    this.#batches
+      .run(batch)
+      .catch((err: unknown) => this.#options.logger.debug({ err }, "prefetch failed"));
   }
 
   /** Has the leader load files from the UFS (see `masterApi.prefetch`), and tracks them. */
@@ -116,31 +120,17 @@ export class Scheduler {
     };
     const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
     const { budgetBytes } = this;
-    const left = new Set(selection.files?.inodes);
-    try {
-      const response = await masters.call(masterApi.prefetch, request, limits);
-      for (const { inode, size } of response.loaded) {
-        left.delete(inode);
-        const file = wasRead(inode) ? undefined : this.unread.add(inode, size, budgetBytes);
-        if (file === undefined) this.missBytes += size;
-        else file.isMiss = true;
-      }
-      if (response.isDeclined && this.mayLoad) {
-        this.#pausedUntilMs = clock.monotonicMs() + this.#pauseMs;
-        this.#pauseMs = Math.min(2 * this.#pauseMs, maxPauseMs);
-      } else if (this.mayLoad && response.loaded.length > 0) this.#pauseMs = minPauseMs;
-      return response;
-    } finally {
-      for (const inode of left) this.unread.delete(inode);
+    const response = await masters.call(masterApi.prefetch, request, limits);
+    for (const { inode, size } of response.loaded) {
+      const file = wasRead(inode) ? undefined : this.unread.add(inode, size, budgetBytes);
+      if (file === undefined) this.missBytes += size;
+      else file.isMiss = true;
     }
-  }
-
-  #startNext(ended: number): void {
-    this.#running -= ended;
-    this.#ended += ended;
-    if (this.#running >= batchesAtOnce || this.#queue.length === 0) return;
-    this.#running++;
-    this.#queue.shift()!();
+    if (response.isDeclined && this.mayLoad) {
+      this.#pausedUntilMs = clock.monotonicMs() + this.#pauseMs;
+      this.#pauseMs = Math.min(2 * this.#pauseMs, maxPauseMs);
+    } else if (this.mayLoad && response.loaded.length > 0) this.#pauseMs = minPauseMs;
+    return response;
   }
 
   /** Returns the workers of the client's zone, or none if it reads from all. */

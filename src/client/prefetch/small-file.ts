@@ -9,6 +9,9 @@ import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { PageRange } from "../../rpc/protocol/worker-api.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 
+/** Small, because the data of a read may have to queue behind a batch on the network. */
+const maxBatchBytes = Math.min(maxReadBatchBytes, 1024 * 1024);
+
 /** A file version stored as the first `size` bytes of one block file. Those bytes are immutable. */
 export interface SmallFile extends BlockFileId {
   readonly size: number;
@@ -57,7 +60,7 @@ export function batchesOf(files: readonly SmallFile[]): SmallFile[][] {
   for (const file of files) {
     const last = batches.at(-1) ?? [];
     bytes += file.size;
-    const hasRoom = last.length < maxReadBatchFiles && bytes <= maxReadBatchBytes;
+    const hasRoom = last.length < maxReadBatchFiles && bytes <= maxBatchBytes;
     if (last.length > 0 && hasRoom && last[0]!.token === file.token) last.push(file);
     else {
       batches.push([file]);

@@ -60,6 +60,12 @@ export class UnreadFiles {
     return this.#files.get(inode);
   }
 
+  /** Returns whether the file has its share of the budget, and its load has not ended. */
+  isLoading(inode: InodeId): boolean {
+    const file = this.#files.get(inode);
+    return file !== undefined && !file.isMiss && file.content === undefined;
+  }
+
   hasContent({ inode, writeId, size }: SmallFile): boolean {
     const { file, bytes } = this.#files.get(inode)?.content ?? {};
     return bytes !== undefined && file!.writeId === writeId && file!.size === size;

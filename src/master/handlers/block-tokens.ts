@@ -200,7 +200,7 @@ export async function withLayout<T extends { readonly status: FileStatus }>(
  */
 export async function listedLayouts(
   parts: MasterParts,
-  entries: readonly { readonly status: FileStatus }[],
+  entries: readonly { readonly status: Pick<FileStatus, "inode" | "kind" | "attributesPending"> }[],
   { consistency, caller }: Read,
   { principal, signal }: Pick<CallContext, "principal" | "signal">,
 ): Promise<{ layouts: FileLayout[]; token: BlockToken | undefined }> {
@@ -211,7 +211,7 @@ export async function listedLayouts(
   let rangeCount = 0;
   for (const { status } of entries) {
     if (grants.length + rangeCount + extentsPerListedFile > grantsPerListing) break;
-    if (status.kind !== "file") continue;
+    if (status.kind !== "file" || status.attributesPending === true) continue;
     const layout = await source
       .layoutOf(status.inode, 0, undefined, extentsPerListedFile)
       .catch(undefinedOn("NotFound"));

@@ -4,19 +4,30 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import {
+  creditRatio,
   filesPerRead,
   isPartitionSize,
   maxBulkFileBytes,
   maxBulkLoadFiles,
   maxPartitionBytes,
+  minCreditRatio,
   partitionSamples,
 } from "../../rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { requireAccess, requireReachable } from "../auth/read-permissions.ts";
-import { hasAtMost, partitionsAfter } from "../reads/partition-walk.ts";
+import { partitionsAfter, spanOf } from "../reads/partition-walk.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, may, mountOf, primaryLinkOf, workerOf } from "../state/core/queries.ts";
-import { type Authorized, existingInode, type MasterParts, type MasterServer } from "./context.ts";
+import {
+  type Authorized,
+  existingInode,
+  type MasterParts,
+  type MasterServer,
+  readBarrier,
+} from "./context.ts";
+import { listedLayouts } from "./block-tokens.ts";
+import { leaseBarrier } from "./lease-barrier.ts";
+import type { CallContext } from "../../rpc/tcp/server.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 
 const partitionsPerCall = 32;
@@ -24,10 +35,16 @@ const partitionBytesPerCall = 128 * 1024 * 1024;
 
 type Request = Authorized<Infer<typeof masterApi.prefetch.request>>;
 
+interface Choice {
+  readonly chosen: Inode[];
+  readonly isLimited?: boolean;
+}
+
 export function servePrefetch(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
 
-  server.handle(masterApi.prefetch, async (request, { signal }) => {
+  server.handle(masterApi.prefetch, async (request, call) => {
+    const { signal } = call;
     const { files, workers, caller } = request;
     const { bulkLoader, layouts } = await parts.leader(signal);
     const maxFileBytes = files === undefined ? maxPartitionBytes : maxBulkFileBytes;
@@ -42,10 +59,9 @@ export function servePrefetch(server: MasterServer, parts: MasterParts): void {
     };
     const wantedOf = (inodes: readonly InodeId[]) =>
       bulkLoader.uncached(inodes.filter(isAllowed), load);
-    const chosen = files
-      ? await wantedOf(smallFilesOf(parts, files, caller))
+    const { chosen, isLimited = false }: Choice = files
+      ? { chosen: await wantedOf(smallFilesOf(parts, files, caller)) }
       : await partitionsOf(parts, request, wantedOf, signal);
-    if (chosen === undefined) return { loaded: [], isDeclined: false, isSparse: true };
     const done = new Set((await bulkLoader.load(chosen, load)).map(({ id }) => id));
     const loaded = chosen
       .filter(({ id }) => done.has(id))
@@ -56,9 +72,25 @@ export function servePrefetch(server: MasterServer, parts: MasterParts): void {
     return {
       loaded,
       isDeclined: isMost(others) && isMost(await wantedOf(others)),
-      isSparse: false,
+      isLimited,
+      located: await locate(parts, request, call),
     };
   });
+}
+
+/** Returns the attributes and layouts of the small files, which saves the client a listing. */
+async function locate(parts: MasterParts, { files, caller, holder }: Request, call: CallContext) {
+  // With these, a client could read the files without a trace in the audit log.
+  if (files === undefined || parts.config.security.audit.fileOperations) return undefined;
+  const read = { consistency: "linearizable", caller, holder } as const;
+  await readBarrier(parts, read.consistency, call);
+  await leaseBarrier(parts, read, files.directory, call);
+  const { appliedIndex } = parts.metastore;
+  // Check again, because rights and names may have changed during the load.
+  const entries = smallFilesOf(parts, files, caller).map((inode) => ({
+    status: { inode, kind: existingInode(parts.metastore, inode).kind },
+  }));
+  return { appliedIndex, ...(await listedLayouts(parts, entries, read, call)) };
 }
 
 function smallFilesOf(
@@ -77,33 +109,35 @@ function smallFilesOf(
   return [...new Set(inodes)].filter((id) => primaryLinkOf(metastore, id)?.parent === directory);
 }
 
-/** Returns the next partitions, or undefined if the client has read too little of the data set. */
+/** Returns the next partitions, unless the client has read too little of the data set. */
 async function partitionsOf(
   parts: MasterParts,
   { partitions, caller }: Request,
   wantedOf: (inodes: readonly InodeId[]) => Promise<Inode[]>,
   signal: AbortSignal,
-): Promise<Inode[] | undefined> {
+): Promise<Choice> {
   if (partitions?.samples.length !== partitionSamples) {
     const reason = `expected files or ${partitionSamples} samples`;
     throw new WeirError("InvalidArgument", `Cannot prefetch: ${reason}`);
   }
   const { metastore } = parts;
-  const { samples, after, reads, maxBytes } = partitions;
+  const { samples, after, reads, readBytes, unreadBytes, maxBytes } = partitions;
   const { observer } = await parts.leader(signal);
   for (const inode of [after, ...samples]) requireReachable(metastore, caller, inode, "first");
   const mount = mountOf(metastore, existingInode(metastore, after).mountId);
   // Do not prefetch from a local UFS: its latency is so low that prefetching gains little.
-  if (mount === undefined || mount.uri.startsWith("file:")) return [];
+  if (mount === undefined || mount.uri.startsWith("file:")) return { chosen: [] };
   const load = (directory: InodeId) =>
     Promise.all([
       observer.loadAttributes([directory], signal),
       observer.loadFirstPage(directory, signal),
     ]);
   const walk = { reader: metastore, caller, load };
-  if (!(await hasAtMost(walk, samples, reads * filesPerRead))) return undefined;
+  const span = await spanOf(walk, samples, reads * filesPerRead);
+  if (span === undefined) return { chosen: [] };
+  const ratio = span.isInOrder ? minCreditRatio : creditRatio({ reads, files: span.files });
   const chosen: Inode[] = [];
-  let leftBytes = Math.min(maxBytes, partitionBytesPerCall);
+  let leftBytes = Math.min(maxBytes, ratio * readBytes - unreadBytes, partitionBytesPerCall);
   const candidates: InodeId[] = [];
   let candidateBytes = 0;
   /** Returns false once the call's limits are reached. */
@@ -119,8 +153,8 @@ async function partitionsOf(
     // Walk no further than necessary, because the walk lists directories in the UFS.
     candidateBytes += size;
     const isEnough = chosen.length + candidates.push(id) >= partitionsPerCall;
-    if ((isEnough || candidateBytes > leftBytes) && !(await choose())) return chosen;
+    if ((isEnough || candidateBytes > leftBytes) && !(await choose())) break;
   }
   await choose();
-  return chosen;
+  return { chosen, isLimited: leftBytes < 0 };
 }

@@ -31,27 +31,30 @@ export interface PartitionWalk {
 }
 
 /**
- * Returns whether the part of the data set that `samples` span has at most about `limit` files. A
+ * Estimates the number of files in the part of the data set that `samples` span, and tells whether
+ * they are neighbours in one directory. Returns undefined if there are more than about `limit`. A
  * directory that is too large to have been listed exceeds any limit.
  */
-export async function hasAtMost(
+export async function spanOf(
   { reader, caller, load }: PartitionWalk,
   samples: readonly InodeId[],
   limit: number,
-): Promise<boolean> {
+): Promise<{ files: number; isInOrder: boolean } | undefined> {
   const { path = [], root, names = [] } = commonAncestorOf(reader, samples) ?? {};
-  let files = 1;
+  let [files, nearFiles, isInOrder] = [1, 1, false];
   for (const { parent } of path.toReversed()) {
     const before = inodeOf(reader, parent);
     if (before && may(reader, caller, before, permission.read)) await load(parent);
     const directory = inodeOf(reader, parent);
-    if (directory?.loaded !== true) return false;
+    if (directory?.loaded !== true) return undefined;
     const near = parent === root ? await namesBelow(reader, root, nearNames, names[0]) : [];
     const isNear = near.some(({ name }) => name === names.at(-1));
-    files *= Math.min(directory.childCount, isNear ? nearNames : Infinity);
-    if (files > limit) return false;
+    isInOrder = isNear;
+    files *= directory.childCount;
+    nearFiles *= Math.min(directory.childCount, isNear ? nearNames : Infinity);
+    if (nearFiles > limit) return undefined;
   }
-  return root !== undefined;
+  return root === undefined ? undefined : { files, isInOrder };
 }
 
 /**

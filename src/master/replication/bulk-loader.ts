@@ -7,6 +7,8 @@
  *    load, which retries and reports errors.
  * 2. A worker runs at most `tasksAtOnce` batches per mount, which leaves room for reads that
  *    clients are waiting for.
+ * 3. No client waits for a batch. A file whose attributes are needed is promoted to an urgent task on
+ *    the same worker, which shares its request with the batch.
  */
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
@@ -18,7 +20,7 @@ import type { Layouts } from "../reads/layouts.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, may, primaryLinkOf } from "../state/core/queries.ts";
-import type { LoadAttributes } from "../ufs-sync/attributes.ts";
+import type { LoadAttributes, ShareLoad } from "../ufs-sync/attributes.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { allOf, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";
@@ -26,6 +28,8 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 const tasksAtOnce = 2;
 const taskTimeoutMs = 60_000;
+/** After this long, any worker is asked for the attributes instead. */
+const promotionTimeoutMs = 5000;
 const refreshTimeoutMs = 2000;
 
 export interface BulkLoaderOptions extends Caches {
@@ -34,6 +38,7 @@ export interface BulkLoaderOptions extends Caches {
   readonly dispatcher: Pick<TaskDispatcher, "run">;
   readonly propose: Propose;
   readonly loadAttributes: LoadAttributes;
+  readonly shareLoad: ShareLoad;
   /** Returns the workers that may receive replicas. */
   readonly targets: () => readonly { readonly id: WorkerId }[];
 }
@@ -80,8 +85,14 @@ export class BulkLoader {
     }
     const batches = [...byOwner].flatMap(([worker, own]) =>
       batchesOf(own, maxBulkLoadFiles).map((batch) => {
-        const run = () => this.#run(batch, worker, load).catch(() => []);
-        return this.#enqueue(worker, batch[0]!.mountId, run);
+        const inodes = batch.map(({ id }) => id);
+        const run = () => this.#run(inodes, worker, load).catch(() => []);
+        return this.#options.shareLoad(inodes, {
+          load: () => this.#enqueue(worker, batch[0]!.mountId, run),
+          promote: async (inode) => {
+            await this.#run([inode], worker, load, { isPromotion: true }).catch(() => []);
+          },
+        });
       }),
     );
     return (await Promise.all(batches)).flat();
@@ -91,6 +102,8 @@ export class BulkLoader {
   async uncached(inodes: readonly InodeId[], load: BulkLoad): Promise<Inode[]> {
     const ownerOf = this.#owners(load);
     const found = this.#loadable(inodes, load.maxFileBytes).map(async (file) => {
+      // Every read and load of a file brings its attributes.
+      if (file.attributesPending === true) return [file];
       const [object, owner] = [storedObjectOf(file)!, ownerOf(file)];
       const among = owner === undefined ? [] : [owner, ...object.lastHolders];
       return (await this.#options.lookup.find(allOf(object), among)).workers.length > 0
@@ -160,12 +173,12 @@ export class BulkLoader {
   }
 
   async #run(
-    files: readonly Inode[],
+    inodes: readonly InodeId[],
     worker: WorkerId,
     { caller, signal, maxFileBytes, isPrefetch }: BulkLoad,
+    { isPromotion = false } = {},
   ): Promise<Inode[]> {
     const { reader, layouts, dispatcher, propose, loadAttributes } = this.#options;
-    const inodes = files.map(({ id }) => id);
     signal.throwIfAborted();
     // Load the parent directories' attributes from the UFS first, because a file's attributes can
     // be stored only once its parent's are known.
@@ -180,9 +193,9 @@ export class BulkLoader {
     });
     if (objects.length === 0) return [];
     const result = await dispatcher.run(
-      { kind: "loadObjects", objects, isPrefetch },
-      { only: worker, urgent: false, cancel: signal },
-      timeoutSignal(taskTimeoutMs),
+      { kind: "loadObjects", objects, isPrefetch, isPromotion },
+      { only: worker, urgent: isPromotion, cancel: signal },
+      timeoutSignal(isPromotion ? promotionTimeoutMs : taskTimeoutMs),
     );
     if (result.kind !== "objectsLoaded") return [];
     const loaded = objects.flatMap(({ inode, ufs: { writeId } }, index) => {

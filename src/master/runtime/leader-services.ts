@@ -358,8 +358,8 @@ export class LeaderServices {
         freeBytes: quotaOf(tiers) - registry.dirtyBytes(id),
         media: tiers.map(({ medium }) => medium),
       }));
-    const loadAttributes = this.observer.loadAttributes;
-    this.bulkLoader = new BulkLoader({ ...shared, layouts, loadAttributes, targets });
+    const { loadAttributes, shareLoad } = this.observer;
+    this.bulkLoader = new BulkLoader({ ...shared, layouts, loadAttributes, shareLoad, targets });
     this.replicas = new Replicator({
       ...shared,
       objectOf: async (inode) => (await layouts.layoutOf(inode, 0, 0)).ufs,

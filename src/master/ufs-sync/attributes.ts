@@ -72,7 +72,7 @@ export async function loadWithReadAhead(
 ): Promise<void> {
   const { reader } = sync;
   const link = primaryLinkOf(reader, inode);
-  if (link === undefined || sync.flights.get("attributes", inode))
+  if (link === undefined || sync.flights.get("attributes", inode) || sync.promotions.has(inode))
     return loadAttributes(sync, [inode], signal);
   if (inodeOf(reader, inode)!.kind === "file")
     sync.history.recordDemand(inodeOf(reader, link.parent)!);
@@ -88,12 +88,37 @@ export async function loadWithReadAhead(
   await loading;
 }
 
+/**
+ * Runs `load`, which gets the attributes of `inodes` with their content, after any requests for them
+ * that are in flight. Meanwhile a caller who needs them calls `promote`, which must not reject, and
+ * sends its own request only if that fails to load them.
+ */
+export type ShareLoad = <T>(
+  inodes: readonly InodeId[],
+  work: { load: () => Promise<T>; promote: (inode: InodeId) => Promise<void> },
+) => Promise<T>;
+
+export function loadSharing({ promotions, flights }: SyncContext): ShareLoad {
+  return async (inodes, { load, promote }) => {
+    for (const inode of inodes) promotions.set(inode, promote);
+    try {
+      await Promise.all(inodes.flatMap((inode) => flights.ends("attributes", inode)));
+      return await load();
+    } finally {
+      for (const inode of inodes) if (promotions.get(inode) === promote) promotions.delete(inode);
+    }
+  };
+}
+
 function enqueue(
   sync: SyncContext,
   inode: InodeId,
   reads: ReadonlyMap<InodeId, WillRead> | undefined,
 ): Promise<void> {
   return sync.flights.share("attributes", inode, () => {
+    const promote = sync.promotions.get(inode);
+    sync.promotions.delete(inode);
+    if (promote !== undefined) return { ended: promote(inode) };
     const { mountId, kind, size } = inodeOf(sync.reader, inode)!;
     const mayRead = reads?.has(inode) === true && kind === "file" && size > 0;
     const route = mayRead

@@ -88,6 +88,8 @@ export function createContext(options: SyncOptions) {
     openedMs: lru<InodeId, number>(maxRecent),
     /** Per directory: the inode that a sequential scan would need next, and the read-ahead size. */
     scans: lru<InodeId, { next: InodeId; count: number }>(maxRecent),
+    /** The files in a bulk load, each with a function that gets its attributes from that load. */
+    promotions: new Map<InodeId, (inode: InodeId) => Promise<void>>(),
     queues: new Map<MountId, MountQueue>(),
     properties: new LRUCache<InodeId, CachedProperties>({
       maxSize: propertyCacheBytes,

@@ -16,7 +16,13 @@ import { abortable } from "../runtime/signals.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
-import { type LoadAttributes, loadAttributes, loadWithReadAhead } from "./attributes.ts";
+import {
+  type LoadAttributes,
+  loadAttributes,
+  loadSharing,
+  loadWithReadAhead,
+  type ShareLoad,
+} from "./attributes.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import {
   createContext,
@@ -55,6 +61,7 @@ export class UfsObserver {
   readonly freshness: Freshness;
   readonly waits: WaitPolicy;
   readonly trees: TreeRefresh;
+  readonly shareLoad: ShareLoad;
   readonly #sync: SyncContext;
   readonly #prefetch: ListingPrefetch;
 
@@ -64,6 +71,7 @@ export class UfsObserver {
     this.freshness = sync.freshness;
     this.waits = sync.waits;
     this.trees = new TreeRefresh(sync);
+    this.shareLoad = loadSharing(sync);
     this.#prefetch = new ListingPrefetch(sync, options.ahead);
   }
 

@@ -442,6 +442,7 @@ export function requestsOfBatch(count: number): number {
 
 function urgentRequestsOf(task: Task): number {
   if (["findCached", "readLog", "pollQueues"].includes(task.kind)) return 0;
+  if (task.kind === "loadObjects") return requestsOfBatch(task.objects.length);
   if (task.kind !== "listDirectory") return requestsPerListing;
   return task.only === undefined ? requestsOfBatch(task.paths?.length ?? Infinity) : 1;
 }

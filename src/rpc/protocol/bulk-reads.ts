@@ -28,6 +28,21 @@ export const maxPassthroughBytes = 64 * 1024 ** 3;
 export const filesPerRead = 40;
 export const nearNames = 32;
 
+/** Up to this share of a data set, its reader may be taking only a sample. */
+const sampleShare = 0.05;
+/** The unread bytes that may be prefetched from a UFS per byte of such a sample. */
+export const minCreditRatio = 2.5;
+
+/**
+ * Returns the unread bytes that may be prefetched per byte read, once `reads` of `files` files have
+ * been read in no order. The whole data set is covered when about a tenth of it has been read.
+ */
+export function creditRatio({ reads, files }: { reads: number; files: number }): number {
+  // Subtract a standard deviation, because a few reads can be close together by chance.
+  const share = (reads - Math.sqrt(reads)) / Math.max(1, files);
+  return minCreditRatio * Math.max(1, share / sampleShare) ** 3;
+}
+
 /** Largest file that is prefetched as a partition of a data set. */
 export const maxPartitionBytes = 16 * 1024 * 1024;
 /** Number of partitions that a client reads before it prefetches others. */

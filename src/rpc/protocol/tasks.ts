@@ -414,6 +414,11 @@ export const task = union({
     objects: list(struct({ inode: inodeId, size: unsigned(), ufs: ufsObject })),
     /** Nobody asked for the objects yet, so the worker skips those that it does not admit. */
     isPrefetch: appended(boolean),
+    /**
+     * A client waits for the attributes of these objects, which another such task has or will have.
+     * They go first, and the result does not wait for their content.
+     */
+    isPromotion: appended(boolean),
   },
   /** Deletes abandoned hidden files in a UFS directory. See `SweepOptions` in ufs/types.ts. */
   sweep: {

@@ -17,7 +17,7 @@ import type { StatHint, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { dropBlockFiles, findCached } from "./cache-tasks.ts";
-import { cacheJoined, loadObjects, refreshBlockFiles } from "./load-task.ts";
+import { cacheJoined, ObjectLoads, refreshBlockFiles } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
 import type { QueuePoller } from "./queue-poller.ts";
 import { MountCounters } from "../../rpc/mount-counters.ts";
@@ -57,12 +57,14 @@ export class TaskExecutor {
   /** The reads of persisted files by jobs that are not reported yet. */
   readonly byMount = new MountCounters();
   readonly #options: TaskOptions;
+  readonly #loads: ObjectLoads;
   readonly #waitingJobs: (() => void)[] = [];
   #runningJobs = 0;
   #jobsRun = 0;
 
   constructor(options: TaskOptions) {
     this.#options = options;
+    this.#loads = new ObjectLoads(options);
   }
 
   get jobsRun(): number {
@@ -173,7 +175,7 @@ export class TaskExecutor {
       case "refreshBlockFiles":
         return refreshBlockFiles(task, this.#options);
       case "loadObjects":
-        return loadObjects(task, this.#options, signal);
+        return this.#loads.run(task, signal);
       case "cacheJoined":
         return cacheJoined(task, this.#options, signal);
       case "compact":

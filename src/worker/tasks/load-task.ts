@@ -1,5 +1,7 @@
 /** The tasks that load files in batches. */
 import pMap from "p-map";
+import { LRUCache } from "lru-cache";
+import { blockFileName } from "../../blocks/types.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { bulkLoadConcurrency } from "../../rpc/protocol/bulk-reads.ts";
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -10,35 +12,72 @@ import type { CompactOptions } from "./rewrite-task.ts";
 
 type LoadTask = Extract<Task, { kind: "loadObjects" }>;
 
-/**
- * Caches small UFS objects, each with one request. An object that fails is reported as not loaded,
- * and does not stop the others.
- */
-export async function loadObjects(
-  { taskId, objects, isPrefetch }: LoadTask,
-  { blockStore, loader }: Pick<CopyOptions, "blockStore" | "loader">,
-  signal: AbortSignal,
-): Promise<TaskResult> {
-  const load = async ({ inode, size, ufs }: LoadTask["objects"][number]) => {
-    signal.throwIfAborted();
-    const blockFile = { inode, writeId: ufs.writeId };
-    if ((await blockStore.lookUp(blockFile)) !== undefined) return undefined;
-    let attributes: ReadAttributes | undefined;
-    const onAttributes = ({ mode, uid, gid, mtime }: ReadAttributes) => {
-      attributes = { mode, uid, gid, mtime };
-    };
-    await loader.hold(
-      { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size },
-      { blockOffset: 0, onAttributes, ...ufs },
-      { reason: isPrefetch === true ? "prefetch" : "load", signal },
+type LoadOptions = Pick<CopyOptions, "blockStore" | "loader">;
+
+/** The state that a batch shares with the promotion of one of its objects. */
+interface Load {
+  attributes?: ReadAttributes;
+  onAttributes?: () => void;
+  /** A promotion has sent the request, and the batch has yet to report the object as loaded. */
+  isUnreported?: boolean;
+}
+
+/** Runs `loadObjects` tasks. An object costs one request, even if it is also promoted. */
+export class ObjectLoads {
+  readonly #options: LoadOptions;
+  /** By block file. An entry is needed until the leader has the result of its batch. */
+  readonly #recent = new LRUCache<string, Load>({ max: 4096, ttl: 60_000, ttlResolution: 0 });
+
+  constructor(options: LoadOptions) {
+    this.#options = options;
+  }
+
+  /** An object that fails is reported as not loaded, and does not stop the others. */
+  async run(task: LoadTask, signal: AbortSignal): Promise<TaskResult> {
+    const objects = await pMap(
+      task.objects,
+      (object) => this.#load(object, task, signal).catch(() => undefined),
+      { concurrency: bulkLoadConcurrency },
     );
-    const isStriped = blockStore.stripes.pagesOf(blockFile, 0).isWhole;
-    return isStriped || blockStore.peek(blockFile) !== undefined ? { attributes } : undefined;
-  };
-  const outcomes = await pMap(objects, (object) => load(object).catch(() => undefined), {
-    concurrency: bulkLoadConcurrency,
-  });
-  return { kind: "objectsLoaded", taskId, objects: outcomes };
+    return { kind: "objectsLoaded", taskId: task.taskId, objects };
+  }
+
+  async #load(
+    { inode, size, ufs }: LoadTask["objects"][number],
+    { isPrefetch, isPromotion = false }: LoadTask,
+    signal: AbortSignal,
+  ) {
+    signal.throwIfAborted();
+    const { blockStore, loader } = this.#options;
+    const blockFile = { inode, writeId: ufs.writeId };
+    const key = blockFileName(blockFile);
+    const load = this.#recent.get(key) ?? {};
+    this.#recent.set(key, load, { noUpdateTTL: true });
+    const onAttributes = ({ mode, uid, gid, mtime }: ReadAttributes) => {
+      load.attributes = { mode, uid, gid, mtime };
+      load.isUnreported = isPromotion;
+      load.onAttributes?.();
+    };
+    const reason = isPrefetch === true ? "prefetch" : "load";
+    const hold = () =>
+      loader.hold(
+        { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size },
+        { blockOffset: 0, onAttributes, ...ufs },
+        { reason, isBackground: reason === "prefetch" && !isPromotion, signal },
+      );
+    if (isPromotion) {
+      // The caller may want only the attributes, so it does not wait for the content.
+      if (load.attributes === undefined)
+        await Promise.race([new Promise<void>((wake) => (load.onAttributes = wake)), hold()]);
+      return { attributes: load.attributes };
+    }
+    if ((await blockStore.lookUp(blockFile)) === undefined) await hold();
+    else if (load.isUnreported !== true) return undefined;
+    load.isUnreported = false;
+    const isCached =
+      blockStore.peek(blockFile) !== undefined || blockStore.stripes.pagesOf(blockFile, 0).isWhole;
+    return isCached ? { attributes: load.attributes } : undefined;
+  }
 }
 
 /**

@@ -50,6 +50,8 @@ export type Others = (range: Range, signal: AbortSignal) => AsyncIterable<Uint8A
 
 interface Miss extends Pick<BlockRead, "holders" | "purpose"> {
   readonly reason: Exclude<MissReason, "secondCopy">;
+  /** Nobody waits for the bytes yet, so other fetches go first. */
+  readonly isBackground?: boolean;
   /** Replaces the choice of `Peers`. */
   readonly others?: Others | undefined;
   /** The reader is on this machine, so it has not asked the stripe's owner. */
@@ -146,6 +148,7 @@ export class BlockLoader {
         if (purpose === "handover")
           this.#handOver(cached.blockFile, { ...request, offset: at, length: range.length });
       } else if (fetch !== undefined && (mayWait || fetch.isPastPeers)) {
+        if (ufs !== undefined) this.#promote(fetch, request, ufs);
         pieces = follow(fetch, { from: at, to: Math.min(end, fetch.to) }, signal, options.demand);
         void this.#noteRead(request, fetch);
       } else {
@@ -367,6 +370,7 @@ export class BlockLoader {
       }
     }
     if (miss.reason === "load") for (const fetch of joined) fetch.reason = "load";
+    if (miss.isBackground !== true) for (const fetch of joined) this.#promote(fetch, block, source);
     if (missing.length === 0) return joined;
     const isSecondCopy = miss.reason !== "load" && !this.#owns(block, range.from);
     const reason = isSecondCopy ? "secondCopy" : miss.reason;
@@ -380,11 +384,17 @@ export class BlockLoader {
     for (const fetch of missing) {
       if (isAdmitted) fetch.reason = reason;
       fetch.isForwarded = mayForward;
+      fetch.isBackground = miss.isBackground === true;
       const running = this.#run(fetch, block, source, others);
       this.#running.add(running);
       void running.then(() => this.#running.delete(running));
     }
     return [...joined, ...missing];
+  }
+
+  #promote(fetch: Fetch, { blockFile }: Block, { mountId }: UfsSource): void {
+    if (fetch.isBackground) this.#queue.promote(mountId, blockFile.inode);
+    fetch.isBackground = false;
   }
 
   #admits(
@@ -432,7 +442,9 @@ export class BlockLoader {
     this.#fetches.set(key, fetches.add(fetch));
     const length = fetch.to - fetch.from;
     const queue = fetch.isForwarded ? this.#forwardQueue : this.#queue;
-    await queue.run({ mountId: source.mountId, inode: blockFile.inode, length }, async () => {
+    const { isBackground } = fetch;
+    const request = { mountId: source.mountId, inode: blockFile.inode, length, isBackground };
+    await queue.run(request, async () => {
       try {
         if ([...fetch.signals].some(({ aborted }) => !aborted)) {
           await this.#fill(fetch, block, source, others);

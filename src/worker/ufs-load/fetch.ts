@@ -23,6 +23,8 @@ export class Fetch {
   /** The bytes are requested from the stripe's owner, until `isPastPeers`. */
   isForwarded = false;
   isPastPeers = false;
+  /** Nobody waits for the bytes yet. */
+  isBackground = false;
   chunks: Uint8Array[] = [];
   /** The block offset up to which bytes have arrived. */
   end: number;
@@ -109,12 +111,23 @@ export async function* follow(
   }
 }
 
+/** The waiting fetches of each file. Files take turns, so a scan does not delay a small read. */
+type Waiting = Map<InodeId, { readonly bytes: number; readonly start: () => void }[]>;
+
 interface Mount {
   usedBytes: number;
-  /** The waiting fetches of each file. Files take turns, so a scan does not delay a small read. */
-  readonly files: Map<InodeId, { readonly bytes: number; readonly start: () => void }[]>;
+  readonly demanded: Waiting;
+  readonly background: Waiting;
 }
 
+interface Request {
+  readonly mountId: MountId;
+  readonly inode: InodeId;
+  readonly length: number;
+  readonly isBackground: boolean;
+}
+
+/** Background fetches go last, and leave half of the memory and requests free for readers. */
 export class FetchQueue {
   readonly #mounts = new Map<MountId, Mount>();
   readonly #maxBytes: number;
@@ -127,15 +140,20 @@ export class FetchQueue {
 
   /** Runs `work` when there is memory for `length` bytes. A UFS can always run one fetch. */
   async run(
-    { mountId, inode, length }: { mountId: MountId; inode: InodeId; length: number },
+    { mountId, inode, length, isBackground }: Request,
     work: () => Promise<void>,
   ): Promise<void> {
     const bytes = Math.max(minBytes, length);
-    const mount: Mount = this.#mounts.get(mountId) ?? { usedBytes: 0, files: new Map() };
+    const mount: Mount = this.#mounts.get(mountId) ?? {
+      usedBytes: 0,
+      demanded: new Map(),
+      background: new Map(),
+    };
     this.#mounts.set(mountId, mount);
     await new Promise<void>((start) => {
-      const waiting = mount.files.get(inode) ?? [];
-      mount.files.set(inode, waiting);
+      const files = isBackground ? mount.background : mount.demanded;
+      const waiting = files.get(inode) ?? [];
+      files.set(inode, waiting);
       waiting.push({ bytes, start });
       this.#serve(mount);
     });
@@ -150,17 +168,31 @@ export class FetchQueue {
     }
   }
 
+  /** Gives the queued background fetches of a file the priority of a read. */
+  promote(mountId: MountId, inode: InodeId): void {
+    const mount = this.#mounts.get(mountId);
+    const waiting = mount?.background.get(inode);
+    if (mount === undefined || waiting === undefined) return;
+    mount.background.delete(inode);
+    mount.demanded.set(inode, [...(mount.demanded.get(inode) ?? []), ...waiting]);
+    this.#serve(mount);
+  }
+
   #serve(mount: Mount): void {
-    const maxBytes = this.#maxBytes;
-    for (const [inode, waiting] of mount.files) {
+    this.#start(mount, mount.demanded, this.#maxBytes);
+    if (mount.demanded.size === 0) this.#start(mount, mount.background, this.#maxBytes / 2);
+  }
+
+  #start(mount: Mount, files: Waiting, maxBytes: number): void {
+    for (const [inode, waiting] of files) {
       const { bytes, start } = waiting[0]!;
       const fits = mount.usedBytes + bytes <= maxBytes / 2 && this.#usedBytes + bytes <= maxBytes;
       if (!fits && mount.usedBytes > 0) return;
       this.#usedBytes += bytes;
       mount.usedBytes += bytes;
       waiting.shift();
-      mount.files.delete(inode);
-      if (waiting.length > 0) mount.files.set(inode, waiting);
+      files.delete(inode);
+      if (waiting.length > 0) files.set(inode, waiting);
       start();
     }
   }

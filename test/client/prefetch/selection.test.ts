@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { Credit } from "../../../src/client/prefetch/credit.ts";
 import { DirectoryScan, DirectoryScans } from "../../../src/client/prefetch/directory-scan.ts";
 import { UnreadFiles } from "../../../src/client/prefetch/unread-files.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
@@ -6,8 +7,9 @@ import type { InodeId } from "../../../src/lib/ids.ts";
 describe("The selection of files to prefetch", () => {
   const names = Array.from({ length: 10_000 }, (_, i) => String(i).padStart(4, "0"));
   const listing = { names, self: { status: { size: names.length } } };
+  const credit = new Credit();
   const read = (scan: DirectoryScan, place: number, nowMs = 0) => {
-    scan.onRead(place as InodeId, nowMs);
+    scan.onRead({ inode: place as InodeId, size: 1 }, credit, nowMs);
     return scan.partsAt(listing, names[place]!, true);
   };
   const shuffled = names.map((_, i) => (i * 7919) % 10_000);

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { mkdtemp, open, readdir, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import * as library from "@aws-sdk/client-s3";
 import pMap from "p-map";
@@ -10,6 +10,7 @@ import { WeirClient } from "../../../src/client/client.ts";
 import type { Config } from "../../../src/lib/config/config.ts";
 import type { InodeId, WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { bulkLoadConcurrency } from "../../../src/rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
 import { eventually } from "../../support/eventually.ts";
@@ -22,6 +23,8 @@ const Bucket = `weir-prefetch-${process.pid}`;
 const fileBytes = 20_000;
 const chunkBytes = 300_000;
 const names = Array.from({ length: 60 }, (_, i) => `f${String(i).padStart(2, "0")}`);
+/** Three files that are large enough to earn the credit for all others. */
+const leadingBytes = 200_000;
 const [leading, others] = [names.slice(0, 3), names.slice(3)];
 
 describe("Prefetching [needs: s3]", function () {
@@ -38,7 +41,10 @@ describe("Prefetching [needs: s3]", function () {
   let mounts = 0;
 
   const contentOf = (name: string) =>
-    Buffer.alloc(name.startsWith("c/") ? chunkBytes : fileBytes, `${root}/${name}`);
+    Buffer.alloc(
+      name.startsWith("c/") ? chunkBytes : leading.includes(name) ? leadingBytes : fileBytes,
+      `${root}/${name}`,
+    );
   const requestsFor = (some: readonly string[]) =>
     tap.requests
       .filter(({ path }) => some.some((name) => path.endsWith(`${root}/${name}`)))
@@ -141,22 +147,41 @@ describe("Prefetching [needs: s3]", function () {
     assert.deepEqual(requestsFor(["f50"]), ["GET", "GET"]);
   });
 
-  it("makes a reader wait for its batch, but not for one that is stuck", async () => {
-    let resume: ((passes: boolean) => void) | undefined;
-    tap.beforeCall = async ({ method, path }) =>
-      method !== "GET" || !path.endsWith(`${root}/f59`) || new Promise((go) => (resume = go));
+  it("serves fetched, running and queued files of a stuck batch, with one GET each", async () => {
+    // These occupy all requests of the batch, once the files before them are fetched.
+    const stuck = names.slice(10, 10 + bulkLoadConcurrency);
+    const held = new Map<string, (passes: boolean) => void>();
+    tap.beforeCall = async ({ path }) =>
+      !stuck.includes(basename(path)) || new Promise((go) => held.set(basename(path), go));
     await connect();
-    await read(leading);
-    await eventually("the last GET", () => resume);
+    const { scheduler } = reader.inodes.prefetcher!;
     try {
-      const { inode } = await reader.stat(root);
-      assert.ok(reader.inodes.leases!.untilPrefetched(inode, "f50") !== undefined);
-      await read(others.slice(0, -1));
-      assert.equal(reader.inodes.prefetcher!.scheduler.batches, 1);
+      // In this order, the leader does not read attributes ahead.
+      await read(leading.toReversed());
+      await eventually("the held GETs", () => held.size === stuck.length || undefined);
+      assert.deepEqual(requestsFor(["f05", "f50"]), ["GET"]);
+      await read(["f50"]);
+      const running = read(["f20"]);
+      await read(["f05"]);
+      held.get("f20")!(true);
+      await running;
+      assert.equal(scheduler.batches, 1);
     } finally {
       tap.beforeCall = () => Promise.resolve(true);
-      resume!(true);
+      for (const go of held.values()) go(true);
     }
+    await eventually("the prefetch", () => scheduler.batches === 0 || undefined);
+    await read(others);
+    assert.deepEqual(requestsFor(others), Array(others.length).fill("GET"));
+    assert.equal(scheduler.missBytes, others.length * fileBytes);
+  });
+
+  it("loads only the next few files for a reader that stops after 5 %", async () => {
+    await begin({}, names.slice(20, 23));
+    assert.deepEqual(
+      names.filter((name) => requestsFor([name]).includes("GET")),
+      names.slice(20, 30),
+    );
   });
 
   it("is not started by two files", async () => {
@@ -181,8 +206,17 @@ describe("Prefetching [needs: s3]", function () {
       const request = { files: { directory: parent.inode, inodes: [inode] }, workers: [] };
       const masters = admin.masters.as({ uid, gid: uid, groups: [] });
       const limits = { deadlineMs: 30_000, idempotent: true };
-      const { loaded } = await masters.call(masterApi.prefetch, request, limits);
-      return loaded.map((file) => file.inode);
+      const { loaded, located } = await masters.call(masterApi.prefetch, request, limits);
+      const inodes = loaded.map((file) => file.inode);
+      assert.deepEqual(
+        located!.layouts.map(({ status }) => status.inode),
+        inodes,
+      );
+      assert.deepEqual(
+        located!.token!.grants.map((grant) => grant.inode),
+        inodes,
+      );
+      return inodes;
     };
     assert.deepEqual(await loadAs(999, first!), []);
     assert.deepEqual(await loadAs(1234, second!), [second]);
@@ -238,6 +272,14 @@ describe("Prefetching [needs: s3]", function () {
       assert.deepEqual(fetched(), []);
     });
 
+    it("fetches at most 4 bytes per byte for a reader that stops after 5 %", async () => {
+      const flat = Array.from({ length: 100 }, (_, i) => `c/flat/${100 + i}`);
+      await pMap(flat, (name) => put(name, contentOf(name)), { concurrency: 8 });
+      await scan([70, 3, 41, 20, 95].map((i) => flat[i]!));
+      const { length } = flat.filter((name) => requestsFor([name]).includes("GET"));
+      assert.ok(length > 5 && length <= 20, `${length} files`);
+    });
+
     it("stays ahead of the reader, with one GET per object", async () => {
       await scan([...samples, ...rest]);
       assert.deepEqual(requestsFor(rest), Array(rest.length).fill("GET"));
@@ -265,7 +307,14 @@ describe("Prefetching [needs: s3]", function () {
       const limits = { deadlineMs: 30_000, idempotent: true };
       const workers = [1 as WorkerId];
       const request = {
-        partitions: { samples: inodes, reads: 4, after: inodes[3]!, maxBytes: 2 ** 30 },
+        partitions: {
+          samples: inodes,
+          reads: 4,
+          readBytes: 4 * chunkBytes,
+          unreadBytes: 0,
+          after: inodes[3]!,
+          maxBytes: 2 ** 30,
+        },
         workers,
       };
       const masters = admin.masters.as({ uid: 999, gid: 999, groups: [] });
@@ -279,7 +328,7 @@ describe("Prefetching [needs: s3]", function () {
 
   it("lets `weir fs load` send one request per object", async () => {
     const job = await weirJson<{ movedBytes: number }>(cluster.configPath, "fs", "load", root);
-    assert.equal(job.movedBytes, names.length * fileBytes);
+    assert.equal(job.movedBytes, leading.length * leadingBytes + others.length * fileBytes);
     assert.deepEqual(requestsFor(names), Array(names.length).fill("GET"));
   });
 });

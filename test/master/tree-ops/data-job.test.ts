@@ -85,6 +85,7 @@ describe("data jobs", () => {
         })),
     });
     const bulkLoader = new BulkLoader({
+      shareLoad: (_, { load }) => load(),
       ...common,
       dispatcher,
       layouts: { objectOf: () => undefined },

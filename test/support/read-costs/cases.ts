@@ -58,7 +58,7 @@ export function wholeFiles(set: DataSet, count = set.files): ReadCase {
 }
 
 /** Returns the reads in a random order that depends only on `seed`. */
-export function shuffled(reads: readonly Read[], seed: number): Read[] {
+export function shuffled<T>(reads: readonly T[], seed: number): T[] {
   const result = [...reads];
   for (let last = result.length - 1; last > 0; last--) {
     const other = hashOf(`${seed} ${last}`) % (last + 1);

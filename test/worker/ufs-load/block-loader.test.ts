@@ -127,6 +127,30 @@ describe("the block loader", () => {
     return go;
   };
 
+  it("starts reads before queued background fetches, and promotes one that is read", async () => {
+    await start();
+    const go = closeGate();
+    const loads = Array.from({ length: 300 }, (_, i) => {
+      const request = requestOf(i + 1, 0, i + 1, i + 1);
+      return loader.hold(request, request.ufs, {
+        reason: "prefetch",
+        isBackground: true,
+        signal: never,
+      });
+    });
+    try {
+      await until(() => storeReads.length >= 128, "the background fetches");
+      loads.push(read(1000, 0, 1000, 1000), read(300, 0, 300, 300), hold(299, 0, 299, "read", 299));
+      await until(() => storeReads.length >= 131, "the reads");
+      const lengths = storeReads.slice(128).map(({ length }) => length);
+      assert.deepEqual(new Set(lengths), new Set([299, 300, 1000]));
+    } finally {
+      go();
+      await Promise.all(loads);
+    }
+    assert.equal(storeReads.length, 301);
+  });
+
   it("fetches a missing page once for many concurrent readers, and caches it", async () => {
     await start();
     await Promise.all(Array.from({ length: 40 }, (_, i) => read(1, MiB + i * 1000, 20_000)));

@@ -18,13 +18,15 @@ import { method } from "../../tcp/method.ts";
 import {
   cacheState,
   dataPolicyInfo,
+  fileLayout,
   fileReplicas,
   inodeUsage,
   medium,
   treeOpInfo,
 } from "../namespace.ts";
+import { blockToken } from "../../../security/block-tokens.ts";
 import { effectivePolicy, pathPolicy } from "../path-policy.ts";
-import { consistency, appliedIndex, nothing, optionalCaller } from "./fields.ts";
+import { consistency, appliedIndex, holder, nothing, optionalCaller } from "./fields.ts";
 
 export const pathMethods = {
   /**
@@ -58,22 +60,35 @@ export const pathMethods = {
     struct({
       workers: list(unsigned<WorkerId>()),
       caller: optionalCaller,
+      holder,
       /** Up to `maxBulkLoadFiles` small files of a directory. */
       files: appended(struct({ directory: inode, inodes: list(inode) })),
       /**
        * The next few partitions, after the file `after`, of the data set that contains `samples`.
-       * They total at most `maxBytes`. `reads` is the number of partitions that the client has read.
+       * They total at most `maxBytes`. The client has read `reads` partitions of `readBytes` in all,
+       * and has yet to read `unreadBytes` of those that it prefetched.
        */
       partitions: appended(
-        struct({ samples: list(inode), reads: unsigned(), after: inode, maxBytes: unsigned() }),
+        struct({
+          samples: list(inode),
+          reads: unsigned(),
+          readBytes: unsigned(),
+          unreadBytes: unsigned(),
+          after: inode,
+          maxBytes: unsigned(),
+        }),
       ),
     }),
     struct({
       loaded: list(struct({ inode, size: unsigned() })),
       /** Most of the uncached files were not loaded, usually because the workers are full. */
       isDeclined: boolean,
-      /** Nothing was loaded, because the client has read too small a share of the partitions. */
-      isSparse: boolean,
+      /** The next partition exceeds `maxBytes` or the client's credit. */
+      isLimited: boolean,
+      /** For `files`: those that the caller may read, as in `list`. */
+      located: appended(
+        struct({ appliedIndex, layouts: list(fileLayout), token: optional(blockToken) }),
+      ),
     }),
   ),
   /** Returns the cache state of up to 500 inodes, omitting those that do not exist. */

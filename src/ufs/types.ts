@@ -117,9 +117,13 @@ export interface UfsPage {
   readonly after?: string | undefined;
   /** In the first page from an object store, below its root: whether the directory has a marker. */
   readonly hasMarker?: boolean | undefined;
+  /** The directory's marker has not changed since it had the time `markerSec`. */
+  readonly hasSameMarker?: true;
 }
 
 export interface ListOptions {
+  /** See `hasSameMarker` in the result. */
+  readonly markerSec?: number | undefined;
   /** List only names that sort after this one. */
   readonly after?: string | undefined;
   /** Maximum number of entries. 0 only checks, in constant time, that the directory exists. */
@@ -427,6 +431,7 @@ export interface LocalDisk {
  * - `likelyFile`: one request for a file, but overlooks a directory of the same name.
  * - `unknown`: one request for a missing name or a directory without a marker, and else two.
  * - `known`: like `unknown`, but describes a file as a listing does, with one request.
+ * - `likelyMarked`: one request for a directory with a marker, and else one more than `known`.
  * - `toChange`: like `file`, and returns `head`.
  * - `copy`: like `toChange`, and spends a request on finding an mtime that a copy could not store.
  */
@@ -437,6 +442,7 @@ export type StatHint =
   | "likelyFile"
   | "unknown"
   | "known"
+  | "likelyMarked"
   | "toChange"
   | "copy";
 

@@ -9,7 +9,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { syncIntervalsKey } from "../state/core/keys.ts";
 import { clusterOf, edgeOf, inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
-import { type Freshness, isFreshSince, listedAtMs } from "../ufs-sync/freshness.ts";
+import { comparedAtMs, type Freshness, isFreshSince, listedAtMs } from "../ufs-sync/freshness.ts";
 import type { Metastore } from "../metastore/types.ts";
 import type { ChangeFeed } from "../reads/change-feed.ts";
 import type { LeaderServices } from "../runtime/leader-services.ts";
@@ -271,25 +271,25 @@ function syncNeededSinceMs(
   const inode = inodeOf(parts.metastore, directory);
   if (inode?.kind !== "directory" || name === "." || name === "..") return undefined;
   const sinceMs = freshSinceOf(parts, inode);
+  if (name !== undefined) parts.leading()?.observer.freshness.noteUse(directory, name);
   if (!isFreshSince(inode, { name, sinceMs }, freshnessOf(parts))) return sinceMs;
-  refreshAhead(parts, inode, { isLookup: name !== undefined });
+  if (name !== undefined || inode.loaded) refreshAhead(parts, inode, name);
   return undefined;
 }
 
-/** Notes that a directory is in use, so that the leader may list its tree before it expires. */
-export function refreshAhead(
-  parts: MasterParts,
-  directory: Inode,
-  { isLookup = false } = {},
-): void {
+/** Notes that a directory or its entry is in use, so that the leader may list it before it expires. */
+export function refreshAhead(parts: MasterParts, directory: Inode, name?: string): void {
   const { metastore, config } = parts;
-  const observer = parts.leading()?.observer;
-  if (observer === undefined || (!directory.mountPoint && directory.persistence !== "persisted"))
-    return;
+  if (!directory.mountPoint && directory.persistence !== "persisted") return;
   const { intervalMs } = syncIntervalOf(metastore, directory.id, config.master.syncIntervalMs);
+  if (intervalMs <= 0) return;
   const sinceMs = nowMsOf(parts) - refreshAheadShare * intervalMs;
-  const atMs = listedAtMs(directory, observer.freshness) ?? directory.createdAtMs ?? Infinity;
-  if (intervalMs > 0 && atMs < sinceMs) observer.trees.noteDue(directory, { sinceMs, isLookup });
+  const freshness = freshnessOf(parts);
+  if ((listedAtMs(directory, freshness) ?? directory.createdAtMs ?? -1) >= sinceMs) return;
+  if (name !== undefined && comparedAtMs(directory, name, freshness) >= sinceMs) return;
+  const leader = parts.leading();
+  if (leader === undefined) parts.follower.freshness.fetchSoon(directory.id, name);
+  else leader.observer.refreshAhead(directory, { name, sinceMs });
 }
 
 /** Returns `freshSinceMs` as of now. */

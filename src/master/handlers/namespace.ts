@@ -89,6 +89,7 @@ import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./bloc
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { acquireForListing, listedLease } from "./directory-leases.ts";
+import { freshenAlong, freshenLookup } from "./fresh-paths.ts";
 import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
 import { withProperties } from "./properties.ts";
 import { writableBucketsOf } from "../state/mounts/buckets.ts";
@@ -127,7 +128,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const found = withBarriers(parts, { consistency, holder, target: parent, isCold }, call, () =>
       consistency === "stale" || isFresh(parts, parent, name)
         ? read()
-        : freshen(parts, parent, name, call.signal).then(read),
+        : freshenLookup(parts, parent, name, call.signal).then(read),
     );
     return request.withLayout === true ? withLayout(parts, found, request, call) : found;
   });
@@ -579,18 +580,6 @@ async function revalidateOpened(
   if (nameOfCleanFile(parts.metastore, inode) === undefined) return;
   const { observer } = await parts.leader(signal);
   if (!(await waitForUfs(signal, observer.checkOpened(inode, signal)))) throw noInode(inode);
-}
-
-/** Syncs each component of a path whose sync interval has elapsed. */
-export async function freshenAlong(
-  parts: MasterParts,
-  path: string,
-  options: PathOptions,
-  signal: AbortSignal,
-): Promise<void> {
-  for (const { directory, name } of pathSteps(parts.metastore, path, options)) {
-    if (!isFresh(parts, directory, name)) await freshen(parts, directory, name, signal);
-  }
 }
 
 /** Loads the UFS metadata that `find` depends on, then passes its result to `respond`. */

@@ -14,8 +14,9 @@ import { type Found, statusOf } from "../state/core/queries.ts";
 import { pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import { listedLayouts } from "./block-tokens.ts";
 import { confirmedLeader, isNeverSynced, type MasterParts, type MasterServer } from "./context.ts";
+import { freshenAlong } from "./fresh-paths.ts";
 import { leaseBarrier } from "./lease-barrier.ts";
-import { checkLength, checkTrailingSlash, freshenAlong, missing, whenLoaded } from "./namespace.ts";
+import { checkLength, checkTrailingSlash, missing, whenLoaded } from "./namespace.ts";
 
 /** Symbolic links can make a path expensive, so a batch must not run in one event loop iteration. */
 const pathsPerIteration = 16;

@@ -17,6 +17,7 @@ import { directoriesBelow } from "../reads/listings.ts";
 import {
   confirmedLeader,
   existingInode,
+  isFresh,
   type MasterParts,
   type MasterServer,
   readBarrier,
@@ -37,6 +38,8 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.freshness, async ({ queries }, { signal }) => {
     const { observer, leaderTerm } = await parts.leader(signal);
     const { freshness } = observer;
+    // Each query stands for a use, which may start a refresh ahead of expiry.
+    for (const { directory, name } of queries) isFresh(parts, directory, name);
     // The follower's read waits until it has applied `appliedIndex`.
     parts.raft.flushStream();
     return {

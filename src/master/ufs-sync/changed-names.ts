@@ -6,6 +6,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { StateEvent } from "../state/core/context.ts";
 import { arrivalKey, tombstoneKey } from "../state/core/keys.ts";
+import type { Inode } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
@@ -16,7 +17,8 @@ export class ChangedNames {
   readonly #reader: PointReader;
   /**
    * Maps `directory/name` to the log index of that entry's last change, and `directory/` to the
-   * index of the last change to any entry in the directory.
+   * index of the last change to any entry in the directory. `directory//` stands for its last
+   * change by a sync.
    */
   #young = new Map<string, number>();
   #old = new Map<string, number>();
@@ -30,6 +32,7 @@ export class ChangedNames {
   /** Handles the events of the log entry at `index`. */
   applied(events: readonly StateEvent[], index: number): void {
     for (const event of events) {
+      if (event.kind === "ufsLoaded") this.#young.set(`${event.directory}//`, index);
       if (event.kind !== "ufsChanged") continue;
       for (const { parent, name } of event.names) {
         this.#young.set(`${parent}/${name}`, index).set(`${parent}/`, index);
@@ -61,6 +64,11 @@ export class ChangedNames {
     return (
       this.#changedAt(directory, name) <= index && !hasQueuedChange(this.#reader, directory, name)
     );
+  }
+
+  /** Returns true if neither write-back nor a sync has changed a directory after log `index`. */
+  isUntouched({ id, removedIndex }: Inode, index: number): boolean {
+    return Math.max(removedIndex, this.#changedAt(id, "/"), this.#evictedUpToIndex) <= index;
   }
 
   #changedAt(directory: InodeId, name: string): number {

@@ -6,6 +6,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { Link } from "../state/core/model.ts";
+import type { NameRanges } from "./freshness.ts";
 
 export interface Flight<T = unknown> {
   readonly ended: Promise<T>;
@@ -47,6 +48,8 @@ interface Kinds {
   listing: ListingFlight;
   /** One page of a listing, from its request until it is applied. */
   page: Flight;
+  /** The division of a directory into ranges. */
+  ranges: Flight<NameRanges>;
   /** By `nameKey`. */
   name: Flight;
   /** The lookups of a list of paths, by the `nameKey` of each first unknown name. */

@@ -15,6 +15,7 @@ import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { Freshness } from "./freshness.ts";
 
 const deadlineMs = 500;
+const reportGapMs = 200;
 
 interface FreshnessCopyOptions {
   readonly clock: Clock;
@@ -42,6 +43,8 @@ export class FreshnessCopy {
   /** The queries that wait for the request in flight to end. */
   #next: { readonly queries: Query[]; readonly done: Promise<void> } | undefined;
   #last = Promise.resolve();
+  readonly #unreported = new Map<string, Query>();
+  #nextReportMs = 0;
 
   constructor(options: FreshnessCopyOptions) {
     this.#options = options;
@@ -70,6 +73,18 @@ export class FreshnessCopy {
     if (queries.length === maxFreshnessQueries) return Promise.resolve();
     queries.push({ directory, name });
     return done;
+  }
+
+  /** Like `fetch`, for times that expire soon. The query shows the leader that they are in use. */
+  fetchSoon(directory: InodeId, name: string | undefined): void {
+    // Leave room for the queries that readers wait for.
+    if (this.#unreported.size < maxFreshnessQueries / 2)
+      this.#unreported.set(`${directory}/${name ?? ""}`, { directory, name });
+    const nowMs = this.#options.clock.monotonicMs();
+    if (nowMs < this.#nextReportMs) return;
+    this.#nextReportMs = nowMs + reportGapMs;
+    for (const query of this.#unreported.values()) void this.fetch(query.directory, query.name);
+    this.#unreported.clear();
   }
 
   get #current(): Copy | undefined {

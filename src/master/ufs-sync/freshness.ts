@@ -12,6 +12,8 @@ import type { Inode } from "../state/core/model.ts";
 
 const maxDirectories = 100_000;
 const maxNames = 200_000;
+/** If more names of a directory are in use, the next one cannot be guessed. */
+const maxUsedNames = 2;
 /** After this long, the second of a marker's time is over, also by a clock that is a little off. */
 const settledMs = 5000;
 
@@ -21,12 +23,57 @@ interface Cursor {
   readonly upTo: string;
 }
 
+/** The names that have been due since `firstAtMs`. */
+export interface Demand {
+  readonly names: Set<string>;
+  firstAtMs: number;
+}
+
+/** The names after `after`, up to the next range's. See range-refresh.ts. */
+export interface NameRange {
+  readonly after: string | undefined;
+  /** The length of its page while the directory is not loaded. */
+  readonly limit: number;
+  readonly demand: Demand;
+  /** When its latest successful listing began, and its latest of all; -1 if there was none. */
+  atMs: number;
+  triedAtMs: number;
+  /** The UFS probably has many more names here than the metastore. */
+  isSparse?: boolean;
+  running?: Promise<unknown> | undefined;
+  /** The digest of a page that equalled the metastore as of a log index and the directory's ctime. */
+  confirmed?: Readonly<{ digest: string; index: number; ctime: Inode["ctime"] }> | undefined;
+}
+
+export interface NameRanges {
+  /** In name order. The first has no `after`. */
+  readonly all: NameRange[];
+  /** The size of the directory for which the ranges were chosen. */
+  nameCount: number;
+}
+
+export function newRange(after: string | undefined, limit: number): NameRange {
+  return { after, limit, demand: { names: new Set(), firstAtMs: 0 }, atMs: -1, triedAtMs: -1 };
+}
+
+export function rangeOf(all: readonly NameRange[], name: string): NameRange {
+  let low = 0;
+  for (let high = all.length; high - low > 1; ) {
+    const middle = (low + high) >> 1;
+    if (all[middle]!.after! < name) low = middle;
+    else high = middle;
+  }
+  return all[low]!;
+}
+
 /** All times are cluster times at which a UFS request began. */
 export class Freshness {
   readonly listings = lru<InodeId, number>(maxDirectories);
   /** When each directory's own owner, mode and ACLs were last seen. */
   readonly rights = lru<InodeId, number>(maxDirectories);
   readonly cursors = lru<InodeId, Cursor>(maxDirectories);
+  readonly ranges = lru<InodeId, NameRanges>(maxDirectories);
+  readonly #used = lru<InodeId, readonly string[]>(maxDirectories);
   readonly #names = lru<string, number>(maxNames);
   /** The status that was read from each directory's marker. It holds while `markerSec` does. */
   readonly markers = lru<InodeId, UfsEntry>(maxDirectories);
@@ -48,14 +95,32 @@ export class Freshness {
   noteName(directory: InodeId, name: string, atMs: number): void {
     const key = `${directory}/${name}`;
     this.#names.set(key, Math.max(atMs, this.#names.get(key) ?? atMs));
+    if (name !== "") this.noteUse(directory, name);
+  }
+
+  noteUse(directory: InodeId, name: string): void {
+    const names = this.#used.get(directory) ?? [];
+    if (names.length <= maxUsedNames && !names.includes(name))
+      this.#used.set(directory, [...names, name]);
+  }
+
+  /** Returns the names that have been looked up in a directory, or none if there are many. */
+  usedNames(directory: InodeId): readonly string[] {
+    const names = this.#used.get(directory) ?? [];
+    return names.length > maxUsedNames ? [] : names;
   }
 
   /** Returns when a lookup or a partial listing last showed a name, or that it is missing. */
   checkedAtMs(directory: InodeId, name: string): number | undefined {
     const lookedUpAtMs = this.#names.get(`${directory}/${name}`);
     const cursor = this.cursors.get(directory);
-    if (cursor === undefined || name > cursor.upTo || mayListOutOfOrder(name)) return lookedUpAtMs;
-    return Math.max(cursor.startedAtMs, lookedUpAtMs ?? 0);
+    const ranges = this.ranges.get(directory);
+    const pagedAtMs = Math.max(
+      cursor !== undefined && name <= cursor.upTo ? cursor.startedAtMs : -1,
+      ranges === undefined ? -1 : rangeOf(ranges.all, name).atMs,
+    );
+    if (pagedAtMs < 0 || mayListOutOfOrder(name)) return lookedUpAtMs;
+    return Math.max(pagedAtMs, lookedUpAtMs ?? 0);
   }
 }
 
@@ -83,7 +148,20 @@ export function isFreshSince(
       !directory.loaded &&
       (freshness?.cursors.get(directory.id)?.startedAtMs ?? Infinity) >= sinceMs
     );
+  return comparedAtMs(directory, name, freshness) >= sinceMs;
+}
+
+/** Returns the time from which the sync interval of a name runs, or -1 if there is none. */
+export function comparedAtMs(
+  directory: Inode,
+  name: string,
+  freshness: Freshness | undefined,
+): number {
+  const { id, createdAtMs } = directory;
   // The directory's rights guard the name, so they must be as recent.
-  const times = [freshness?.checkedAtMs(directory.id, name), freshness?.rights.get(directory.id)];
-  return times.every((atMs) => (atMs ?? -1) >= sinceMs);
+  const singlyAtMs = Math.min(
+    freshness?.checkedAtMs(id, name) ?? -1,
+    freshness?.rights.get(id) ?? -1,
+  );
+  return Math.max(listedAtMs(directory, freshness) ?? createdAtMs ?? -1, singlyAtMs);
 }

@@ -40,7 +40,10 @@ function startListing(sync: SyncContext, directory: InodeId): ListingFlight {
     return flight.isWhole;
   };
   const run = { directory, startedAtMs, counts, addsOnly, after: begun?.upTo, onPage };
-  const ended = sync.reconciler.list(run, sync.leaderTerm.signal).then((end) => {
+  const list = () => sync.reconciler.list(run, sync.leaderTerm.signal);
+  // An earlier page of a single range could undo this listing.
+  const pages = sync.flights.ends("page", directory);
+  const ended = (pages.length === 0 ? list() : Promise.all(pages).then(list)).then((end) => {
     if (end !== "partial") sync.done.set(directory, { startedAtMs, counts });
     return end;
   });

@@ -7,6 +7,7 @@
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { abortable } from "../runtime/signals.ts";
+import type { Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import { mayHideDirectory } from "../state/mounts/object-stores.ts";
 import {
@@ -21,6 +22,7 @@ import {
 import { expectsFile, noRead, type WillRead } from "./first-reads.ts";
 import { nameKey } from "./flights.ts";
 import { joinListing, listSince, loadFirstPage } from "./listings.ts";
+import type { RangeRefresh } from "./range-refresh.ts";
 import { pageLength } from "./ufs-lister.ts";
 import { stoppedWaiting } from "./wait-policy.ts";
 
@@ -102,22 +104,36 @@ export async function lacks(
 /** Compares a known name with the UFS, unless that has happened since cluster time `since`. */
 export async function freshenName(
   sync: SyncContext,
-  directory: InodeId,
-  name: string,
+  ranges: RangeRefresh,
+  link: Link,
   since: number,
 ): Promise<unknown> {
-  const { reader, leaderTerm } = sync;
-  const link = { parent: directory, name };
-  const running = sync.flights.ends("name", nameKey(link));
-  if (running.length > 0) await Promise.all(running);
-  if (isFresh(sync, directory, name, since)) return undefined;
-  if (shouldList(sync, directory, since)) {
-    const { loaded, childCount } = inodeOf(reader, directory)!;
-    if (loaded && childCount <= pageLength) return listSince(sync, directory, since);
-    joinListing(sync, directory, loaded);
+  const { parent: directory, name } = link;
+  const isDone = () => isFresh(sync, directory, name, since);
+  const inode = inodeOf(sync.reader, directory)!;
+  const isOnePage = inode.loaded && inode.childCount <= pageLength;
+  const hasRanges = !isOnePage && ranges.applyTo(inode, name);
+  // Wait only if necessary, so that the names of a path start their lookups in order.
+  const listing = hasRanges ? ranges.refresh(inode, name, since) : undefined;
+  if (listing !== undefined) await listing;
+  const lookupsOf = (each: Link) => sync.flights.ends("name", nameKey(each));
+  // A lookup of the directory also shows its rights, except for those of a mount's root.
+  const lookupsAbove = () =>
+    inode.link && !inode.mountPoint && hasOldRights(sync, directory, since)
+      ? lookupsOf(inode.link)
+      : [];
+  const running = lookupsOf(link);
+  if (running.length > 0 && !isDone()) await Promise.all([...running, ...lookupsAbove()]);
+  if (isDone()) return undefined;
+  if (!hasRanges && shouldList(sync, directory, since)) {
+    if (isOnePage) return listSince(sync, directory, since);
+    joinListing(sync, directory, inode.loaded);
   }
-  const withSelf = hasOldRights(sync, directory, since);
-  return sync.reconciler.lookUp(link, { hint: "known", withSelf }, leaderTerm.signal);
+  const lookUp = (withSelf: boolean) =>
+    sync.reconciler.lookUp(link, { hint: "known", withSelf }, sync.leaderTerm.signal);
+  const above = lookupsAbove();
+  if (above.length > 0) await Promise.all([lookUp(false), ...above]);
+  return isDone() ? undefined : lookUp(hasOldRights(sync, directory, since));
 }
 
 /** Counts a lookup, and returns whether the directory is being listed or should be now. */

@@ -43,6 +43,7 @@ import { forgetPages, joinListing, listSince, loadFirstPage, nextPage } from "./
 import { freshenName, lacks, loadName, type NameOptions } from "./lookups.ts";
 import { loadPaths, type LoadPathsOptions, type PathToLoad } from "./paths/load.ts";
 import { type Expiry, loadProperties } from "./properties.ts";
+import { RangeRefresh, type Use } from "./range-refresh.ts";
 import type { NameEnd } from "./reconciler.ts";
 import { type NamesRequest, observeNames } from "./replaced-names.ts";
 import { TreeRefresh } from "./tree-refresh.ts";
@@ -60,8 +61,9 @@ export class UfsObserver {
   readonly changedNames: ChangedNames;
   readonly freshness: Freshness;
   readonly waits: WaitPolicy;
-  readonly trees: TreeRefresh;
   readonly shareLoad: ShareLoad;
+  readonly #trees: TreeRefresh;
+  readonly #ranges: RangeRefresh;
   readonly #sync: SyncContext;
   readonly #prefetch: ListingPrefetch;
 
@@ -70,8 +72,9 @@ export class UfsObserver {
     this.changedNames = sync.changed;
     this.freshness = sync.freshness;
     this.waits = sync.waits;
-    this.trees = new TreeRefresh(sync);
     this.shareLoad = loadSharing(sync);
+    this.#trees = new TreeRefresh(sync);
+    this.#ranges = new RangeRefresh(sync);
     this.#prefetch = new ListingPrefetch(sync, options.ahead);
   }
 
@@ -195,19 +198,29 @@ export class UfsObserver {
     if ((name !== undefined && isUnknown(sync, directory, name)) || isMoving(sync, directory))
       return;
     const refresh = async () => {
-      this.trees.noteDue(inode, { sinceMs, isLookup: name !== undefined });
+      this.#trees.noteDue(inode, { sinceMs, isLookup: name !== undefined });
       // A long listing may need all of `syncWaitMs`, and that of its tree is longer still.
       const isLong = name === undefined && inode.childCount > pageLength;
-      const tree = isLong ? undefined : this.trees.waitFor(inode, sinceMs);
+      const tree = isLong ? undefined : this.#trees.waitFor(inode, sinceMs);
       if (tree !== undefined) await tree;
       if (isFresh(sync, directory, name, sinceMs)) return;
       if (name === undefined) await listSince(sync, directory, sinceMs);
-      else await freshenName(sync, directory, name, sinceMs);
+      else await freshenName(sync, this.#ranges, { parent: directory, name }, sinceMs);
     };
     if (isStrict) return abortable(refresh(), signal, stoppedWaiting);
     const hasProgress = () => sync.flights.get("listing", directory)?.upTo !== undefined;
     const work = { mountId: inode.mountId, refreshes: `directory ${directory}`, hasProgress };
     await sync.waits.attempt(work, refresh, signal);
+  }
+
+  /** Counts the use of metadata that expires soon, which may start a listing in the background. */
+  refreshAhead(directory: Inode, { name, sinceMs }: Use): void {
+    this.#trees.noteDue(directory, { sinceMs, isLookup: name !== undefined });
+    const isNeeded = () =>
+      !this.waits.isSilent(directory.mountId) &&
+      !this.#trees.covers(directory, sinceMs) &&
+      (this.freshness.listings.get(directory.id) ?? -1) < sinceMs;
+    this.#ranges.refreshAhead(directory, { name, sinceMs }, isNeeded);
   }
 
   /**

@@ -29,6 +29,7 @@ import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { unlistedMoveOf } from "../state/policies/migrations.ts";
+import { isUnpersisted } from "../state/quotas/usage.ts";
 import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
@@ -53,6 +54,8 @@ export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
   readonly counts: SyncCounts;
   /** To resume an interrupted sync: the last name that it loaded. */
   readonly after?: string | undefined;
+  /** The names up to `after` may not be loaded, so the last page does not complete the directory. */
+  readonly isPartial?: boolean;
   /** For single-name syncs: retain the entry even if it is missing from the UFS. */
   readonly keepsMissing?: boolean | undefined;
   /** Leaves the loaded entries as they are, except for a file that hides a directory. */
@@ -61,6 +64,8 @@ export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
   readonly first?: { readonly willRead: WillRead } | undefined;
   /** Called when all entries up to this name are loaded. Returning false stops the sync. */
   onPage?(upTo: string): boolean;
+  /** Called for an entry that the next sync must compare again, even if its page is the same. */
+  onUnsettled?(): void;
 }
 
 type LookupOptions = Partial<
@@ -112,7 +117,7 @@ export class Reconciler {
     let { after } = run;
     let retries = 0;
     const syncPage = async (): Promise<SyncEnd | undefined> => {
-      const listing = await lister.list(directory, { after }, signal);
+      const listing = await lister.list(directory, { after, marker: this.#markerOf(run) }, signal);
       if (listing === undefined) return "gone";
       const isStale = await this.#applyListing(run, listing, after, signal);
       if (isStale) {
@@ -132,6 +137,39 @@ export class Reconciler {
       const end = await flights.add("page", directory, { ended: syncPage() }).ended;
       if (end !== undefined) return end;
     }
+  }
+
+  /**
+   * Syncs the page after `run.after`, unless it still has `digest`. Returns where it ends, with its
+   * digest if the entries in the metastore were the same. Returns undefined if the page is stale, or
+   * its directory is gone or being moved.
+   * @throws WeirError the UFS's error; the reason of `signal`
+   */
+  async listRange(
+    run: SyncRun,
+    page: Pick<ListRequest, "limit" | "digest">,
+    signal: AbortSignal,
+  ): Promise<Pick<Listing, "upTo" | "digest"> | undefined> {
+    const { lister, freshness } = this.#options;
+    const { directory, after, startedAtMs } = run;
+    const withSelf = after === undefined;
+    const marker = freshness.markers.get(directory);
+    const request = { ...page, after, withSelf, marker, hint: "known" } as const;
+    const listing = await lister.list(directory, request, signal);
+    if (listing?.isSteady !== true || listing.isGone) return undefined;
+    let { digest } = listing;
+    const part = { ...run, isPartial: !withSelf, onUnsettled: () => (digest = undefined) };
+    const isStale = await (digest === page.digest
+      ? this.#propose(run, listing, { entries: [], missing: [] }, { isLast: false }, signal)
+      : this.#applyListing(part, listing, after, signal));
+    if (isStale) return undefined;
+    if (withSelf) freshness.noteRights(directory, startedAtMs, listing.self);
+    return { upTo: listing.upTo, digest };
+  }
+
+  #markerOf({ directory }: SyncRun): UfsEntry | undefined {
+    const { reader, freshness } = this.#options;
+    return inodeOf(reader, directory)?.loaded ? freshness.markers.get(directory) : undefined;
   }
 
   /** Syncs a single name, or with an empty name the directory's own status. Throws as `list`. */
@@ -301,7 +339,8 @@ export class Reconciler {
           entries: [...difference.entries, ...further.entries, ...listed.values()],
           missing: [...difference.missing, ...further.missing],
         };
-        return this.#propose(run, listing, whole, { isLast: upTo === undefined }, signal);
+        const isLast = upTo === undefined && run.isPartial !== true;
+        return this.#propose(run, listing, whole, { isLast }, signal);
       }
       if (await this.#propose(run, listing, difference, { isLast: false }, signal)) return true;
       from = page[page.length - 1]!.name;
@@ -332,12 +371,14 @@ export class Reconciler {
       }
       // A name that is escaped in its S3 key may appear on another page of the listing, so look it
       // up in the UFS before treating it as deleted.
+      if (entry === undefined) run.onUnsettled?.();
       if (mayListOutOfOrder(name)) entry ??= await this.#entryOf(run.directory, name, signal);
       listed.delete(name);
       const inode = inodeOf(reader, child);
       if (inode === undefined) continue;
       const link = { parent: run.directory, name };
       const verdict = compareEntry(reader, inode, link, entry, { isLookup });
+      if (verdict !== "same" || isUnpersisted(inode)) run.onUnsettled?.();
       if (verdict === "changed") difference.entries.push(entry!);
       else if (verdict === "inexact") inexact.push(name);
       else if (verdict === "guessed") guessed.push(name);

@@ -29,7 +29,7 @@ import { listedAtMs } from "./freshness.ts";
 import { listSince } from "./listings.ts";
 import { type ListedDirectory, pageLength } from "./ufs-lister.ts";
 
-/** A larger tree is refreshed by its subtrees. */
+/** A larger tree is refreshed by its subtrees, or by ranges of names (range-refresh.ts). */
 const maxNames = 16_000;
 const maxDirectories = 2000;
 /** Markers may have to be read, but concurrently and only once. This many count as one page. */
@@ -75,9 +75,12 @@ export class TreeRefresh {
     this.#counted.set(id, atMs);
     if (this.#refreshOf(directory, sinceMs) !== undefined) return;
     const nowMs = clusterTimeMs();
+    // This directory stands for the others.
+    const readsMarkers =
+      directory.hasMarker !== false && this.#knownMarker(id).markerSec === undefined;
     let paid: Inode | undefined;
     for (const top of this.#treesAround(directory)) {
-      const price = priceOf(top, this.#isRecursive(top));
+      const price = priceOf(top, { isRecursive: this.#isRecursive(top), readsMarkers });
       if (price === undefined) continue;
       let demand = this.#demand.get(top.id);
       if (demand === undefined || demand.firstAtMs <= sinceMs)
@@ -108,6 +111,10 @@ export class TreeRefresh {
     const ended = flights.ends("tree", tree.id).at(-1);
     const leftMs = tree.startedAtMs + waitShare * syncWaitMs - clusterTimeMs();
     return ended && leftMs > 0 ? waits.within(leftMs, () => ended, leaderTerm.signal) : undefined;
+  }
+
+  covers(directory: Inode, sinceMs: number): boolean {
+    return this.#refreshOf(directory, sinceMs) !== undefined;
   }
 
   /** Returns a refresh that includes the directory, and has begun at or after `sinceMs`. */
@@ -168,7 +175,8 @@ export class TreeRefresh {
       const { self = markers.get(id)!.self } = listed;
       if (self?.hasGuessedRights === true) continue;
       // A running sync may still apply an older listing.
-      if (flights.get("listing", id) || !(await this.#isUnchanged(id, listed, self))) continue;
+      if (flights.get("listing", id) || flights.get("page", id)) continue;
+      if (!(await this.#isUnchanged(id, listed, self))) continue;
       freshness.listings.set(id, Math.max(startedAtMs, freshness.listings.get(id) ?? 0));
       freshness.noteRights(id, Math.max(startedAtMs, freshness.rights.get(id) ?? 0), listed.self);
     }
@@ -239,11 +247,15 @@ function pagesOf({ usage = noUsage }: Inode): number {
 }
 
 /** Returns how many due directories pay for listing a tree, or undefined if it is never listed. */
-function priceOf(top: Inode, isRecursive: boolean): number | undefined {
+function priceOf(
+  top: Inode,
+  { isRecursive, readsMarkers }: Record<"isRecursive" | "readsMarkers", boolean>,
+): number | undefined {
   const { files, directories, unloadedDirectories } = top.usage ?? noUsage;
   if (directories === 0 || directories > maxDirectories || files + directories > maxNames)
     return undefined;
   if (unloadedDirectories > maxUnloadedShare * directories) return undefined;
+  if (isRecursive && !readsMarkers) return 1 + pagesOf(top);
   return (
     1 + pagesOf(top) + Math.floor(directories / (isRecursive ? markersPerPage : directoriesPerUse))
   );

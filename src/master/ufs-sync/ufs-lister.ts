@@ -53,6 +53,8 @@ export interface Listing {
   readonly isSteady: boolean;
   /** The inode id for the name that a lookup has found; see first-reads.ts. */
   readonly reservedId?: InodeId | undefined;
+  /** If this equals the request's `digest`, the entries are omitted. */
+  readonly digest?: string | undefined;
 }
 
 export type ListedDirectory = NonNullable<
@@ -73,6 +75,12 @@ export interface ListRequest extends ReadRoute {
   readonly hint?: LookupHint | undefined;
   /** Whether a lookup in a bucket must also fetch the directory's own rights. */
   readonly withSelf?: boolean | undefined;
+  /** The number of names in a page. Default: `pageLength`. */
+  readonly limit?: number;
+  /** The digest that the page had before, or an empty string to ask for its first. */
+  readonly digest?: string;
+  /** The status in the directory's marker, which a first page can confirm without reading it. */
+  readonly marker?: UfsEntry | undefined;
 }
 
 export interface PathRequest extends ReadRoute {
@@ -144,9 +152,11 @@ export class UfsLister {
         mount: mountTargetOf(mount),
         path,
         after: request.after,
-        limit: pageLength,
+        limit: request.limit ?? pageLength,
+        digest: remaining.length === 0 ? request.digest : undefined,
+        markerSec: mount.layers ? undefined : request.marker?.markerSec,
         only: request.only,
-        hint: request.hint,
+        ...this.#hintsFor(directory, mount, request),
         earlyRead: request.earlyRead,
         known: this.#knownObject(directory, request),
         withSelf: this.#needsSelf(directory, mount, request),
@@ -175,7 +185,8 @@ export class UfsLister {
         upTo,
         listedAtIndex,
         hasMarker,
-        self: result.self,
+        self: result.hasSameMarker === true ? { ...request.marker!, name: "" } : result.self,
+        digest: result.digest,
         isGone: false,
         isSteady,
       };
@@ -327,12 +338,27 @@ export class UfsLister {
    */
   #needsSelf(directory: InodeId, mount: Mount, { after, only, withSelf }: ListRequest): boolean {
     if (only === "" || withSelf === true || !isObjectStoreUri(mount.uri)) return true;
+    if (only === undefined && withSelf === false) return false;
     const inode = inodeOf(this.#options.reader, directory)!;
     const { mountPoint, loaded, persistence, attributesPending } = inode;
     if (mountPoint) return only === undefined || (!loaded && withSelf === undefined);
     if (persistence !== "persisted") return true;
     const mayBeOld = after === undefined && attributesPending !== true && mount.immutable !== true;
     return only === undefined && (loaded || mayBeOld);
+  }
+
+  /** Lets the revalidation of a name in a bucket take one round trip, even with markers. */
+  #hintsFor(directory: InodeId, mount: Mount, { only, hint }: ListRequest) {
+    if (!only || hint !== "known" || !isObjectStoreUri(mount.uri)) return { hint };
+    const { reader } = this.#options;
+    const isMarked = (id: InodeId | undefined) => {
+      const inode = id && inodeOf(reader, id);
+      return inode?.hasMarker ?? inode?.baseRights?.markerSec !== undefined;
+    };
+    return {
+      hint: isMarked(edgeOf(reader, directory, only)?.child) ? "likelyMarked" : hint,
+      selfHint: isMarked(directory) ? "likelyMarked" : "directory",
+    } as const;
   }
 
   #knownObject(directory: InodeId, { only }: ListRequest) {

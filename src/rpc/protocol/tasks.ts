@@ -234,7 +234,7 @@ export const ufsAction = union({
 });
 export type UfsAction = Infer<typeof ufsAction>;
 
-const lookupHint = word("likelyFile", "unknown", "known");
+const lookupHint = word("likelyFile", "unknown", "known", "likelyMarked");
 export type LookupHint = Infer<typeof lookupHint>;
 
 /** Lets a lookup fetch a file's first bytes. Without `length`, the worker decides by recent reads. */
@@ -249,6 +249,10 @@ export const task = union({
     path: name,
     after: optional(name),
     limit: unsigned(),
+    /** Asks for the digest of the page, and omits its entries if that is this one. */
+    digest: appended(text),
+    /** Omits the directory's own status if the page shows that its marker has this time. */
+    markerSec: appended(unsigned()),
     /** Also reports new local disks: those on the way to `path`, or all (`newDisks` of a UFS). */
     findsDisks: appended(word("onPath", "all")),
     /** Looks up only this name. An empty name stands for the directory and its marker. */
@@ -266,6 +270,8 @@ export const task = union({
     ),
     /** Also return the status of the directory itself. If `only` is empty, return nothing else. */
     withSelf: appended(boolean),
+    /** Fetches that status concurrently with the lookup, with this `StatHint`. */
+    selfHint: appended(word("directory", "likelyMarked")),
     /** What to expect under `only`; see `StatHint` in ufs/types.ts. */
     hint: appended(lookupHint),
     earlyRead: appended(earlyRead),
@@ -487,6 +493,9 @@ export const taskResult = union({
     last: boolean,
     /** Cursor for the next page, if it is not the last entry's name. */
     after: appended(name),
+    digest: appended(text),
+    /** The marker still has the time `markerSec`. */
+    hasSameMarker: appended(boolean),
     /** The result of `findsDisks`. */
     disks: appended(localDisks),
     /** In the first page from an object store: whether the directory has a marker. */

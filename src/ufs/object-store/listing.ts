@@ -6,11 +6,12 @@
 import pMap from "p-map";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { isRecordedSecond } from "../../lib/s3-limits.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { latin1Of, textOf } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import { defaultDirectory, type ListOptions, type UfsListEntry, type UfsPage } from "../types.ts";
-import { below, compareKeys, linkBytes, possiblyHidden } from "./keys.ts";
+import { below, compareKeys, linkBytes, possiblyHidden, timestampOf } from "./keys.ts";
 import { nameOf, objectNameOf } from "./names.ts";
 import { fileEntry, type ListedObject, statOf } from "./responses.ts";
 import { type KeyRange, type ObjectStore, pageLimit } from "./store.ts";
@@ -47,7 +48,8 @@ export async function listBelow(
   const isLast = found.last && page.length === parts.length;
   const listed = {
     entries,
-    ...(after === "" && key !== store.root && { hasMarker: found.hasMarker }),
+    ...(after === "" && key !== store.root && { hasMarker: found.marker !== undefined }),
+    ...(isSameMarker(store, found.marker, options.markerSec) && { hasSameMarker: true as const }),
   };
   return isLast ? { ...listed, last: true } : { ...listed, last: false, after: page.at(-1) };
 }
@@ -61,7 +63,7 @@ async function partsBelow(
   prefix: string,
   { after, limit, signal, onProgress }: ListOptions & { readonly after: string },
   operation: string,
-): Promise<(Parts & { readonly last: boolean; readonly hasMarker: boolean }) | undefined> {
+): Promise<(Parts & { last: boolean; marker: ListedObject | undefined }) | undefined> {
   const objects = new Map<string, ListedObject>();
   const directories = new Set<string>();
   /**
@@ -75,7 +77,7 @@ async function partsBelow(
   let token: string | undefined;
   let last = false;
   let sawAnything = false;
-  let hasMarker = false;
+  let marker: ListedObject | undefined;
   while (!last && seen() < limit) {
     const range = { prefix, delimiter: "/", startAfter, token, limit: limit - seen() + 1 };
     const page = await store.list(range, operation, signal);
@@ -83,7 +85,7 @@ async function partsBelow(
     sawAnything ||= page.keys.length + prefixes.length > 0;
     for (const object of page.keys) {
       const part = latin1Of(object.key.slice(prefix.length));
-      hasMarker ||= part === "" && object.size === 0;
+      if (part === "" && object.size === 0) marker = object;
       // Skip names from earlier pages. Also skip an empty object at the prefix itself, which is the
       // directory's marker and not a file.
       if (part === "" ? after !== "" || object.size === 0 : part <= after) continue;
@@ -103,7 +105,9 @@ async function partsBelow(
   if (!sawAnything) return undefined;
   if (!last) {
     const shown = { parts: [...objects.keys(), ...directories], directories, lastKey };
-    const hidden = possiblyHidden(shown, after);
+    // A name beyond the end of this page is left to the next one.
+    const end = [...new Set([...shown.parts, ""])].sort()[limit]!;
+    const hidden = possiblyHidden(shown, after).filter((part) => part <= end);
     if (after === "" && lastKey < "/") hidden.push("");
     for (const part of hidden) {
       const wanted = `${prefix}${textOf(part)}/`;
@@ -113,7 +117,7 @@ async function partsBelow(
       if (isPresent) directories.add(part);
     }
   }
-  return { objects, directories, last, hasMarker };
+  return { objects, directories, last, marker };
 }
 
 /** Drops the prefixes of deleted directories. That takes a request for each, on some stores. */
@@ -191,4 +195,14 @@ export async function asListed(
   return store.options.attributes
     ? { ...entry, attributesPending: true }
     : { ...entry, mtime: { sec: entry.mtime.sec, nsec: 0 } };
+}
+
+/** Compares a marker's time. Its ETag tells nothing, because all markers are empty. */
+export function isSameMarker(
+  store: ObjectStore,
+  marker: ListedObject | undefined,
+  knownSec: number | undefined,
+): boolean {
+  if (marker?.modified === undefined || store.options.updatesInPlace === true) return false;
+  return isRecordedSecond(knownSec, timestampOf(marker.modified).sec);
 }

@@ -58,6 +58,11 @@ async function statByHint(
     return isListed ? object : { ...object, isUnlisted: true };
   }
   if (key === store.root) return statDirectory(store, key, true, operation);
+  if (hint === "likelyMarked") {
+    // A marker proves its directory, unless the server also answers for directories without one.
+    const stat = await statDirectory(store, key, !store.mayHaveDirectories(), operation);
+    return stat.hasMarker === true ? stat : lookUp(store, key, "known", operation);
+  }
   if (hint === "marked" || hint === "unmarked")
     return statDirectory(store, key, hint === "marked", operation);
   if (hint === "likelyFile" || hint === "unknown" || hint === "known") {

@@ -3,12 +3,11 @@ import pMap from "p-map";
 import { pagesOf } from "../../lib/collections/pages.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
-import { isRecordedSecond } from "../../lib/s3-limits.ts";
 import { joinPath, latin1Of } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
 import type { TreeDirectory, TreeOptions, UfsListEntry } from "../types.ts";
-import { below, timestampOf } from "./keys.ts";
-import { asListed, entriesOf, type Parts } from "./listing.ts";
+import { below } from "./keys.ts";
+import { asListed, entriesOf, isSameMarker, type Parts } from "./listing.ts";
 import { nameOf } from "./names.ts";
 import type { ListedObject } from "./responses.ts";
 import { statKey } from "./stat.ts";
@@ -50,7 +49,7 @@ export async function listTreeBelow(
       entries.push(await asListed(store, entry, object, operation));
       if (entries.at(-1)!.kind === "symlink") onProgress?.();
     }
-    const stat = isUnchanged(store, marker, markerSec)
+    const stat = isSameMarker(store, marker, markerSec)
       ? undefined
       : await statKey(store, { key, isObject: false }, marker ? "marked" : "unmarked", operation);
     onProgress?.();
@@ -85,14 +84,4 @@ function addObject(
       if (part !== "" || object.size > 0) prefix.objects.set(latin1Of(part), object);
     }
   }
-}
-
-/** Compares a marker's time. Its ETag tells nothing, because all markers are empty. */
-function isUnchanged(
-  store: ObjectStore,
-  marker: ListedObject | undefined,
-  knownSec: number | undefined,
-): boolean {
-  if (marker?.modified === undefined || store.options.updatesInPlace === true) return false;
-  return isRecordedSecond(knownSec, timestampOf(marker.modified).sec);
 }

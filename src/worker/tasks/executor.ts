@@ -1,4 +1,5 @@
 /** Executes the leader's tasks. Errors are returned as `failed` results, never thrown. */
+import { createHash } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import pMap from "p-map";
 import type { BlockClient } from "../../blocks/types.ts";
@@ -98,6 +99,10 @@ export class TaskExecutor {
       case "listDirectory": {
         const { mounts } = this.#options;
         const list = async (ufs: UnderFileSystem) => {
+          const ownStat =
+            task.withSelf && task.selfHint ? ufs.stat(task.path, task.selfHint) : undefined;
+          // The lookup may fail before this is awaited.
+          ownStat?.catch(() => undefined);
           // Look first, so that a disk is recorded if the listing can have seen its files.
           const disks =
             task.findsDisks &&
@@ -110,8 +115,9 @@ export class TaskExecutor {
           const isBeforeChange = (task.only ?? "") !== "" && task.hint === undefined;
           const isFutile = isObjectStoreUri(ufs.uri) && isBeforeChange && page.entries.length === 0;
           const self =
-            task.withSelf === true && !isFutile
-              ? await ufs.stat(task.path, task.only === undefined ? hintFrom(page) : "directory")
+            task.withSelf === true && !isFutile && page.hasSameMarker !== true
+              ? await (ownStat ??
+                  ufs.stat(task.path, task.only === undefined ? hintFrom(page) : "directory"))
               : undefined;
           return self?.kind === "directory" ? { ...page, self: { ...self, name: "" } } : page;
         };
@@ -123,7 +129,7 @@ export class TaskExecutor {
                 return page;
               })
             : await list(mounts.use(task.mount));
-        return { kind: "listed", taskId, ...listed, ...this.#clockOf(task) };
+        return withDigest({ kind: "listed", taskId, ...listed, ...this.#clockOf(task) }, task);
       }
       case "listTree": {
         const { mounts } = this.#options;
@@ -282,6 +288,7 @@ async function listIn(
     path,
     after,
     limit,
+    markerSec,
     only,
     paths,
     hint,
@@ -292,7 +299,10 @@ async function listIn(
   { earlyReads }: Pick<TaskOptions, "earlyReads">,
   signal: AbortSignal,
 ): Promise<
-  Pick<Extract<TaskResult, { kind: "listed" }>, "entries" | "last" | "after" | "hasMarker">
+  Pick<
+    Extract<TaskResult, { kind: "listed" }>,
+    "entries" | "last" | "after" | "hasMarker" | "hasSameMarker"
+  >
 > {
   const statAt = (at: string, expected: StatHint | undefined, read: EarlyRead | undefined) =>
     read
@@ -313,7 +323,7 @@ async function listIn(
     );
     return { entries: found.flat(), last: true };
   }
-  if (only === undefined) return ufs.list(path, { after, limit, signal });
+  if (only === undefined) return ufs.list(path, { after, limit, markerSec, signal });
   if (only === "" && isObjectStoreUri(ufs.uri)) {
     const { hasMarker } = await ufs.list(path, { limit: 1, signal });
     return { entries: [], last: false, hasMarker };
@@ -342,6 +352,18 @@ async function isOwnCopy(
     return (await ufs.currentFingerprintOf(path, known.fingerprint)) === fingerprint;
   const previous = await ufs.previousFingerprints?.(path, fingerprint);
   return previous?.includes(known.fingerprint) === true;
+}
+
+/** Spares the leader the entries of a page that it has already compared. */
+function withDigest(
+  page: Extract<TaskResult, { kind: "listed" }>,
+  known: { readonly digest?: string | undefined },
+): TaskResult {
+  if (known.digest === undefined) return page;
+  const { entries, last, after = entries.at(-1)?.name } = page;
+  const content = JSON.stringify([entries, last, after]);
+  const digest = createHash("sha256").update(content).digest("base64");
+  return { ...page, after, digest, entries: digest === known.digest ? [] : entries };
 }
 
 /** Returns what a page of its listing has shown about a directory. */

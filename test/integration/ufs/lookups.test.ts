@@ -351,6 +351,61 @@ describe("A lookup in a bucket [needs: s3]", function () {
     assert.ok((await lease({})).lease!.id > id);
   });
 
+  describe("of an expired path", () => {
+    const intervalMs = 2000;
+    const path = "a/b/c/file";
+
+    /** Returns the requests of `work`. None gets a response until `count` have been sent. */
+    async function concurrentCost(count: number, work: () => Promise<unknown>): Promise<string[]> {
+      await admin.policies.set(root, { syncIntervalMs: intervalMs });
+      await sleep(intervalMs + pastIntervalMs);
+      let sent = 0;
+      const all = eventually(`${count} concurrent requests`, () => sent >= count);
+      tap.afterCall = async ({ path: key, query }) => {
+        const url = key + decodeURIComponent(query);
+        if (url.includes(keyOf("a")) && !url.includes(".weir-tmp-")) sent++;
+        await all.catch(() => undefined);
+      };
+      const [cost] = await Promise.all([costOf(work), all]).finally(() => {
+        tap.afterCall = () => Promise.resolve();
+      });
+      return cost;
+    }
+
+    it("checks all components at once, and applies their new rights", async () => {
+      await mount([path]);
+      await resolve(path, admin.masters.as(user));
+      await put("a/b/", "", { "weir-mode": "700" });
+      const cost = await concurrentCost(4, () =>
+        assert.rejects(resolve(path, admin.masters.as(user)), { code: "PermissionDenied" }),
+      );
+      assert.equal(cost.filter((kind) => kind !== "HEAD").length, 4);
+    });
+
+    it("checks a name and its directory's marker at once", async () => {
+      for (const marker of ["a/", "a/b/"]) await put(marker, "", { "weir-mode": "755" });
+      await mount([]);
+      const request = lookupOf((await resolve("a/b")).parent!, "b");
+      const lookUp = () => admin.masters.call(masterApi.lookup, request, limits);
+      assert.deepEqual(await concurrentCost(2, lookUp), ["HEAD", "HEAD"]);
+      await sdk.send(new library.DeleteObjectCommand({ Bucket, Key: keyOf("a/b/") }));
+      await admin.policies.set(root, { syncIntervalMs: 0 });
+      await assert.rejects(lookUp(), { code: "NotFound" });
+    });
+
+    it("checks the names that were used below a directory together with it", async () => {
+      await mount([path]);
+      await resolve(path);
+      const parent = (await resolve("a")).parent!;
+      await put(path, "12");
+      await concurrentCost(4, () =>
+        admin.masters.call(masterApi.lookup, lookupOf(parent, "a"), limits),
+      );
+      await admin.policies.set(root, { syncIntervalMs: -1 });
+      assert.equal((await resolve(path)).status.size, 2);
+    });
+  });
+
   describe("in an expired tree", () => {
     const leaves = Array.from({ length: 12 }, (_, i) => `top/d${i}`);
     let inodes: Map<string, InodeId>;
@@ -435,6 +490,11 @@ describe("A lookup in a bucket [needs: s3]", function () {
       await age();
       const heads = (await costOf(() => briefly(walk))).filter((kind) => kind === "HEAD");
       assert.ok(heads.length <= 1, "only the mount's root is unknown");
+      await admin.policies.set(root, { syncIntervalMs: 0 });
+      const listLeaf = () => list(inodes.get("top/d0")!, user);
+      assert.deepEqual(await costOf(listLeaf), ["page"]);
+      await put("top/d0/", "", { "weir-mode": "700" });
+      await assert.rejects(listLeaf(), { code: "PermissionDenied" });
     });
 
     itInTime("does not list the tree for one path", async () => {

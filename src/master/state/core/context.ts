@@ -62,6 +62,8 @@ export type StateEvent =
   | { readonly kind: "writebackOpDone"; readonly mount: MountId; readonly op: WritebackOpId }
   /** Finished write-back operations may have changed these directory entries in the UFS. */
   | { readonly kind: "ufsChanged"; readonly names: readonly Link[] }
+  /** Observations of the UFS may have changed the directory's entries. */
+  | { readonly kind: "ufsLoaded"; readonly directory: InodeId }
   /** Write-back of the file was asked for explicitly, and is not to be delayed. */
   | { readonly kind: "persistRequested"; readonly inode: InodeId }
   | { readonly kind: "directoryLoaded"; readonly directory: InodeId }

@@ -87,6 +87,7 @@ export function loadPage(context: Context, command: CommandOf<"loadPage">): void
   }
   const { self, listedAtIndex } = command;
   if (command.entries.length > 0) requireKnownRights(context, directory, self);
+  context.notes.events.push({ kind: "ufsLoaded", directory: directory.id });
   if (!admitDirectory(context, directory, self, listedAtIndex)) return;
   const { hasMarker, listedAtIndex: seenAtIndex } = command;
   if (hasMarker !== undefined) noteMarker(context, directory, { hasMarker, seenAtIndex });

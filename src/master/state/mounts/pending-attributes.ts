@@ -37,6 +37,8 @@ export function loadAttributes(context: Context, { inodes }: CommandOf<"loadAttr
     if (inode.kind === "file" && inode.version !== (version ?? inode.version)) continue;
     const ctime = inode.kind === "directory" ? laterOf(inode.ctime, mtime) : inode.ctime;
     const rights = pickRights(entry);
+    if (rights.hasGuessedRights === true && inode.link !== undefined)
+      context.notes.events.push({ kind: "ufsLoaded", directory: inode.link.parent });
     adoptRights(context, id, rights);
     setBaseRights(context, inode, { link: inode.link, rights, index: 0 });
     const isRetimed = inode.kind === "file" && inode.mtime.sec !== mtime.sec;

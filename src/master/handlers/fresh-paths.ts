@@ -1,0 +1,69 @@
+/** Revalidates the components of a path concurrently, so that they share one round trip to the UFS. */
+import type { InodeId } from "../../lib/ids.ts";
+import { edgeOf, inodeOf, mountOf, type UnloadedName } from "../state/core/queries.ts";
+import { isObjectStore } from "../state/mounts/object-stores.ts";
+import { type PathOptions, pathSteps } from "../state/namespace/path-walk.ts";
+import { freshen, freshSinceOf, isFresh, type MasterParts, nowMsOf } from "./context.ts";
+
+/** With `..` or symbolic links, one path can lead through thousands of names. */
+const maxConcurrentNames = 32;
+/** Limits the requests that are wasted if a lookup is not followed by those below it. */
+const maxNamesPerLookup = 16;
+/** With a shorter sync interval, a name may expire again before its own lookup arrives. */
+const minIntervalMs = 1000;
+
+/** Syncs each component of a path whose sync interval has elapsed. Throws as `freshen`. */
+export async function freshenAlong(
+  parts: MasterParts,
+  path: string,
+  options: PathOptions,
+  signal: AbortSignal,
+): Promise<void> {
+  const tried = new Set<string>();
+  // A sync can change where a path leads, or how far the caller may follow it.
+  for (;;) {
+    const syncs: Promise<void>[] = [];
+    for (const { directory, name } of pathSteps(parts.metastore, path, options)) {
+      if (isFresh(parts, directory, name) || tried.has(`${directory}/${name}`)) continue;
+      tried.add(`${directory}/${name}`);
+      if (syncs.push(freshen(parts, directory, name, signal)) === maxConcurrentNames) break;
+    }
+    if (syncs.length === 0) return;
+    await Promise.all(syncs);
+  }
+}
+
+/**
+ * Like `freshen`, for a caller that looks up one component at a time. In a bucket, also syncs the
+ * names that have been used below this one, as far as there are only a few. `children` replaces
+ * that guess for the first level.
+ */
+export async function freshenLookup(
+  parts: MasterParts,
+  directory: InodeId,
+  name: string,
+  signal: AbortSignal,
+  children?: readonly string[],
+): Promise<void> {
+  const steps: UnloadedName[] = [{ directory, name }];
+  for (const step of steps) {
+    const next = likelyNextSteps(parts, step, step === steps[0] ? children : undefined);
+    steps.push(...next.slice(0, maxNamesPerLookup - steps.length));
+  }
+  await Promise.all(steps.map((step) => freshen(parts, step.directory, step.name, signal)));
+}
+
+function likelyNextSteps(
+  parts: MasterParts,
+  step: UnloadedName,
+  given?: readonly string[],
+): UnloadedName[] {
+  const { metastore } = parts;
+  const edge = edgeOf(metastore, step.directory, step.name);
+  const child = edge?.kind === "directory" ? inodeOf(metastore, edge.child) : undefined;
+  // A lookup must not wait for another mount's UFS.
+  if (child?.mountPoint !== false || !isObjectStore(mountOf(metastore, child.mountId))) return [];
+  if (nowMsOf(parts) - freshSinceOf(parts, child) < minIntervalMs) return [];
+  const names = given ?? parts.leading()?.observer.freshness.usedNames(child.id) ?? [];
+  return names.map((name) => ({ directory: child.id, name }));
+}

@@ -1,0 +1,163 @@
+/** Runs the observer with a worker's real listing task, against a bucket that counts requests. */
+import assert from "node:assert/strict";
+import pMap from "p-map";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { comparedAtMs, listedAtMs } from "../../../src/master/ufs-sync/freshness.ts";
+import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
+import { openUfs } from "../../../src/ufs/open.ts";
+import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { TaskExecutor, type TaskOptions } from "../../../src/worker/tasks/executor.ts";
+import type { Attempt } from "../../../src/worker/tasks/task-table.ts";
+import { eventually } from "../../support/eventually.ts";
+import { shuffled } from "../../support/read-costs/cases.ts";
+import { keyOf, SyntheticBucket } from "../../support/servers/synthetic-bucket.ts";
+import { pageOf } from "../state/machine-fixture.ts";
+import { LeaderFixture } from "../support/leader-fixture.ts";
+import { syncDefaults } from "../support/sync-options.ts";
+
+describe("Revalidating a directory by ranges", function () {
+  this.timeout(120_000);
+  const never = new AbortController().signal;
+  const maxAgeMs = syncDefaults.syncIntervalMs;
+  const path = "d0000000";
+  let bucket: SyntheticBucket;
+  let set: { files: number; perDirectory: number; fileBytes: number; generation: number };
+  let ufs: UnderFileSystem;
+  let fixture: LeaderFixture;
+  let observer: UfsObserver;
+  /** The names that Weir knows at first. */
+  let names: string[];
+  let receivedEntries: number;
+
+  const nowMs = () => Math.floor(fixture.clock.monotonicMs());
+  const directory = () => fixture.machine.at(`/m/${path}`);
+  const exists = (file: number) => fixture.machine.exists(`/m/${keyOf(set, file)}`);
+
+  /** Mounts a directory. Weir has listed it, or else knows one in `every` of its names. */
+  async function mount(files: number, { isListed = false, every = 1 }): Promise<void> {
+    set = { files, perDirectory: 1e6, fileBytes: 1, generation: 0 };
+    const options = { endpoint: bucket.endpoint, anonymous: "true" };
+    const store = { uri: `s3://${bucket.add(set)}`, readOnly: true, options };
+    ufs = await openUfs(store);
+    fixture = new LeaderFixture();
+    const { machine, dispatcher, propose, leaderTerm, clock } = fixture;
+    machine.isChecked = false;
+    observer = new UfsObserver({
+      ...syncDefaults,
+      reader: machine.state,
+      appliedIndex: () => machine.index,
+      dispatcher,
+      propose,
+      moveOf: () => undefined,
+      leaderTerm,
+      clock,
+      clusterTimeMs: nowMs,
+    });
+    machine.onApplied = ({ events }) => observer.changedNames.applied(events, machine.index);
+    const mounts = { use: () => ufs, wrongClockOf: () => undefined };
+    const executor = new TaskExecutor({ mounts, logger } as unknown as TaskOptions);
+    fixture.worker("lister", async (task) => {
+      const result = await executor.execute(task, { signal: never } as Attempt);
+      if (result.kind === "listed") receivedEntries += result.entries.length;
+      return result;
+    });
+    machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...store });
+    await observer.loadName(machine.at("/m").id, path, never);
+    const known = (await ufs.list(path, { limit: files })).entries.filter(
+      (_, i) => i % every === 0,
+    );
+    machine.done(
+      pageOf(directory().id, known, {
+        listedAtIndex: machine.index,
+        last: isListed,
+        startedAtMs: nowMs(),
+      }),
+    );
+    names = known.map(({ name }) => name);
+  }
+
+  /** Lets the names expire, uses them in random order, and returns the number of requests. */
+  async function agedEpoch(used = names): Promise<number> {
+    fixture.clock.advance(maxAgeMs + 1);
+    bucket.takeCounts();
+    receivedEntries = 0;
+    const use = async (name: string) => {
+      await observer.freshen(directory().id, { name, maxAgeMs }, never);
+      assert.equal(comparedAtMs(directory(), name, observer.freshness), nowMs());
+    };
+    await pMap(shuffled(used, 1), use, { concurrency: 8 });
+    return bucket.takeCounts().requests;
+  }
+
+  before(async () => {
+    bucket = await SyntheticBucket.start();
+  });
+  afterEach(async () => {
+    fixture.end();
+    await ufs.close();
+  });
+  after(() => bucket.close());
+
+  for (const [files, isListed] of [
+    [100, false],
+    [1300, true],
+    [3000, false],
+  ] as const) {
+    it(`takes at most 0.02 requests for each of ${files} ${isListed ? "listed" : "unlisted"} names`, async () => {
+      await mount(files, { isListed });
+      const requests = await agedEpoch();
+      assert.ok(requests <= 0.02 * files, `${requests} requests`);
+      assert.equal(directory().loaded, isListed || files < 1000);
+    });
+  }
+
+  it("refreshes ranges in use before they expire, and sends the leader no entries", async () => {
+    await mount(2000, { isListed: true });
+    await agedEpoch();
+    fixture.clock.advance(0.7 * maxAgeMs);
+    receivedEntries = 0;
+    for (const name of names) observer.refreshAhead(directory(), { name, sinceMs: nowMs() });
+    await eventually("a refresh", () => listedAtMs(directory(), observer.freshness) === nowMs());
+    assert.deepEqual([bucket.takeCounts().requests, receivedEntries], [3, 0]);
+  });
+
+  it("lists nothing for a few names, and confirms no range but the listed ones", async () => {
+    await mount(2000, { isListed: true });
+    await agedEpoch(Array<string>(20).fill(names[1000]!));
+    assert.ok(receivedEntries <= 1);
+    await agedEpoch(names.slice(0, 20));
+    const isFresh = (name: string) =>
+      comparedAtMs(directory(), name, observer.freshness) === nowMs();
+    assert.deepEqual(names.filter(isFresh), names.slice(0, 950));
+  });
+
+  it("sees added, deleted and replaced objects", async () => {
+    await mount(1100, { isListed: true });
+    await agedEpoch();
+    set.files = 2000;
+    await agedEpoch([...names, keyOf(set, 1999).slice(path.length + 1)]);
+    assert.ok(exists(1100) && exists(1999));
+    const versionOf = (name: string) => fixture.machine.at(`/m/${path}/${name}`).version;
+    Object.assign(set, { files: 20, fileBytes: 2, generation: 1 });
+    await agedEpoch();
+    assert.ok(!exists(20) && !exists(1099));
+    assert.deepEqual(new Set(names.slice(0, 20).map(versionOf)), new Set([2]));
+  });
+
+  it("does not trust a digest after a lookup has seen another version in between", async () => {
+    await mount(1100, { isListed: true });
+    await agedEpoch();
+    Object.assign(set, { fileBytes: 2, generation: 1 });
+    await observer.syncName(directory().id, names[0]!, never);
+    Object.assign(set, { fileBytes: 1, generation: 0 });
+    await agedEpoch(names.slice(1));
+    assert.equal(fixture.machine.at(`/m/${keyOf(set, 0)}`).size, 1);
+  });
+
+  it("loads few unused names of a sparsely used directory", async () => {
+    await mount(2000, { every: 100 });
+    for (let i = 0; i < 3; i++) await agedEpoch();
+    assert.ok(directory().childCount <= 5 * names.length);
+  });
+});

@@ -29,7 +29,13 @@ const details = [
   {
     path: "/mounts",
     label: "View mounts",
-    kinds: ["unreachableUfs", "ufsAccessDenied", "failingQueue", "wrongUfsClock"],
+    kinds: [
+      "unreachableUfs",
+      "ufsAccessDenied",
+      "failingQueue",
+      "wrongUfsClock",
+      "slowRevalidation",
+    ],
   },
   { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },
   { path: "/writeback", label: "View conflicts", kinds: ["conflicts"] },

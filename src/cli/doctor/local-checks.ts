@@ -7,7 +7,8 @@ import { type ConfigPlace, findConfig, readConfig } from "../../lib/config/find-
 import { newProblem } from "../../rpc/protocol/problems.ts";
 import { listFuseMounts } from "../fuse-mounts/list.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
-import { countOf, shellWord } from "../format/output.ts";
+import { shellWord } from "../../lib/shell-word.ts";
+import { countOf } from "../format/output.ts";
 import { secretsIn } from "./redaction.ts";
 import type { Results } from "./report.ts";
 

@@ -55,6 +55,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   expiringCertificate: "certificates",
   unreachableUfs: "ufs",
   ufsAccessDenied: "ufs",
+  slowRevalidation: "ufs",
   failingQueue: "ufs",
   failingSpill: "ufs",
   lostFiles: "data",

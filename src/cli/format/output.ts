@@ -94,11 +94,6 @@ export function paint(output: Output, colour: keyof typeof colours, text: string
   return output.colour ? `\u001b[${colours[colour]}m${text}\u001b[0m` : text;
 }
 
-/** Quotes text as a single shell word, if necessary. */
-export function shellWord(text: string): string {
-  return /^[\w./@%+=:,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
-}
-
 /** Joins the non-empty strings among `parts`, so that a part can be `condition && text`. */
 export function joinParts(
   parts: readonly (string | false | undefined)[],

@@ -2,7 +2,7 @@
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { askAboutMount, servedMounts } from "../../lib/os/mount-presence.ts";
 import { isWeirMount, type Mounted, mountTable } from "../../lib/os/mount-table.ts";
-import { shellWord } from "../format/output.ts";
+import { shellWord } from "../../lib/shell-word.ts";
 
 const attemptTimeoutMs = 1000;
 

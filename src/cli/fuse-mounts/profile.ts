@@ -1,6 +1,8 @@
 /** Sums the lines of a mount's access log by operation, process and path, in bounded memory. */
 import type { AccessLine } from "../../lib/access-log.ts";
+import type { Problem } from "../../rpc/protocol/problems.ts";
 import { countOf, durationText, table } from "../format/output.ts";
+import { problemsText } from "../format/problems-text.ts";
 
 /** `ms` is the sum of the other four times. */
 const zero = { count: 0, errors: 0, ms: 0, mountMs: 0, masterMs: 0, workerMs: 0, ufsMs: 0 };
@@ -19,6 +21,8 @@ export interface Summary {
   readonly operations: readonly Row[];
   readonly processes: readonly Row[];
   readonly paths: readonly Row[];
+  /** In the total: the cluster's warnings that explain it. */
+  readonly warnings?: readonly Problem[];
 }
 
 export interface ProfileOptions {
@@ -30,6 +34,7 @@ export interface ProfileOptions {
 
 /** A ranking that reaches this size forgets its cheaper half. */
 const maxRows = 20_000;
+const metadataReads = /^(lookup|getattr|access|open|readdir)/;
 
 class Ranking {
   readonly #rows = new Map<string, Row>();
@@ -76,6 +81,12 @@ export class Profile {
     this.#paths.add(components?.join("/") ?? "-", cost);
   }
 
+  /** Returns whether reads of metadata have waited for the UFS during most of all calls' time. */
+  isBoundByUfsMetadata(): boolean {
+    const reads = this.#operations.top(maxRows).filter(({ name }) => metadataReads.test(name));
+    return reads.reduce((sum, { ufsMs }) => sum + ufsMs, 0) > this.#all.ms / 2;
+  }
+
   summary(scope: Summary["scope"]): Summary {
     const { top } = this.#options;
     return {
@@ -112,6 +123,6 @@ export function summaryText(summary: Summary): string {
     table([...headings, "OPERATION"], [{ ...all, name: "(all)" }, ...operations].map(cellsOf)),
     table([...headings, "PROCESS"], processes.map(cellsOf)),
     table([...headings, "PATH"], paths.map(cellsOf)),
-    "",
+    problemsText(summary.warnings ?? [], "warning"),
   ].join("\n");
 }

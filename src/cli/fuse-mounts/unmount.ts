@@ -7,7 +7,7 @@ import { identify, isAlive, signalProcess } from "../../lib/os/process-identity.
 import { abortConnection, unmount } from "../../lib/os/unmount.ts";
 import { usersOfMount } from "./mount-users.ts";
 import type { FuseMountStatus } from "./list.ts";
-import { shellWord } from "../format/output.ts";
+import { shellWord } from "../../lib/shell-word.ts";
 
 const exitTimeoutMs = 15_000;
 const maxNamed = 5;

@@ -90,7 +90,16 @@ export function serveProblems(server: MasterServer, parts: MasterParts): void {
 /** Returns the problems and warnings for `weir status` and the metric `weir_cluster_problems`. */
 export async function leaderProblems(
   { metastore: reader, registry, config, masterChecks, relay, leadership, clock }: MasterParts,
-  { writeback, staging, ufsChecks, recovery, replicas, stepFailures, queues }: LeaderServices,
+  {
+    writeback,
+    staging,
+    ufsChecks,
+    recovery,
+    replicas,
+    stepFailures,
+    queues,
+    observer,
+  }: LeaderServices,
   thorough = false,
 ): Promise<Problem[]> {
   const { workerSuspectMs } = workerTimeoutsOf(config.master);
@@ -105,6 +114,7 @@ export async function leaderProblems(
     ...findFrequentElections(leadership.elections, clock.wallMs()),
     ...relay.problems(),
     ...queues.problems,
+    ...observer.slowRevalidation.problems(),
   );
   const sources = {
     reader,

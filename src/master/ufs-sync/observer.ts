@@ -11,6 +11,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
+import { SlowRevalidation } from "../problems/slow-revalidation.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode, Link } from "../state/core/model.ts";
@@ -62,6 +63,7 @@ export class UfsObserver {
   readonly freshness: Freshness;
   readonly waits: WaitPolicy;
   readonly shareLoad: ShareLoad;
+  readonly slowRevalidation: SlowRevalidation;
   readonly #trees: TreeRefresh;
   readonly #ranges: RangeRefresh;
   readonly #sync: SyncContext;
@@ -73,6 +75,7 @@ export class UfsObserver {
     this.freshness = sync.freshness;
     this.waits = sync.waits;
     this.shareLoad = loadSharing(sync);
+    this.slowRevalidation = new SlowRevalidation(sync);
     this.#trees = new TreeRefresh(sync);
     this.#ranges = new RangeRefresh(sync);
     this.#prefetch = new ListingPrefetch(sync, options.ahead);
@@ -210,7 +213,9 @@ export class UfsObserver {
     if (isStrict) return abortable(refresh(), signal, stoppedWaiting);
     const hasProgress = () => sync.flights.get("listing", directory)?.upTo !== undefined;
     const work = { mountId: inode.mountId, refreshes: `directory ${directory}`, hasProgress };
+    const startMs = sync.clock.monotonicMs();
     await sync.waits.attempt(work, refresh, signal);
+    if (isFresh(sync, directory, name, sinceMs)) this.slowRevalidation.noteWait(inode, startMs);
   }
 
   /** Counts the use of metadata that expires soon, which may start a listing in the background. */

@@ -45,11 +45,12 @@ export const problemKinds = [
   "degradedMount",
   "failingQueue",
   "wrongUfsClock",
+  "slowRevalidation",
 ] as const;
 
 /** Returns whether the cluster works despite a problem. Clients list such warnings separately. */
 export function isWarning({ kind }: Problem): boolean {
-  return kind === "starvedMaster" || kind === "starvedWorker" || kind === "wrongUfsClock";
+  return ["starvedMaster", "starvedWorker", "wrongUfsClock", "slowRevalidation"].includes(kind);
 }
 
 /** A problem lists at most this many of the paths that it affects. */

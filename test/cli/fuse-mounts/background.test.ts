@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { mountsText } from "../../../src/cli/commands/fuse/fuse.ts";
 import { lastErrorIn, readinessIn } from "../../../src/cli/fuse-mounts/background.ts";
-import { shellWord } from "../../../src/cli/format/output.ts";
+import { shellWord } from "../../../src/lib/shell-word.ts";
 
 describe("a background mount", () => {
   const log = [

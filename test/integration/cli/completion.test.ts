@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { shellWord } from "../../../src/cli/format/output.ts";
+import { shellWord } from "../../../src/lib/shell-word.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster, programOf } from "../../support/local-cluster.ts";
 import { weirJson } from "../support/weir-command.ts";

@@ -8,6 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import type { Summary } from "../../../src/cli/fuse-mounts/profile.ts";
 import { WeirClient } from "../../../src/client/client.ts";
+import type { Health } from "../../../src/client/monitoring/problems.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { s3Store } from "../../ecosystem/stores/support/s3-store.ts";
@@ -16,12 +17,13 @@ import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { startMinio } from "../../support/servers/minio.ts";
 import { S3Tap } from "../../support/servers/s3-tap.ts";
-import { weirIn } from "../support/weir-command.ts";
+import { weir, weirIn, weirJson } from "../support/weir-command.ts";
 
 describe("weir fuse profile [needs: fuse] [needs: root]", function () {
   this.timeout(300_000);
   let home: string;
   let store: TestStore;
+  let client: WeirClient;
   let tap: S3Tap;
   let cluster: LocalCluster;
   const mounts = new Map<string, ControlledProcess>();
@@ -39,8 +41,8 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     cluster = await LocalCluster.start({ directory: home, masters: 1, startTimeoutMs: 120_000 });
     const bucket = await store.createBucket();
     const { uri, options } = bucket.target(tap.endpoint);
-    const client = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
-    await client.mounts.add("/s3", uri, { options }).finally(() => client.close());
+    client = await WeirClient.connect({ config: cluster.config, logger, name: "test" });
+    await client.mounts.add("/s3", uri, { options });
     for (const name of ["local", "remote"]) {
       await bucket.put(`${name}/deep/cold`, "text");
       const args = ["--mount", join(home, name), "-o", `allow_other,subdir=/s3/${name}`];
@@ -55,6 +57,7 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
       await mount.kill();
       await unmount(join(home, name), { lazy: true }).catch(() => undefined);
     }
+    await client?.close();
     await cluster?.close();
     await tap?.close();
     await store?.close();
@@ -82,7 +85,8 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
   for (const mount of ["local", "remote"]) {
     it(`attributes a cold lookup and a cold ${mount} read to the UFS`, async () => {
       const read = () => sh(`cat ${mount}/deep/cold`);
-      const { operations, paths } = await profile(mount, "release", read);
+      const { operations, paths, warnings } = await profile(mount, "release", read);
+      assert.deepEqual(warnings, []);
       assert.ok(rowOf(operations, "lookup").ufsMs > 0);
       assert.ok(rowOf(operations, "read").ufsMs > 0);
       assert.ok(rowOf(paths, "/deep/cold").ufsMs > 0);
@@ -122,5 +126,27 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
 
   it("refuses a directory that is not a mount", async () => {
     assert.match((await weirIn({}, ["fuse", "profile", home])).stderr, /there is none/);
+  });
+
+  it("suggests working remedies if revalidation dominates, as weir status does", async () => {
+    const run = async (...args: string[]) =>
+      assert.equal((await weir(cluster.configPath, ...args)).status, 0, args.join(" "));
+    const isWarned = async () => {
+      const { warnings } = await weirJson<Health>(cluster.configPath, "status");
+      return warnings.some(({ kind }) => kind === "slowRevalidation");
+    };
+    await eventually("write-back", async () => (await client.writeback.count()) === 0);
+    await run("policy", "set", "/s3", "--sync-interval", "always");
+    tap.afterCall = () => sleep(100);
+    const { warnings } = await profile("local", "lookup", async () => {
+      do await sh("for i in $(seq 30); do test ! -e local/deep/$$-$i; done");
+      while (!(await isWarned()));
+    });
+    const commands = [...warnings![0]!.hint.matchAll(/`weir (.*?)`/g)];
+    assert.equal(commands.length, 2);
+    for (const [, command] of commands.reverse()) {
+      await run(...command!.split(" "));
+      assert.equal(await isWarned(), false);
+    }
   });
 });

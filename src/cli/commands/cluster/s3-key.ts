@@ -1,7 +1,8 @@
 /** `weir token create --s3`: creates an access key for the S3 API. */
 import { type CommonOptions, configOf, type Connected } from "../../context.ts";
 import { addressesOf } from "../../endpoints.ts";
-import { printResult, shellWord } from "../../format/output.ts";
+import { shellWord } from "../../../lib/shell-word.ts";
+import { printResult } from "../../format/output.ts";
 import { ensureOwner } from "../../start/sign-in.ts";
 
 /** An insecure gateway accepts any key, but S3 clients insist on having one. */

@@ -4,7 +4,6 @@ import { clusterOf } from "../../../api/cluster.ts";
 import { pick } from "../../../api/fields.ts";
 import { reportCluster } from "../../../client/monitoring/cluster-report.ts";
 import { checkHealth } from "../../../client/monitoring/problems.ts";
-import { shortened } from "../../../lib/truncate-text.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { mountAt } from "../../../lib/os/mount-table.ts";
 import {
@@ -21,6 +20,7 @@ import {
   withCommonOptions,
 } from "../../context.ts";
 import { disksText } from "../../format/disks-text.ts";
+import { problemsText } from "../../format/problems-text.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
 import { stateOf } from "../../../client/admin/workers.ts";
@@ -66,18 +66,6 @@ export function registerStatus(program: Command, context: CliContext): void {
         masters.close();
       }
     });
-}
-
-function problemsText(problems: readonly Problem[], noun: string): string {
-  if (problems.length === 0) return "";
-  const lines = problems.flatMap(({ message, hint, examples }) => [
-    `- ${message}`,
-    ...examples.map(({ path, detail }) => `    ${shortened(path, 100)}: ${shortened(detail, 300)}`),
-    `  Hint: ${hint}`,
-  ]);
-  // File names and the output of jobs must not send escape sequences to the terminal.
-  const shown = lines.map((line) => line.replace(/\p{Cc}/gu, " "));
-  return `${countOf(problems.length, noun)}:\n${shown.join("\n")}\n`;
 }
 
 function misplacedText(worker: number, { medium, bytes, hasTier }: MisplacedPins): string {

@@ -10,7 +10,8 @@ import { settingsOfMasters, settingsOfOptions } from "../../../lib/config/mount-
 import { type CliContext, type CommonOptions, commandsBelow, outputOf } from "../../context.ts";
 import { findConfig } from "../../../lib/config/find-config.ts";
 import { logOfMount, mountInBackground } from "../../fuse-mounts/background.ts";
-import { printResult, shellWord } from "../../format/output.ts";
+import { shellWord } from "../../../lib/shell-word.ts";
+import { printResult } from "../../format/output.ts";
 import { isDeadMount } from "../../../lib/os/dead-mount.ts";
 import { isWeirMount, mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
 import { nodeArguments } from "../../../lib/package.ts";

@@ -4,6 +4,8 @@ import { once } from "node:events";
 import { type FileHandle, open } from "node:fs/promises";
 import { join } from "node:path";
 import type { Command } from "commander";
+import { connectMasters, slowMasterMs } from "../../../client/monitoring/cluster-view.ts";
+import { checkHealth } from "../../../client/monitoring/problems.ts";
 import { accessLogInode, roundTimes } from "../../../lib/access-log.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { isWeirMount, mountAt, pathInTable } from "../../../lib/os/mount-table.ts";
@@ -110,8 +112,21 @@ async function follow(log: FileHandle, context: CliContext, flags: Flags): Promi
     clearInterval(ticker);
     clearTimeout(timer);
   }
-  print(total.summary("total"));
+  const summary = total.summary("total");
+  // A profile needs neither a configuration nor credentials, so it must not fail without them.
+  const warnings = total.isBoundByUfsMetadata()
+    ? await revalidationWarnings(context, flags).catch(() => [])
+    : [];
+  print({ ...summary, warnings });
   if (reader.exitCode) context.setExitCode(1);
+}
+
+/** Asks the leader, because a mount cannot tell a first lookup from the revalidation of a name. */
+async function revalidationWarnings(context: CliContext, flags: Flags) {
+  const config = configOf(context, flags);
+  const masters = connectMasters(config);
+  const health = await checkHealth(masters, config, slowMasterMs).finally(() => masters.close());
+  return health.warnings.filter(({ kind }) => kind === "slowRevalidation");
 }
 
 function parseLine(text: string): LogLine {

@@ -7,8 +7,8 @@
 export const pageBytes = 256 * 1024;
 /** The pages that are stored, checksummed and evicted together. */
 export const stripeBytes = 32 * pageBytes;
-/** The most that a lookup fetches of the start of a file. */
-export const maxEarlyReadBytes = 4 * pageBytes;
+/** The most that a lookup fetches of a file by a guess or for a list. Otherwise it is a stripe. */
+export const shortEarlyReadBytes = 4 * pageBytes;
 
 /** Returns where the stripe that contains byte `offset` of a block file starts. */
 export function stripeStart(offset: number, blockSizeBytes: number): number {

@@ -3,10 +3,16 @@
  * Read-only implementations run only the read tests.
  */
 import assert from "node:assert/strict";
+import { text as textOf } from "node:stream/consumers";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WritebackOpId } from "../../src/lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../src/lib/reserved-names.ts";
-import type { FileToRemove, UfsListEntry, UnderFileSystem } from "../../src/ufs/types.ts";
+import type {
+  FileStart,
+  FileToRemove,
+  UfsListEntry,
+  UnderFileSystem,
+} from "../../src/ufs/types.ts";
 
 export interface UfsUnderTest {
   /** Opens an empty UFS. */
@@ -85,6 +91,25 @@ export function describeReadingContract(
     assert.equal((await ufs.stat(""))?.kind, "directory");
     assert.equal(await ufs.stat("nothing"), undefined);
     assert.equal(await ufs.stat("nothing/below"), undefined);
+  });
+
+  it("shows the same status if asked for the start of a file too", async () => {
+    const attributes = { mode: 0o640, mtime: { sec: 1_000_000, nsec: 0 } };
+    await writer.write("d/file", chunksOf("0123456789"), { size: 10, attributes });
+    await put(writer, "d/empty", "");
+    for (const [path, length] of [
+      ["d/file", 4],
+      ["d/file", 99],
+      ["d/empty", 4],
+      ["d/no", 4],
+      ["d", 4],
+    ] as const) {
+      const starts: Promise<string>[] = [];
+      const take = ({ chunks }: FileStart) => void starts.push(textOf(chunks));
+      const stat = await ufs.stat(path, "likelyFile", { length, take });
+      assert.deepEqual(stat, await ufs.stat(path, "likelyFile"));
+      for (const start of starts) assert.equal(await start, "0123456789".slice(0, length));
+    }
   });
 
   it("reads ranges, with a short read at the end of the file", async () => {

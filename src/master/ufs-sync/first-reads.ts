@@ -5,7 +5,7 @@
  *
  * Invariant: each reserved id is handed out once. Those left at the end of a term are never used.
  */
-import { maxEarlyReadBytes, pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import { pageBytes, shortEarlyReadBytes, stripeBytes } from "../../blocks/pages.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { Placement } from "../../rpc/placement.ts";
@@ -49,6 +49,11 @@ export function isBucket(mount: Mount | undefined): mount is Mount {
 /** Returns whether the caller has said that it reads, and so expects a file. */
 export function expectsFile(willRead: WillRead): boolean {
   return willRead !== undefined && willRead.length > 0;
+}
+
+/** Shortens the read of a file in a list, whose bytes wait in memory until the whole list is loaded. */
+export function shortened(willRead: WillRead): WillRead {
+  return willRead && { ...willRead, length: Math.min(willRead.length, shortEarlyReadBytes) };
 }
 
 export class FirstReads {
@@ -99,6 +104,7 @@ export class FirstReads {
 
 /** Rounds a range out as a cache miss does (worker/ufs-load/block-loader.ts). */
 function fetchedFor({ offset, length }: NonNullable<WillRead>): number {
-  const pages = Math.ceil((offset + length) / pageBytes) + (length >= pageBytes / 2 ? 1 : 0);
-  return Math.min(maxEarlyReadBytes, pages * pageBytes);
+  const isPadded = length >= pageBytes / 2 && length < 4 * pageBytes;
+  const pages = Math.ceil((offset + length) / pageBytes) + (isPadded ? 1 : 0);
+  return Math.min(stripeBytes, pages * pageBytes);
 }

@@ -8,8 +8,7 @@
  *    authorized as usual. That read also decides whether they are cached.
  * 2. A download that fails or expires costs the reader a request, and never an error.
  */
-import { maxEarlyReadBytes, pageBytes } from "../../blocks/pages.ts";
-import { raced } from "../../lib/abort.ts";
+import { pageBytes, shortEarlyReadBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type Clock, systemClock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { MountId } from "../../lib/ids.ts";
@@ -21,6 +20,7 @@ import type {
   UfsStat,
   UnderFileSystem,
 } from "../../ufs/types.ts";
+import { Fetch } from "./fetch.ts";
 
 /** Beyond this, lookups fetch only attributes. Each download counts as at least `minBytes`. */
 const maxBytes = 64 * 1024 ** 2;
@@ -30,8 +30,9 @@ const sweepMs = 1000;
 /**
  * Each file that a lookup finds costs one credit, and a read of its start earns `perRead`. Lookups
  * fetch from `needed` on, so they do if over half are followed by reads, but not after a single one.
+ * The limit `max` grows by the lookups that concurrent readers make between a lookup and its read.
  */
-const credits = { perRead: 2, needed: 3, max: 16 };
+const credits = { perRead: 2, needed: 3, max: 16, maxLag: 128 };
 /** Credit ends this long after the last read. */
 const creditMs = 5000;
 
@@ -43,7 +44,9 @@ export interface MountedPath {
 
 interface Kept extends Pick<FileStart, "stat" | "length" | "cancel"> {
   readonly ufs: UnderFileSystem;
-  readonly bytes: Promise<Buffer | undefined>;
+  readonly fetch: Fetch;
+  /** The parts of a file may be read in any order. */
+  unreadBytes: number;
   readonly untilMs: number;
 }
 
@@ -54,8 +57,9 @@ export class EarlyReads {
   readonly #kept = new Map<string, Kept>();
   #keptBytes = 0;
   #cancelSweep: (() => void) | undefined;
-  /** The sizes of files that were looked up without a range, until their first read. */
-  readonly #unread = lru<string, number>(4096);
+  /** The files that were looked up without a range, until their first read. */
+  readonly #unread = lru<string, { size: number; number: number }>(4096);
+  #lookups = 0;
   readonly #habits = lru<MountId, { credit: number; length: number; untilMs: number }>(1024);
 
   constructor(onFetch: (mountId: MountId, bytes: number) => void, clock: Clock = systemClock) {
@@ -71,12 +75,12 @@ export class EarlyReads {
   ): Promise<UfsStat | undefined> {
     const habit = this.#habitOf(at);
     const guess = habit !== undefined && habit.credit >= credits.needed ? habit.length : 0;
-    const length = Math.min(maxEarlyReadBytes, wanted.length ?? guess);
+    const length = Math.min(stripeBytes, wanted.length ?? guess);
     const isFetched = length > 0 && this.#keptBytes < maxBytes;
     const take = (start: FileStart) => this.#keep(at, start);
     const stat = await at.ufs.stat(at.path, hint, isFetched ? { length, take } : undefined);
     if (wanted.length === undefined && stat?.kind === "file") {
-      this.#unread.set(keyOf(at), stat.size);
+      this.#unread.set(keyOf(at), { size: stat.size, number: ++this.#lookups });
       const now = this.#habitOf(at);
       if (now !== undefined) now.credit = Math.max(0, now.credit - 1);
     }
@@ -88,16 +92,22 @@ export class EarlyReads {
     at: MountedPath,
     read: ReadOptions & { readonly signal: AbortSignal },
   ): Promise<Uint8Array | undefined> {
-    if (read.offset >= maxEarlyReadBytes) return undefined;
+    if (read.offset >= stripeBytes) return undefined;
     const [key, end] = [keyOf(at), read.offset + read.length];
     if (read.offset === 0) this.#learn(at, end);
     const kept = this.#kept.get(key);
     if (kept?.ufs !== at.ufs || kept.stat.fingerprint !== read.fingerprint) return undefined;
     if (read.offset >= kept.length) return undefined;
-    const bytes = await raced(kept.bytes, read.signal);
-    if (end >= kept.length && this.#kept.get(key) === kept) this.#remove(key);
-    if (bytes !== undefined) read.onAttributes?.(kept.stat);
-    return bytes?.subarray(read.offset, end);
+    const [{ fetch }, to] = [kept, Math.min(end, kept.length)];
+    await fetch.until(() => fetch.end >= to || fetch.state === "over", read.signal);
+    if (fetch.end < to) return undefined;
+    const bytes = Buffer.allocUnsafeSlow(to - read.offset);
+    fetch.copy(bytes, read.offset);
+    kept.unreadBytes -= bytes.length;
+    const isDone = kept.unreadBytes <= 0 && fetch.end >= kept.length;
+    if (isDone && this.#kept.get(key) === kept) this.#remove(key);
+    read.onAttributes?.(kept.stat);
+    return bytes;
   }
 
   close(): void {
@@ -111,24 +121,40 @@ export class EarlyReads {
   }
 
   #learn(at: MountedPath, end: number): void {
-    const size = this.#unread.get(keyOf(at));
+    const file = this.#unread.get(keyOf(at));
     this.#unread.delete(keyOf(at));
     // A longer read needs a request of its own anyway.
-    if (size === undefined || end > maxEarlyReadBytes) return;
+    if (file === undefined || end > shortEarlyReadBytes) return;
+    const max = credits.max + Math.min(credits.maxLag, 2 * (this.#lookups - file.number));
+    const credit = this.#habitOf(at)?.credit ?? 0;
     this.#habits.set(at.mountId, {
-      credit: Math.min(credits.max, (this.#habitOf(at)?.credit ?? 0) + credits.perRead),
+      credit: credit < max ? Math.min(max, credit + credits.perRead) : credit,
       // The next file may be larger, and will be read whole too.
-      length: end >= size ? maxEarlyReadBytes : Math.ceil(end / pageBytes) * pageBytes,
+      length: end >= file.size ? shortEarlyReadBytes : Math.ceil(end / pageBytes) * pageBytes,
       untilMs: this.#clock.monotonicMs() + creditMs,
     });
   }
 
   #keep(at: MountedPath, start: FileStart): void {
     const { stat, length, cancel } = start;
-    const bytes = bytesOf(start).catch(() => undefined);
+    // The sizes of concurrent downloads were not known when they started.
+    if (this.#keptBytes >= 2 * maxBytes) {
+      cancel();
+      return;
+    }
+    const fetch = new Fetch(0, length);
+    fill(fetch, start).catch(() => undefined);
     const untilMs = this.#clock.monotonicMs() + keepMs;
     this.#remove(keyOf(at))?.cancel();
-    this.#kept.set(keyOf(at), { ufs: at.ufs, stat, length, cancel, bytes, untilMs });
+    this.#kept.set(keyOf(at), {
+      ufs: at.ufs,
+      stat,
+      length,
+      cancel,
+      fetch,
+      unreadBytes: length,
+      untilMs,
+    });
     this.#keptBytes += Math.max(minBytes, length);
     this.#onFetch(at.mountId, length);
     if (this.#cancelSweep === undefined) this.#sweep();
@@ -154,9 +180,11 @@ function keyOf({ mountId, path }: MountedPath): string {
   return `${mountId} ${path}`;
 }
 
-async function bytesOf({ chunks, length }: FileStart): Promise<Buffer | undefined> {
-  const parts: Uint8Array[] = [];
-  for await (const chunk of chunks) parts.push(chunk);
-  const bytes = Buffer.concat(parts);
-  return bytes.length === length ? bytes : undefined;
+async function fill(fetch: Fetch, { chunks }: FileStart): Promise<void> {
+  try {
+    for await (const chunk of chunks) fetch.add(chunk);
+  } finally {
+    fetch.state = "over";
+    fetch.wake();
+  }
 }

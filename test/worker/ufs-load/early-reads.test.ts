@@ -52,6 +52,7 @@ describe("EarlyReads", function () {
     const { file, read } = await lookUp(4096);
     assert.equal(await read({ fingerprint: "other" }), undefined);
     assert.deepEqual(await read({ offset: 96 }), contentOf(file, 96, 4000));
+    assert.deepEqual(await read({ length: 96 }), contentOf(file, 0, 96));
     assert.equal(await read(), undefined);
   });
 
@@ -60,6 +61,16 @@ describe("EarlyReads", function () {
     assert.equal(await getsOf(5, async () => (await lookUp()).read({ offset: 7 * mib })), 0);
     assert.equal(await getsOf(20, async () => (await lookUp()).read()), 18);
     assert.equal(await getsOf(30, lookUp), 14);
+  });
+
+  it("keeps fetching for a crowd whose lookups all precede its reads", async () => {
+    const round = async () => {
+      const found = [];
+      for (let i = 0; i < 24; i++) found.push(await lookUp());
+      for (const { read } of found) await read();
+    };
+    await round();
+    assert.equal(await getsOf(2, round), 48);
   });
 
   it("stops fetching when its memory is full, until the bytes expire", async () => {

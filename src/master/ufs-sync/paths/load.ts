@@ -17,7 +17,7 @@ import { isValidName } from "../../state/namespace/links.ts";
 import { type PathOptions, resolvePath } from "../../state/namespace/path-walk.ts";
 import { loadAttributes } from "../attributes.ts";
 import { hasOldRights, isUnknown, type SyncContext } from "../context.ts";
-import { expectsFile, isBucket, type WillRead } from "../first-reads.ts";
+import { expectsFile, isBucket, shortened, type WillRead } from "../first-reads.ts";
 import { nameKey } from "../flights.ts";
 import type { PathRequest } from "../ufs-lister.ts";
 import { stoppedWaiting } from "../wait-policy.ts";
@@ -50,7 +50,10 @@ export async function loadPaths(
   signal: AbortSignal,
 ): Promise<void> {
   const isList = paths.length > 1 || options.isBackground === true;
-  for (let count = 0, left = paths; count < maxRounds && left.length > 0; count++) {
+  let left = isList
+    ? paths.map(({ path, willRead }) => ({ path, willRead: shortened(willRead) }))
+    : paths;
+  for (let count = 0; count < maxRounds && left.length > 0; count++) {
     const round = new Round(sync, { ...options, isList }, signal);
     left = left.filter((each) => round.add(each) === "unfinished");
     await abortable(round.run(), signal, stoppedWaiting);

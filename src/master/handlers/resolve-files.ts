@@ -48,7 +48,9 @@ export function serveResolveFiles(server: MasterServer, parts: MasterParts): voi
     for (const some of batchesOf(paths, pathsPerIteration)) {
       if (opening.length > 0) await ownLoopIteration();
       for (const each of some)
-        opening.push(open(each).catch((thrown) => toWeirError(thrown, "Cannot resolve a path")));
+        opening.push(
+          open(each).catch((thrown: unknown) => toWeirError(thrown, "Cannot resolve a path")),
+        );
     }
     const opened = await Promise.all(opening);
     signal.throwIfAborted();

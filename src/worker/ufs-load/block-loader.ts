@@ -229,11 +229,11 @@ export class BlockLoader {
     if (blockStore.stripes.find(range, offset, end)?.end === end) return;
     // The read will not count as a miss, so this does.
     const source = { ...ufs, isPreload: false };
-    const miss: Miss = { reason: "prefetch", holders, signal };
+    const miss: Miss = { reason: "prefetch", isBackground: true, holders, signal };
     const store = () => this.hold(range, source, miss).then(() => true);
     const hasRoom = cache && blockStore.uses.hasRoomFor(length);
     if (hasRoom && (await store().catch(undefinedOn("NoSpace")))) return;
-    const request = { mountId: ufs.mountId, inode: blockFile.inode, length };
+    const request = { mountId: ufs.mountId, inode: blockFile.inode, length, isBackground: true };
     const others = this.#othersFor(range, ufs, miss, {});
     const isKept = await this.#hinted.add(key, range, {
       enqueue: (work) => this.#queue.run(request, work),
@@ -493,7 +493,10 @@ export class BlockLoader {
     const { inode } = block.blockFile;
     const hint = !from.isHint && this.#hinted.take(this.#stripeKey(block, range.offset), range);
     const hinted = hint && (await hint);
-    if (hinted) return void (yield hinted);
+    if (hinted) {
+      yield hinted;
+      return;
+    }
     let got = 0;
     try {
       for await (const chunk of others?.(range, signal) ?? []) {

@@ -22,7 +22,7 @@ interface Hint extends Range {
 const defaultMaxBytes = 256 * 1024 * 1024;
 /** A hint counts as at least this much, which limits their number. */
 const minBytes = 8 * 1024;
-export const hintLifetimeMs = 120_000;
+const hintLifetimeMs = 120_000;
 
 /** There is one range per key, which names a stripe. */
 export class HintedRanges {
@@ -56,8 +56,8 @@ export class HintedRanges {
     this.#hints.set(key, hint);
     await steps.enqueue(async () => {
       if (this.#hints.get(key) !== hint) return;
-      hint.content = steps.fetch().catch(() => void this.#drop(key, hint));
-      await hint.content;
+      hint.content = steps.fetch().catch(() => undefined);
+      if ((await hint.content) === undefined) this.#drop(key, hint);
     });
     return true;
   }

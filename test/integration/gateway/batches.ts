@@ -106,7 +106,7 @@ export function describeBatches(parts: Parts): void {
   for (const where of ["local", "remote"] as const) {
     it(`reads files of every form in order, with an error per file (${where})`, async () => {
       const { files, expected } = await everyKind(parts);
-      for (const _pass of ["cold", "cached"])
+      for (let pass = 0; pass < 2; pass++)
         assert.deepEqual(await read(clients[where], files), expected);
     });
 
@@ -262,7 +262,7 @@ export function describeBatches(parts: Parts): void {
     await writeFile(list, `é\r\n\nabsent\nempty\ngone\n${at}/large`);
     const load = (...args: string[]) => weir(parts.cluster.configPath, "fs", "load", ...args);
     const { status, stdout, stderr } = await load("--from-list", list, at, "--json");
-    assert.deepEqual(JSON.parse(String(stdout)), { files: 3, bytes: large.length + 1, failed: 2 });
+    assert.deepEqual(JSON.parse(stdout), { files: 3, bytes: large.length + 1, failed: 2 });
     assert.match(stderr, /absent","code":"NotFound".*gone","code":"NotFound"/s);
     assert.equal(status, 1);
     await rm(join(directory, "large"));

@@ -7,6 +7,7 @@ import { readFile } from "node:fs/promises";
 import { connect } from "node:tls";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { Readable } from "node:stream";
 import { inspect, promisify } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
@@ -134,7 +135,9 @@ describe("A secure cluster on its host", () => {
     await admin.writeFile("/batch-closed", Buffer.from("1"), { mode: 0o600 });
     await admin.symlink("/batch-open", "/batch-link");
     const user = admin.as({ uid: 778, gid: 778, groups: [] });
-    for await (const _ of user.readFiles([{ path: "/batch-link" }, { path: "/batch-closed" }]));
+    await Readable.from(
+      user.readFiles([{ path: "/batch-link" }, { path: "/batch-closed" }]),
+    ).toArray();
     await audited("master-1/audit/files.log", /"resolveFiles".*"\/batch-open".*"forReading":true/);
     await audited("master-1/audit/denied.log", /"resolveFiles".*"uid":778.*"\/batch-closed"/);
   });

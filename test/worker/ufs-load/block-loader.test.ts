@@ -417,6 +417,21 @@ describe("the block loader", () => {
     await hold(2, 0, MiB, "prefetch", MiB);
   });
 
+  for (const cache of [true, false]) {
+    it(`serves a reader beside a flood of hinted files ${cache ? "for the tiers" : "for memory"}`, async () => {
+      await start();
+      const go = closeGate(MiB);
+      const hints = Array.from({ length: 260 }, (_, index) => {
+        const request = { ...requestOf(index + 2, MiB, 1, MiB + 1), cache };
+        return loader.hint(request, request.ufs, never);
+      });
+      await until(() => storeReads.length > 0, "the hints to start");
+      await read(1, 0, 1);
+      go();
+      await Promise.all(hints);
+    });
+  }
+
   it("has every hinted file ready, and keeps its share of a scan that exceeds the cache", async () => {
     const [files, size, window] = [120, 1000, 10];
     await start([60 * size, 1]);

@@ -2,6 +2,7 @@
 import { createReadStream } from "node:fs";
 import { stat } from "node:fs/promises";
 import { resolve } from "node:path";
+import { Readable } from "node:stream";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { partsOf, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { type CliContext, type CommonOptions, withClient } from "../../context.ts";
@@ -55,12 +56,7 @@ function failureText(path: string, error: WeirError, isJson: boolean): string {
 /** Counts the names of a list, if it can be read twice. */
 async function countLines(context: CliContext, list: string, signal: AbortSignal) {
   if (list === "-" || !(await stat(resolve(context.cwd, list))).isFile()) return undefined;
-  let count = 0;
-  for await (const _ of linesOf(context, list)) {
-    signal.throwIfAborted();
-    count++;
-  }
-  return count;
+  return Readable.from(linesOf(context, list)).reduce((count: number) => count + 1, 0, { signal });
 }
 
 /** Yields the lines that are not empty, as latin1 strings like all namespace paths. */

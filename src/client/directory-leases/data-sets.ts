@@ -1,7 +1,7 @@
 /**
  * Acquires the lease of a data set, a mount that only an explicit sync changes. That one lease, on
  * the mount's root, covers all its directories. A directory's listing therefore begins as soon as
- * its status is known, and also keeps the names that are looked up one by one.
+ * its status is known.
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -108,7 +108,7 @@ async function requestLease(
     const requestedAtMs = clock.monotonicMs();
     const { lease } = await masters.call(
       masterApi.leaseDirectory,
-      { directory },
+      { directory, isWide: purpose === "wide" || undefined },
       { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
     );
     const isOwn = lease !== undefined && holder === session.current;

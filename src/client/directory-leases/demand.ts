@@ -21,14 +21,19 @@ const missesPerLease = 8;
  */
 const leadingSiblings = 3;
 /**
+ * Lookups in this many subdirectories earn their parent a wide lease. Loaded ones count for less,
+ * because each gets its own lease with a listing if it is used any further.
+ */
+const siblingsPerWideLease = { unloaded: 4, loaded: 64 };
+/**
  * Rate limit for re-fetching attributes that can change despite a lease, such as atime: on average
  * one request per interval, in bursts of up to `refreshBurst`.
  */
 const refreshIntervalMs = 1000;
 const refreshBurst = 4;
 
-/** What a lease is requested for: a listing in some mode, or path lookups alone. */
-export type Purpose = LeaseMode | "path";
+/** What a lease is requested for: a listing in some mode, or lookups in or just below it. */
+export type Purpose = LeaseMode | "path" | "wide";
 
 interface Misses {
   readonly count: number;
@@ -44,6 +49,8 @@ export class Demand {
   readonly #clock: Clock;
   readonly #misses = lru<InodeId, Misses>(maxTracked);
   readonly #pathMisses = lru<InodeId, Misses>(maxTracked);
+  readonly #lookups = lru<InodeId, Misses>(maxTracked);
+  readonly #usedBelow = lru<InodeId, Misses>(maxTracked);
   readonly #loadedBelow = lru<InodeId, number>(maxTracked);
   readonly #refusedUntilMs = lru<string, number>(maxTracked);
   #nextRefreshMs = Number.NEGATIVE_INFINITY;
@@ -65,10 +72,28 @@ export class Demand {
     return this.#count(this.#pathMisses, directory, missesPerLease);
   }
 
-  #count(misses: Lru<InodeId, Misses>, directory: InodeId, needed: number): boolean {
+  /** Restarts the count of a directory that has turned out to have no listing to fetch. */
+  forgetMisses(directory: InodeId): void {
+    this.#misses.delete(directory);
+  }
+
+  /**
+   * Counts a lookup in a directory that no lease covers. Returns the lease to request now, if any: a
+   * wide one on its parent, or its own.
+   */
+  missUncovered({ inode, parent, loaded, mountPoint }: FileStatus): "wide" | "path" | undefined {
+    const lastMs = this.#lookups.peek(inode)?.atMs ?? Number.NEGATIVE_INFINITY;
+    if (this.#count(this.#lookups, inode, missesPerPage)) return loaded ? undefined : "path";
+    const isCounted = this.#clock.monotonicMs() - lastMs < windowMs;
+    if (isCounted || parent === undefined || mountPoint) return undefined;
+    const weight = 1 / siblingsPerWideLease[loaded ? "loaded" : "unloaded"];
+    return this.#count(this.#usedBelow, parent, 1, weight) ? "wide" : undefined;
+  }
+
+  #count(misses: Lru<InodeId, Misses>, directory: InodeId, needed: number, weight = 1): boolean {
     const atMs = this.#clock.monotonicMs();
     const known = misses.get(directory);
-    const count = known !== undefined && atMs - known.atMs < windowMs ? known.count + 1 : 1;
+    const count = weight + (known !== undefined && atMs - known.atMs < windowMs ? known.count : 0);
     misses.set(directory, { count: count < needed ? count : 0, atMs });
     return count >= needed;
   }

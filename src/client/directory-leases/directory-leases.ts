@@ -10,13 +10,13 @@ import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import type { LeaseMode } from "../../rpc/protocol/directory-leases.ts";
-import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
+import { type Actor, type FileStatus, fileStatus } from "../../rpc/protocol/namespace.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
 import { type KeptListing, minLocalFileBytes } from "../file-system.ts";
 import { isMoved, type Layouts } from "../read/layouts.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
 import { missesPerPage } from "./demand.ts";
-import { type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
+import { isObjectStart, type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
 import type { Entry, Listing } from "../metadata/listings.ts";
 import { PageLoader, pageSize } from "./page-loader.ts";
 import { isSameState, PathLeases } from "./path-leases.ts";
@@ -116,7 +116,12 @@ export class DirectoryLeases {
    * change without the directory lease being recalled, so they may be outdated.
    */
   status(inode: InodeId): FileStatus | undefined {
-    return this.#options.cache.leased(inode)?.status;
+    const { cache } = this.#options;
+    const listed = cache.leased(inode);
+    if (listed !== undefined) return listed.status;
+    // The entry count of a directory without a listing grows unnoticed while it is loaded.
+    const status = cache.lookedUp(inode)?.status;
+    return status?.kind === "directory" ? undefined : status;
   }
 
   /** Returns the leased directory of a file that is not in the UFS, as far as the feed has reported. */
@@ -139,9 +144,9 @@ export class DirectoryLeases {
 
   /** Implements `FileSystem.keepUnchanged`. */
   keepUnchanged(status: FileStatus, wantedMs: number): number {
-    const entry = this.#holder.listings.covered(status.inode);
+    const entry = this.#options.cache.leased(status.inode);
     if (entry === undefined) return this.paths.keepUnchanged(status, wantedMs);
-    const isSame = entry.state !== "unknown" && isSameState(entry.status, status);
+    const isSame = isSameState(entry.status, status);
     return isSame ? this.table.promise(entry.listing.directory, wantedMs) : 0;
   }
 
@@ -227,27 +232,32 @@ export class DirectoryLeases {
    * could be fetched, and undefined if only the masters can handle this open.
    */
   #open(inode: InodeId, layouts: Layouts): FileStatus | "missing" | undefined {
-    const entry = this.#holder.listings.covered(inode);
+    const { cache } = this.#options;
+    const listed = cache.leased(inode);
+    const lookup = cache.lookedUp(inode);
+    const entry = listed ?? lookup ?? this.#holder.listings.covered(inode);
     if (entry === undefined) return "missing";
     const { status } = entry;
     // Leave job outputs to the masters, which may have to run the job to produce the data.
     if (status.kind !== "file" || status.lineageId !== undefined) return undefined;
-    const isInDataSet = entry.listing.dataSet !== undefined;
+    if (!this.#may(status, permission.read)) return undefined;
     const isLarge = status.size > maxLeasedOpenBytes;
-    if ((isLarge && !isInDataSet) || !this.#may(status, permission.read)) return undefined;
-    if (this.#options.cache.leased(inode) === undefined) return "missing";
+    const leased = listed?.listing.directory ?? lookup?.lease;
+    if (leased === undefined) return isLarge ? undefined : "missing";
     if (status.size === 0) return status;
     const cached = layouts.cached(status, 0);
-    const layout = cached ?? entry.layout;
+    const layout = cached ?? listed?.layout ?? lookup?.layout;
     if (layout?.status.version !== status.version || isMoved(layout, status))
       return isLarge ? undefined : "missing";
+    if (isLarge && !isObjectStart(layout)) return undefined;
     // A large immutable file may be opened with FUSE passthrough. Ask the masters in that case,
-    // because the directory lease does not guarantee that the file is still immutable. That of a
-    // data set does.
+    // because the directory lease does not guarantee that the file is still immutable. In a
+    // read-only mount it does.
     const wasImmutable = (status.isImmutable ?? layout.status.isImmutable) === true;
-    if (wasImmutable && !isInDataSet && status.size >= minLocalFileBytes) return undefined;
+    const mayPass = wasImmutable && status.size >= minLocalFileBytes;
+    if (mayPass && !this.table.is(leased, "isReadOnly")) return undefined;
     if (cached === undefined) layouts.adopt(layout);
-    return status;
+    return mayPass ? fileStatus.with(status, { isImmutable: true }) : status;
   }
 
   /**
@@ -257,7 +267,6 @@ export class DirectoryLeases {
   async #reloadPageOf({ listing, name, status }: Entry): Promise<void> {
     const { demand, loading } = this.#holder;
     const { directory } = listing;
-    if (listing.found.has(name)) return;
     const unsorted = listing.sorted === undefined ? listing.entries.size : 0;
     const isCheap =
       listing.entries.size <= cheapPageSize &&

@@ -13,7 +13,7 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import { type LeaseRelease, maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
-import { type FileLayout, fileStatus } from "../../rpc/protocol/namespace.ts";
+import { type FileLayout, fileStatus, layoutWindowBytes } from "../../rpc/protocol/namespace.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { ChangeListener } from "../metadata/change-feed.ts";
 import type { Mutated, SentRequest, Session, SessionObserver } from "../session/session.ts";
@@ -37,13 +37,22 @@ const idleMs = 300_000;
  */
 const idleWhenFullMs = 20_000;
 const nearlyFull = 0.9;
-/** The share of the cache that data sets may fill. The rest is left for other directories. */
+/** The share of the cache that data sets and lookups may fill. The rest is for other listings. */
 const dataSetShare = 0.95;
 /**
- * Largest file that can be opened from cached metadata under a directory lease, outside a data
- * set. For larger files, a request to the masters costs little compared with reading the data.
+ * Largest file that can be opened from cached metadata under a directory lease, unless it is one UFS
+ * object. For larger files, a request to the masters costs little compared with reading the data.
  */
 export const maxLeasedOpenBytes = 1024 ** 2;
+
+/** Returns whether a layout has the first window of a file that is all of one UFS object. */
+export function isObjectStart({ status, segments, ufs, objectHolders }: FileLayout): boolean {
+  const last = segments.at(-1);
+  if (ufs === undefined || last === undefined || segments[0]!.fileOffset > 0) return false;
+  const end = last.fileOffset + last.length;
+  if (objectHolders !== undefined) return end >= layoutWindowBytes;
+  return end === status.size && segments.every(({ block }) => block?.writeId === ufs.writeId);
+}
 
 interface HolderOptions {
   readonly masters: Pick<MasterConnection, "call">;
@@ -64,6 +73,8 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
   readonly loading = new Map<InodeId, Promise<boolean>>();
   /** The request in flight for each lease that comes without a listing. */
   readonly acquiring = new Map<InodeId, Promise<void>>();
+  /** The leases that lookups wait for, also while another grant must end first. These never reject. */
+  readonly covering = new Map<InodeId, Promise<unknown>>();
   readonly #options: HolderOptions;
   /** The highest sequence number of a request that failed and may still be applied. */
   #inDoubt: number | undefined;
@@ -71,6 +82,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
   #isLive = false;
   #sweptMs = 0;
   #droppedUnusedMs = 0;
+  #droppedExpiredMs = 0;
 
   constructor(options: HolderOptions) {
     const { masters, session, cache, clock, capacity } = options;
@@ -118,19 +130,24 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
     return isLeased || this.table.size < maxLeasesPerSession;
   }
 
+  get mayCacheLookups(): boolean {
+    return this.#isLive && this.#inDoubt === undefined;
+  }
+
   admits(root: InodeId | undefined, index: number): boolean {
     return root !== undefined && this.table.isHeldSince(root, index) && this.mayLoadDataSet(root);
   }
 
   /**
-   * Caches the block locations of a file that consists of a single extent, if it is small or in a
-   * data set. This is safe because compaction never moves the data of such a file.
+   * Caches the block locations of a file that is one UFS object or one small extent. This is safe
+   * because compaction never moves the data of such a file.
    */
   onLayout(layout: FileLayout, token?: BlockToken): void {
-    const { inode, size, dataSet } = layout.status;
-    if (size > maxLeasedOpenBytes && dataSet === undefined) return;
-    if ((layout.segments[0]?.length ?? 0) !== size) return;
+    const { inode, size } = layout.status;
+    const isExtent = size <= maxLeasedOpenBytes && (layout.segments[0]?.length ?? 0) === size;
+    if (!isExtent && !isObjectStart(layout)) return;
     this.listings.covered(inode)?.setLayout(layout, token);
+    this.listings.lookups.of(inode)?.setLayout(layout, token);
   }
 
   onChange(change: Parameters<ChangeListener["onChange"]>[0]): void {
@@ -171,13 +188,12 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
     return listing.dataSet === undefined || !(listing.isComplete || isCrowded);
   }
 
-  /** Watches for the changes that recall no lease. A loaded directory of a data set has none. */
+  /** Watches for the changes that recall no lease. In a data set, lookups report them. */
   onListing({ self, since }: Listing): void {
-    const { inode, dataSet, loaded } = self.status;
+    const { inode, dataSet } = self.status;
     const index = indexOfPosition(Math.ceil(since) as Position) - 1;
     const { watches } = this.#options;
     if (dataSet === undefined) watches?.add(directoryTopic(inode), index);
-    else if (!loaded) watches?.forCache(directoryTopic(inode), index);
   }
 
   onConfirmed(atMs: number): void {
@@ -194,6 +210,10 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
     if (fill > nearlyFull && atMs - this.#droppedUnusedMs >= idleMs) {
       this.#droppedUnusedMs = atMs;
       listings.dropUnused();
+    }
+    if (fill > nearlyFull && atMs - this.#droppedExpiredMs >= idleWhenFullMs) {
+      this.#droppedExpiredMs = atMs;
+      listings.lookups.dropExpired(atMs);
     }
     const isBusy = atMs - table.usedExclusivelyMs < idleExclusiveMs;
     table.releaseIdle(isBusy ? idleExclusiveWhenBusyMs : idleExclusiveMs, "exclusive");
@@ -235,14 +255,15 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
   /** Copies committed atime updates into the cache, so that later reads do not send them again. */
   #touch({ reads }: CommandOf<"touchAtimes">, position: number, isExact: boolean): void {
     for (const { inode, at: atime, previous } of reads) {
-      const entry = this.listings.covered(inode);
-      if (entry === undefined || entry.state === "unknown" || entry.position > position) continue;
-      if (!setsAtime({ at: atime, previous }, entry.status)) continue;
-      // Do not advance the entry's log position. The result of an earlier command may still arrive,
-      // and would then be ignored as outdated.
-      entry.update(fileStatus.with(entry.status, { atime }), entry.position);
-      // If the masters skipped some reads, let the change feed mark the entry for a refresh.
-      if (isExact) entry.touchedIndex = indexOfPosition(position as Position);
+      for (const entry of [this.listings.covered(inode), this.listings.lookups.of(inode)]) {
+        if (entry === undefined || entry.state === "unknown" || entry.position > position) continue;
+        if (!setsAtime({ at: atime, previous }, entry.status)) continue;
+        // Do not advance the entry's log position. The result of an earlier command may still arrive,
+        // and would then be ignored as outdated.
+        entry.update(fileStatus.with(entry.status, { atime }), entry.position);
+        // If the masters skipped some reads, let the change feed mark the entry for a refresh.
+        if (isExact) entry.touchedIndex = indexOfPosition(position as Position);
+      }
     }
   }
 

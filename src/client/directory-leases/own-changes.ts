@@ -42,7 +42,7 @@ export function isHarmless({ kind }: ClientCommand): boolean {
 }
 
 export class OwnChanges {
-  /** For each listing request in flight, the changes that have arrived since it was sent. */
+  /** For each listing or lookup in flight, the changes that have arrived since it was sent. */
   readonly logs = new Set<ChangeLog>();
   readonly #listings: Listings;
   readonly #capacity: number;
@@ -110,6 +110,24 @@ export class OwnChanges {
     }
   }
 
+  /** Like `replay`, for the result of a lookup. */
+  replayOnLookups(log: ChangeLog, readAt: number): void {
+    for (const { change, position } of log)
+      if (position > readAt) this.#applyToLookups(change, position);
+  }
+
+  /** Drops what has changed, since its write-back would go unnoticed without a watch. */
+  #applyToLookups(change: Change, position: number): void {
+    const { lookups } = this.#listings;
+    if (change.kind === "status") lookups.drop(change.inode);
+    else if (change.directory === undefined) lookups.clear();
+    else if (change.kind === "unknown") lookups.drop(change.directory);
+    else {
+      lookups.drop(lookups.at(change.directory, change.name)?.inode);
+      lookups.of(change.directory)?.update(undefined, position);
+    }
+  }
+
   /**
    * Records that `key` changed at `position`. Returns false instead if it may have changed later.
    */
@@ -121,6 +139,7 @@ export class OwnChanges {
 
   #record(change: Change, position: number): void {
     for (const log of this.logs) log.push({ change, position });
+    this.#applyToLookups(change, position);
     this.#apply(change, position);
   }
 

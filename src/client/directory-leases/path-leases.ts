@@ -1,11 +1,13 @@
 /**
  * Leases the directories that paths lead through, without listing them. The cached name of a
  * directory or symbolic link may be used only under a lease: after another client's `mv d d.bak`,
- * `cd d && rm *` must not reach the renamed directory.
+ * `cd d && rm *` must not reach the renamed directory. The same leases cover the files that are looked
+ * up there (lookup-loader.ts).
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { maxLeasesPerSession } from "../../rpc/protocol/directory-leases.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { positionOfRead } from "../metadata/listings.ts";
 import { acquireUnlisted, type DataSetOptions } from "./data-sets.ts";
 import type { LeaseHolder } from "./holder.ts";
 
@@ -34,6 +36,7 @@ export class PathLeases {
     const { cache } = this.#options;
     const listed = listings.of(parent)?.entries.get(name)?.inode;
     if (listed === inode && table.remainingMs(parent) > 0) return true;
+    if (cache.lookedUpName(parent, name)?.inode === inode) return true;
     if (cache.name(parent, name) !== inode) return false;
     const index = cache.indexOfName(parent, name);
     return [inode, parent].some(
@@ -48,6 +51,9 @@ export class PathLeases {
   keepName(parent: InodeId, name: string, { inode, kind }: FileStatus, wantedMs: number): number {
     if (wantedMs === 0 || !this.covers(parent, name, inode)) return 0;
     const { table } = this.#holder;
+    const lookup = this.#options.cache.lookedUpName(parent, name);
+    if (lookup?.inode === inode)
+      return table.promiseUnlisted(lookup.lease, wantedMs, table.lookupMs(lookup));
     const leased = kind === "directory" ? inode : parent;
     this.#want(leased);
     return table.promiseUnlisted(leased, wantedMs, this.#options.cache.nameLeftMs(parent, name));
@@ -57,6 +63,9 @@ export class PathLeases {
   keepUnchanged(status: FileStatus, wantedMs: number): number {
     const { table } = this.#holder;
     const { cache } = this.#options;
+    const lookup = cache.lookedUp(status.inode);
+    if (lookup !== undefined && isSameState(lookup.status, status))
+      return table.promiseUnlisted(lookup.lease, wantedMs, table.lookupMs(lookup));
     const found = wantedMs > 0 ? cache.placedStatus(status.inode) : undefined;
     if (found === undefined || !table.has(found.parent) || !isSameState(found.status, status))
       return 0;
@@ -74,13 +83,63 @@ export class PathLeases {
     this.#want(parent);
   }
 
-  #want(directory: InodeId): void {
+  /** Returns whether a file's cached name is older than a lease that another lookup could use. */
+  predatesLease(parent: InodeId, name: string, { persistence }: FileStatus): boolean {
+    const { table } = this.#holder;
+    if (persistence !== "persisted" || table.remainingMs(parent) === 0) return false;
+    return !table.isHeldSince(parent, this.#options.cache.indexOfName(parent, name));
+  }
+
+  /** Counts a lookup of an uncached name in a directory, and may request a lease beside it. */
+  onMiss(status: FileStatus): void {
+    const { table, listings, demand, covering } = this.#holder;
+    const { inode, parent, dataSet } = status;
+    if (dataSet !== undefined || table.has(inode) || listings.lookups.of(inode)) return;
+    const purpose = demand.missUncovered(status);
+    const leased = purpose === "wide" ? parent! : inode;
+    if (purpose === undefined || (purpose === "path" && covering.has(leased))) return;
+    const request: Promise<unknown> = this.#acquire(leased, purpose)
+      .catch(() => undefined)
+      .then(() => covering.get(leased) === request && covering.delete(leased));
+    covering.set(leased, request);
+  }
+
+  /**
+   * Waits for the requested leases that may cover a directory. Returns whether one was granted after
+   * log index `index`.
+   */
+  async isGrantedAfter({ inode, parent = inode }: FileStatus, index: number): Promise<boolean> {
+    const { table, covering } = this.#holder;
+    await covering.get(inode);
+    await covering.get(parent);
+    if (table.has(inode)) return !table.isHeldSince(inode, index);
+    return (
+      table.is(parent, "isWide") && (table.idOf(parent, "shared") ?? 0) > positionOfRead(index)
+    );
+  }
+
+  async #acquire(directory: InodeId, purpose: "wide" | "path"): Promise<void> {
+    const { table, loading, acquiring } = this.#holder;
+    // Of two concurrent grants, the masters would report the first as refused.
+    while (loading.has(directory) || acquiring.has(directory))
+      await (loading.get(directory) ?? acquiring.get(directory));
+    const isHeld = purpose === "wide" ? table.is(directory, "isWide") : table.has(directory);
+    if (!isHeld && this.#mayRequest(directory, purpose))
+      await acquireUnlisted(this.#options, this.#holder, directory, purpose);
+  }
+
+  #mayRequest(directory: InodeId, purpose: "wide" | "path"): boolean {
     const { table, demand, loading, acquiring } = this.#holder;
-    if (table.has(directory) || loading.has(directory) || demand.isRefused(directory, "path"))
-      return;
-    // Leave the other half of the leases for listings and deferred changes.
-    const fits = table.size + acquiring.size < maxLeasesPerSession / 2;
-    if (!fits || !this.#holder.mayLoad(directory, 0) || !demand.missOnPath(directory)) return;
+    if (loading.has(directory) || demand.isRefused(directory, purpose)) return false;
+    // Leave the other half of the leases for listings and deferred changes. A wide lease saves many.
+    const fits = purpose === "wide" || table.size + acquiring.size < maxLeasesPerSession / 2;
+    return fits && this.#holder.mayLoad(directory, 0);
+  }
+
+  #want(directory: InodeId): void {
+    const { table, demand } = this.#holder;
+    if (table.has(directory) || !this.#mayRequest(directory, "path")) return;
+    if (!demand.missOnPath(directory)) return;
     // Until the grant, and after a failure, lookups go to the masters.
     acquireUnlisted(this.#options, this.#holder, directory, "path").catch(() => undefined);
   }

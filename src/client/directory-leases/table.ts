@@ -72,6 +72,10 @@ export interface LeaseTableOptions {
 /** One directory lease. Its timestamps are from the monotonic clock. */
 interface Lease {
   readonly id: Position;
+  /** The id of the first of the grants that have followed each other without a gap. */
+  readonly firstId: Position;
+  readonly isWide: boolean;
+  readonly isReadOnly: boolean;
   mode: LeaseMode;
   readonly terms: DeferralTerms | undefined;
   /** The latest log index at which the lease is known to have been valid and not recalled. */
@@ -135,7 +139,12 @@ export class LeaseTable {
   /** Returns whether the lease has been held ever since a read at log index `index`. */
   isHeldSince(directory: InodeId, index: number): boolean {
     const lease = this.#leases.get(this.#leased(directory));
-    return lease !== undefined && indexOfPosition(lease.id) <= index;
+    return lease !== undefined && indexOfPosition(lease.firstId) <= index;
+  }
+
+  /** Returns whether the lease was granted with a property; see `LeaseGrant`. */
+  is(directory: InodeId, property: "isWide" | "isReadOnly"): boolean {
+    return this.#leases.get(this.#leased(directory))?.[property] === true;
   }
 
   /** Returns the id of a lease that can be trusted. */
@@ -169,6 +178,14 @@ export class LeaseTable {
     } = this.#leases.get(this.#leased(directory))!;
     if (nowMs >= expiringFromMs && nowMs < freshUntilMs) this.#expiring.add(directory);
     return Math.max(0, Math.min(remainingMs, freshUntilMs - nowMs));
+  }
+
+  /** Like `freshMs`, for a name that has its own expiry. */
+  lookupMs(lookup: { lease: InodeId; requestedAtMs: number; freshForMs: number }): number {
+    const { lease, requestedAtMs, freshForMs } = lookup;
+    const remainingMs = this.remainingMs(lease);
+    if (requestedAtMs < this.#resumedMs && freshForMs < Infinity) return 0;
+    return Math.max(0, Math.min(remainingMs, requestedAtMs + freshForMs - this.usedMs));
   }
 
   /**
@@ -254,6 +271,9 @@ export class LeaseTable {
     const index = Math.max(grant.index, known?.id === id ? known.index : 0);
     this.#leases.set(directory, {
       id,
+      firstId: this.#leases.get(directory)?.firstId ?? id,
+      isWide: grant.isWide === true,
+      isReadOnly: grant.isReadOnly === true,
       index,
       terms: grant.terms,
       heldSinceMs: known?.heldSinceMs ?? nowMs,

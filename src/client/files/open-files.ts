@@ -3,7 +3,7 @@
  *
  * Invariants
  * 1. An open contacts the masters, for close-to-open consistency and the permission check, unless
- *    it only reads a small file in a leased directory, or its caller has just done so (`resolved`).
+ *    it only reads a file that a directory lease covers, or its caller has just done so (`resolved`).
  * 2. An inode has one `SharedFile`, from the first call that needs it until the last close.
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";

@@ -23,6 +23,7 @@ import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import { directoryTopic, inodeTopic } from "../../rpc/protocol/master/feed.ts";
 import { type ChangeTime, LastChanges } from "./last-changes.ts";
+import type { LeasedLookup } from "./leased-lookups.ts";
 import { type Entry, type Listing, Listings, positionOfRead } from "./listings.ts";
 import { type CacheEntry, type Leases, Validity } from "./validity.ts";
 import type { Watch, Watches } from "./watches.ts";
@@ -155,13 +156,24 @@ export class MetadataCache implements ChangeListener {
   }
 
   status(inode: InodeId): FileStatus | undefined {
-    return this.leased(inode)?.status ?? this.#singleStatus(inode)?.value;
+    return (this.leased(inode) ?? this.lookedUp(inode))?.status ?? this.#singleStatus(inode)?.value;
   }
 
   /** Returns an inode's entry if it is valid by a lease. */
   leased(inode: InodeId): Entry | undefined {
     const entry = this.listings.covered(inode);
     return entry !== undefined && this.#validity.byLease(entry) ? entry : undefined;
+  }
+
+  /** Like `leased`, for an inode that was looked up singly. */
+  lookedUp(inode: InodeId): LeasedLookup | undefined {
+    const lookup = this.#validity.ifValid(this.listings.lookups.of(inode));
+    return lookup?.state === "current" ? lookup : undefined;
+  }
+
+  /** Returns a name that was looked up singly, if it is valid by a lease. */
+  lookedUpName(parent: InodeId, name: string): LeasedLookup | undefined {
+    return this.#validity.ifValid(this.listings.lookups.at(parent, name));
   }
 
   /** Returns a directory's listing if its names are valid. */
@@ -218,7 +230,7 @@ export class MetadataCache implements ChangeListener {
   /** Returns the inode of a name, "absent", or undefined when it is not known. */
   name(parent: InodeId, name: string): InodeId | "absent" | undefined {
     const listing = this.listing(parent);
-    const listed = listing?.child(name);
+    const listed = listing?.child(name) ?? this.lookedUpName(parent, name)?.inode;
     if (listed !== undefined) return listed;
     const key = nameKey(parent, name);
     // A name stays missing in a data set until it is loaded, which the feed reports.
@@ -243,7 +255,7 @@ export class MetadataCache implements ChangeListener {
     const isUnlisted = status.kind === "directory" && listings.of(status.inode) === undefined;
     if (isUnlisted && this.#validity.leases?.admits(status.dataSet, index) === true)
       listings.begin(status, positionOfRead(index));
-    else listings.update(status.inode, status, positionOfRead(index));
+    listings.update(status.inode, status, positionOfRead(index));
     if (index < this.#changed.get(status.inode).index) return;
     if (index < (this.#statuses.get(status.inode)?.index ?? 0)) return;
     this.#setStatus(status, { index, requestedAtMs });
@@ -251,7 +263,7 @@ export class MetadataCache implements ChangeListener {
 
   #setStatus(value: FileStatus, { index, requestedAtMs }: ResponseFreshness): void {
     const { inode } = value;
-    if (this.leased(inode) !== undefined) {
+    if ((this.leased(inode) ?? this.lookedUp(inode)) !== undefined) {
       this.forgetStatus(inode);
       return;
     }
@@ -275,7 +287,7 @@ export class MetadataCache implements ChangeListener {
   }
 
   #setName(parent: InodeId, name: string, value: InodeId, at: ResponseFreshness): void {
-    if (this.listing(parent)?.child(name) === value) {
+    if ((this.listing(parent)?.child(name) ?? this.lookedUpName(parent, name)?.inode) === value) {
       this.forgetName(parent, name);
       return;
     }
@@ -285,11 +297,8 @@ export class MetadataCache implements ChangeListener {
     this.#places.set(value, { parent, index });
   }
 
-  /** Caches the result of a lookup. The lease of a data set also covers names beyond its listings. */
+  /** Caches the result of a lookup. */
   putLookup(parent: InodeId, name: string, status: FileStatus, at: ResponseFreshness): void {
-    const listing = name === "." || name === ".." ? undefined : this.listings.of(parent);
-    if (listing !== undefined && this.#validity.leases?.admits(listing.dataSet, at.index) === true)
-      this.listings.addFound(listing, name, status, positionOfRead(at.index));
     this.putName(parent, name, status.inode, at);
     this.putStatus(status, at);
   }

@@ -17,7 +17,9 @@ import { callerToMasters, hasChangingGroups } from "../caller.ts";
 import type { Capacity, DirectoryEntry, KeptListing, LookupOptions } from "../file-system.ts";
 import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
 import { needsNameLease } from "../directory-leases/path-leases.ts";
-import type { MetadataCache } from "./cache.ts";
+import { lookUpLeased } from "../directory-leases/lookup-loader.ts";
+import type { PathPlace } from "../path-names.ts";
+import type { Mark, MetadataCache } from "./cache.ts";
 import { noSuchName } from "./no-such-name.ts";
 import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
 import { type PersistProgress, untilPersisted, untilTagged } from "../write/until-persisted.ts";
@@ -74,13 +76,7 @@ export abstract class InodeMetadata {
     }
     const mark = this.cache.mark();
     try {
-      const { status, appliedIndex, layout } = await this.read(masterApi.lookup, {
-        parent,
-        name,
-        consistency: "linearizable",
-        // Elsewhere a later open must ask again, since the file may be written in between.
-        withLayout: leases?.isInDataSet(parent) === true || undefined,
-      });
+      const { status, appliedIndex, layout } = await this.#ask({ parent, name }, mark, isMiss);
       const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
       this.cache.putLookup(parent, name, status, at);
       if (layout !== undefined) {
@@ -97,11 +93,31 @@ export abstract class InodeMetadata {
     }
   }
 
+  async #ask(place: PathPlace, { requestedAtMs }: Mark, isMiss: boolean) {
+    const { leaseHolder } = this.options;
+    // Such a name is probably unknown or due for a sync, so a follower would only redirect the call.
+    const directory = this.cache.status(place.parent);
+    const from =
+      directory?.loaded === false && directory.dataSet === undefined ? "leader" : undefined;
+    const send = (withCover?: { expired: readonly string[] }) =>
+      this.read(masterApi.lookup, { ...place, consistency: "linearizable", withCover }, from);
+    if (leaseHolder === undefined || this.identity === "unknown") return send();
+    const { paths } = this.leases!;
+    if (isMiss && directory !== undefined) paths.onMiss(directory);
+    const response = await lookUpLeased(leaseHolder, place, requestedAtMs, send);
+    const { cover, status, appliedIndex } = response;
+    if (cover !== undefined || status.kind !== "file" || directory === undefined) return response;
+    // Repeating a lookup that has overtaken its lease saves the request of the open, and later ones.
+    const isEarly = await paths.isGrantedAfter(directory, appliedIndex);
+    return isEarly ? lookUpLeased(leaseHolder, place, requestedAtMs, send) : response;
+  }
+
   /** Returns whether a cached name has a lease, or needs none. */
   #isCurrent(parent: InodeId, name: string, inode: InodeId): boolean {
     if (this.leases?.paths.covers(parent, name, inode) === true) return true;
     const status = this.cachedStatus(inode);
-    return status !== undefined && !needsNameLease(status);
+    if (status === undefined || needsNameLease(status)) return false;
+    return this.leases?.paths.predatesLease(parent, name, status) !== true;
   }
 
   /**

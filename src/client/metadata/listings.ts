@@ -4,20 +4,15 @@
  *
  * Invariants
  * 1. A listing is loaded in name order. It has exactly the directory's names up to the name `upTo`,
- *    or all of them if it is complete. Only in a data set, `found` has some of the later names.
+ *    or all of them if it is complete.
  * 2. `covered` returns only entries whose attributes the lease protects: those of the directory
  *    itself and of its non-directory children with one link.
  * 3. Attributes are never replaced by older ones, as ordered by Raft log position.
  */
 import { type InodeId, positionOf } from "../../lib/ids.ts";
-import {
-  type FileLayout,
-  fileLayout,
-  type FileStatus,
-  maxNameBytes,
-} from "../../rpc/protocol/namespace.ts";
-import type { BlockToken } from "../../security/block-tokens.ts";
-import { pack, PackedStatus, unpack } from "./packed.ts";
+import { type FileStatus, maxNameBytes } from "../../rpc/protocol/namespace.ts";
+import { LeasedInode } from "./leased-inode.ts";
+import { LeasedLookups } from "./leased-lookups.ts";
 
 /**
  * Returns a position for ordering a read against changes. A read served at Raft log entry `index`
@@ -27,66 +22,14 @@ export function positionOfRead(index: number): number {
   return positionOf(index + 1, 0) - 0.5;
 }
 
-export class Entry {
+export class Entry extends LeasedInode {
   readonly listing: Listing;
   readonly name: string;
-  readonly inode: InodeId;
-  /** The Raft log position at which the cached attributes were last updated or invalidated. */
-  position = 0;
-  /**
-   * Whether the cached attributes are up to date. `lagging` means that they are, except perhaps for
-   * fields that can change without a lease recall, such as atime.
-   */
-  state: "current" | "lagging" | "unknown" = "unknown";
-  /** The log index at which this client last set the atime. */
-  touchedIndex = 0;
-  /** Whether this client has ever received or requested the file's layout (its block locations). */
-  isLocated = false;
-  readonly #status = new PackedStatus();
-  #statusPosition = 0;
-  #layout: string | undefined;
-  #token: BlockToken | undefined;
 
   constructor(listing: Listing, name: string, status: FileStatus, position: number) {
+    super(status, position);
     this.listing = listing;
     this.name = name;
-    this.inode = status.inode;
-    this.update(status, position);
-  }
-
-  /** The last known attributes. */
-  get status(): FileStatus {
-    return this.#status.get();
-  }
-
-  /** The last known layout, which may be of an earlier version. */
-  get layout(): FileLayout | undefined {
-    if (this.#layout === undefined) return undefined;
-    const layout = unpack(fileLayout, this.#layout);
-    return this.#token === undefined ? layout : fileLayout.with(layout, { tokens: [this.#token] });
-  }
-
-  /** `token` is shared by a page of the listing. Without it, the layout has its own. */
-  setLayout(layout: FileLayout, token: BlockToken | undefined): void {
-    this.#layout = pack(fileLayout, layout);
-    this.#token = token;
-    this.isLocated = true;
-  }
-
-  /**
-   * Caches the attributes as of Raft log `position`. An undefined `status` invalidates them
-   * instead.
-   */
-  update(status: FileStatus | undefined, position: number): void {
-    // Store the newest attributes seen, even if a later change has already invalidated them.
-    // Callers still use the last known mode of a directory.
-    if (status !== undefined && position >= this.#statusPosition) {
-      this.#status.set(status);
-      this.#statusPosition = position;
-    }
-    if (position < this.position) return;
-    this.position = position;
-    this.state = status === undefined || status.attributesPending === true ? "unknown" : "current";
   }
 }
 
@@ -98,8 +41,6 @@ export class Listing {
   readonly entries = new Map<string, Entry>();
   /** The root of the data set whose lease covers this directory, if it is in one. */
   readonly dataSet: InodeId | undefined;
-  /** Entries of a data set that were looked up singly, and that no page has included yet. */
-  readonly found = new Map<string, Entry>();
   /** Whether a program has used the listing since the last `dropUnused`. */
   isUsed = true;
   upTo = "";
@@ -125,7 +66,7 @@ export class Listing {
   /** Returns the inode of a name, "absent", or undefined if the listing cannot tell. */
   child(name: string): InodeId | "absent" | undefined {
     if (name === "." || name === ".." || name.length > maxNameBytes) return undefined;
-    if (!this.decides(name)) return this.found.get(name)?.inode;
+    if (!this.decides(name)) return undefined;
     return this.entries.get(name)?.inode ?? "absent";
   }
 
@@ -139,6 +80,8 @@ export class Listing {
 const entriesPerListing = 2;
 
 export class Listings {
+  /** The names that are cached without a listing. They share the capacity. */
+  readonly lookups = new LeasedLookups();
   readonly #listings = new Map<InodeId, Listing>();
   readonly #covered = new Map<InodeId, Entry>();
   /** The listings of each data set, by its root. */
@@ -151,9 +94,9 @@ export class Listings {
     this.#onCovered = onCovered;
   }
 
-  /** The number of names in all listings, plus `entriesPerListing` for each one in a data set. */
+  /** The number of cached names, plus `entriesPerListing` for each listing in a data set. */
   get size(): number {
-    return this.#size;
+    return this.#size + this.lookups.size;
   }
 
   of(directory: InodeId): Listing | undefined {
@@ -183,19 +126,7 @@ export class Listings {
     return this.#dataSets.has(root);
   }
 
-  /** Adds an entry of a data set that was looked up by name. */
-  addFound(listing: Listing, name: string, status: FileStatus, position: number): void {
-    if (listing.decides(name) || listing.entries.has(name) || listing.found.has(name)) return;
-    listing.found.set(name, this.#newEntry(listing, name, status, position));
-  }
-
   set(listing: Listing, name: string, status: FileStatus, position: number): void {
-    const found = listing.found.get(name);
-    if (found !== undefined) {
-      listing.found.delete(name);
-      listing.entries.set(name, found);
-      listing.sorted = undefined;
-    }
     const known = listing.entries.get(name);
     if (known?.inode === status.inode && this.#covered.get(known.inode) === known) {
       this.update(status.inode, status, position);
@@ -203,15 +134,11 @@ export class Listings {
     }
     if (known?.inode === status.inode && position < known.position) return;
     this.remove(listing, name);
-    listing.entries.set(name, this.#newEntry(listing, name, status, position));
-    listing.sorted = undefined;
-  }
-
-  #newEntry(listing: Listing, name: string, status: FileStatus, position: number): Entry {
     const entry = new Entry(listing, name, status, position);
+    listing.entries.set(name, entry);
+    listing.sorted = undefined;
     this.#size++;
     if (status.kind !== "directory" && status.nlink === 1) this.#cover(entry);
-    return entry;
   }
 
   #cover(entry: Entry): void {
@@ -220,10 +147,9 @@ export class Listings {
   }
 
   remove(listing: Listing, name: string): void {
-    const entry = listing.entries.get(name) ?? listing.found.get(name);
+    const entry = listing.entries.get(name);
     if (entry === undefined) return;
     listing.entries.delete(name);
-    listing.found.delete(name);
     listing.sorted = undefined;
     this.#size--;
     if (this.#covered.get(entry.inode) === entry) this.#covered.delete(entry.inode);
@@ -231,6 +157,7 @@ export class Listings {
 
   /** Updates or invalidates an inode's cached attributes, if a directory lease protects them. */
   update(inode: InodeId, status: FileStatus | undefined, position: number): void {
+    this.lookups.of(inode)?.update(status, position);
     const entry = this.#covered.get(inode);
     if (entry === undefined) return;
     entry.update(status, position);
@@ -241,7 +168,6 @@ export class Listings {
     const listing = this.#listings.get(directory);
     if (listing === undefined) return;
     for (const name of listing.entries.keys()) this.remove(listing, name);
-    for (const name of listing.found.keys()) this.remove(listing, name);
     this.#listings.delete(directory);
     this.#covered.delete(directory);
     const { dataSet } = listing;
@@ -254,12 +180,14 @@ export class Listings {
 
   /** Drops everything that the lease on a directory covers. */
   dropLeased(directory: InodeId): void {
+    this.lookups.dropLeased(directory);
     this.drop(directory);
     for (const listing of this.#dataSets.get(directory) ?? []) this.drop(listing.directory);
   }
 
-  /** Drops the listings of data sets that have not been used since the previous call. */
+  /** Drops the lookups, and the listings of data sets, that were not used since the previous call. */
   dropUnused(): void {
+    this.lookups.dropUnused();
     for (const listings of this.#dataSets.values()) {
       for (const listing of listings) {
         if (!listing.isUsed) this.drop(listing.directory);

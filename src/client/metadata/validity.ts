@@ -3,7 +3,7 @@
  *
  * - by time, for `blindLifetimeMs` after it was requested. A missing name is never valid by time alone;
  * - by the change feed, for `feedLifetimeMs`, while the feed is current and watches its topic;
- * - by a lease, until the lease ends or its directory is due for a sync with the UFS.
+ * - by a lease, until the lease ends or its listing or name is due for a sync with the UFS.
  *
  * Invariant: a valid entry is at most `blindLifetimeMs` out of date, and one that is valid by a lease
  * is current. Validity is checked on access, not by a timer.
@@ -11,6 +11,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { feedSilenceMs } from "./change-feed.ts";
+import type { LeasedLookup } from "./leased-lookups.ts";
 import type { Entry, Listing } from "./listings.ts";
 import type { Watch } from "./watches.ts";
 
@@ -40,8 +41,9 @@ export interface Leases {
   readonly table: {
     remainingMs(directory: InodeId): number;
     freshMs(directory: InodeId): number;
+    lookupMs(lookup: LeasedLookup): number;
   };
-  /** Returns whether a read at log index `index` can be cached under the lease of a data set. */
+  /** Returns whether a read at log index `index` can be cached under the lease on `root`. */
   admits(root: InodeId | undefined, index: number): boolean;
   /** Called when a listing begins. */
   onListing(listing: Listing): void;
@@ -62,6 +64,13 @@ export class Validity {
   /** Returns how long the names of a listing stay valid, or 0. */
   listingMs({ directory }: Listing): number {
     return this.leases?.table.freshMs(directory) ?? 0;
+  }
+
+  /** Returns a looked-up name if it is valid. */
+  ifValid(lookup: LeasedLookup | undefined): LeasedLookup | undefined {
+    if (lookup === undefined || (this.leases?.table.lookupMs(lookup) ?? 0) === 0) return undefined;
+    lookup.isUsed = true;
+    return lookup;
   }
 
   /** Returns whether an entry's attributes are valid. A directory's own do not expire with its names. */

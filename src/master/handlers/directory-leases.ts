@@ -17,7 +17,7 @@ import type { CallContext } from "../../rpc/tcp/server.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf, inodeStatus } from "../state/core/queries.ts";
+import { inodeOf, inodeStatus, mountOf } from "../state/core/queries.ts";
 import { grantableMode, leasesLeft } from "../state/directory-leases/eligibility.ts";
 import {
   type DirectoryLease,
@@ -29,7 +29,7 @@ import {
 } from "../state/directory-leases/table.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
-import { listedAtMs } from "../ufs-sync/freshness.ts";
+import { comparedAtMs, listedAtMs } from "../ufs-sync/freshness.ts";
 import { deferralTermsOf } from "./deferral-terms.ts";
 import {
   confirmedLeader,
@@ -64,18 +64,29 @@ export function serveDirectoryLeases(server: MasterServer, parts: MasterParts): 
 
   server.handle(masterApi.leaseDirectory, async (request, call) => {
     await confirmedLeader(parts, call.signal);
-    // Outside a data set, a lease without a listing serves only lookups of directories and links.
+    // Under auditing, a lease without a listing serves only lookups of directories and links.
+    if (request.isWide === true && !mayCoverLookups(parts, request.directory))
+      return { lease: undefined };
     const acquire = isInDataSet(metastore, request.directory) ? acquireForListing : acquireLease;
     const id = await acquire(parts, { ...request, lease: "shared" }, call);
     return { lease: listedLease(parts, request, id)?.lease };
   });
 }
 
+function mayCoverLookups(parts: MasterParts, directory: InodeId): boolean {
+  const { intervalMs } = syncIntervalOf(
+    parts.metastore,
+    directory,
+    parts.config.master.syncIntervalMs,
+  );
+  return intervalMs !== 0 && !isAudited(parts);
+}
+
 /**
  * Returns whether file operations are audited. If so, no listings are leased, because they
  * let clients open files without contacting a master, which would bypass the audit log.
  */
-function isAudited({ config }: MasterParts): boolean {
+export function isAudited({ config }: MasterParts): boolean {
   return config.security.audit.fileOperations;
 }
 
@@ -142,6 +153,7 @@ interface Listing {
   readonly holder?: SessionId | undefined;
   readonly lease?: LeaseMode | undefined;
   readonly renews?: Position | undefined;
+  readonly isWide?: boolean | undefined;
 }
 
 /**
@@ -162,7 +174,7 @@ export async function acquireForListing(
 
 async function acquireLease(
   parts: MasterParts,
-  { directory, caller, holder: session, lease, renews }: Listing,
+  { directory, caller, holder: session, lease, renews, isWide }: Listing,
   { principal, signal }: Pick<CallContext, "principal" | "signal">,
   isCacheable: (directory: Inode) => boolean = () => true,
 ): Promise<Position | undefined> {
@@ -174,7 +186,7 @@ async function acquireLease(
   const applicant = { session, caller, isUntrusted, clusterTimeMs: nowMsOf(parts) };
   // Avoid a Raft proposal if the lease would be refused, or if the listing could not be cached.
   const isPossible =
-    grantableMode(metastore, applicant, directory, mode) !== undefined &&
+    grantableMode(metastore, applicant, directory, mode, isWide) !== undefined &&
     isCacheable(inodeOf(metastore, directory)!);
   const held = leaseOf(metastore, { directory, session });
   // Without `renews`, the client may be releasing this lease, and needs one with a higher id.
@@ -184,7 +196,7 @@ async function acquireLease(
   if (parts.leading() === undefined) throw parts.leadership.error();
   if (!isPossible) return undefined;
   if (held === undefined && leasesLeft(metastore, applicant) <= 0) return undefined;
-  const request = ownRequest([{ kind: "grantDirectory", session, directory, mode }]);
+  const request = ownRequest([{ kind: "grantDirectory", session, directory, mode, isWide }]);
   const outcome = await proposer
     .submit({ ...request, caller, isUntrusted }, signal)
     .catch(undefinedOn("Busy", "DiskFull"));
@@ -207,7 +219,7 @@ export function listedLease(
 
 function grantOf(
   parts: MasterParts,
-  { directory, session, id, isExclusive, recall }: DirectoryLease,
+  { directory, session, id, isExclusive, isWide, recall }: DirectoryLease,
 ): LeaseGrant | undefined {
   const inode = inodeOf(parts.metastore, directory);
   if (recall !== undefined || inode === undefined) return undefined;
@@ -219,14 +231,18 @@ function grantOf(
     id,
     mode,
     terms,
+    isWide,
+    isReadOnly: mountOf(parts.metastore, inode.mountId)?.readOnly === true || undefined,
     index: parts.metastore.appliedIndex,
     ...lifetimesOf(parts, inode),
   };
 }
 
-function lifetimesOf(
+/** With `name`, `freshForMs` applies to that entry alone. */
+export function lifetimesOf(
   parts: MasterParts,
   directory: Inode,
+  name?: string,
 ): Pick<LeaseGrant, "freshForMs" | "createsForMs"> {
   const { metastore, config } = parts;
   const nowMs = nowMsOf(parts);
@@ -238,10 +254,14 @@ function lifetimesOf(
     return nowMs === Infinity ? 0 : Math.floor(intervalMs - Math.max(0, nowMs - atMs));
   };
   const { mountPoint, persistence, createdAtMs } = directory;
-  const syncedAtMs = listedAtMs(directory, freshnessOf(parts));
+  const freshness = freshnessOf(parts);
+  const syncedAtMs =
+    name === undefined
+      ? (listedAtMs(directory, freshness) ?? createdAtMs ?? -1)
+      : comparedAtMs(directory, name, freshness);
   const isInUfs = mountPoint || persistence === "persisted";
   return {
-    freshForMs: leftAfter(isInUfs ? (syncedAtMs ?? createdAtMs ?? -1) : nowMs),
+    freshForMs: leftAfter(isInUfs ? syncedAtMs : nowMs),
     createsForMs: leftAfter(createdAtMs),
   };
 }

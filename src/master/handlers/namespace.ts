@@ -91,6 +91,7 @@ import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { acquireForListing, listedLease } from "./directory-leases.ts";
 import { freshenAlong, freshenLookup } from "./fresh-paths.ts";
 import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
+import { lookupCoverOf } from "./lookup-covers.ts";
 import { withProperties } from "./properties.ts";
 import { writableBucketsOf } from "../state/mounts/buckets.ts";
 import { propertyFault } from "../../lib/object-properties.ts";
@@ -119,6 +120,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       return {
         appliedIndex: appliedIndex(),
         status: withDataSet(metastore, statusOf(found.inode)),
+        cover: lookupCoverOf(parts, request, found.inode, call.principal),
       };
     };
     checkLength(name);
@@ -130,7 +132,12 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
         ? read()
         : freshenLookup(parts, parent, name, call.signal).then(read),
     );
-    return request.withLayout === true ? withLayout(parts, found, request, call) : found;
+    if (request.withLayout === true) return withLayout(parts, found, request, call);
+    if (request.withCover === undefined) return found;
+    // Without a lease, an open must ask again, since the file may be written in between.
+    return Promise.resolve(found).then((response) =>
+      response.cover?.own === undefined ? response : withLayout(parts, response, request, call),
+    );
   });
 
   server.handle(masterApi.resolve, (request, call) => {

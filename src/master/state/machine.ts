@@ -42,6 +42,7 @@ import { recordRecalls, reviewOwnLeases } from "./directory-leases/commands.ts";
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
 import { conflictsOf, recallUsers } from "./directory-leases/user-recalls.ts";
+import { exemptContended } from "./directory-leases/wide-leases.ts";
 import { requireNoReservation } from "./writeback/reserved-entries.ts";
 import { descriptorOf, entriesOf, targetsOf } from "./command-table.ts";
 import { RangePlan } from "./ranges.ts";
@@ -221,6 +222,7 @@ function executeUnlessLeased(
   recalls.push(...recallsFor(scope.state, intrusions, undefined));
   if (recalls.length === 0 && users.length === 0) {
     endTreeContention(context, claims);
+    exemptContended(context, claims);
     savepoint.commit();
     return results;
   }

@@ -94,8 +94,24 @@ export const leaseGrant = struct({
    * later. Gives the limits that the client must then check itself.
    */
   terms: appended(deferralTerms),
+  /** Whether the lease also covers subdirectories. The response to each lookup says which. */
+  isWide: appended(boolean),
+  /** Whether the directory is in a read-only mount, whose files cannot change in place. */
+  isReadOnly: appended(boolean),
 });
 export type LeaseGrant = Infer<typeof leaseGrant>;
+
+/** States that a change to an inode or to its only name would recall a lease of the client. */
+export const cover = struct({
+  /** The leased directory. */
+  lease: inodeId,
+  /** How long after the request the name is due for a sync with the UFS. Absent means never. */
+  freshForMs: optional(unsigned()),
+});
+export type Cover = Infer<typeof cover>;
+
+/** Maximum number of names in a directory that the lookup of that directory renews. */
+export const maxRenewedNames = 8;
 
 const releaseFields = {
   directory: inodeId,

@@ -169,7 +169,12 @@ export const leaderCommands = {
    * Grants a directory lease to a session that requested one along with a directory listing. Has
    * the same effect as the client command `acquireDirectories`.
    */
-  grantDirectory: { session: unsigned<SessionId>(), directory: inode, mode: leaseMode },
+  grantDirectory: {
+    session: unsigned<SessionId>(),
+    directory: inode,
+    mode: leaseMode,
+    isWide: appended(boolean),
+  },
   /**
    * Asks clients to give up directory leases, even ones that they have reacquired in the meantime.
    * With `isContended`, new exclusive leases on those directories are refused for a while. The

@@ -351,6 +351,51 @@ while ctypes.CDLL(None).getdents64(fd, buffer, 24) > 0:
       for (const name of ["f", "none"]) await assert.rejects(user.stat(`/private/${name}`), denied);
     });
 
+    /** Mounts 8 directories, and reads the file `f` in each until the last needs no master. */
+    async function sampled(top: string, options = {}) {
+      for (const i of range(8)) {
+        await fs.mkdir(join(home, top, `${i}`), { recursive: true });
+        await fs.writeFile(join(home, top, `${i}/f`), "old");
+      }
+      await client.mounts.add(`/${top}`, `file://${join(home, top)}`, { options });
+      const open = async (i = 7, { inodes } = client) => {
+        const { inode } = await inodes.walk([top, `${i}`, "f"]);
+        const file = await inodes.open(inode, { read: true, write: false });
+        await file.close();
+        return file.status;
+      };
+      for (const i of range(7)) await open(i);
+      await eventually("a lease", async () => client.inodes.leases!.status((await open()).inode));
+      const { inode } = await client.stat(`/${top}`);
+      assert.ok(client.inodes.leases!.table.is(inode, "isWide"));
+      return open;
+    }
+
+    it("see the other mount's write and rename below a wide lease", async () => {
+      const written = await sampled("wide-written");
+      await fs.appendFile(b("wide-written/7/f"), " and new");
+      assert.equal((await written()).size, 11);
+      const moved = await sampled("wide-moved");
+      await fs.rename(b("wide-moved/7"), b("wide-moved/8"));
+      await assert.rejects(moved(), { code: "NotFound" });
+    });
+
+    it("check each caller's permissions below a wide lease", async () => {
+      await fs.mkdir(join(home, "wide-closed/6"), { recursive: true });
+      await fs.mkdir(join(home, "wide-closed/7"), { mode: 0o700 });
+      await fs.writeFile(join(home, "wide-closed/6/f"), "", { mode: 0o600 });
+      const open = await sampled("wide-closed");
+      const user = client.as({ uid: 1234, gid: 1234, groups: [] });
+      await open(5, user);
+      for (const i of [6, 7]) await assert.rejects(open(i, user), { code: "PermissionDenied" });
+    });
+
+    it("see a change in the UFS below a wide lease after the sync interval", async () => {
+      const open = await sampled("wide-outside", { syncIntervalMs: "2000" });
+      await fs.writeFile(join(home, "wide-outside/7/f"), "outside");
+      await eventually("the new size", async () => (await open()).size === 7, 30_000);
+    });
+
     it("see changes in the UFS after the sync interval", async () => {
       const ufs = join(home, "outside");
       await fs.mkdir(ufs);

@@ -304,6 +304,7 @@ export function patchInternal(
       | "movedIndex"
       | "gatheredAtMs"
       | "hasLostNames"
+      | "isContended"
       | "hasOtherObjects"
       | "persistOp"
       | "source"

@@ -556,6 +556,8 @@ export const inode = struct({
   isRolledBack: appended(boolean),
   /** The latest operation, possibly ended, that moves the inode to another directory. */
   moveOp: appended(unsigned<WritebackOpId>()),
+  /** Set on a directory whose writers have recalled wide leases, which no longer cover it. */
+  isContended: appended(boolean),
 });
 export type Inode = Infer<typeof inode>;
 

@@ -36,25 +36,29 @@ import { conditionalWritesOf } from "../writeback/reserved-entries.ts";
 export function acquireDirectories(
   context: Context,
   { inodes, mode }: Omit<CommandOf<"acquireDirectories">, "kind">,
+  wantsWide = false,
 ): void {
   requireAtMost(inodes.length, maxLeaseBatch, "directories");
   const { state, session, position: id, isUntrusted = false } = context;
   let left = leasesLeft(state, context);
   for (const directory of new Set(inodes)) {
-    const possible = grantableMode(state, context, directory, mode);
+    const possible = grantableMode(state, context, directory, mode, wantsWide);
     if (possible === undefined) continue;
-    if (leaseOf(state, { directory, session }) === undefined && left-- <= 0) continue;
+    const held = leaseOf(state, { directory, session });
+    if (held === undefined && left-- <= 0) continue;
     const isExclusive = possible === "exclusive";
-    const lease = { directory, session, id, isExclusive, isUntrusted, recall: undefined };
+    // The holder keeps its cache when it acquires a lease again, so the lease must not shrink.
+    const isWide = wantsWide || held?.isWide;
+    const lease = { directory, session, id, isExclusive, isUntrusted, isWide, recall: undefined };
     putLease(state, lease, lease, ordinaryUidOf(context));
   }
 }
 
 export function grantDirectory(
   context: Context,
-  { session, directory, mode }: CommandOf<"grantDirectory">,
+  { session, directory, mode, isWide }: CommandOf<"grantDirectory">,
 ): void {
-  acquireDirectories({ ...context, session }, { inodes: [directory], mode });
+  acquireDirectories({ ...context, session }, { inodes: [directory], mode }, isWide);
 }
 
 export function releaseDirectories(

@@ -18,7 +18,8 @@ import { edgeOf, inodeOf } from "../core/queries.ts";
 import { dataSetOf } from "../mounts/data-sets.ts";
 import { bannedInTree } from "./bans.ts";
 import { type Claim, coveringDirectory, readClaims, treeClaims } from "./claims.ts";
-import { hasLeasesIn, type LeaseClass } from "./tree.ts";
+import { countsOn, hasLeasesIn, type LeaseClass } from "./tree.ts";
+import { changedDirectories, wideParentOf } from "./wide-leases.ts";
 import { descriptorOf, targetsOf } from "../command-table.ts";
 import { inodeOfTarget } from "../core/targets.ts";
 
@@ -82,7 +83,7 @@ export class ClaimTracker implements TransactionalState {
       const [result, { claims }] = [results[i]!, descriptorOf(command)];
       if (result.ok && claims) this.#claims.push(...claims(this.#state, command, result));
     }
-    return this.#claims.concat(this.#dataSetClaims());
+    return this.#claims.concat(this.#claimsAbove());
   }
 
   /**
@@ -100,13 +101,18 @@ export class ClaimTracker implements TransactionalState {
     });
   }
 
-  /** Returns claims on the roots of the data sets that the request changed, whose leases cover it. */
-  #dataSetClaims(): Claim[] {
-    const changed = this.#claims.filter(({ against }) => against === "all");
-    const roots = [...new Set(changed.map(({ directory }) => directory))].flatMap(
-      (directory) => dataSetOf(this.#state, inodeOf(this.#state, directory)) ?? [],
-    );
-    return [...new Set(roots)].map((directory) => ({ directory, isTree: false, against: "all" }));
+  /** Returns claims on the leases that cover changed directories from above. */
+  #claimsAbove(): Claim[] {
+    const above = new Map<InodeId, LeaseClass>();
+    for (const id of changedDirectories(this.#claims)) {
+      const directory = inodeOf(this.#state, id);
+      const root = dataSetOf(this.#state, directory);
+      const parent = wideParentOf(this.#state, directory);
+      if (root !== undefined) above.set(root, "all");
+      else if (parent !== undefined && countsOn(this.#state, parent).wide > 0)
+        above.set(parent, "wide");
+    }
+    return Array.from(above, ([directory, against]) => ({ directory, isTree: false, against }));
   }
 
   #willChange(key: string): void {

@@ -24,6 +24,7 @@ import {
   userOfHolder,
 } from "./table.ts";
 import { countsOn } from "./tree.ts";
+import { hasOtherWideHolders } from "./wide-leases.ts";
 import { shareLeft } from "../../../lib/fair-share.ts";
 import { hasReservedEntries } from "../writeback/reserved-entries.ts";
 
@@ -67,6 +68,7 @@ export function grantableMode(
   applicant: Applicant,
   id: InodeId,
   wanted: LeaseMode,
+  isWide = false,
 ): LeaseMode | undefined {
   const { session, caller, isUntrusted = false, clusterTimeMs } = applicant;
   const directory = inodeOf(reader, id);
@@ -90,10 +92,11 @@ export function grantableMode(
   const hasOthers = counts.all > (own === undefined ? 0 : 1);
   if (counts.recalled > 0 || (hasOthers && counts.exclusive > 0)) return undefined;
   const contended = contendedClasses(reader, id, clusterTimeMs);
-  if (contended.some((which) => isInClass({ isExclusive: false, isUntrusted }, which)))
+  if (contended.some((which) => isInClass({ isExclusive: false, isUntrusted, isWide }, which)))
     return undefined;
   if (own?.isExclusive === true) return "exclusive";
   if (wanted === "shared" || hasOthers || contended.includes("exclusive")) return "shared";
+  if (hasOtherWideHolders(reader, directory, session)) return "shared";
   if (uid !== undefined && holdingsOfUser(reader, uid).exclusive >= maxExclusivePerUser)
     return "shared";
   const mayCreate = directory.loaded && may(reader, caller, directory, permission.write);

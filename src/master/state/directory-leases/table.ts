@@ -10,6 +10,7 @@
  */
 import { type InodeId, type Position, rootInodeId, type SessionId } from "../../../lib/ids.ts";
 import {
+  appended,
   boolean,
   type Infer,
   optional,
@@ -50,6 +51,8 @@ const directoryLease = struct({
    */
   isUntrusted: boolean,
   recall: optional(word("downgrade", "release")),
+  /** See wide-leases.ts. */
+  isWide: appended(boolean),
 });
 export type DirectoryLease = Infer<typeof directoryLease>;
 
@@ -184,10 +187,11 @@ export function hasRecallBacklog(reader: PointReader): boolean {
 }
 
 export function isInClass(
-  lease: Pick<DirectoryLease, "isExclusive" | "isUntrusted">,
+  lease: Pick<DirectoryLease, "isExclusive" | "isUntrusted" | "isWide">,
   which: LeaseClass,
 ): boolean {
   if (which === "exclusive") return lease.isExclusive;
+  if (which === "wide") return lease.isWide === true;
   return which === "all" || lease.isUntrusted === (which === "untrusted");
 }
 
@@ -225,7 +229,8 @@ export function countsOfLease(lease: DirectoryLease | undefined): LeaseCounts {
   if (lease === undefined) return noCounts;
   const [untrusted, exclusive] = [Number(lease.isUntrusted), Number(lease.isExclusive)];
   const recalled = Number(lease.recall !== undefined);
-  return { all: 1, trusted: 1 - untrusted, untrusted, exclusive, recalled };
+  const wide = Number(lease.isWide === true);
+  return { all: 1, trusted: 1 - untrusted, untrusted, wide, exclusive, recalled };
 }
 
 /**
@@ -244,6 +249,7 @@ export function putLease(
     all: counts.all + after.all - before.all,
     trusted: counts.trusted + after.trusted - before.trusted,
     untrusted: counts.untrusted + after.untrusted - before.untrusted,
+    wide: counts.wide + after.wide - before.wide,
     exclusive: counts.exclusive + after.exclusive - before.exclusive,
     recalled: counts.recalled + after.recalled - before.recalled,
   });

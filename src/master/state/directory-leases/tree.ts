@@ -19,7 +19,7 @@ import { primaryLinkOf } from "../core/queries.ts";
 import { RowSet, setRowOf } from "../core/row-set.ts";
 
 /** `untrusted` leases are those of ordinary users, and `trusted` ones all others. */
-export const leaseClasses = ["all", "trusted", "untrusted", "exclusive"] as const;
+export const leaseClasses = ["all", "trusted", "untrusted", "wide", "exclusive"] as const;
 export const leaseClass = word(...leaseClasses);
 export type LeaseClass = (typeof leaseClasses)[number];
 
@@ -28,6 +28,7 @@ export const leaseCounts = struct({
   all: unsigned(),
   trusted: unsigned(),
   untrusted: unsigned(),
+  wide: unsigned(),
   exclusive: unsigned(),
   recalled: unsigned(),
 });
@@ -36,6 +37,7 @@ export const noCounts: LeaseCounts = {
   all: 0,
   trusted: 0,
   untrusted: 0,
+  wide: 0,
   exclusive: 0,
   recalled: 0,
 };

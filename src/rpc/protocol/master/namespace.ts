@@ -4,6 +4,7 @@ import {
   appended,
   boolean,
   bytes,
+  type Infer,
   list,
   name,
   optional,
@@ -12,7 +13,7 @@ import {
   union,
   unsigned,
 } from "../../../lib/codec/schema.ts";
-import { leaseGrant, leaseMode } from "../directory-leases.ts";
+import { cover, leaseGrant, leaseMode } from "../directory-leases.ts";
 import { blockFileId, inodeId as inode, sessionId as session, writeId } from "../ids.ts";
 import { fileLock } from "../../inode-rules/locks.ts";
 import { method } from "../../tcp/method.ts";
@@ -20,6 +21,16 @@ import { fileLayout, fileStatus } from "../namespace.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
 import { consistency, appliedIndex, optionalCaller, holder } from "./fields.ts";
 import { clientProperties, propertyFaultSchema } from "../../../lib/object-properties.ts";
+
+/** The parts of a lookup's result that the client may cache under its directory leases. */
+const lookupCover = struct({
+  own: optional(cover),
+  parentStatus: fileStatus,
+  parentLink: optional(struct({ parent: inode, name, cover })),
+  /** Those of the `expired` names that are fresh again. */
+  renewed: list(struct({ name, cover })),
+});
+export type LookupCover = Infer<typeof lookupCover>;
 
 export const namespaceMethods = {
   lookup: method(
@@ -30,10 +41,20 @@ export const namespaceMethods = {
       consistency,
       caller: optionalCaller,
       holder,
+      /**
+       * Adds `cover` if the holder has a lease there, and the layout if it covers the file. `expired`
+       * are cached names in the directory that is looked up, of which `maxRenewedNames` count.
+       */
+      withCover: appended(struct({ expired: list(name) })),
       /** Adds the layout of the file's first window, if that is short and the caller may read it. */
       withLayout: appended(boolean),
     }),
-    struct({ appliedIndex, status: fileStatus, layout: appended(fileLayout) }),
+    struct({
+      appliedIndex,
+      status: fileStatus,
+      layout: appended(fileLayout),
+      cover: appended(lookupCover),
+    }),
   ),
   /**
    * Resolves an absolute path. If `follow` is set, a symbolic link in the last component is

@@ -70,10 +70,11 @@ export const sessionMethods = {
   /**
    * Requests a shared lease without a listing, for the session in `holder`. It covers the reads
    * that reflect the grant: in the directory or, for the root of a data set, in all of that.
+   * `isWide` extends it to subdirectories.
    */
   leaseDirectory: method(
     "leaseDirectory",
-    struct({ directory: inodeId, caller: optionalCaller, holder }),
+    struct({ directory: inodeId, caller: optionalCaller, holder, isWide: appended(boolean) }),
     struct({ lease: optional(leaseGrant) }),
   ),
 };

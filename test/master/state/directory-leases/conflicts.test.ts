@@ -174,6 +174,55 @@ describe("directory leases in the state machine", () => {
     });
   }
 
+  describe("that are wide", () => {
+    const directory = (name: string) => entryOf(name, { kind: "directory", mode: 0o755 });
+    const widen = () => {
+      const lease = { session: holder, directory: id("/b"), mode: "shared", isWide: true } as const;
+      machine.done({ kind: "grantDirectory", ...lease });
+      return held("/b");
+    };
+
+    beforeEach(() => {
+      machine.mkdir("/b/made");
+      machine.done(pageOf(id("/b"), [directory("d"), directory("out")]));
+      machine.done(pageOf(id("/b/out"), []));
+      assert.equal(widen()?.isWide, true);
+      machine.done(pageOf(id("/b/d"), [directory("e"), entryOf("f")], { last: false }));
+    });
+
+    const changes: [name: string, command: () => Command, recall?: "release"][] = [
+      ["a chmod of a subdirectory", () => chmod("/b/d"), "release"],
+      ["a truncation there", () => ({ kind: "truncate", inode: id("/b/d/f"), size: 1 }), "release"],
+      ["a change further down", () => chmod("/b/d/e")],
+      ["a create in a directory that Weir has made", () => createCommand(id("/b/made"), "g")],
+    ];
+    for (const [name, command, recall] of changes) {
+      it(`ask for ${recall ?? "nothing"} before ${name}`, () => {
+        // This must not narrow the lease.
+        acquire("shared", {}, "/b");
+        send(command());
+        assert.equal(held("/b")!.recall, recall);
+      });
+    }
+
+    it("keep other sessions from deferring changes in a subdirectory", () => {
+      send({ kind: "acquireDirectories", inodes: [id("/b/out")], mode: "exclusive" });
+      const lease = leaseOf(machine.state, { directory: id("/b/out"), session: other });
+      assert.equal(lease?.isExclusive, false);
+    });
+
+    it("are recalled only once by the writers of a subdirectory", () => {
+      const create = (name: string) => send(createCommand(id("/b/out"), name)).results[0]![0]!.ok;
+      assert.deepEqual([create("1"), create("1")], [false, false]);
+      release(held("/b"));
+      assert.equal(widen(), undefined);
+      assert.ok(create("1"));
+      machine.clusterTimeMs += contendedMs;
+      assert.ok(widen());
+      assert.ok(create("2"));
+    });
+  });
+
   describe("on a data set", () => {
     const directory = (name: string) => entryOf(name, { kind: "directory", mode: 0o755 });
     const pending = entryOf("f", { attributesPending: true });

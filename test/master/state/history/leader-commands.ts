@@ -126,6 +126,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     session: present.id(present.sessions()),
     directory: present.directory(),
     mode: present.one(["shared", "exclusive"] as const),
+    isWide: present.once(2),
   }),
   recallDirectories: (present) => ({
     kind: "recallDirectories",

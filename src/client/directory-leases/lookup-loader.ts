@@ -1,0 +1,73 @@
+/**
+ * Looks up single names on the masters, and caches each result under the lease that covers it.
+ *
+ * Invariant: a result is cached only if its lease was held from before it was read until it arrived.
+ * The client's own changes in between are applied to it.
+ */
+import type { Infer } from "../../lib/codec/schema.ts";
+import { type Cover, maxRenewedNames } from "../../rpc/protocol/directory-leases.ts";
+import type { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { positionOfRead } from "../metadata/listings.ts";
+import type { PathPlace } from "../path-names.ts";
+import type { LeaseHolder } from "./holder.ts";
+import type { ChangeLog } from "./own-changes.ts";
+
+type Request = Infer<typeof masterApi.lookup.request>;
+type Response = Infer<typeof masterApi.lookup.response>;
+
+/** Calls `send` once and returns its response. `requestedAtMs` is the current monotonic time. */
+export async function lookUpLeased(
+  holder: LeaseHolder,
+  place: PathPlace,
+  requestedAtMs: number,
+  send: (withCover?: Request["withCover"]) => Promise<Response>,
+): Promise<Response> {
+  if (!holder.mayCacheLookups) return send();
+  const { ownChanges } = holder;
+  const log: ChangeLog = [];
+  ownChanges.logs.add(log);
+  try {
+    const response = await send({ expired: expiredBelow(holder, place, requestedAtMs) });
+    keep(holder, place, response, requestedAtMs);
+    ownChanges.replayOnLookups(log, positionOfRead(response.appliedIndex));
+    return response;
+  } finally {
+    ownChanges.logs.delete(log);
+  }
+}
+
+/** Returns the expired names in a sparsely used directory, which its own lookup may renew. */
+function expiredBelow({ listings }: LeaseHolder, { parent, name }: PathPlace, nowMs: number) {
+  const directory = listings.lookups.at(parent, name);
+  const children = directory && listings.lookups.in(directory.inode);
+  if (children === undefined || children.size > maxRenewedNames) return [];
+  // A name is looked up just after its directory, and so expires just after it too.
+  return [...children.values()]
+    .filter(({ requestedAtMs, freshForMs }) => requestedAtMs + freshForMs / 2 <= nowMs)
+    .map((each) => each.name);
+}
+
+function keep(
+  holder: LeaseHolder,
+  place: PathPlace,
+  { status, appliedIndex, cover }: Response,
+  requestedAtMs: number,
+): void {
+  if (cover === undefined) return;
+  const { listings, table, demand } = holder;
+  const { lookups } = listings;
+  const { own, parentStatus, parentLink, renewed } = cover;
+  const position = positionOfRead(appliedIndex);
+  const put = (at: PathPlace, its: FileStatus, by: Cover | undefined) => {
+    if (by !== undefined && holder.admits(by.lease, appliedIndex))
+      lookups.put(at, by.lease, its, position).renew(by, requestedAtMs);
+  };
+  const isListed = listings.covered(status.inode)?.listing.directory === place.parent;
+  if (!isListed || table.freshMs(place.parent) === 0) put(place, status, own);
+  // Loading a directory recalls nothing, so this is how the client learns that it can be listed.
+  if (parentLink !== undefined) put(parentLink, parentStatus, parentLink.cover);
+  listings.update(place.parent, parentStatus, position);
+  if (!parentStatus.loaded) demand.forgetMisses(place.parent);
+  for (const each of renewed) lookups.at(status.inode, each.name)?.renew(each.cover, requestedAtMs);
+}

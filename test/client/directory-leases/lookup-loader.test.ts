@@ -1,0 +1,92 @@
+import assert from "node:assert/strict";
+import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
+import { lookUpLeased } from "../../../src/client/directory-leases/lookup-loader.ts";
+import { MetadataCache } from "../../../src/client/metadata/cache.ts";
+import { type InodeId, positionOf } from "../../../src/lib/ids.ts";
+import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
+import type { LeaseGrant } from "../../../src/rpc/protocol/directory-leases.ts";
+import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import { statusOfFile } from "../../fuse/status.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
+
+describe("a name that is looked up under a wide lease", () => {
+  const directoryOf = (id: number): FileStatus => ({ ...statusOfFile(id), kind: "directory" });
+  const [top, d, f] = [directoryOf(2), directoryOf(3), statusOfFile(4)];
+  const cover = { lease: top.inode, freshForMs: 60_000 };
+  let clock: ManualClock;
+  let cache: MetadataCache;
+  let holder: LeaseHolder;
+
+  beforeEach(() => {
+    clock = new ManualClock();
+    cache = new MetadataCache(clock);
+    holder = new LeaseHolder({ cache, clock, capacity: 100, session: {} } as never);
+    holder.onLive(true);
+    pass(0);
+    grant(5);
+  });
+
+  function pass(ms: number): void {
+    clock.advance(ms);
+    holder.onConfirmed(clock.monotonicMs());
+  }
+
+  function grant(index: number): void {
+    const lease = { directory: top.inode, id: positionOf(index, 0), index, mode: "shared" };
+    holder.table.onGrant(lease as LeaseGrant, clock.monotonicMs());
+  }
+
+  /** Looks up `d/f` or `d` at log index 10. `meanwhile` runs before the response arrives. */
+  function lookUp(name: "d" | "f", meanwhile = () => {}) {
+    const [parentStatus, status] = name === "d" ? [top, d] : [d, f];
+    const place = { parent: parentStatus.inode, name };
+    return lookUpLeased(holder, place, clock.monotonicMs(), async (asked) => {
+      meanwhile();
+      const parentLink = name === "f" ? { parent: top.inode, name: "d", cover } : undefined;
+      const renewed = asked!.expired.map((each) => ({ name: each, cover }));
+      return { appliedIndex: 10, status, cover: { own: cover, parentStatus, parentLink, renewed } };
+    });
+  }
+
+  const cached = () => [cache.name(d.inode, "f"), cache.status(f.inode)?.inode];
+  const own = (command: object, status?: FileStatus) => () =>
+    holder.ownChanges.onResult(command as ClientCommand, { ok: true, status }, positionOf(11, 0));
+
+  it("expires with its sync interval, and is renewed by the lookup of its directory", async () => {
+    await lookUp("f");
+    pass(59_999);
+    assert.deepEqual(cached(), [4, 4]);
+    pass(1);
+    assert.deepEqual(cached(), [undefined, undefined]);
+    await lookUp("d");
+    assert.deepEqual(cached(), [4, 4]);
+  });
+
+  it("is cached although the lease is acquired again, or a sibling is removed", async () => {
+    await lookUp("f", () => grant(11));
+    own({ kind: "unlink", parent: d.inode, name: "g" })();
+    assert.deepEqual(cached(), [4, 4]);
+    assert.equal(cache.status(d.inode), undefined);
+  });
+
+  const move = { sourceParent: top.inode, sourceName: "d", targetParent: 9 as InodeId };
+  const endings: Record<string, () => void> = {
+    "a silent feed": () => clock.advance(3000),
+    "a gap between two leases": () => {
+      holder.table.releaseIdle(0);
+      grant(11);
+    },
+    "an own unlink": own({ kind: "unlink", parent: d.inode, name: "f" }),
+    "an own write": own({ kind: "commit", inode: f.inode }, f),
+    "an own move of its directory": own({ kind: "rename", ...move, targetName: "e" }, d),
+    "a command with an unknown outcome": () => holder.ownChanges.discardAll(),
+  };
+  for (const [name, end] of Object.entries(endings)) {
+    for (const isOvertaking of [false, true]) {
+      it(`ends with ${name} ${isOvertaking ? "before" : "after"} its response`, async () => {
+        await (isOvertaking ? lookUp("f", end) : lookUp("f").then(end));
+        assert.deepEqual(cached(), [undefined, undefined]);
+      });
+    }
+  }
+});

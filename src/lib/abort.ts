@@ -7,7 +7,7 @@ import { setMaxListeners } from "node:events";
 /** Makes `controller` abort when `signal` does, until the returned function is called. */
 export function linkAbort(
   signal: AbortSignal | undefined,
-  controller: AbortController,
+  controller: Pick<AbortController, "abort">,
 ): () => void {
   if (signal === undefined) return () => undefined;
   const abort = () => controller.abort(signal.reason);

@@ -76,6 +76,9 @@ const minConcurrencyShare = 1 / 8;
 
 type Change<T> = (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>;
 
+/** Aborts a call. Creating a signal is costly, so it exists only once it has been accessed. */
+type LazySignal = Pick<AbortController, "signal">;
+
 export class GuardedUfs implements UnderFileSystem {
   readonly uri: string;
   readonly readOnly: boolean;
@@ -118,12 +121,13 @@ export class GuardedUfs implements UnderFileSystem {
     return this.#lookup(
       cannot(this, "list", path),
       options.signal,
-      async (ufs, signal, onProgress) => ufs.listTree?.(path, { ...options, signal, onProgress }),
+      async (ufs, { signal }, onProgress) =>
+        ufs.listTree?.(path, { ...options, signal, onProgress }),
     );
   }
 
   list(path: string, options: ListOptions): Promise<UfsPage> {
-    return this.#lookup(cannot(this, "list", path), options.signal, (ufs, signal, onProgress) =>
+    return this.#lookup(cannot(this, "list", path), options.signal, (ufs, { signal }, onProgress) =>
       ufs.list(path, { ...options, signal, onProgress }),
     );
   }
@@ -181,7 +185,7 @@ export class GuardedUfs implements UnderFileSystem {
     const { signal } = controller;
     const unlink = linkAbort(options.signal, controller);
     let source: AsyncIterator<Uint8Array> | undefined;
-    let hangs = true;
+    let state: "reading" | "yielding" | "done" = "reading";
     const step = (run: () => Promise<IteratorResult<Uint8Array>>) =>
       this.#step(operation, this.#limits.stepMs, options.signal, run);
     this.#calls++;
@@ -196,25 +200,27 @@ export class GuardedUfs implements UnderFileSystem {
         }),
       );
       while (next.done !== true) {
-        hangs = false;
+        state = "yielding";
         yield next.value;
-        hangs = true;
+        state = "reading";
         next = await this.#withSlot(operation, options.signal, () => step(() => source!.next()));
       }
-      hangs = false;
+      state = "done";
     } finally {
       unlink();
-      controller.abort(new WeirError("Cancelled", `${operation}: the reader was closed`));
-      const closing = source?.return?.()?.catch(() => undefined);
-      // Do not wait for the close if a read may still be hanging, because the close would hang too.
-      if (!hangs) await closing;
+      if (state !== "done") {
+        controller.abort(new WeirError("Cancelled", `${operation}: the reader was closed`));
+        const closing = source?.return?.()?.catch(() => undefined);
+        // A read may still be hanging, and the close would then hang too.
+        if (state === "yielding") await closing;
+      }
       this.#ended();
     }
   }
 
   #readBuffered(operation: string, path: string, options: ReadOptions): Promise<Uint8Array[]> {
     return this.#whileThrottled(operation, options.signal, () =>
-      this.#step(operation, this.#limits.stepMs, options.signal, async (signal) => {
+      this.#step(operation, this.#limits.stepMs, options.signal, async ({ signal }) => {
         const ufs = await this.#opened();
         const chunks: Uint8Array[] = [];
         for await (const chunk of ufs.read(path, { ...options, signal })) chunks.push(chunk);
@@ -265,7 +271,7 @@ export class GuardedUfs implements UnderFileSystem {
     options: CreateOptions,
   ): Promise<(string | undefined)[]> {
     const operation = cannot(this, "write the batch starting with", files[0]?.path ?? "");
-    const create = async (signal: AbortSignal, onProgress: () => void) => {
+    const create = async ({ signal }: LazySignal, onProgress: () => void) => {
       const change = (await this.#opened()).createFiles?.(files, {
         ...options,
         signal,
@@ -427,7 +433,7 @@ export class GuardedUfs implements UnderFileSystem {
   #lookup<T>(
     operation: string,
     signal: AbortSignal | undefined,
-    run: (ufs: UnderFileSystem, signal: AbortSignal, onProgress: () => void) => Promise<T>,
+    run: (ufs: UnderFileSystem, own: LazySignal, onProgress: () => void) => Promise<T>,
   ): Promise<T> {
     return this.#whileThrottled(operation, signal, () =>
       this.#step(operation, this.#limits.callMs, signal, async (own, onProgress) =>
@@ -437,7 +443,7 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   async #change<T>(operation: string, control: OperationControl, run: Change<T>): Promise<T> {
-    const changing = async (signal: AbortSignal) => {
+    const changing = async ({ signal }: LazySignal) => {
       const change = run(await this.#opened(), signal);
       reportIfStillRunning(control, change, signal);
       return change;
@@ -513,13 +519,18 @@ export class GuardedUfs implements UnderFileSystem {
     operation: string,
     limitMs: number,
     signal: AbortSignal | undefined,
-    run: (signal: AbortSignal, onProgress: () => void) => Promise<T>,
+    run: (own: LazySignal, onProgress: () => void) => Promise<T>,
   ): { promise: Promise<T>; settled: Promise<unknown> } {
     this.health.refuseIfUnhealthy(operation);
     const startMs = this.#clock.monotonicMs();
     const controller = new AbortController();
-    const unlink = linkAbort(signal, controller);
-    const late = () => controller.abort(this.#timeoutError(operation, limitMs));
+    let interrupt: ((reason: unknown) => void) | undefined;
+    const abort = (reason: unknown) => {
+      controller.abort(reason);
+      interrupt?.(reason);
+    };
+    const unlink = linkAbort(signal, { abort });
+    const late = () => abort(this.#timeoutError(operation, limitMs));
     let cancel = this.#clock.after(limitMs, late);
     const onProgress = () => {
       if (isOver) return;
@@ -527,13 +538,18 @@ export class GuardedUfs implements UnderFileSystem {
       cancel = this.#clock.after(limitMs, late);
     };
     let isOver = false;
-    const unsubscribe = this.health.onUnhealthy((error) => controller.abort(error));
+    const unsubscribe = this.health.onUnhealthy(abort);
     this.#calls++;
-    const running = run(controller.signal, onProgress);
-    const settled = running.catch(() => undefined).then(() => this.#ended());
+    const running = run(controller, onProgress);
+    const ended = () => this.#ended();
+    const settled = running.then(ended, ended);
     const guard = async () => {
       try {
-        const value = await raced(running, controller.signal);
+        signal?.throwIfAborted();
+        const value = await new Promise<T>((resolve, reject) => {
+          interrupt = reject;
+          running.then(resolve, reject);
+        });
         this.health.recordResponse();
         return value;
       } catch (thrown) {

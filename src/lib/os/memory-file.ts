@@ -27,7 +27,7 @@ export class MemoryFile implements TierFile {
   fd: number;
 
   /** @throws the system error from open(2) */
-  constructor(path: string, flags: "r" | "r+" | "w+" = "r") {
+  constructor(path: string, flags: "r" | "r+" | "w" | "w+" = "r") {
     this.fd = openSync(path, flags, 0o600);
   }
 

@@ -64,6 +64,8 @@ interface Step {
 const perTurn = 200;
 /** Each step of a join rewrites the sidecar, and needs space for a second copy of its data. */
 const maxSteps = 64;
+/** Below this size, a write to memory costs less than three trips to the thread pool. */
+const smallWriteBytes = 1024 * 1024;
 
 export class Stripes {
   readonly #store: Store;
@@ -269,7 +271,7 @@ export class Stripes {
       });
     } else await this.#grow(stripe, bytes);
     if (isSecondCopy !== true) markSecondCopy(stripe, false);
-    await this.#write(stripe, position, [chunks]);
+    await this.#write(stripe, position, [chunks], { isSmall: bytes < smallWriteBytes });
   }
 
   /** Reserves `bytes` more in a file, moving it if necessary. */
@@ -289,6 +291,7 @@ export class Stripes {
     target: BlockFile,
     position: number,
     batches: AsyncIterable<readonly Uint8Array[]> | Iterable<readonly Uint8Array[]>,
+    { isSmall } = { isSmall: false },
   ): Promise<void> {
     const store = this.#store;
     while (target.exclusiveLock !== undefined) await target.exclusiveLock;
@@ -296,7 +299,10 @@ export class Stripes {
     const { directory, path, blocks } = target;
     const fill = async (): Promise<ReadonlyMap<number, BlockInfo>> => {
       const checksums = new GrowingBlocks(target.blockSizeBytes);
-      const file = await directory.openFile(path, blocks.size === 0 ? "w" : "r+");
+      const flags = blocks.size === 0 ? "w" : "r+";
+      const file = await (isSmall
+        ? directory.openForPieces(path, flags)
+        : directory.openFile(path, flags));
       let at = position;
       try {
         for await (const chunks of batches) {

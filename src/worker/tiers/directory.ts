@@ -158,7 +158,7 @@ export class TierDirectory {
   }
 
   /** Like `openFile`, for chunked I/O. Memory tiers bypass the thread pool. */
-  async openForPieces(path: string, flags: "r" | "r+" | "w+"): Promise<TierFile> {
+  async openForPieces(path: string, flags: "r" | "r+" | "w" | "w+"): Promise<TierFile> {
     if (this.persistent) return await this.openFile(path, flags);
     this.#requireEnabled();
     return this.#counted(new MemoryFile(path, flags), flags);

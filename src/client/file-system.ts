@@ -206,10 +206,10 @@ export interface FileBytes {
 }
 
 /**
- * A callback that reads a byte range from a file descriptor and returns whether it read all of it.
- * It must not use the descriptor after it returns.
+ * A callback that consumes bytes, or reads them from a file descriptor, and returns whether it got
+ * them all. It must use neither the bytes nor the descriptor after it returns.
  */
-export type BytesTaker = (bytes: FileBytes) => boolean;
+export type BytesTaker = (bytes: FileBytes | Uint8Array) => boolean;
 
 /** Lets a writer borrow the caller's buffer instead of copying it. */
 export interface Loan {
@@ -249,8 +249,9 @@ export interface FileHandle {
   /** Like `read`, but fills `target` and returns the byte count, short only at end of file. */
   readInto(target: Uint8Array, offset: number): Promise<number>;
   /**
-   * Synchronous zero-copy read: if the range is contiguous in an open file of a local memory tier,
-   * passes its location to `take`. Returns false if the caller must use `readInto`. Never throws.
+   * Synchronous read: if the range is contiguous in an open file of a local memory tier, passes its
+   * location to `take`, or the bytes of a small file. They are short only at end of file. Returns
+   * false if the caller must use `readInto`. Never throws.
    */
   readInPlace(range: ReadRange, take: BytesTaker): boolean;
   /**

@@ -277,11 +277,7 @@ export class OpenFile implements FileHandle {
 
   async readInto(target: Uint8Array, offset: number): Promise<number> {
     this.#check(this.#options.read, "read");
-    const { status } = this.#reader;
-    if (status.version !== this.#reportedVersion) {
-      this.#reportedVersion = status.version;
-      this.#host.onRead(status);
-    }
+    this.#noteRead();
     if (this.#snapshot !== undefined) return this.#readSnapshot(this.#snapshot, target, offset);
     const { writer } = this.#file;
     if (writer !== undefined && writer.dirty) return this.#readThrough(writer, target, offset);
@@ -300,14 +296,23 @@ export class OpenFile implements FileHandle {
     );
   }
 
-  readInPlace(range: ReadRange, take: BytesTaker): boolean {
+  readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
     const mayRead = this.#options.read && !this.#closed && this.#failure === undefined;
     if (!mayRead || this.#file.writer?.dirty === true) return false;
     if (this.#options.followsTruncation === true) this.#followTruncation();
-    // The first read of a version must use `readInto`, which updates atime.
-    return (
-      this.#reader.status.version === this.#reportedVersion && this.#reader.readInPlace(range, take)
-    );
+    const { version, size } = this.#reader.status;
+    // The read may have to continue in a newer version; see `#readAppended`.
+    if (offset + length > size && (this.#file.reported?.version ?? 0) > version) return false;
+    this.#noteRead();
+    return this.#reader.readInPlace({ offset, length: Math.min(length, size - offset) }, take);
+  }
+
+  /** Records the first read of each version, for atime. */
+  #noteRead(): void {
+    const { status } = this.#reader;
+    if (status.version === this.#reportedVersion) return;
+    this.#reportedVersion = status.version;
+    this.#host.onRead(status);
   }
 
   async write(offset: number | undefined, data: Uint8Array, loan?: Loan): Promise<void> {

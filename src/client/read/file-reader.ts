@@ -45,8 +45,6 @@ import { isSilence, type Outages, OutageWait } from "../../rpc/leader-discovery/
 const maxWindows = 256;
 /** Number of concurrent layout requests. The leader serves them with one quorum round trip. */
 const windowsAtOnce = 8;
-/** Up to this size, a copy costs less than a zero-copy read. */
-const maxCopiedFileBytes = 128 * 1024;
 
 /** Dependencies shared by all readers of a client. */
 export interface ReadSources extends SegmentSources {
@@ -230,20 +228,19 @@ export class FileReader {
     }
   }
 
-  /**
-   * Zero-copy read: if the range is in a block file that is already open on this machine, passes
-   * its location to `take` (see `FileHandle.readInPlace`). Returns false if a normal read is
-   * needed, as it is for small files.
-   */
+  /** Implements `FileHandle.readInPlace` for a range within the file. */
   readInPlace({ offset, length }: ReadRange, take: BytesTaker): boolean {
     const { size } = this.#status;
     const end = offset + length;
-    const layout = size > maxCopiedFileBytes && end <= size ? this.#known(offset) : undefined;
+    // The first read of a handle is a copy, which verifies even what was verified recently.
+    const mayTry = this.#hasRead || size < pageBytes;
+    const layout = mayTry && length > 0 && end <= size ? this.#known(offset) : undefined;
     const segment = layout && segmentAt(layout, offset);
     if (layout === undefined || segment?.block === undefined) return false;
     if (end > segment.fileOffset + segment.length) return false;
     const cursor = { layout, segment, position: offset };
     if (!this.#segments.readInPlace(cursor, length, take)) return false;
+    this.#tellPrefetcher(layout);
     this.#hasRead = true;
     this.#countRead(length);
     this.#sources.readBytes.local += length;
@@ -275,6 +272,14 @@ export class FileReader {
   close(): void {
     this.#closed = true;
     this.#readAhead.close();
+  }
+
+  /** Reports the first read to the prefetcher. Returns false for later reads. */
+  #tellPrefetcher(layout: FileLayout): boolean {
+    if (this.#hasToldPrefetcher) return false;
+    this.#hasToldPrefetcher = true;
+    this.#sources.prefetcher?.onFirstRead(layout);
+    return true;
   }
 
   /** Counts bytes read, and notifies the prefetcher once half of the file has been read. */
@@ -319,12 +324,9 @@ export class FileReader {
   async #readSegment(read: Read, cursor: Cursor, target: Uint8Array): Promise<number> {
     const { prefetcher, readBytes } = this.#sources;
     const { layout, position } = cursor;
-    if (!this.#hasToldPrefetcher && prefetcher !== undefined) {
-      this.#hasToldPrefetcher = true;
-      prefetcher.onFirstRead(layout);
-      // Parallel reads of a large file must reach the read-ahead in order.
-      if (isSmallSize(layout.status.size)) await prefetcher.locateWithSiblings(layout);
-    }
+    // Parallel reads of a large file must reach the read-ahead in order.
+    if (this.#tellPrefetcher(layout) && isSmallSize(layout.status.size))
+      await prefetcher?.locateWithSiblings(layout);
     if (prefetcher?.read(layout, target, position) === true) {
       readBytes.remote += target.length;
       return target.length;

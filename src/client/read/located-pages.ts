@@ -184,13 +184,12 @@ export class LocatedPages {
     this.#places.set(key, left?.length ? left : undefined);
   }
 
-  #open({ file: { key, path, directory }, position, length }: Place): Descriptor {
+  #open({ file: { key, path, directory } }: Place): Descriptor {
     this.#cancelSweep ??= this.#clock.after(sweepMs, () => this.#sweep());
     const known = this.#descriptors.get(key);
     if (known !== undefined) return known;
     const { inMemory } = directory;
-    const isSmall = length <= pageBytes && position < 2 * stripeBytes;
-    const opening = openForReading(directory, path, { isSmall }).then(
+    const opening = openForReading(directory, path).then(
       (file) =>
         (descriptor.file = new LocalBlockFile(file, { base: 0, length: Infinity, inMemory })),
       () => undefined,

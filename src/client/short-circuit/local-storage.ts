@@ -15,7 +15,6 @@ import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { smallFileBytes } from "../../lib/os/memory-file.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
@@ -263,8 +262,7 @@ export class LocalStorage {
     const { path, offset, length, firstBlock, blockSizeBytes } = address;
     const directory = shared.directoryOf(path);
     if (directory === undefined || blockSizeBytes === 0) return undefined;
-    const isSmall = length <= smallFileBytes;
-    const file = await openForReading(directory, path, { isSmall }).catch(() => undefined);
+    const file = await openForReading(directory, path).catch(() => undefined);
     if (file === undefined) return undefined;
     shared.leases++;
     this.sharing.renewAfter(shared, address.leaseMs / 3);

@@ -15,16 +15,12 @@ export interface SharedDirectory {
   readonly container?: ContainerTier | undefined;
 }
 
-/**
- * Opens a tier file. Small in-memory files use synchronous calls, which are faster than the thread
- * pool.
- */
+/** Opens a tier file. In memory, that is synchronous, which is faster than the thread pool. */
 export async function openForReading(
   { inMemory, calls, container }: SharedDirectory,
   path: string,
-  { isSmall }: { readonly isSmall: boolean },
 ): Promise<TierFile> {
   if (container !== undefined)
     return guardFile(calls, () => container.openBlockFile(basename(path)));
-  return inMemory && isSmall ? new MemoryFile(path) : await openGuarded(calls, path, "r");
+  return inMemory ? new MemoryFile(path) : await openGuarded(calls, path, "r");
 }

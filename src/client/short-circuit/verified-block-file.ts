@@ -8,6 +8,7 @@
  * 3. The checksums of at most `maxBlocks` blocks are cached.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { pageBytes } from "../../blocks/pages.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { crc32 } from "../../lib/codec/crc32.ts";
@@ -22,7 +23,9 @@ const maxBlocks = 1024;
 /** Bytes that `verifyAll` reads before it lets other requests run. */
 const stepBytes = 1024 * 1024;
 /** Shared by all files, so it must not be used across an await. */
-const scratch = Buffer.allocUnsafeSlow(unitBytes);
+const scratch = Buffer.allocUnsafeSlow(pageBytes);
+/** The buffer of the last widened read. A new one would cost a page fault for every 4 KiB. */
+let spare: Buffer | undefined;
 
 /** Positions and block indexes count from `base`. Neither function rejects. */
 export interface ChecksumSource {
@@ -77,7 +80,8 @@ export class VerifiedBlockFile {
   }
 
   /**
-   * Verifies a range of one block, and then acts like `LocalBlockFile.readInPlace`.
+   * Verifies a range of one block, and then acts like `LocalBlockFile.readInPlace`. Of a file that
+   * is smaller than a page, `take` gets the verified copy.
    * On false the caller must use `read`, which fetches checksums and reports corruption.
    */
   readInPlace(position: number, length: number, take: BytesTaker): boolean {
@@ -85,9 +89,20 @@ export class VerifiedBlockFile {
     const block = this.#blocks.get(Math.floor(position / blockSizeBytes));
     const offset = position % blockSizeBytes;
     if (block === undefined || offset + length > block.length) return false;
+    if (block.length < pageBytes && this.length < pageBytes) {
+      const from = unitStart(offset);
+      const to = Math.min(unitStart(offset + length - 1) + unitBytes, block.length);
+      if (!this.file.readNow(scratch.subarray(from, to), base + position - offset + from))
+        return false;
+      for (let at = from; at < to; at += unitBytes) {
+        if (!this.#verify(block, at, scratch.subarray(at, Math.min(at + unitBytes, to))))
+          return false;
+      }
+      return take(scratch.subarray(offset, offset + length));
+    }
     for (let at = unitStart(offset); at < offset + length; at += unitBytes) {
       if (this.#isVerified(block, at)) continue;
-      const unit = scratch.subarray(0, block.length - at);
+      const unit = scratch.subarray(0, Math.min(unitBytes, block.length - at));
       const isRead = this.file.readNow(unit, base + position - offset + at);
       if (!isRead || !this.#verify(block, at, unit)) return false;
     }
@@ -129,14 +144,18 @@ export class VerifiedBlockFile {
     // Widen the read to whole units at each end, unless that unit was verified recently.
     const from = this.#isVerified(block, offset) ? offset : unitStart(offset);
     const to = this.#isVerified(block, end - 1) ? end : unitEnd(end - 1);
-    const bytes = to - from === target.length ? target : Buffer.allocUnsafeSlow(to - from);
+    const wide = to - from === target.length ? undefined : takeBuffer(to - from);
+    const bytes = wide?.subarray(0, to - from) ?? target;
     const { base, blockSizeBytes } = this.#source;
     if (!(await this.file.read(bytes, base + index * blockSizeBytes + from))) return to - 1;
     for (let at = unitStart(from); at < to; at += unitBytes) {
       if (at < from || unitEnd(at) > to) continue;
       if (!this.#verify(block, at, bytes.subarray(at - from, unitEnd(at) - from))) return at;
     }
-    if (bytes !== target) target.set(bytes.subarray(offset - from, end - from));
+    if (wide === undefined) return undefined;
+    target.set(bytes.subarray(offset - from, end - from));
+    // Only now is it certain that no disk read will still fill the buffer.
+    if (wide.length <= 2 * stepBytes) spare = wide;
     return undefined;
   }
 
@@ -163,6 +182,14 @@ export class VerifiedBlockFile {
     untilMs[offset / unitBytes] = this.#source.clock.monotonicMs() + (isIntact ? verifiedMs : 0);
     return isIntact;
   }
+}
+
+function takeBuffer(minBytes: number): Buffer {
+  const buffer = spare;
+  spare = undefined;
+  return buffer !== undefined && buffer.length >= minBytes
+    ? buffer
+    : Buffer.allocUnsafeSlow(minBytes);
 }
 
 function unitStart(offset: number): number {

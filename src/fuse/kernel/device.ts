@@ -10,7 +10,7 @@
  *
  * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */
-import { closeSync, constants, openSync, write, writeSync } from "node:fs";
+import { closeSync, constants, openSync, write, writeSync, writevSync } from "node:fs";
 import { Socket } from "node:net";
 import type { FileBytes } from "../../client/file-system.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -136,9 +136,16 @@ export class Device {
     return (this.#notified = this.#notified.then(() => new Promise<void>(send)));
   }
 
-  /** Splices a reply from a file. If this returns false, the caller must fall back to `send`. */
-  sendFrom(header: Buffer, content: FileBytes): boolean {
-    return this.#isOpen && this.#splicer?.send(this.descriptor, header, content) === true;
+  /** Sends a reply, splicing it if it is in a file. On false, the caller must fall back to `send`. */
+  sendFrom(header: Buffer, content: FileBytes | Uint8Array): boolean {
+    if (!this.#isOpen) return false;
+    if ("descriptor" in content)
+      return this.#splicer?.send(this.descriptor, header, content) === true;
+    try {
+      return writevSync(this.descriptor, [header, content]) > 0;
+    } catch {
+      return false;
+    }
   }
 
   /** Closes the connection, which fails all pending requests. */

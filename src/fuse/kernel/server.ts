@@ -183,14 +183,15 @@ export class KernelServer implements DeviceListener {
     this.#options.onGone();
   }
 
-  /** Serves a read. Data in a local memory tier is sent to the kernel directly with splice(2). */
+  /** Serves a read. Data in a local memory tier is sent to the kernel at once. */
   #read(header: Header, body: ReadBody): void {
     const { device, service, activity } = this.#options;
-    const { size } = body;
+    let size = 0;
     const startedMs = activity.nowMs();
-    const isSent = service.readInPlace(header.node, body, (bytes) =>
-      device.sendFrom(headerFor(header.unique, size), bytes),
-    );
+    const isSent = service.readInPlace(header.node, body, (bytes) => {
+      size = bytes.length;
+      return device.sendFrom(headerFor(header.unique, size), bytes);
+    });
     if (isSent)
       activity.done("read", { startedMs, errno: 0, size }, () => accessDetailsOf(header, body));
     else void this.#serve(header, body);

@@ -87,6 +87,34 @@ describe("a verified block file", () => {
     assert.deepEqual(await outcomes(), [false, false, false]);
   });
 
+  it("passes on a copy of a small file, which it verifies every time", async () => {
+    const { local, flip } = await opened(blockSizeBytes);
+    const read = (from: number, to: number) =>
+      local.readInPlace(from, to - from, (bytes) => {
+        assert.deepEqual(bytes, content.subarray(from, to));
+        return true;
+      });
+    const outcomes = () => [
+      read(5, unitBytes),
+      read(5, unitBytes + 1),
+      read(unitBytes + 3, unitBytes + 4),
+    ];
+    assert.deepEqual(outcomes(), [true, true, true]);
+    await flip(blockSizeBytes - 1);
+    assert.deepEqual(outcomes(), [true, false, false]);
+  });
+
+  it("keeps concurrent unaligned reads apart", async () => {
+    const { local } = await opened();
+    await local.read(Buffer.alloc(1), 4 * unitBytes);
+    const read = async (at: number) => {
+      const target = Buffer.alloc(100);
+      assert.equal(await local.read(target, at), true);
+      assert.deepEqual(target, content.subarray(at, at + 100));
+    };
+    await Promise.all([read(1), read(unitBytes + 1)]);
+  });
+
   it("reads the end of a block that has grown since the lease", async () => {
     const { local } = await opened(3 * unitBytes + 5);
     assert.equal(await local.read(Buffer.alloc(5), 3 * unitBytes), true);

@@ -7,7 +7,11 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
-import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
+import {
+  postponeWasmOptimization,
+  retainCompiledCode,
+  tuneHeapGrowth,
+} from "../lib/os/gc-tuning.ts";
 import {
   printErrorLine,
   configOfProcess,
@@ -28,6 +32,7 @@ async function main(): Promise<void> {
   });
   tuneHeapGrowth();
   retainCompiledCode();
+  postponeWasmOptimization();
   const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
   if (values.config !== undefined) {
     config.worker.hiddenPaths = [...config.worker.hiddenPaths, resolve(values.config)];

@@ -28,6 +28,7 @@ describe("private APIs", () => {
     const options = String(execFileSync(process.execPath, ["--v8-options"]));
     for (const flag of ["heap-growing-percent", "retain-maps-for-n-gc", "flush-bytecode"])
       assert.ok(options.includes(`--${flag} `), flag);
+    assert.ok(options.includes("--wasm-tiering-budget "));
     assert.match(options, /default: --gc-memory-reducer-start-delay-ms=(8000|30000)\b/);
   });
 

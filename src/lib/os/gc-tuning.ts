@@ -29,3 +29,11 @@ export function retainCompiledCode(): void {
   setFlagsFromString("--retain-maps-for-n-gc=1000");
   setFlagsFromString("--no-flush-bytecode");
 }
+
+/**
+ * Keeps WebAssembly in the baseline compiler for as long as possible. Optimizing undici's HTTP parser
+ * takes as much CPU as a thousand requests, and would happen during the first hundred.
+ */
+export function postponeWasmOptimization(): void {
+  setFlagsFromString("--wasm-tiering-budget=2000000000");
+}

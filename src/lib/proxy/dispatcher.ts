@@ -10,7 +10,10 @@ export type Fetch = (url: string, init: object) => Promise<Response>;
 
 /** Creates a pool that uses the environment's proxy, if any. Loads undici, which is slow. */
 export async function createDispatcher(
-  pool: Pick<Agent.Options, "connections" | "headersTimeout" | "bodyTimeout"> = {},
+  pool: Pick<
+    Agent.Options,
+    "connections" | "keepAliveTimeout" | "headersTimeout" | "bodyTimeout"
+  > = {},
   connection: { readonly ca?: string[] | undefined; readonly timeout?: number } = {},
 ): Promise<Dispatcher> {
   const { Agent, buildConnector } = await import("undici");

@@ -2,7 +2,6 @@
  * Object-level requests to one S3 bucket. Failures are thrown as WeirErrors whose message starts
  * with the `operation` argument. A lookup of a missing object returns undefined.
  */
-import type { Readable } from "node:stream";
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -58,6 +57,7 @@ import type { BucketOptions } from "./options.ts";
 import { BucketProperties, copyDirectives, type PropertiesOptions } from "./properties.ts";
 import { copySource, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
+import type { Body } from "./short-reads.ts";
 import { upload } from "./upload.ts";
 
 /** Maximum source size for CopyObject. */
@@ -152,6 +152,7 @@ export class Bucket extends ObjectStore {
 
   close(): void {
     this.#uploads.close();
+    this.#direct.close();
     this.#client.destroy();
   }
 
@@ -207,8 +208,8 @@ export class Bucket extends ObjectStore {
     try {
       const input = this.adapt({ Bucket: this.#name, Key: key, Range: range, IfMatch: ifMatch });
       const command = () => new this.#sdk.GetObjectCommand(input);
-      const response = await this.#direct.send(getRequest(input), command, signal);
-      const body = response.Body as Readable;
+      const response = await this.#direct.send(getRequest(input, length), command, signal);
+      const body = response.Body as Body;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const print = objectFingerprint({ ...response, ContentLength: all });
       if (mustCompare && !objectMatchesFingerprint(print, fingerprint)) {

@@ -2,7 +2,6 @@
  * Encodes the ordinary forms of the frequent requests, and decodes their ordinary responses, for
  * direct.ts. Inputs and outputs have the SDK's shapes. Undefined leaves a case to the SDK.
  */
-import type { IncomingMessage } from "node:http";
 import type {
   DeleteObjectCommandInput,
   GetObjectCommandInput,
@@ -23,13 +22,16 @@ export interface DirectRequest<Output> {
   readonly query: Headers;
   readonly headers?: Headers;
   readonly body?: Buffer;
+  /** The request changes nothing, and its response can be held in memory. */
+  readonly isShortRead?: boolean;
   /** Throws to keep the request from being sent. */
   readonly beforeSend?: (() => void) | undefined;
   /** Returns an output that takes over the response's body. */
-  readonly stream?: (status: number, headers: Headers, body: IncomingMessage) => Output | undefined;
+  readonly stream?: (status: number, headers: Headers, body: unknown) => Output | undefined;
   readonly decode?: (status: number, headers: Headers, text: string) => Output | undefined;
 }
 
+const maxShortBytes = 256 * 1024;
 const metadataPrefix = "x-amz-meta-";
 const propertyHeaders = {
   CacheControl: "cache-control",
@@ -55,15 +57,19 @@ const textHeaders = Object.entries({
   VersionId: "x-amz-version-id",
 });
 
+/** `length` is that of the range, in bytes. */
 export function getRequest(
   input: GetObjectCommandInput,
+  length: number,
 ): DirectRequest<Head & { readonly Body?: unknown }> {
   return {
     method: "GET",
+    isShortRead: length <= maxShortBytes,
     key: input.Key,
     query: { "x-id": "GetObject" },
     headers: defined({ range: input.Range, "if-match": input.IfMatch }),
-    stream: (status, headers, Body) => (status < 300 ? { ...headOf(headers), Body } : undefined),
+    stream: (status, headers, Body) =>
+      status < 300 ? Object.assign(headOf(headers), { Body }) : undefined,
   };
 }
 
@@ -71,6 +77,7 @@ export function getRequest(
 export function headRequest(key: string): DirectRequest<Head | null> {
   return {
     method: "HEAD",
+    isShortRead: true,
     key,
     query: {},
     decode: (status, headers) =>
@@ -135,6 +142,7 @@ export function listRequest(input: ListObjectsV2CommandInput): DirectRequest<Lis
   });
   return {
     method: "GET",
+    isShortRead: true,
     query,
     decode: (status, _, text) => (status === 200 ? listingOf(text) : undefined),
   };

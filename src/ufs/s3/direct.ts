@@ -1,21 +1,23 @@
 /**
  * Sends ordinary requests without the SDK's middleware, which dominates the CPU cost of small
- * objects. It uses the address of an earlier SDK request, and the SDK's credentials and connections.
+ * objects. It uses the address of an earlier SDK request, and the SDK's credentials.
  *
  * Invariant: the server sees no request that the SDK would not have sent. An error or an unusual
  * response is handed to the SDK as the outcome of its first attempt, so the SDK alone decides on
  * retries, regions, clock skew and error codes.
  */
 import { createHash } from "node:crypto";
-import type { IncomingMessage } from "node:http";
 import { Readable } from "node:stream";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { Sha256 } from "@aws-sdk/checksums/sha";
 import type { S3Client } from "@aws-sdk/client-s3";
 import { SignatureV4 } from "@smithy/signature-v4";
+import type { Dispatcher } from "undici";
 import type { StoreClock } from "../object-store/clock.ts";
 import { needsMd5 } from "./content-md5.ts";
 import type { DirectRequest, Headers } from "./direct-requests.ts";
 import { identityOf, requestPayerHeader } from "./middleware.ts";
+import { type Body, dispatcherLike, type Response, sendShortRead } from "./short-reads.ts";
 
 /** The fields of the SDK's HTTP request that all requests to a bucket share. */
 interface Address {
@@ -30,12 +32,6 @@ interface Template {
   readonly address: Address;
   readonly region: string;
   readonly isSigned: boolean;
-}
-
-interface Response {
-  readonly statusCode: number;
-  readonly headers: Headers;
-  body: Readable;
 }
 
 interface SendOptions {
@@ -58,6 +54,7 @@ export class DirectSender {
   readonly #client: S3Client;
   readonly #clock: StoreClock | undefined;
   #template: Template | undefined;
+  #dispatcher: Promise<Dispatcher> | undefined;
 
   constructor(client: S3Client, clock?: StoreClock) {
     this.#client = client;
@@ -73,6 +70,11 @@ export class DirectSender {
       // This step sees each attempt after it has been signed, and errors as exceptions.
       { step: "finalizeRequest", priority: "low" },
     );
+  }
+
+  close(): void {
+    this.#dispatcher?.then((dispatcher) => dispatcher.destroy()).catch(() => undefined);
+    this.#dispatcher = undefined;
   }
 
   /**
@@ -102,15 +104,24 @@ export class DirectSender {
     let response: Response;
     try {
       const onResponse = this.#clock?.measure();
-      response = (await config.requestHandler.handle(signed, options)).response as Response;
+      if (request.isShortRead === true) {
+        const dispatcher = await (this.#dispatcher ??= dispatcherLike(this.#client));
+        const { protocol, method, path, query, headers } = plain;
+        const target = { origin: `${protocol}//${headers["host"]}`, path: path + searchOf(query) };
+        response = await sendShortRead(
+          dispatcher,
+          { method, headers: signed.headers, ...target },
+          signal,
+        );
+      } else response = (await config.requestHandler.handle(signed, options)).response as Response;
       const { statusCode, headers, body } = response;
       onResponse?.(headers);
-      const streamed = request.stream?.(statusCode, headers, body as IncomingMessage);
+      const streamed = request.stream?.(statusCode, headers, body);
       if (streamed !== undefined) return streamed;
       const bytes = await bytesOf(body);
       const output = request.decode?.(statusCode, headers, bytes.toString());
       if (output !== undefined) return output;
-      response.body = Readable.from([bytes], { objectMode: false });
+      response = { statusCode, headers, body: Readable.from([bytes], { objectMode: false }) };
     } catch (thrown) {
       return this.#sendCommand(command(), options, () => Promise.reject(thrown as Error));
     }
@@ -173,18 +184,36 @@ function httpRequestOf({ address, isSigned }: Template, request: DirectRequest<u
 }
 
 /** Reads a body. The `buffer` of node:stream/consumers would build a Blob, which is slow. */
-function bytesOf(body: Readable): Promise<Buffer> {
+async function bytesOf(body: Body): Promise<Buffer> {
+  const chunks: Buffer[] = [];
+  if (!(body instanceof Readable)) {
+    for await (const chunk of body) chunks.push(chunk);
+    // undici frees the connection a turn later, so the next request would open another.
+    await nextTurn();
+    return Buffer.concat(chunks);
+  }
   return new Promise((resolve, reject) => {
-    const chunks: Buffer[] = [];
     if (body.destroyed) reject(body.errored ?? new Error("aborted"));
     body.on("data", (chunk: Buffer) => chunks.push(chunk));
     body.on("error", reject).on("end", () => resolve(Buffer.concat(chunks)));
   });
 }
 
-/** Percent-encodes a key, including all of RFC 3986's reserved characters except slashes. */
+function searchOf(query: Headers): string {
+  const pairs = Object.keys(query)
+    .sort()
+    .map((name) => `${name}=${escaped(query[name]!)}`);
+  return pairs.length === 0 ? "" : `?${pairs.join("&")}`;
+}
+
 function pathOf(key: string): string {
-  return encodeURIComponent(key)
-    .replace(/[!'()*]/g, (char) => `%${char.charCodeAt(0).toString(16).toUpperCase()}`)
-    .replaceAll("%2F", "/");
+  return escaped(key).replaceAll("%2F", "/");
+}
+
+/** Percent-encodes a text, including all of RFC 3986's reserved characters. */
+function escaped(text: string): string {
+  return encodeURIComponent(text).replace(
+    /[!'()*]/g,
+    (char) => `%${char.charCodeAt(0).toString(16).toUpperCase()}`,
+  );
 }

@@ -86,6 +86,23 @@ interface OpenOptions {
   readonly disks?: readonly LocalDisk[] | undefined;
 }
 
+/** The slow libraries that are not loaded yet, by URI scheme. */
+const pendingLibraries = new Map<string, () => Promise<unknown>>([
+  ["s3", () => Promise.all([import("@aws-sdk/client-s3"), import("undici")])],
+  ["az", () => import("@azure/storage-blob")],
+]);
+
+/** Loads the libraries for these URI schemes in the background, so that no read has to wait for that. */
+export function preloadLibraries(schemes: readonly string[]): void {
+  for (const scheme of schemes) {
+    // `openUfs` reports a library that cannot be loaded.
+    pendingLibraries
+      .get(scheme)?.()
+      .catch(() => undefined);
+    pendingLibraries.delete(scheme);
+  }
+}
+
 /**
  * Opens a UFS without contacting a remote server.
  * @throws WeirError `InvalidArgument` for a bad URI or option; `NotFound`, `NotDirectory` or

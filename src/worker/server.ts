@@ -18,7 +18,7 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { RpcServer } from "../rpc/tcp/server.ts";
 import { WorkerList } from "../rpc/worker-list.ts";
-import { openUfs } from "../ufs/open.ts";
+import { openUfs, preloadLibraries } from "../ufs/open.ts";
 import { openNats, type WorkerNats } from "./nats/worker-nats.ts";
 import { watchPacks } from "./packs/compaction.ts";
 import { Balancer } from "./eviction/balancer.ts";
@@ -389,6 +389,7 @@ export async function startWorker(
     jobMountPoint,
     metricsUrl: monitor?.url,
     unhealthy: () => mounts.unhealthy(),
+    onSchemes: preloadLibraries,
     natsProblem: () => connection.problem,
     misplaced: () => pins.misplaced,
     blockSizeBytes: own.blockSizeBytes,

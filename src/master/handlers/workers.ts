@@ -13,6 +13,7 @@ import {
   clusterOf,
   blockFileOf,
   blockFileUse,
+  mountsOf,
   workerOf,
   workersOf,
   writerLeaseOf,
@@ -50,6 +51,7 @@ const readAheadMs = 1000;
 /** Limits for workers' sweeps of their caches. All workers sweep at once after a failover. */
 const maxCheckedAtOnce = 1000;
 const checkedPerSecond = 10_000;
+const schemesReuseMs = 200;
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config } = parts;
@@ -90,6 +92,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     return { worker, clusterId, blockSizeBytes, term };
   });
 
+  const schemes = mountedSchemes(parts);
   server.handle(masterApi.heartbeat, async (beat, { signal, connection }) => {
     registry.watch(beat.worker, connection);
     const resync = !registry.report(beat);
@@ -150,6 +153,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       writebackLeaseMs: grantedMs,
       cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
       restoredId: clusterOf(metastore)?.restoredId,
+      schemes: leaderTerm && schemes(),
       ...mastersOf(raft),
     };
   });
@@ -307,4 +311,18 @@ function isReleased(
   return (
     usage.references === 0 || others.some((each) => usage.holders.includes(each) && responds(each))
   );
+}
+
+/** Returns a function that lists the URI schemes of all mounts, without a scan for each heartbeat. */
+function mountedSchemes({ metastore, clock }: MasterParts): () => readonly string[] {
+  let schemes: readonly string[] = [];
+  let untilMs = Number.NEGATIVE_INFINITY;
+  return () => {
+    if (clock.monotonicMs() < untilMs) return schemes;
+    untilMs = clock.monotonicMs() + schemesReuseMs;
+    const uris = mountsOf(metastore).flatMap(
+      ({ uri, layers }) => layers?.map((each) => each.uri) ?? uri,
+    );
+    return (schemes = [...new Set(uris.map((uri) => uri.split(":")[0]!))]);
+  };
 }

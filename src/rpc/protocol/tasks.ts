@@ -750,5 +750,7 @@ export const heartbeatReply = struct({
   slot: appended(boolean),
   /** Replaces the cluster's id in hidden UFS names. A worker may keep running during a restore. */
   restoredId: appended(text),
+  /** The URI schemes of the mounts, so that the worker loads their libraries before the first read. */
+  schemes: appended(list(text)),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;

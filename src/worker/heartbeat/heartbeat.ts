@@ -54,6 +54,8 @@ export interface HeartbeatOptions {
   readonly jobMountPoint?: string | undefined;
   /** Returns the mounts whose UFS is unreachable. */
   readonly unhealthy: () => readonly UnhealthyMount[];
+  /** Receives the URI schemes of the mounts, with every response of the leader. */
+  readonly onSchemes?: (schemes: readonly string[]) => void;
   /** Returns the data that is pinned to one storage medium but stored on another. */
   readonly misplaced: () => readonly MisplacedPins[];
   /** Returns why the worker cannot reach its NATS server. */
@@ -346,6 +348,7 @@ export class WorkerHeartbeat {
       await this.#registering;
     }
     this.#restoredId = reply.restoredId ?? this.#restoredId;
+    if (reply.schemes !== undefined) this.#options.onSchemes?.(reply.schemes);
     if (!reply.leader || !this.#tasks.take(reply, sentMs)) return;
     // Do not await the disk updates. The changes take effect in memory at once, and waiting for a
     // hung disk would block heartbeats.

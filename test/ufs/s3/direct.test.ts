@@ -109,7 +109,8 @@ describe("a direct S3 request", () => {
     respond = () => ({ status: 206, body: "x" });
     await assertSame(async () => {
       const found = await bucket.get(key, { offset: 1, length: 1, fingerprint: "e" });
-      return { ...found, chunks: await text(Readable.from(found!.chunks)) };
+      const head = without(found!.head!, /^(\$metadata|Expires|Body)$/);
+      return { ...found, head, chunks: await text(Readable.from(found!.chunks)) };
     });
   });
 

@@ -22,6 +22,7 @@ import {
   type LeaseMode,
   type LeaseRecall,
   type LeaseRelease,
+  maxExpiringLookups,
   maxLeaseBatch,
   maxLeasesPerSession,
 } from "../../rpc/protocol/directory-leases.ts";
@@ -181,11 +182,19 @@ export class LeaseTable {
   }
 
   /** Like `freshMs`, for a name that has its own expiry. */
-  lookupMs(lookup: { lease: InodeId; requestedAtMs: number; freshForMs: number }): number {
+  lookupMs(lookup: {
+    inode: InodeId;
+    lease: InodeId;
+    requestedAtMs: number;
+    freshForMs: number;
+  }): number {
     const { lease, requestedAtMs, freshForMs } = lookup;
     const remainingMs = this.remainingMs(lease);
     if (requestedAtMs < this.#resumedMs && freshForMs < Infinity) return 0;
-    return Math.max(0, Math.min(remainingMs, requestedAtMs + freshForMs - this.usedMs));
+    const leftMs = requestedAtMs + freshForMs - this.usedMs;
+    const isExpiring = leftMs > 0 && leftMs < expiringShare * freshForMs;
+    if (isExpiring && this.#expiring.size < maxExpiringLookups) this.#expiring.add(lookup.inode);
+    return Math.max(0, Math.min(remainingMs, leftMs));
   }
 
   /**

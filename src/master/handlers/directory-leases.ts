@@ -9,6 +9,7 @@ import { ownRequest, type Request } from "../../rpc/protocol/commands.ts";
 import {
   type LeaseGrant,
   type LeaseMode,
+  maxExpiringLookups,
   maxLeasesPerSession,
 } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -27,6 +28,7 @@ import {
   recallOf,
   userRecallOf,
 } from "../state/directory-leases/table.ts";
+import { wideParentOf } from "../state/directory-leases/wide-leases.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { comparedAtMs, listedAtMs } from "../ufs-sync/freshness.ts";
@@ -49,11 +51,7 @@ export function serveDirectoryLeases(server: MasterServer, parts: MasterParts): 
     const held = isKnownOwner(parts, call.principal, session)
       ? leasesHeldBy(metastore, session)
       : [];
-    const used = new Set(expiring);
-    for (const { directory } of held) {
-      const inode = used.has(directory) ? inodeOf(metastore, directory) : undefined;
-      if (inode !== undefined) refreshAhead(parts, inode);
-    }
+    noteExpiring(parts, held, expiring ?? []);
     const leases = held.flatMap((lease) => grantOf(parts, lease) ?? []);
     const removed = held.filter(({ directory }) => inodeOf(metastore, directory) === undefined);
     const recalls = [...openRecalls(held), ...removed.map((lease) => recallOf(lease, false))];
@@ -80,6 +78,29 @@ function mayCoverLookups(parts: MasterParts, directory: InodeId): boolean {
     parts.config.master.syncIntervalMs,
   );
   return intervalMs !== 0 && !isAudited(parts);
+}
+
+/** Counts a client's uses of metadata that expires soon, as far as its leases cover that. */
+function noteExpiring(
+  parts: MasterParts,
+  held: readonly DirectoryLease[],
+  expiring: readonly InodeId[],
+): void {
+  const { metastore } = parts;
+  const used = new Set(expiring);
+  for (const { directory } of held) {
+    const inode = used.has(directory) ? inodeOf(metastore, directory) : undefined;
+    if (inode !== undefined) refreshAhead(parts, inode);
+  }
+  const leases = new Map(held.map((lease) => [lease.directory, lease]));
+  for (const id of expiring.slice(0, maxExpiringLookups)) {
+    const link = leases.has(id) ? undefined : inodeOf(metastore, id)?.link;
+    const parent = link && inodeOf(metastore, link.parent);
+    if (parent === undefined) continue;
+    const above = wideParentOf(metastore, parent);
+    if (leases.has(parent.id) || (above !== undefined && leases.get(above)?.isWide === true))
+      refreshAhead(parts, parent, link!.name);
+  }
 }
 
 /**

@@ -35,35 +35,29 @@ export async function freshenAlong(
 
 /**
  * Like `freshen`, for a caller that looks up one component at a time. In a bucket, also syncs the
- * names that have been used below this one, as far as there are only a few. `children` replaces
- * that guess for the first level.
+ * names that have been used below this one, as far as there are only a few.
  */
 export async function freshenLookup(
   parts: MasterParts,
   directory: InodeId,
   name: string,
   signal: AbortSignal,
-  children?: readonly string[],
 ): Promise<void> {
   const steps: UnloadedName[] = [{ directory, name }];
   for (const step of steps) {
-    const next = likelyNextSteps(parts, step, step === steps[0] ? children : undefined);
+    const next = likelyNextSteps(parts, step);
     steps.push(...next.slice(0, maxNamesPerLookup - steps.length));
   }
   await Promise.all(steps.map((step) => freshen(parts, step.directory, step.name, signal)));
 }
 
-function likelyNextSteps(
-  parts: MasterParts,
-  step: UnloadedName,
-  given?: readonly string[],
-): UnloadedName[] {
+function likelyNextSteps(parts: MasterParts, step: UnloadedName): UnloadedName[] {
   const { metastore } = parts;
   const edge = edgeOf(metastore, step.directory, step.name);
   const child = edge?.kind === "directory" ? inodeOf(metastore, edge.child) : undefined;
   // A lookup must not wait for another mount's UFS.
   if (child?.mountPoint !== false || !isObjectStore(mountOf(metastore, child.mountId))) return [];
   if (nowMsOf(parts) - freshSinceOf(parts, child) < minIntervalMs) return [];
-  const names = given ?? parts.leading()?.observer.freshness.usedNames(child.id) ?? [];
+  const names = parts.leading()?.observer.freshness.usedNames(child.id) ?? [];
   return names.map((name) => ({ directory: child.id, name }));
 }

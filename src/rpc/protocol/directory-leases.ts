@@ -112,6 +112,8 @@ export type Cover = Infer<typeof cover>;
 
 /** Maximum number of names in a directory that the lookup of that directory renews. */
 export const maxRenewedNames = 8;
+/** Looked-up inodes count only among this many entries of a report of expiring metadata. */
+export const maxExpiringLookups = 1024;
 
 const releaseFields = {
   directory: inodeId,

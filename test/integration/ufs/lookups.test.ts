@@ -393,6 +393,33 @@ describe("A lookup in a bucket [needs: s3]", function () {
       await assert.rejects(lookUp(), { code: "NotFound" });
     });
 
+    it("is spared by a listing for the names that the holder of a lease reports", async () => {
+      await mount(Array.from({ length: 8 }, (_, i) => `a/${i}`));
+      const { status, parent } = await resolve("a/0");
+      const [holder, other] = [
+        await TestSession.open(admin.masters),
+        await TestSession.open(admin.masters),
+      ];
+      await list(parent!);
+      await admin.policies.set(root, { syncIntervalMs: shortMs });
+      await admin.masters.call(
+        masterApi.leaseDirectory,
+        { directory: parent!, holder: holder.id },
+        limits,
+      );
+      await sleep(shortMs);
+      const report = ({ id }: TestSession) =>
+        admin.masters.call(
+          masterApi.directoryLeases,
+          { session: id, expiring: [status.inode] },
+          limits,
+        );
+      const costOfReport = (session: TestSession) =>
+        costOf(() => report(session).then(() => sleep(shortMs)));
+      assert.deepEqual(await costOfReport(other), []);
+      await eventually("a listing", async () => (await costOfReport(holder)).includes("page"));
+    });
+
     it("checks the names that were used below a directory together with it", async () => {
       await mount([path]);
       await resolve(path);

@@ -62,7 +62,10 @@ export const sessionMethods = {
     "directoryLeases",
     struct({
       session,
-      /** Leased directories that are in use and soon due for a sync, which the leader may begin. */
+      /**
+       * Leased directories, and inodes that were looked up under a lease, that are in use and soon
+       * due for a sync, which the leader may begin.
+       */
       expiring: appended(list(inodeId)),
     }),
     struct({ appliedIndex, leases: list(leaseGrant), recalls: list(leaseRecall) }),

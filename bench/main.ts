@@ -38,6 +38,7 @@ const benches: Readonly<Record<string, Bench>> = {
   workday: { load: () => import("./workday/workday.ts"), needs: () => ["root", "fuse", "tools"] },
   reads: { load: () => import("./reads/reads.ts"), needs: () => ["fuse", "tools"] },
   dlio: { load: () => import("./dlio/dlio.ts"), needs: () => ["fuse", "tools"] },
+  loader: { load: () => import("./reads/loader.ts"), needs: () => ["fuse", "venv", "torch"] },
   s3: { load: () => import("./s3.ts"), needs: () => ["fuse"] },
   gateway: { load: () => import("./gateway.ts") },
   dask: { load: () => import("./dask.ts"), needs: () => ["fuse", "venv"] },
@@ -70,6 +71,7 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 gateway: get, memory, metrics, s3, s3-memory
                 fairness: stat, create, blocks, s3
                 dask: zstd, raw
+                loader: mount-prefetch, batch, batch-prefetch (with --files, default: 2000)
                 everyday: mount, large, cold, scale (with --files, default: 300000)
                 workday: copy, import, import-again, stat, walk, git-commit, git-status,
                   walk-aged, remove, rsync, pip-install
@@ -80,10 +82,11 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 dlio: unet3d, images
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
+                loader: local, remote (default: both)
                 workday: weir, deferred (Weir with defer_commits), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
-  --runs N      reads, workday: report the median of N runs (default: 3)
+  --runs N      reads, loader, workday: report the median of N runs (default: 3)
   --fresh       reads: start each cached pass at once, instead of a minute after the cold one
   --clients N   scale-out: number of light clients, five per simulated worker (default: 1000)
   --proxied     scale-out: limit links with proxies, as on a kernel without tbf

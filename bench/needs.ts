@@ -6,7 +6,7 @@ import { spawnSync } from "node:child_process";
 import { probeNeeds } from "../scripts/tests/needs.ts";
 
 /** Each but `root` is an option of scripts/setup.sh. */
-export type BenchNeed = "root" | "fuse" | "netns" | "venv" | "tools" | "etcd";
+export type BenchNeed = "root" | "fuse" | "netns" | "venv" | "tools" | "etcd" | "torch";
 
 /** Also installs what every cluster needs. @throws Error that names what is missing */
 export function provide(needs: readonly BenchNeed[]): void {

@@ -6,9 +6,10 @@ import numpy as np
 import torch
 from PIL import Image
 from torch import nn
-from torch.utils.data import DataLoader, Dataset
+from torch.utils.data import DataLoader, RandomSampler
 
 import weir
+from weir.torch import FileDataset, PrefetchSampler
 
 ROOT = "/examples/images"
 CLASSES = ["horizontal", "vertical"]
@@ -34,20 +35,12 @@ def create_data(fs):
         fs.pipe_file(f"{ROOT}/test/{name}.raw", pixels.tobytes())
 
 
-class Images(Dataset):
-    """The file system can be forked or pickled, so the loader's processes need no set-up."""
+class Images(FileDataset):
+    """Each of the loader's processes reads a whole batch with one request."""
 
-    def __init__(self, fs):
-        self.fs = fs
-        self.paths = fs.glob(f"{ROOT}/train/*/*.png")
-
-    def __len__(self):
-        return len(self.paths)
-
-    def __getitem__(self, index):
-        path = self.paths[index]
-        image = Image.open(io.BytesIO(self.fs.cat_file(path)))
-        return np.array(image), CLASSES.index(path.split("/")[-2])
+    def decode(self, data, index):
+        image = Image.open(io.BytesIO(data))
+        return np.array(image), CLASSES.index(self.paths[index].split("/")[-2])
 
 
 def predict(model, pixels, device):
@@ -55,7 +48,10 @@ def predict(model, pixels, device):
 
 
 def train(fs, model, device):
-    loader = DataLoader(Images(fs), BATCH, shuffle=True, num_workers=2, pin_memory=device == "cuda")
+    images = Images(fs.glob(f"{ROOT}/train/*/*.png"))
+    # Weir caches the files that the sampler will choose next, so the data need not fit the cache.
+    sampler = PrefetchSampler(RandomSampler(images), images.paths)
+    loader = DataLoader(images, BATCH, sampler=sampler, num_workers=2, pin_memory=device == "cuda")
     optimizer = torch.optim.Adam(model.parameters(), lr=0.05)
     for epoch in range(1, 5):
         for pixels, labels in loader:
@@ -83,7 +79,6 @@ def evaluate(fs, model, device):
 def main():
     fs = weir.WeirFileSystem()
     create_data(fs)
-    weir.load(ROOT)
     torch.manual_seed(0)
     device = "cuda" if torch.cuda.is_available() else "cpu"
     layers = nn.Conv2d(1, 8, 3), nn.ReLU(), nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(8, 2)

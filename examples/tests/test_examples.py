@@ -47,14 +47,23 @@ def test_notebook_finds_the_marker_and_survives_a_lost_worker(s3_variables, tmp_
     assert sum("image/png" in data for data in shown) == 2
 
 
-def test_pytorch_learns_from_images_in_weir(weir_cluster, tmp_path):
+@pytest.fixture
+def run_with_torch(weir_cluster, tmp_path):
     # The CPU build belongs to another interpreter, because PyPI has only the much larger CUDA
     # build. That interpreter borrows the client and its dependencies, which are pure Python.
     for name in ("weir", "fsspec", "tqdm", "urllib3", "yaml"):
         (tmp_path / name).symlink_to(import_module(name).__path__[0])
     python = os.environ.get("WEIR_TEST_TORCH_PYTHON") or "/usr/bin/python3"
     env = os.environ | {"PYTHONPATH": str(tmp_path), "OMP_NUM_THREADS": "1"}
-    output = run(python, EXAMPLES / "train_images.py", env=env)
+    return lambda *arguments: run(python, *arguments, env=env)
+
+
+def test_pytorch_loaders_prefetch_and_read_in_batches(run_with_torch, weir_path):
+    run_with_torch(EXAMPLES / "tests/loaders.py", weir_path)
+
+
+def test_pytorch_learns_from_images_in_weir(run_with_torch):
+    output = run_with_torch(EXAMPLES / "train_images.py")
     assert int(re.search(r"correct: (\d+) of 200", output)[1]) >= 190
 
 

@@ -2,13 +2,26 @@ import time
 
 import pytest
 
-from weir import Lineage
+from weir import Client, Lineage
 from weir.testing import EphemeralCluster
 
 
 @pytest.fixture(scope="session")
 def weir_cluster_options():
     return {"fuse": True}
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """The method, route and options of each request from now on."""
+    requests, send = [], Client.send
+
+    def recorded(client, method, route, **options):
+        requests.append((method, route, options))
+        return send(client, method, route, **options)
+
+    monkeypatch.setattr(Client, "send", recorded)
+    return requests
 
 
 @pytest.fixture(scope="session")

@@ -131,6 +131,7 @@ def test_repeats_only_requests_that_are_safe_to_repeat(weir_cluster, weir_path, 
         fs.client.send("POST", "/files/append", params={"path": path}, body=b"c")
     assert caught.value.outcome == "unknown"
     assert after(cutting_proxy).cat(path) == b"abc"
+    assert after(cutting_proxy).cat([path]) == {path: b"abc"}
 
 
 def test_verifies_the_gateways_certificate(weir_cluster, tmp_path):

@@ -39,6 +39,7 @@ def test_raises_builtin_exceptions_that_can_be_pickled(fs, top, method, name, ex
         getattr(fs, method)(f"{top}/{name}")
     copy = pickle.loads(pickle.dumps(caught.value))
     assert isinstance(copy, expected) and isinstance(copy, WeirError)
+    assert pickle.loads(pickle.dumps(caught.type)) is caught.type
     assert (copy.code, str(copy)) == (caught.value.code, str(caught.value))
 
 

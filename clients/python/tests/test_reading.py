@@ -25,6 +25,11 @@ def path(weir_fs, weir_path):
     return f"{weir_path}/file"
 
 
+@pytest.fixture
+def distant_gateway(monkeypatch):
+    monkeypatch.setattr(reading, "_LOOPBACK_HOSTS", ())
+
+
 def before_each_get(fs, hook):
     send = fs.client.send
 
@@ -54,7 +59,18 @@ def test_reads_into_a_callers_buffer(fs, path):
     assert buffer.tobytes().startswith(DATA[100:])
 
 
-def test_large_files_come_from_the_mount(weir_cluster, path):
+@pytest.mark.parametrize("mount", [True, False])
+def test_a_chunk_costs_one_request_and_no_lookup_on_the_mount(path, sent, monkeypatch, mount):
+    fs = WeirFileSystem(mount=mount, skip_instance_cache=True)
+    monkeypatch.setattr(reading, "_open_without_blocking", lambda *_: pytest.fail("opened"))
+    for start, end in [(None, None), (None, None), (-9, None), (5, 500_000)]:
+        assert fs.cat_file(path, start, end) == DATA[start:end]
+    with pytest.raises(FileNotFoundError):
+        fs.cat_file(f"{path}.none")
+    assert [request[:2] for request in sent] == [("GET", "/files/content")] * 5
+
+
+def test_large_files_come_from_the_mount(weir_cluster, path, distant_gateway):
     fs = WeirFileSystem(skip_instance_cache=True)
     before_each_get(fs, lambda: pytest.fail("read through the gateway"))
     assert fs.cat(path) == DATA
@@ -62,9 +78,11 @@ def test_large_files_come_from_the_mount(weir_cluster, path):
     assert find_mount("another-cluster") is None
 
 
-def test_a_large_file_after_a_small_one_comes_mostly_from_the_mount(path, monkeypatch):
+def test_a_large_file_after_a_small_one_comes_mostly_from_the_mount(
+    path, monkeypatch, distant_gateway
+):
     fs = WeirFileSystem(skip_instance_cache=True)
-    assert fs.cat_file(path, 0, 1) == DATA[:1]
+    assert fs.cat_file(path, len(DATA) - 1) == DATA[-1:]
     send, sizes = fs.client.send, []
 
     def measured(*arguments, **options):
@@ -77,12 +95,11 @@ def test_a_large_file_after_a_small_one_comes_mostly_from_the_mount(path, monkey
     assert sizes == [reading.MIN_MOUNT_BYTES]
 
 
-def test_parts_and_ranges_are_read_concurrently(path, monkeypatch):
+def test_parts_are_read_concurrently(path, monkeypatch):
     monkeypatch.setattr(reading, "PART_BYTES", 300_000)
     fs = WeirFileSystem(mount=False, skip_instance_cache=True)
     before_each_get(fs, threading.Barrier(4, timeout=60).wait)
     assert fs.read_into(path, bytearray(len(DATA))) == len(DATA)
-    assert fs.cat_ranges([path] * 4, [0, 1, 2, 3], 9) == [DATA[at:9] for at in range(4)]
 
 
 def test_sees_a_replacement_or_rename_at_once(fs, path):
@@ -114,7 +131,7 @@ def test_cat_starts_again_if_the_file_is_replaced(weir_fs, path, monkeypatch):
     assert fs.cat(path) == DATA[::-1]
 
 
-def test_the_mount_does_not_widen_a_tokens_permissions(weir_cluster, path):
+def test_the_mount_does_not_widen_a_tokens_permissions(weir_cluster, path, distant_gateway):
     weir_cluster.cli("user", "add", "stranger", "--ids", "4321:4321")
     fs = WeirFileSystem(token=weir_cluster.cli("token", "create", "stranger"))
     assert fs.cat(path) == DATA

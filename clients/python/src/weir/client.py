@@ -7,7 +7,7 @@
 import os
 import ssl
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -70,6 +70,12 @@ class Client:
         """The gateways and credentials in use."""
         return self._connect().settings
 
+    @property
+    def endpoint(self) -> str:
+        """The URL of the gateway that gets the next request."""
+        gateways = self._connect()
+        return gateways.settings.endpoints[gateways.current]
+
     def request(
         self,
         method: str,
@@ -101,10 +107,12 @@ class Client:
         body: bytes | IO[bytes] | None = None,
         idempotent: bool = False,
         accept: Sequence[int] = (),
+        receive: Callable[[Response], None] | None = None,
     ) -> Response:
         """Like `request`, but with raw bodies. A file is sent from its start.
 
-        Returns the complete response if its status is 2xx or in `accept`.
+        Returns the complete response if its status is 2xx or in `accept`. If `receive` is given,
+        it reads the body of a 2xx response as a stream, and is called again after a retry.
         """
         target = f"/api/v1/{route.lstrip('/')}{_query(params or {})}"
         idempotent = idempotent or method in ("GET", "HEAD")
@@ -114,7 +122,7 @@ class Client:
         for attempt in count(1):
             index = gateways.current
             try:
-                response = gateways.send(index, method, target, headers or {}, body)
+                response = gateways.send(index, method, target, headers or {}, body, receive)
                 if response.status < 300 or response.status in accept:
                     return response
                 error = _error_of(response, gateways.settings.endpoints[index])
@@ -172,6 +180,7 @@ class _Gateways:
         target: str,
         headers: Mapping[str, str],
         body: bytes | IO[bytes] | None,
+        receive: Callable[[Response], None] | None,
     ) -> Response:
         endpoint = self.settings.endpoints[index]
         headers = dict(headers)
@@ -181,7 +190,16 @@ class _Gateways:
             body.seek(0)
         prefix = "".join(f"/{name}" for name in endpoint.split("/")[3:])
         try:
-            return self.pools[index].urlopen(method, prefix + target, body, headers, redirect=False)
+            response = self.pools[index].urlopen(
+                method, prefix + target, body, headers, redirect=False, preload_content=not receive
+            )
+            if receive:
+                # Reaching the end returns the connection to the pool. Otherwise it is closed.
+                with response:
+                    if response.status < 300:
+                        receive(response)
+                    response.read(cache_content=True)
+            return response
         except urllib3.exceptions.HTTPError as error:
             raise _transport_error(error, endpoint) from error
 

@@ -1,5 +1,6 @@
 """Exceptions that are both a `WeirError` and the built-in exception that Python code expects."""
 
+import builtins
 import errno
 from functools import cache
 from typing import Any, Literal
@@ -64,7 +65,15 @@ class WeirError(OSError):
         return WeirError, (self.code, self.strerror, self.outcome), self.__dict__
 
 
-@cache
 def _class_for(number: int) -> type[WeirError]:
     builtin = type(OSError(number, ""))
-    return WeirError if builtin is OSError else type(builtin.__name__, (WeirError, builtin), {})
+    return WeirError if builtin is OSError else __getattr__(builtin.__name__)
+
+
+@cache
+def __getattr__(name: str) -> type[WeirError]:
+    """Lets pickle find the classes. A `DataLoader` hangs if it cannot pickle an error's class."""
+    builtin = getattr(builtins, name, None)
+    if not (isinstance(builtin, type) and issubclass(builtin, OSError)):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return type(name, (WeirError, builtin), {})

@@ -7,7 +7,7 @@ raised, so that it never looks like an empty or incomplete data set.
 import os
 import posixpath
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -22,12 +22,12 @@ from fsspec.core import get_compression
 from fsspec.spec import AbstractFileSystem
 from fsspec.utils import stringify_path
 
+from weir.batches import Range, prefetch, read_ranges
 from weir.client import Client
 from weir.discovery import environment_with
 from weir.errors import WeirError
 from weir.job_files import JobFileSystem
 from weir.reading import PART_BYTES, Reader, ReadFile
-from weir.threads import map_concurrently
 from weir.writing import CompressedFile, WriteFile
 
 Info = dict[str, Any]
@@ -55,7 +55,7 @@ class WeirFileSystem(AbstractFileSystem):
 
     Args:
         mount: Read large files from this machine's FUSE mount of the cluster, if there is one.
-        concurrency: The number of files, or parts of a file, that one call transfers at a time.
+        concurrency: The number of batches, or parts of a file, that one call transfers at a time.
         write_type: When written files reach the UFS. Default: the path's policy.
         write_replicas: The number of workers that hold a file until then.
     """
@@ -139,7 +139,8 @@ class WeirFileSystem(AbstractFileSystem):
 
     def ls(self, path: str, detail: bool = True, **kwargs: Any) -> list[Any]:
         entries: list[Info] = []
-        query: dict[str, object] = {"limit": _PAGE_ENTRIES, "namesOnly": not detail}
+        names_only = kwargs.get("_names_only", not detail)
+        query: dict[str, object] = {"limit": _PAGE_ENTRIES, "namesOnly": names_only}
         try:
             while True:
                 page = self._call("GET", "/files/list", path, **query)
@@ -349,7 +350,8 @@ class WeirFileSystem(AbstractFileSystem):
         """
         if offset < 0:
             raise ValueError(f"Cannot read at offset {offset}: expected 0 or more")
-        with closing(self._reader.open(self._strip_protocol(path))) as version:
+        will_read = range(offset, offset + memoryview(buffer).nbytes)
+        with closing(self._reader.open(self._strip_protocol(path), will_read)) as version:
             return version.read_into(buffer, offset)
 
     def cat_ranges(
@@ -360,22 +362,36 @@ class WeirFileSystem(AbstractFileSystem):
         max_gap: int | None = None,
         on_error: str = "return",
         **kwargs: Any,
-    ) -> list[bytes | OSError]:
-        def read(request: tuple[Any, ...]) -> bytes | OSError:
-            try:
-                return self.cat_file(*request)
-            except OSError as error:
-                if on_error == "raise":
-                    raise
-                return error
+    ) -> list[bytes | WeirError]:
+        """Returns `content[start:end]` or the error for each path, with few requests.
 
-        bounds = [at if isinstance(at, Sequence) else [at] * len(paths) for at in (starts, ends)]
-        return map_concurrently(read, list(zip(paths, *bounds, strict=True)), self.concurrency)
+        Ranges of a file that are at most `max_gap` bytes apart are read as one.
+        """
+        if isinstance(paths, str):
+            raise TypeError(f"Cannot read ranges of {paths!r}: expected a list of paths")
+        bounds = [at if isinstance(at, Iterable) else [at] * len(paths) for at in (starts, ends)]
+        ranges = [
+            Range.of(*at) for at in zip(map(self._strip_protocol, paths), *bounds, strict=True)
+        ]
+        results = read_ranges(self.client, ranges, max_gap=max_gap, concurrency=self.concurrency)
+        for result in results:
+            if on_error == "raise" and isinstance(result, WeirError):
+                raise result
+        return results
+
+    def prefetch(self, paths: Iterable[str]) -> dict[str, WeirError]:
+        """Caches files that are about to be read, and waits for it. Returns the errors by path.
+
+        Unlike `weir.load`, this is a hint, which a full cache may decline.
+        """
+        names = [paths] if isinstance(paths, str) else paths
+        return prefetch(self.client, map(self._strip_protocol, names))
 
     def cat(
         self, path: str | list[str], recursive: bool = False, on_error: str = "raise", **kwargs: Any
     ) -> Any:
-        paths = self.expand_path(path, recursive=recursive)
+        # Listing the attributes would cost a bucket one more request per file.
+        paths = [] if path == [] else self.expand_path(path, recursive, _names_only=True)
         if paths == [self._strip_protocol(path)]:
             return self.cat_file(paths[0], **kwargs)
         results = self.cat_ranges(paths, kwargs.get("start"), kwargs.get("end"))

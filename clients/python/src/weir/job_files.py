@@ -79,6 +79,10 @@ class JobFileSystem(AbstractFileSystem):
         outputs = self._copies(path, self._outputs)
         return outputs[0] if outputs else self._existing(path)
 
+    def prefetch(self, paths: object) -> dict[str, WeirError]:
+        """Does nothing, because the job's inputs are already local."""
+        return {}
+
     def info(self, path: str, **kwargs: Any) -> Info:
         name = self._strip_protocol(path)
         if self._names_below(name):

@@ -10,8 +10,10 @@ import os
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
+from urllib3 import BaseHTTPResponse as Response
 
 from weir.client import Client
 from weir.errors import WeirError
@@ -21,6 +23,7 @@ from weir.threads import map_concurrently
 PART_BYTES = 8 * 2**20
 # For less than this, fetching the bytes costs about as much as asking for their version.
 MIN_MOUNT_BYTES = 256 * 2**10
+_LOOPBACK_HOSTS = ("127.0.0.1", "::1", "localhost")
 _MAX_RESTARTS = 4
 _ROUTE = "/files/content"
 
@@ -33,8 +36,8 @@ class Reader:
         self.concurrency = concurrency
         self._seeks_mount = uses_mount
         self._mount: Path | None = None
-        # Whether the last read was large enough for the mount. Neighbouring files are alike.
-        self._expects_large = True
+        # The length of the last read without an end. Neighbouring files are alike.
+        self._expected_bytes = MIN_MOUNT_BYTES
 
     def mount(self) -> Path | None:
         """Returns the cluster's local mount, which is looked up once."""
@@ -44,10 +47,13 @@ class Reader:
             self._seeks_mount = False
         return self._mount
 
-    def open(self, path: str) -> "Version":
+    def open(self, path: str, will_read: range | None = None) -> "Version":
         """Returns the current version of a file. The caller closes it."""
         params = {"path": path}
-        response = self.client.send("HEAD", _ROUTE, params=params, accept=range(400, 502))
+        hint = _range_header(will_read) if will_read else {}
+        response = self.client.send(
+            "HEAD", _ROUTE, params=params, headers=hint, accept=range(400, 502)
+        )
         if response.status != 200:
             # Only the response to a GET describes the error.
             self.client.send(
@@ -68,30 +74,48 @@ class Reader:
         return self._read(path, start or 0, end)
 
     def _read(self, path: str, start: int, end: int | None) -> bytes:
-        needs_size = start < 0 or (end is not None and end <= start)
-        if needs_size or (self._expects_large and self.mount()):
-            with closing(self.open(path)) as version:
-                data = version.read(*slice(start, end).indices(version.size)[:2])
+        is_suffix = start < 0 and end is None
+        is_forward = 0 <= start and (end is None or start < end)
+        length = -start if is_suffix else self._expected_bytes if end is None else end - start
+        limit = self._direct_bytes()
+        if is_suffix and length <= limit:
+            response = self._get(path, {"Range": f"bytes={start}"})
+            return response.data[start:] if response else b""
+        if is_forward and (length < limit or not self.mount()):
+            data = self._read_unopened(path, start, end, limit)
         else:
-            data = self._read_unopened(path, start, end)
-        self._expects_large = len(data) >= MIN_MOUNT_BYTES
+            will_read = range(start, end or start + PART_BYTES) if is_forward else None
+            with closing(self.open(path, will_read)) as version:
+                data = version.read(*slice(start, end).indices(version.size)[:2])
+        if is_forward and end is None:
+            self._expected_bytes = len(data)
         return data
 
-    def _read_unopened(self, path: str, start: int, end: int | None) -> bytes:
-        """Saves a request by learning the version from the first part."""
-        length = MIN_MOUNT_BYTES if self.mount() else PART_BYTES
+    def _direct_bytes(self) -> int:
+        """Returns how much to fetch with the request that resolves the path.
+
+        The mount has to resolve it again. That pays sooner if it keeps the bytes off the network.
+        """
+        is_near = urlsplit(self.client.endpoint).hostname in _LOOPBACK_HOSTS
+        return MIN_MOUNT_BYTES if not is_near and self.mount() else PART_BYTES
+
+    def _read_unopened(self, path: str, start: int, end: int | None, length: int) -> bytes:
+        """Saves a request by learning the version from the first `length` bytes."""
         middle = start + length if end is None else min(end, start + length)
-        headers = {"Range": f"bytes={start}-{middle - 1}"}
-        first = self.client.send(
-            "GET", _ROUTE, params={"path": path}, headers=headers, accept=[416]
-        )
-        if first.status == 416:
+        first = self._get(path, _range_header(range(start, middle)))
+        if first is None:
             return b""
         size = int(first.headers["content-range"].rpartition("/")[2])
         if middle == end or middle >= size:
             return first.data
         with closing(Version(self, path, first.headers["etag"], size)) as version:
             return first.data + version.read(middle, end or size)
+
+    def _get(self, path: str, headers: dict[str, str]) -> Response | None:
+        """Returns None if the range is outside the file."""
+        params = {"path": path}
+        response = self.client.send("GET", _ROUTE, params=params, headers=headers, accept=[416])
+        return None if response.status == 416 else response
 
 
 class Version:
@@ -146,7 +170,7 @@ class Version:
         return len(view)
 
     def _get(self, part: range) -> bytes:
-        headers = {"Range": f"bytes={part.start}-{part.stop - 1}", "If-Match": self.etag}
+        headers = _range_header(part) | {"If-Match": self.etag}
         response = self._reader.client.send(
             "GET", _ROUTE, params={"path": self.path}, headers=headers, accept=[404, 412]
         )
@@ -214,6 +238,10 @@ class ReadFile(AbstractBufferedFile):
     def close(self) -> None:
         super().close()
         self._version.close()
+
+
+def _range_header(part: range) -> dict[str, str]:
+    return {"Range": f"bytes={part.start}-{part.stop - 1}"}
 
 
 def _parts(start: int, end: int) -> list[range]:

@@ -1,0 +1,203 @@
+"""A sampler and a data set for PyTorch's `DataLoader`. Neither needs to import PyTorch.
+
+1. `PrefetchSampler` yields exactly the items of the sampler that it wraps.
+2. Iteration never waits for a prefetch, and never fails because of one.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from copy import copy
+from os import PathLike
+from queue import Empty, SimpleQueue
+from threading import Thread
+from typing import Any, Generic, TypeVar
+
+from weir.filesystem import WeirFileSystem
+from weir.paths import NamespacePaths, StrPath
+
+T = TypeVar("T")
+SamplePaths = StrPath | Iterable[StrPath]
+
+_REQUESTS_AT_ONCE = 3
+_SAMPLES_PER_REQUEST = 128
+
+
+class PrefetchSampler(Generic[T]):
+    """Wraps a sampler or a batch sampler, and has Weir cache the files of the next samples.
+
+    The first failure to prefetch is logged as a warning. Other attributes are the sampler's.
+
+    Args:
+        sampler: Any iterable of indices, or of lists or arrays of indices. It may be infinite.
+        paths: The file or files of each index, as a sequence, a mapping or a function. A path is
+            "weir://a", "/a" or a path on the cluster's local mount.
+        window: How many samples to run ahead of the loader, rounded up to whole batches.
+        fs: Default: `WeirFileSystem()`.
+    """
+
+    def __init__(
+        self,
+        sampler: Iterable[T],
+        paths: Sequence[SamplePaths] | Mapping[Any, SamplePaths] | Callable[[Any], SamplePaths],
+        *,
+        window: int = 1024,
+        fs: WeirFileSystem | None = None,
+    ) -> None:
+        if window < 1:
+            raise ValueError(f"Cannot prefetch a window of {window} samples: expected 1 or more")
+        self._wrapped: Any = sampler
+        self._paths = paths
+        self._window = window
+        self._fs = fs or WeirFileSystem()
+        self._convert = _converter(self._fs)
+        self._failures: dict[str, Exception] = {}
+
+    def __len__(self) -> int:
+        return len(self._wrapped)
+
+    def __getattr__(self, name: str) -> Any:
+        # The sampler's state is a window ahead, so resuming from it would skip samples.
+        if name.startswith("_") or name in ("state_dict", "load_state_dict"):
+            raise AttributeError(f"'PrefetchSampler' object has no attribute {name!r}")
+        return getattr(self._wrapped, name)
+
+    def set_epoch(self, epoch: int) -> None:
+        """Calls `set_epoch` of the sampler, or of the one inside a batch sampler, if it exists."""
+        for each in (self._wrapped, getattr(self._wrapped, "sampler", None)):
+            if set_epoch := getattr(each, "set_epoch", None):
+                set_epoch(epoch)
+                return
+
+    def __iter__(self) -> Iterator[T]:
+        # Threads start with the first item, which a loader takes after it has forked its workers.
+        return self._run_ahead(iter(self._wrapped))
+
+    def _run_ahead(self, items: Iterator[T]) -> Iterator[T]:
+        step = max(1, min(_SAMPLES_PER_REQUEST, self._window // 4))
+        # A loader takes its first batches all at once, so more than a window can be unread.
+        requests = _Requests(self._prefetch, max_queued=4 * self._window // step)
+        ahead: deque[tuple[T, int]] = deque()
+        samples_ahead = 0
+        unsent: list[Any] = []
+        try:
+            for item in items:
+                indices = self._indices_in(item)
+                unsent += indices
+                while len(unsent) >= step:
+                    requests.add(self._files_of(unsent[:step]))
+                    del unsent[:step]
+                # Some batch samplers fill the same list again.
+                ahead.append((copy(item) if isinstance(item, list) else item, len(indices) or 1))
+                samples_ahead += ahead[-1][1]
+                while samples_ahead - ahead[0][1] >= self._window:
+                    due, samples = ahead.popleft()
+                    samples_ahead -= samples
+                    yield due
+            requests.add(self._files_of(unsent))
+            yield from (due for due, _ in ahead)
+        except BaseException:
+            requests.keep_latest(0)
+            raise
+        finally:
+            requests.finish()
+
+    def _indices_in(self, item: Any) -> Sequence[Any]:
+        value = item.tolist() if hasattr(item, "tolist") else item
+        # A tuple can also be one key, such as (video, frame).
+        if isinstance(value, tuple) and (callable(self._paths) or isinstance(self._paths, Mapping)):
+            return [value]
+        return value if isinstance(value, list | tuple | range) else [value]
+
+    def _files_of(self, indices: Iterable[Any]) -> list[StrPath]:
+        files: list[StrPath] = []
+        for index in indices:
+            try:
+                its = self._paths(index) if callable(self._paths) else self._paths[index]
+                files += [its] if isinstance(its, str | PathLike) else its
+            except Exception as error:
+                self._warn(error)
+        return files
+
+    def _prefetch(self, files: list[StrPath]) -> None:
+        try:
+            for failure in self._fs.prefetch(map(self._convert, files)).values():
+                self._warn(failure)
+        except Exception as error:
+            self._warn(error)
+
+    def _warn(self, error: Exception) -> None:
+        # `setdefault` is atomic. A lock could not be pickled.
+        if self._failures.setdefault("first", error) is error:
+            message = "Cannot prefetch, so reads may be slow. Later failures are not logged. %s: %s"
+            logging.getLogger(__name__).warning(message, type(error).__name__, error)
+
+
+class _Requests:
+    """Sends lists of files in the background. Unlike an executor, it never delays an exit."""
+
+    def __init__(self, send: Callable[[list[StrPath]], None], *, max_queued: int) -> None:
+        self._send = send
+        self._max_queued = max_queued
+        self._queue: SimpleQueue[list[StrPath] | None] = SimpleQueue()
+        for _ in range(_REQUESTS_AT_ONCE):
+            Thread(target=self._run, name="weir-prefetch", daemon=True).start()
+
+    def add(self, files: list[StrPath]) -> None:
+        if files:
+            self._queue.put(files)
+            self.keep_latest(self._max_queued)
+
+    def keep_latest(self, count: int) -> None:
+        with suppress(Empty):
+            while self._queue.qsize() > count:
+                self._queue.get_nowait()
+
+    def finish(self) -> None:
+        """Lets the threads end once the queue is empty. Does not wait."""
+        for _ in range(_REQUESTS_AT_ONCE):
+            self._queue.put(None)
+
+    def _run(self) -> None:
+        while files := self._queue.get():
+            self._send(files)
+
+
+class FileDataset:
+    """A map-style data set with one file per sample, which reads a batch with one request.
+
+    A sample is the file's bytes, unless a subclass overrides `decode`. Reads raise `WeirError`.
+
+    Args:
+        paths: Each is "weir://a", "/a" or a path on the cluster's local mount.
+        fs: Default: `WeirFileSystem()`.
+    """
+
+    def __init__(self, paths: Sequence[StrPath], *, fs: WeirFileSystem | None = None) -> None:
+        self.paths = paths
+        self.fs = fs or WeirFileSystem()
+        self._convert = _converter(self.fs)
+
+    def decode(self, data: Any, index: int) -> Any:
+        """Returns the sample for the bytes of `paths[index]`."""
+        return data
+
+    def __len__(self) -> int:
+        return len(self.paths)
+
+    def __getitem__(self, index: int) -> Any:
+        return self.decode(self.fs.cat_file(self._convert(self.paths[index])), index)
+
+    def __getitems__(self, indices: Sequence[int]) -> list[Any]:
+        # A loader prefers this method, and would silently bypass a subclass's `__getitem__`.
+        if type(self).__getitem__ is not FileDataset.__getitem__:
+            return [self[index] for index in indices]
+        paths = [self._convert(self.paths[index]) for index in indices]
+        contents = self.fs.cat_ranges(paths, None, None, on_error="raise")
+        return [self.decode(data, index) for data, index in zip(contents, indices, strict=True)]
+
+
+def _converter(fs: object) -> Callable[[StrPath], str]:
+    # The file system of a job has neither a client nor a mount.
+    return NamespacePaths(fs.client) if isinstance(fs, WeirFileSystem) else str

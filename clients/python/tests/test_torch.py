@@ -1,0 +1,96 @@
+"""examples/tests/loaders.py tests the same classes with PyTorch."""
+
+import json
+import pickle
+import threading
+from itertools import count, islice
+
+import numpy as np
+import pytest
+
+from weir import WeirFileSystem
+from weir.torch import FileDataset, PrefetchSampler
+
+PATHS = [f"/samples/{index}" for index in range(8)]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def samples(weir_cluster):
+    WeirFileSystem().pipe({path: path.encode() for path in PATHS})
+
+
+def settle():
+    for thread in threading.enumerate():
+        if thread.name == "weir-prefetch":
+            thread.join(60)
+            assert not thread.is_alive()
+
+
+def prefetched(sent):
+    settle()
+    bodies = [json.loads(each["body"]) for _, route, each in sent if route == "/files/prefetch"]
+    return sorted(path for body in bodies for path in body["paths"])
+
+
+@pytest.mark.parametrize(
+    "order", [[5, 1, 3], [[5, 1], [], [3]], [(5, 1), range(3, 4)], np.array([[5], [1], [3]])]
+)
+@pytest.mark.parametrize("window", [1, 1024])
+def test_yields_the_samplers_items_and_prefetches_only_those(order, window, sent, caplog):
+    sampler = pickle.loads(pickle.dumps(PrefetchSampler(order, PATHS, window=window)))
+    assert (len(sampler), list(sampler)) == (len(order), list(order))
+    assert prefetched(sent) == PATHS[1:6:2]
+    assert caplog.messages == []
+
+
+def test_accepts_urls_mount_paths_and_several_files_per_sample(weir_cluster, sent):
+    def paths(key):
+        return f"weir:/{PATHS[key[0]]}", weir_cluster.mount_point / PATHS[key[1]][1:]
+
+    list(PrefetchSampler([(0, 1), (2, 3)], paths))
+    assert prefetched(sent) == PATHS[:4]
+    assert len(sent) == 2
+
+
+@pytest.mark.parametrize(("stops_early", "most"), [(True, 3), (False, 3 + 16)])
+def test_stays_a_window_ahead_while_prefetching_hangs(monkeypatch, stops_early, most):
+    calls, resumed, source = [], threading.Event(), count()
+
+    def hang(_, paths):
+        calls.append(resumed.wait(60))
+        return {}
+
+    monkeypatch.setattr(WeirFileSystem, "prefetch", hang)
+    order = source if stops_early else islice(source, 2000)
+    items = iter(PrefetchSampler(order, "/{}".format, window=16))
+    assert list(islice(items, 1000)) == list(range(1000))
+    assert next(source) == 1016
+    items.close() if stops_early else list(items)
+    resumed.set()
+    settle()
+    assert all(calls) and len(calls) <= most
+
+
+@pytest.mark.parametrize(
+    ("paths", "endpoint"), [(PATHS, "http://127.0.0.1:1"), (["/none"] * 8, None), ([], None)]
+)
+def test_warns_once_about_failures(paths, endpoint, caplog):
+    fs = WeirFileSystem(endpoint, retry_timeout=0)
+    sampler = PrefetchSampler(range(8), paths, window=4, fs=fs)
+    assert list(sampler) == list(sampler) == list(range(8))
+    settle()
+    assert len(caplog.messages) == 1
+
+
+def test_a_batch_of_samples_costs_one_request(sent):
+    dataset = pickle.loads(pickle.dumps(FileDataset(PATHS)))
+    assert dataset.__getitems__([3, 1, 3]) == [b"/samples/3", b"/samples/1", b"/samples/3"]
+    assert len(sent) == 1
+
+
+def test_batches_respect_an_overridden_getitem():
+    class Upper(FileDataset):
+        def __getitem__(self, index):
+            return super().__getitem__(index).upper()
+
+    assert Upper(PATHS).__getitems__([2]) == [b"/SAMPLES/2"]

@@ -133,12 +133,15 @@ export interface ListOptions {
   readonly onProgress?: (() => void) | undefined;
 }
 
+/** A directory's UFS path, with the `markerSec` of its known rights. */
+export interface WantedDirectory {
+  readonly path: string;
+  readonly markerSec?: number | undefined;
+}
+
 export interface TreeOptions extends Pick<ListOptions, "signal" | "onProgress"> {
-  /** The directories to report, by UFS path, with the `markerSec` of their known rights. */
-  readonly directories: readonly {
-    readonly path: string;
-    readonly markerSec?: number | undefined;
-  }[];
+  /** The directories to report, or undefined for all. */
+  readonly directories: readonly WantedDirectory[] | undefined;
   /** Maximum number of list requests. */
   readonly maxPages: number;
 }

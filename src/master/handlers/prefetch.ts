@@ -132,7 +132,8 @@ async function partitionsOf(
       observer.loadAttributes([directory], signal),
       observer.loadFirstPage(directory, signal),
     ]);
-  const walk = { reader: metastore, caller, load };
+  const loadTree = (top: InodeId) => observer.loadTree(top, caller, signal);
+  const walk = { reader: metastore, caller, load, loadTree };
   const span = await spanOf(walk, samples, reads * filesPerRead);
   if (span === undefined) return { chosen: [] };
   const ratio = span.isInOrder ? minCreditRatio : creditRatio({ reads, files: span.files });

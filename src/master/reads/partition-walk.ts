@@ -28,6 +28,8 @@ export interface PartitionWalk {
   readonly caller: Actor;
   /** Loads a directory's attributes and first entries from the UFS. */
   readonly load: (directory: InodeId) => Promise<unknown>;
+  /** Loads the directories below one at once, if that is cheap. */
+  readonly loadTree: (top: InodeId) => Promise<void>;
 }
 
 /**
@@ -63,7 +65,7 @@ export async function spanOf(
  * ancestor. The walk never crosses a mount point.
  */
 export async function* partitionsAfter(
-  { reader, caller, load }: PartitionWalk,
+  { reader, caller, load, loadTree }: PartitionWalk,
   after: InodeId,
   samples: readonly InodeId[],
 ): AsyncGenerator<Inode> {
@@ -79,6 +81,7 @@ export async function* partitionsAfter(
 
   async function* below(directory: InodeId, depth: number, from?: string): AsyncGenerator<Inode> {
     if (namesLeft <= 0 || !mayList(directory)) return;
+    if (depth > 0) await loadTree(directory);
     for await (const page of namePages(reader, directory, pageNames, from)) {
       namesLeft -= page.length;
       const nodes = page
@@ -94,6 +97,7 @@ export async function* partitionsAfter(
   }
 
   // Opening the samples has not listed their directories.
+  if (path.length > 1 && mayList(root)) await loadTree(root);
   await Promise.all(path.flatMap(({ parent }) => (mayList(parent) ? load(parent) : [])));
   for (const [depth, { parent, name }] of path.entries()) yield* below(parent, depth, name);
   for await (const file of below(root, path.length - 1)) {

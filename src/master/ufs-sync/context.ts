@@ -82,6 +82,8 @@ export function createContext(options: SyncOptions) {
     history: new LookupHistory(reader),
     /** Results of recently completed syncs. */
     done: lru<InodeId, { startedAtMs: number; counts: SyncCounts }>(maxRecent),
+    /** The end of the one attempt to load each tree at once. */
+    treeLoads: lru<InodeId, Promise<unknown>>(maxRecent),
     /** Number of attempted creations in each unloaded directory. */
     creations: lru<InodeId, number>(maxRecent),
     /** Monotonic time of each file's last check at open. */

@@ -45,6 +45,8 @@ export interface ListingFlight extends Flight<SyncEnd> {
 /** The flights by kind. Their keys are inode ids, except where noted. */
 interface Kinds {
   tree: Flight<void>;
+  /** The first listing of a whole tree, from its request until it is applied. */
+  treeLoad: Flight;
   listing: ListingFlight;
   /** One page of a listing, from its request until it is applied. */
   page: Flight;

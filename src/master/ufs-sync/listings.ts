@@ -10,6 +10,7 @@ import { inodeOf, primaryLinkOf } from "../state/core/queries.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { isUnlisted, isUnloaded, type SyncContext } from "./context.ts";
 import { type ListingFlight, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
+import type { Listing } from "./ufs-lister.ts";
 import { stoppedWaiting } from "./wait-policy.ts";
 
 /** Returns the directory's running listing, starting one if necessary. */
@@ -23,14 +24,26 @@ export function joinListing(
   return flight;
 }
 
-function startListing(sync: SyncContext, directory: InodeId): ListingFlight {
+/** All entries of a directory, from a request that began at cluster time `startedAtMs`. */
+interface Fetched {
+  readonly page: Listing;
+  readonly startedAtMs: number;
+}
+
+/** Loads an unlisted directory without a request. If a listing is running, waits for that one. */
+export function applyFetched(sync: SyncContext, id: InodeId, fetched: Fetched): Promise<SyncEnd> {
+  return sync.flights.share("listing", id, () => startListing(sync, id, fetched)).ended;
+}
+
+function startListing(sync: SyncContext, directory: InodeId, fetched?: Fetched): ListingFlight {
   const begun = isUnloaded(sync, directory) ? sync.freshness.cursors.get(directory) : undefined;
   const { reader, clusterTimeMs } = sync;
   // The first listing in a data set must not change the entries that were loaded singly. It does
   // not compare them, so it is too old for any explicit sync, which then lists again.
   const addsOnly = isUnloaded(sync, directory) && isInDataSet(reader, directory);
   const skipsEntries = addsOnly && inodeOf(reader, directory)!.childCount > 0;
-  const startedAtMs = begun?.startedAtMs ?? (skipsEntries ? 0 : clusterTimeMs());
+  const startedAtMs =
+    begun?.startedAtMs ?? (skipsEntries ? 0 : (fetched?.startedAtMs ?? clusterTimeMs()));
   const counts = noCounts();
 
   const onPage = (upTo: string) => {
@@ -40,7 +53,7 @@ function startListing(sync: SyncContext, directory: InodeId): ListingFlight {
     return flight.isWhole;
   };
   const run = { directory, startedAtMs, counts, addsOnly, after: begun?.upTo, onPage };
-  const list = () => sync.reconciler.list(run, sync.leaderTerm.signal);
+  const list = () => sync.reconciler.list(run, sync.leaderTerm.signal, fetched?.page);
   // An earlier page of a single range could undo this listing.
   const pages = sync.flights.ends("page", directory);
   const ended = (pages.length === 0 ? list() : Promise.all(pages).then(list)).then((end) => {

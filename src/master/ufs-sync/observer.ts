@@ -11,6 +11,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { SlowRevalidation } from "../problems/slow-revalidation.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
@@ -47,6 +48,7 @@ import { type Expiry, loadProperties } from "./properties.ts";
 import { RangeRefresh, type Use } from "./range-refresh.ts";
 import type { NameEnd } from "./reconciler.ts";
 import { type NamesRequest, observeNames } from "./replaced-names.ts";
+import { loadTree } from "./tree-load.ts";
 import { TreeRefresh } from "./tree-refresh.ts";
 import { pageLength } from "./ufs-lister.ts";
 import { stoppedWaiting, type WaitPolicy } from "./wait-policy.ts";
@@ -127,6 +129,11 @@ export class UfsObserver {
     }
     this.#prefetch.start(directory);
     return undefined;
+  }
+
+  /** Tries to load, with one request, the directories of a small tree that `caller` may list. */
+  loadTree(top: InodeId, caller: Actor, signal: AbortSignal): Promise<void> {
+    return abortable(loadTree(this.#sync, top, caller), signal, stoppedWaiting);
   }
 
   /** Loads a small directory, or the start of a large one. @throws WeirError as `load` */
@@ -317,6 +324,7 @@ export class UfsObserver {
     const { flights } = this.#sync;
     return [
       ...flights.ends("page", link.parent),
+      ...flights.ends("treeLoad", link.parent),
       ...flights.ends("name", nameKey(link)),
       ...flights.ends("list", nameKey(link)),
     ];

@@ -108,16 +108,18 @@ export class Reconciler {
   }
 
   /**
-   * Syncs a directory.
+   * Syncs a directory. `fetched` replaces the first request.
    * @throws WeirError the UFS's error; `Stale` after too many retries; the reason of `signal`
    */
-  async list(run: SyncRun, signal: AbortSignal): Promise<SyncEnd> {
+  async list(run: SyncRun, signal: AbortSignal, fetched?: Listing): Promise<SyncEnd> {
     const { freshness, flights, lister } = this.#options;
     const { directory, startedAtMs } = run;
     let { after } = run;
     let retries = 0;
     const syncPage = async (): Promise<SyncEnd | undefined> => {
-      const listing = await lister.list(directory, { after, marker: this.#markerOf(run) }, signal);
+      const request = { after, marker: this.#markerOf(run) };
+      const listing = fetched ?? (await lister.list(directory, request, signal));
+      fetched = undefined;
       if (listing === undefined) return "gone";
       const isStale = await this.#applyListing(run, listing, after, signal);
       if (isStale) {

@@ -283,7 +283,7 @@ export const task = union({
     taskId: unsigned(),
     mount: mountTarget,
     path: name,
-    directories: list(struct({ path: name, markerSec: appended(unsigned()) })),
+    directories: optional(list(struct({ path: name, markerSec: appended(unsigned()) }))),
     maxPages: unsigned(),
   },
   writebackOp: {

@@ -5,13 +5,16 @@ import { WeirError } from "../../lib/errors.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { joinPath, latin1Of } from "../paths.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { TreeDirectory, TreeOptions, UfsListEntry } from "../types.ts";
+import type { TreeDirectory, TreeOptions, UfsListEntry, WantedDirectory } from "../types.ts";
 import { below } from "./keys.ts";
 import { asListed, entriesOf, isSameMarker, type Parts } from "./listing.ts";
 import { nameOf } from "./names.ts";
 import type { ListedObject } from "./responses.ts";
 import { statKey } from "./stat.ts";
 import { type ObjectStore, pageLimit } from "./store.ts";
+
+/** Limits the result, because one page of deep keys can imply very many directories. */
+const maxUnnamedDirectories = 2000;
 
 interface Prefix extends Parts {
   readonly key: string;
@@ -38,7 +41,7 @@ export async function listTreeBelow(
     for (const object of keys) addObject(prefixes, top, object, store.unsafeNames());
     onProgress?.();
   }
-  const describe = async ({ path, markerSec }: TreeOptions["directories"][number]) => {
+  const describe = async ({ path, markerSec }: WantedDirectory) => {
     const prefix = prefixes.get(path);
     if (prefix === undefined) return [];
     const { key, marker, objects } = prefix;
@@ -56,7 +59,9 @@ export async function listTreeBelow(
     const hasMarker = key === store.root ? undefined : marker?.size === 0;
     return [{ path, entries, hasMarker, self: stat && { ...stat, name: "" } }];
   };
-  return (await pMap(directories, describe, { ...requestConcurrency, signal })).flat();
+  if (directories === undefined && prefixes.size > maxUnnamedDirectories) return undefined;
+  const wanted = directories ?? Array.from(prefixes.keys(), (path) => ({ path }));
+  return (await pMap(wanted, describe, { ...requestConcurrency, signal })).flat();
 }
 
 /** Adds an object to its directory in `prefixes`, and each directory on the way to its parent. */

@@ -280,6 +280,16 @@ describe("Prefetching [needs: s3]", function () {
       assert.ok(length > 5 && length <= 20, `${length} files`);
     });
 
+    it("lists the directories of all chunks with one request, and keeps their rights", async () => {
+      await put("c/0/4/", Buffer.alloc(0), "750");
+      await scan([...samples, ...rest]);
+      const prefixes = tap.requests.map(({ query }) => new URLSearchParams(query).get("prefix"));
+      const isListed = (name: string) =>
+        prefixes.some((each) => each?.startsWith(`${root.slice(1)}/${name.slice(0, -2)}`));
+      assert.deepEqual(rest.filter(isListed), []);
+      assert.equal((await admin.stat(`${root}/c/0/4`)).mode, 0o750);
+    });
+
     it("stays ahead of the reader, with one GET per object", async () => {
       await scan([...samples, ...rest]);
       assert.deepEqual(requestsFor(rest), Array(rest.length).fill("GET"));

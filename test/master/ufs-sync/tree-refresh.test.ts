@@ -43,7 +43,7 @@ describe("Refreshing an expired tree", () => {
     if (code === "oversized") return { kind: "listedTree", taskId, directories: undefined };
     if (code !== undefined) return { kind: "failed", taskId, code, message: "no" };
     const unmarked = { hasMarker: undefined, self: undefined };
-    const directories = task.directories.map(({ path }) => ({
+    const directories = task.directories!.map(({ path }) => ({
       ...unmarked,
       path,
       entries: entriesAt(path),

@@ -54,7 +54,7 @@ import { Mounts } from "./admin/mounts.ts";
 import { Processes } from "./monitoring/processes.ts";
 import { splitPath } from "./path-names.ts";
 import { PathPolicies } from "./admin/path-policies.ts";
-import { type FollowOptions, Paths, type ResolveOptions } from "./paths.ts";
+import { type FollowOptions, intendedRead, Paths, type ResolveOptions } from "./paths.ts";
 import { checkHealth } from "./monitoring/problems.ts";
 import { removeTree } from "./metadata/removal.ts";
 import type { SessionTicket } from "./session/session.ts";
@@ -360,11 +360,7 @@ export class WeirClient {
 
   /** Opens an existing file to read ("r"), read and write ("r+") or append ("a"). */
   async open(path: string, mode: "r" | "r+" | "a" = "r"): Promise<FileHandle> {
-    if (mode === "r") {
-      const options = { follow: true, forReading: true, withLayout: true };
-      const resolved = await this.#paths.resolve(path, options);
-      return this.inodes.open(resolved.status.inode, { read: true, write: false, resolved });
-    }
+    if (mode === "r") return this.#openToRead(path);
     const append = mode === "a";
     // For an append, check only write permission now. Read permission is checked on the first read.
     const options = {
@@ -378,6 +374,12 @@ export class WeirClient {
       .open(status.inode, { ...options, missedMove: (index) => index > appliedIndex })
       .catch(undefinedOn("NotFound"));
     return handle ?? this.inodes.open((await this.#paths.stat(path)).inode, options);
+  }
+
+  async #openToRead(path: string, willRead?: ResolveOptions["willRead"]): Promise<FileHandle> {
+    const options = { follow: true, forReading: true, withLayout: true, willRead };
+    const resolved = await this.#paths.resolve(path, options);
+    return this.inodes.open(resolved.status.inode, { read: true, write: false, resolved });
   }
 
   /** Opens the last complete version of a file. Reads return it, or fail with `Stale`. */
@@ -402,7 +404,7 @@ export class WeirClient {
     path: string,
     range: { offset?: number; length?: number } = {},
   ): AsyncGenerator<Uint8Array> {
-    yield* bytesOf(await this.open(path), range);
+    yield* bytesOf(await this.#openToRead(path, intendedRead(range)), range);
   }
 
   /**

@@ -8,7 +8,7 @@ import type { Method } from "../rpc/tcp/method.ts";
 import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
 import { processCaller } from "./caller.ts";
 import type { Connection } from "./connection.ts";
-import type { ListOptions, ResolvedFile } from "./file-system.ts";
+import type { ListOptions, ReadRange, ResolvedFile } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
 import { type PathPlace, splitPath } from "./path-names.ts";
 import type { Session } from "./session/session.ts";
@@ -26,11 +26,20 @@ export interface FollowOptions {
 export interface ResolveOptions extends FollowOptions {
   readonly forReading?: boolean | undefined;
   readonly withLayout?: boolean | undefined;
+  readonly willRead?: ReadRange | undefined;
   readonly asObject?: boolean | undefined;
   readonly noSymlinks?: boolean | undefined;
   readonly xattrs?: readonly string[] | undefined;
   readonly withProperties?: boolean | undefined;
   readonly checkProperties?: ClientProperties | undefined;
+}
+
+/** Returns `willRead` for a range, by default a whole file. An invalid range is left to the read. */
+export function intendedRead(range: Partial<ReadRange> = {}): ReadRange | undefined {
+  const { offset = 0 } = range;
+  const length = Math.min(range.length ?? Infinity, Number.MAX_SAFE_INTEGER - offset);
+  const isValid = [offset, length].every((each) => Number.isSafeInteger(each) && each >= 0);
+  return isValid ? { offset, length } : undefined;
 }
 
 export class Paths {

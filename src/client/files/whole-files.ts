@@ -4,7 +4,7 @@ import { hasCode, undefinedOn, WeirError, withOutcomeUnknown } from "../../lib/e
 import type { Xattr } from "../../rpc/inode-rules/xattr.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
-import type { CreateOptions, FileHandle } from "../file-system.ts";
+import type { CreateOptions, FileHandle, ReadRange } from "../file-system.ts";
 import type { ExpectedFile, Published } from "../metadata/inode-commands.ts";
 import { type RelativePath, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
@@ -239,16 +239,18 @@ export interface SnapshotOptions {
    * needed.
    */
   readonly lazy?: boolean | undefined;
+  /** The bytes that the caller reads next, which the lookup of a cold file can fetch. */
+  readonly willRead?: ReadRange | undefined;
 }
 
 /** Implements `WeirClient.openSnapshot`. */
 export async function openSnapshot(
   paths: Paths,
   path: string,
-  { lazy }: SnapshotOptions,
+  { lazy, willRead }: SnapshotOptions,
 ): Promise<FileHandle> {
   const request = { follow: true, asObject: true, forReading: true, withLayout: lazy !== true };
-  let file = await paths.resolve(path, request);
+  let file = await paths.resolve(path, { ...request, willRead });
   for (let attempt = 1; ; attempt++) {
     try {
       const options = { read: true, write: false, snapshot: true, resolved: { ...file, lazy } };

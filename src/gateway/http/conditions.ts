@@ -3,6 +3,7 @@ import type { IncomingHttpHeaders } from "node:http";
 import parseRange from "range-parser";
 import { etagOf } from "../../api/files.ts";
 import type { ReadRange } from "../../client/file-system.ts";
+import { intendedRead } from "../../client/paths.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 
 /** The properties of a file that conditions refer to. `etag` includes its quotes. */
@@ -46,6 +47,22 @@ function isListed(tags: string, file: Validators | undefined): boolean {
   // Many S3 clients leave out the quotes.
   const forms = [file.etag, file.etag.slice(1, -1)];
   return tags === "*" || tags.split(",").some((tag) => forms.includes(tag.trim()));
+}
+
+/**
+ * Predicts the bytes that a request leads to, before the file is known. A HEAD can announce a read
+ * with `Range`. A suffix gets a very large offset, at which a lookup fetches nothing.
+ */
+export function willReadOf(request: {
+  readonly method: string;
+  readonly headers: IncomingHttpHeaders;
+}): ReadRange | undefined {
+  const { method, headers } = request;
+  // A revalidation usually ends without a body.
+  if (headers["if-none-match"] ?? headers["if-modified-since"]) return undefined;
+  const range = rangeOf({ range: headers.range }, { size: Number.MAX_SAFE_INTEGER, etag: "" });
+  if (range === "unsatisfiable" || (range === undefined && method === "HEAD")) return undefined;
+  return intendedRead(range);
 }
 
 /**

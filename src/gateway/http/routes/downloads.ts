@@ -13,7 +13,14 @@ import type { Logger } from "../../../lib/logger.ts";
 import type { Gateway } from "../../context.ts";
 import { sendRange } from "../../send-range.ts";
 import type { Api } from "../api.ts";
-import { isExpected, isUnmodified, lastModifiedOf, rangeOf, withEtag } from "../conditions.ts";
+import {
+  isExpected,
+  isUnmodified,
+  lastModifiedOf,
+  rangeOf,
+  willReadOf,
+  withEtag,
+} from "../conditions.ts";
 import { baseEtagOf } from "../../../api/files.ts";
 import { fromApiPath } from "../../../api/paths.ts";
 import { sendProblem } from "../problem.ts";
@@ -85,7 +92,10 @@ async function download(reply: FastifyReply, query: ReadQuery, logger: Logger): 
   for (let attempt = 1; !reply.sent; attempt++) {
     const file =
       inode === undefined
-        ? await client.openSnapshot(fromApiPath(path), { lazy })
+        ? await client.openSnapshot(fromApiPath(path), {
+            lazy,
+            willRead: willReadOf(reply.request),
+          })
         : await client.inodes.open(inode as InodeId, snapshotOptions);
     try {
       if (baseEtag !== undefined && baseEtag !== baseEtagOf(file.status)) {

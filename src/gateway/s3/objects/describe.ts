@@ -3,7 +3,7 @@
  * they describe the same version. Symbolic links and special files are not objects.
  */
 import type { WeirClient } from "../../../client/client.ts";
-import type { FileHandle, ResolvedFile } from "../../../client/file-system.ts";
+import type { FileHandle, ReadRange, ResolvedFile } from "../../../client/file-system.ts";
 import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { S3Error } from "../errors.ts";
 import { findsMarker } from "../markers.ts";
@@ -26,6 +26,7 @@ export interface S3Object extends ObjectDigest, ObjectMetadata, ResolvedFile {
 export interface FindOptions {
   /** Also locates the data, which saves a call when the object is opened. */
   readonly withLayout?: boolean | undefined;
+  readonly willRead?: ReadRange | undefined;
   readonly withParts?: boolean | undefined;
   /** Also reads the headers and tags, which are otherwise left empty. */
   readonly withProperties?: boolean | undefined;
@@ -38,7 +39,7 @@ export interface FindOptions {
 export async function findObject(
   client: WeirClient,
   path: string,
-  { withLayout, withProperties, withParts = false }: FindOptions = {},
+  { withLayout, willRead, withProperties, withParts = false }: FindOptions = {},
 ): Promise<S3Object | undefined> {
   const names = [digestXattr, ...(withParts ? [partsXattr] : [])];
   const found = await client
@@ -47,6 +48,7 @@ export async function findObject(
       asObject: true,
       forReading: true,
       withLayout,
+      willRead,
       withProperties,
       xattrs: names,
     })

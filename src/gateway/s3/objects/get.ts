@@ -6,7 +6,13 @@ import type { OutgoingHttpHeaders } from "node:http";
 import type { ReadRange } from "../../../client/file-system.ts";
 import { fromText } from "../../../client/path-names.ts";
 import { hasCode } from "../../../lib/errors.ts";
-import { isExpected, isUnmodified, lastModifiedOf, rangeOf } from "../../http/conditions.ts";
+import {
+  isExpected,
+  isUnmodified,
+  lastModifiedOf,
+  rangeOf,
+  willReadOf,
+} from "../../http/conditions.ts";
 import { sendRange } from "../../send-range.ts";
 import { checksumHeader } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
@@ -42,7 +48,9 @@ interface Selection extends ReadRange {
 async function getObject(request: S3Request): Promise<S3Reply | undefined> {
   const { method, query, response } = request;
   const withLayout = method === "GET" && !isCached(nameOf(request));
-  const options = { withLayout, withProperties: true, withParts: query.has("partNumber") };
+  const withParts = query.has("partNumber");
+  const willRead = withParts ? undefined : willReadOf(request);
+  const options = { withLayout, withProperties: true, withParts, willRead };
   for (let attempt = 1; ; attempt++) {
     try {
       const object = await requireObject(request, options);

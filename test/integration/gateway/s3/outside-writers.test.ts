@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { S3, type S3ServiceException } from "@aws-sdk/client-s3";
 import { notesDirectory } from "../../../../src/lib/reserved-names.ts";
@@ -1067,6 +1068,39 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
           "inside",
         ]);
         await parts.admin.writeFile(pathOf(versions[1]!), [Buffer.from("merged")]);
+      });
+    }
+  });
+
+  describe("the first read of an object", () => {
+    const rest = async (name: string, init = {}) =>
+      (await parts.gateway.fetch(`/api/v1/files/content?path=/${name}/a/b/c`, init)).text();
+    const ways: Record<string, (name: string) => Promise<string>> = {
+      rest,
+      announced: (name) =>
+        rest(name, { method: "HEAD", headers: { range: "bytes=0-99" } }).then(() => rest(name)),
+      sdk: (name) => text(parts.admin.readFile(`/${name}/a/b/c`)),
+      s3: async (name) =>
+        (await weir.getObject({ Bucket: name, Key: "a/b/c" })).Body!.transformToString(),
+    };
+
+    for (const [way, read] of Object.entries(ways)) {
+      it(`finds and fetches it with one GET: ${way}`, async () => {
+        const name = `first-${way}`;
+        const { accessKey, secretKey } = await s3Server();
+        const options = { endpoint: tap.endpoint, accessKey, secretKey, pathStyle: "true" };
+        const own = { Bucket: `${name}-${randomUUID()}` };
+        await direct.createBucket(own);
+        await direct.putObject({ ...own, Key: "a/b/c", Body: Buffer.from("bytes") });
+        await parts.admin.mounts.add(`/${name}`, `s3://${own.Bucket}`, { options });
+        assert.equal(await read(name), "bytes");
+        const methods = tap.requests
+          .filter(
+            ({ path, query }) => path === `/${own.Bucket}/a/b/c` && !query.includes("tagging"),
+          )
+          .map(({ method }) => method);
+        // The S3 API also shows the object's headers.
+        assert.deepEqual(methods, way === "s3" ? ["GET", "HEAD"] : ["GET"]);
       });
     }
   });

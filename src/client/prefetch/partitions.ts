@@ -12,6 +12,8 @@ import type { Scheduler } from "./scheduler.ts";
 
 /** Number of partitions whose reads are remembered. */
 const maxRemembered = 20_000;
+/** Without this limit, a long scan of cached data would turn prefetching off for the next data set. */
+const maxBackoffReads = 32;
 
 export class Partitions {
   readonly #scheduler: Scheduler;
@@ -83,7 +85,8 @@ export class Partitions {
     for (const { inode, size } of loaded) if (!wasRead(inode)) run.unreadBytes += size;
     if (run !== this.#run || (loaded.length === 0 && isLimited)) return;
     // A client cannot tell a hit from a miss, so it backs off while the leader finds nothing to load.
-    if (loaded.length === 0) this.#neededReads = 2 * partitions.reads;
+    if (loaded.length === 0)
+      this.#neededReads = partitions.reads + Math.min(partitions.reads, maxBackoffReads);
     if (this.#cursor === after) this.#cursor = loaded.at(-1)?.inode;
   }
 }

@@ -39,16 +39,18 @@ export class GroupCommit {
     const decayed = this.#peak / 2 ** ((startMs - this.#peakAtMs) / peakHalfLifeMs);
     this.#peak = Math.max(decayed, ++this.#inFlight + this.#held.length);
     this.#peakAtMs = startMs;
+    let released: Promise<T>;
     try {
       const result = await lookup;
       if (!needsEntry(result)) return result;
       const tookMs = Math.min(maxDurationMs, this.#clock.monotonicMs() - startMs);
       this.#typicalMs = 0.9 * (this.#typicalMs ?? tookMs) + 0.1 * tookMs;
-      return new Promise<T>((resolve) => this.#held.push(() => resolve(result)));
+      released = new Promise<T>((resolve) => this.#held.push(() => resolve(result)));
     } finally {
       this.#inFlight--;
       if (this.#held.length > 0) this.#schedule();
     }
+    return released;
   }
 
   #schedule(): void {

@@ -40,6 +40,8 @@ export abstract class InodeMetadata {
   protected readonly options: InodeClientOptions;
   protected readonly shared: SharedParts;
   protected readonly cache: MetadataCache;
+  /** The requests in flight for statuses that were missing from the cache. */
+  readonly #fetching = new Map<InodeId, Promise<FileStatus>>();
 
   constructor(options: InodeClientOptions, shared: SharedParts) {
     const { masters, cache, config, caller, leaseHolder } = options;
@@ -151,7 +153,20 @@ export abstract class InodeMetadata {
 
   /** Returns the committed status, without this client's pending writes. */
   async knownStatus(inode: InodeId): Promise<FileStatus> {
-    return this.#recentStatus(inode) ?? (await this.freshStatus(inode));
+    const cached = this.#recentStatus(inode);
+    if (cached !== undefined) return cached;
+    const running = this.#fetching.get(inode);
+    if (running === undefined) {
+      const request = this.freshStatus(inode).finally(() => this.#fetching.delete(inode));
+      this.#fetching.set(inode, request);
+      return request;
+    }
+    // All readers miss a common ancestor at once. The earlier request may predate a change that this
+    // caller knows of, so its result counts only if the cache has accepted it.
+    await running.catch((error: unknown) => {
+      if (hasCode(error, "Unavailable", "DeadlineExceeded")) throw error;
+    });
+    return this.cachedStatus(inode) ?? this.freshStatus(inode);
   }
 
   /** Like `knownStatus`, but only from the cache. */

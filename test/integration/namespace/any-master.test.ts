@@ -135,6 +135,16 @@ describe("Any master", () => {
     assert(reads.length <= 1, reads.join());
   });
 
+  it("is asked once for a status that several readers miss at once", async () => {
+    const { inode } = await admin.mkdir("/missed");
+    const stat = () => user.inodes.getStatus(inode);
+    // A response that takes over a second is not cached.
+    await eventually("a shared request", async () => {
+      user.inodes.forget(inode);
+      return (await readsOf(() => Promise.all([stat(), stat(), stat()]))).length === 1;
+    });
+  });
+
   it("sends a client no record from unrelated trees", async () => {
     const [mine, other] = [await admin.mkdir("/mine"), await admin.mkdir("/other")];
     const master = await follower();

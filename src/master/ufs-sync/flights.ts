@@ -56,6 +56,8 @@ interface Kinds {
   name: Flight;
   /** The lookups of a list of paths, by the `nameKey` of each first unknown name. */
   list: Flight;
+  /** The same flights, by each whole Weir path. */
+  path: Flight;
   attributes: Flight<void>;
   /** By the state of the inode. */
   properties: Flight<ClientProperties>;

@@ -54,6 +54,11 @@ describe("UfsObserver.loadPaths", () => {
   });
   afterEach(() => fixture.end());
 
+  it("looks up a path once if concurrent lists have it", async () => {
+    await Promise.all([load(["/m/a/file", "/m/b/file"]), load(["/m/b/file", "/m/c/file"])]);
+    assert.equal(costs.names, 6);
+  });
+
   it("loads a deep path with one task and one entry", async () => {
     await load(["/m/a/b/c/file"]);
     assert(fixture.machine.exists("/m/a/b/c/file"));

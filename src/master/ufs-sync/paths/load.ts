@@ -66,6 +66,8 @@ class Round {
   readonly #signal: AbortSignal;
   readonly #trees = new Map<InodeId, NameTree>();
   readonly #pending = new Map<InodeId, WillRead>();
+  /** The Weir paths that end in `#trees`. */
+  readonly #paths = new Set<string>();
   readonly #awaited: Promise<unknown>[] = [];
 
   constructor(
@@ -102,6 +104,7 @@ class Round {
     for (const [parent, { children }] of this.#trees)
       for (const name of children.keys())
         sync.flights.add(kind, nameKey({ parent, name }), { ended });
+    if (kind === "list") for (const path of this.#paths) sync.flights.add("path", path, { ended });
     const attributes = loadAttributes(sync, [...pending.keys()], this.#signal, pending);
     return Promise.allSettled([ended, attributes, ...this.#awaited]);
   }
@@ -111,6 +114,10 @@ class Round {
     const { isList } = this.#options;
     const names = [name, ...below];
     if (!isUnknown(this.#sync, directory.id, name) || !names.every(isOrdinary)) return undefined;
+    // A loader's batch read often overlaps the prefetch of the same files.
+    const same = isList ? flights.ends("path", path) : [];
+    this.#awaited.push(...same);
+    if (same.length > 0) return "unfinished";
     // For a list, repeating the lookup of an ancestor is cheaper than a further round.
     if (!isList || below.length === 0) {
       const key = nameKey({ parent: directory.id, name });
@@ -129,6 +136,7 @@ class Round {
     }
     if (names.length > maxUnknownNames) return "unfinished";
     if (!path.endsWith("/")) node.end ??= { willRead, depth: below.length };
+    this.#paths.add(path);
     return undefined;
   }
 

@@ -211,7 +211,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     const operation = cannot(this, "read", path);
     let { key } = await this.#locate(path, operation);
     const replaced = replacedKey(key);
-    const { signal } = options;
+    const { signal, buffered } = options;
     let { offset, length, fingerprint } = options;
     let failures = 0;
     while (length > 0) {
@@ -222,7 +222,7 @@ export class ObjectFileSystem implements UnderFileSystem {
         // overwrite has the same content, but may have different attributes.
         const isOriginal = key !== replaced && fingerprint === options.fingerprint;
         const onAttributes = isOriginal ? options.onAttributes : undefined;
-        const wanted = { offset, length, fingerprint, signal, onAttributes };
+        const wanted = { offset, length, fingerprint, signal, buffered, onAttributes };
         const body = await this.#store.get(key, wanted);
         if (body === undefined) return;
         // Pin the version, so that a resumed download reads the same content.

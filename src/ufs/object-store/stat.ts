@@ -179,6 +179,9 @@ async function statObject(
   return head && statOf(head, store.options);
 }
 
+/** The size of the object is not known yet, so such a range usually turns out to be much shorter. */
+const maxBufferedStartBytes = 1024 * 1024;
+
 /** Returns undefined if the response cannot stand for that of a HEAD request, as for an empty object. */
 async function statByGet(
   store: ObjectStore,
@@ -187,7 +190,12 @@ async function statByGet(
 ): Promise<UfsStat | undefined> {
   const download = new AbortController();
   const cancel = () => download.abort();
-  const body = await store.get(key, { offset: 0, length: start.length, signal: download.signal });
+  const range = {
+    offset: 0,
+    length: start.length,
+    buffered: start.length <= maxBufferedStartBytes,
+  };
+  const body = await store.get(key, { signal: download.signal, ...range });
   if (body === undefined) return undefined;
   const { head, chunks, length } = body;
   const size = Number(/^bytes 0-\d+\/(\d+)$/.exec(head?.ContentRange ?? "")?.[1]);

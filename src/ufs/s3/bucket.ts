@@ -197,7 +197,7 @@ export class Bucket extends ObjectStore {
 
   async get(
     key: string,
-    { offset, length, fingerprint, signal, onAttributes }: ReadOptions,
+    { offset, length, fingerprint, signal, buffered = false, onAttributes }: ReadOptions,
   ): Promise<Download | undefined> {
     const range = `bytes=${offset}-${offset + length - 1}`;
     const etag = conditionOf(fingerprint);
@@ -208,7 +208,7 @@ export class Bucket extends ObjectStore {
     try {
       const input = this.adapt({ Bucket: this.#name, Key: key, Range: range, IfMatch: ifMatch });
       const command = () => new this.#sdk.GetObjectCommand(input);
-      const response = await this.#direct.send(getRequest(input, length), command, signal);
+      const response = await this.#direct.send(getRequest(input, { buffered }), command, signal);
       const body = response.Body as Body;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const print = objectFingerprint({ ...response, ContentLength: all });

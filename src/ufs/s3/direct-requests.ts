@@ -31,7 +31,6 @@ export interface DirectRequest<Output> {
   readonly decode?: (status: number, headers: Headers, text: string) => Output | undefined;
 }
 
-const maxShortBytes = 256 * 1024;
 const metadataPrefix = "x-amz-meta-";
 const propertyHeaders = {
   CacheControl: "cache-control",
@@ -57,14 +56,13 @@ const textHeaders = Object.entries({
   VersionId: "x-amz-version-id",
 });
 
-/** `length` is that of the range, in bytes. */
 export function getRequest(
   input: GetObjectCommandInput,
-  length: number,
+  { buffered }: { readonly buffered: boolean },
 ): DirectRequest<Head & { readonly Body?: unknown }> {
   return {
     method: "GET",
-    isShortRead: length <= maxShortBytes,
+    isShortRead: buffered,
     key: input.Key,
     query: { "x-id": "GetObject" },
     headers: defined({ range: input.Range, "if-match": input.IfMatch }),

@@ -104,15 +104,17 @@ describe("a direct S3 request", () => {
     await assertSame(async () => without((await bucket.head(key, ""))!, /^(\$metadata|Expires)$/));
   });
 
-  it("equals the SDK's GET", async () => {
-    const bucket = await open();
-    respond = () => ({ status: 206, body: "x" });
-    await assertSame(async () => {
-      const found = await bucket.get(key, { offset: 1, length: 1, fingerprint: "e" });
-      const head = without(found!.head!, /^(\$metadata|Expires|Body)$/);
-      return { ...found, head, chunks: await text(Readable.from(found!.chunks)) };
+  for (const buffered of [false, true]) {
+    it(`equals the SDK's GET, ${buffered ? "buffered" : "streamed"}`, async () => {
+      const bucket = await open();
+      respond = () => ({ status: 206, body: "x" });
+      await assertSame(async () => {
+        const found = await bucket.get(key, { offset: 1, length: 1, fingerprint: "e", buffered });
+        const head = without(found!.head!, /^(\$metadata|Expires|Body)$/);
+        return { ...found, head, chunks: await text(Readable.from(found!.chunks)) };
+      });
     });
-  });
+  }
 
   it("equals the SDK's DELETE", async () => {
     const bucket = await open();

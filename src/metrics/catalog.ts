@@ -208,6 +208,8 @@ export type MetricName<Type extends MetricDefinition["type"]> = {
  * The prom-client default metrics to export. Some of the others violate Prometheus naming rules.
  */
 export const runtimeMetrics: readonly string[] = [
+  // Collecting this one is what updates the total.
+  "process_cpu_user_seconds_total",
   "process_cpu_seconds_total",
   "process_start_time_seconds",
   "process_resident_memory_bytes",

@@ -12,6 +12,14 @@ function samplesIn(text: string): Map<string, number> {
 }
 
 describe("metrics registry", () => {
+  it("exports the CPU time of the process", async () => {
+    const metrics = new Metrics(silentLogger);
+    metrics.addRuntimeMetrics();
+    const before = process.cpuUsage();
+    while (process.cpuUsage(before).user === 0);
+    assert.ok(Number(/^process_cpu_seconds_total (\S+)$/m.exec(await metrics.render())![1]) > 0);
+  });
+
   it("exports the same histogram as prom-client's own", async () => {
     const name = "weir_ufs_duration_seconds";
     const label = fc.constantFrom("a", "b", 'q"\\\n');

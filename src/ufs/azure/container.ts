@@ -142,7 +142,9 @@ export class Container extends ObjectStore {
     if (response === undefined) return undefined;
     const head = { ...headOf(response), ContentRange: response.contentRange };
     wanted.onAttributes?.(statOf(head, this.options));
-    const chunks = chunksOf(response.readableStreamBody!, operation, signal);
+    // Cancelling a download that nobody reads yet would otherwise be an uncaught exception.
+    const body = response.readableStreamBody!.on("error", () => undefined);
+    const chunks = chunksOf(body, operation, signal);
     return { chunks, length: head.ContentLength ?? 0, fingerprint: objectFingerprint(head), head };
   }
 

@@ -116,7 +116,8 @@ class Exchange implements Dispatcher.DispatchHandler, Body {
 
   onResponseError(_: unknown, error: NodeJS.ErrnoException): void {
     const { code = "" } = error;
-    if (resetCodes.test(code)) error.code = "ECONNRESET";
+    // After `Connection: close`, it is the parser that notices missing chunks.
+    if (resetCodes.test(code) || error.name === "HTTPParserError") error.code = "ECONNRESET";
     if (timeoutCodes.test(code)) error.name = "TimeoutError";
     this.#end(error);
   }

@@ -47,6 +47,12 @@ describe("a short read from S3", () => {
     await assert.rejects(chunks.next(), { code: "ECONNRESET" });
   });
 
+  it("reports a reset if the last response of a connection lacks chunks", async () => {
+    const head = "HTTP/1.1 200 OK\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n";
+    respond = ({ socket }) => socket!.end(`${head}9\r\nabc`);
+    await assert.rejects(text((await send("GET")).body), { code: "ECONNRESET" });
+  });
+
   it("can be cancelled before it is sent, and during its body", async () => {
     const closes: Promise<unknown>[] = [];
     respond = (response) => {

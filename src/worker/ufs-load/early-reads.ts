@@ -7,6 +7,7 @@
  * 1. The bytes only stand in for a UFS read of the same path and fingerprint, which has been
  *    authorized as usual. That read also decides whether they are cached.
  * 2. A download that fails or expires costs the reader a request, and never an error.
+ * 3. The read gets no attributes, because they may have changed without the fingerprint.
  */
 import { pageBytes, shortEarlyReadBytes, stripeBytes } from "../../blocks/pages.ts";
 import { type Clock, systemClock } from "../../lib/clock.ts";
@@ -106,7 +107,6 @@ export class EarlyReads {
     kept.unreadBytes -= bytes.length;
     const isDone = kept.unreadBytes <= 0 && fetch.end >= kept.length;
     if (isDone && this.#kept.get(key) === kept) this.#remove(key);
-    read.onAttributes?.(kept.stat);
     return bytes;
   }
 

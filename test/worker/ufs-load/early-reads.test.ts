@@ -56,6 +56,12 @@ describe("EarlyReads", function () {
     assert.equal(await read(), undefined);
   });
 
+  it("does not report old attributes, which can change without the fingerprint", async () => {
+    const { read } = await lookUp(4096);
+    clock.advance(10_000);
+    assert(await read({ onAttributes: () => assert.fail("reported") }));
+  });
+
   it("fetches only while lookups are followed by reads of the start", async () => {
     assert.equal(await getsOf(5, lookUp), 0);
     assert.equal(await getsOf(5, async () => (await lookUp()).read({ offset: 7 * mib })), 0);

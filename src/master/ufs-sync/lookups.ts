@@ -6,6 +6,7 @@
  */
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
@@ -115,7 +116,7 @@ export async function freshenName(
   const hasRanges = !isOnePage && ranges.applyTo(inode, name);
   // Wait only if necessary, so that the names of a path start their lookups in order.
   const listing = hasRanges ? ranges.refresh(inode, name, since) : undefined;
-  if (listing !== undefined) await listing;
+  if (listing !== undefined) await listing.catch(ignoreRefusal);
   const lookupsOf = (each: Link) => sync.flights.ends("name", nameKey(each));
   // A lookup of the directory also shows its rights, except for those of a mount's root.
   const lookupsAbove = () =>

@@ -35,6 +35,8 @@ const namesPerPage = { dense: 4, sparse: pageLength };
 const maxGrowth = 4;
 /** Up to this many names, listing all of a directory is cheap. */
 const fewPages = 4 * pageLength;
+/** Each new name can split a full range, and even the smallest part takes a whole request. */
+const maxFragments = 3;
 const aheadConcurrency = 16;
 const maxTracked = 100_000;
 
@@ -119,13 +121,15 @@ export class RangeRefresh {
     const known = freshness.ranges.get(id);
     if (known !== undefined) {
       const isSimilar = childCount <= 2 * known.nameCount && known.nameCount <= 2 * childCount;
-      if (isSimilar || flights.get("page", id)) return listPaid(known);
+      const isFragmented = known.all.length > maxFragments * Math.ceil(childCount / rangeLength);
+      if ((isSimilar && !isFragmented) || flights.get("page", id)) return listPaid(known);
     }
     const demand = this.#undivided.get(id) ?? { names: new Set<string>(), firstAtMs: 0 };
     this.#undivided.set(id, demand);
     if (!this.#pays(demand, use, childCount / fewPages)) return undefined;
     const { ended } = flights.share("ranges", id, () => ({ ended: this.#divide(directory) }));
-    return ended.then(listPaid);
+    // Dividing millions of names can outlast `syncWaitMs`. Until then, they are looked up singly.
+    return childCount > fewPages ? undefined : ended.then(listPaid);
   }
 
   #paidRanges({ id, childCount }: Inode, all: readonly NameRange[], use: Use): NameRange[] {

@@ -112,12 +112,13 @@ export class Reconciler {
    * @throws WeirError the UFS's error; `Stale` after too many retries; the reason of `signal`
    */
   async list(run: SyncRun, signal: AbortSignal, fetched?: Listing): Promise<SyncEnd> {
-    const { freshness, flights, lister } = this.#options;
+    const { reader, freshness, flights, lister } = this.#options;
     const { directory, startedAtMs } = run;
     let { after } = run;
     let retries = 0;
     const syncPage = async (): Promise<SyncEnd | undefined> => {
-      const request = { after, marker: this.#markerOf(run) };
+      const marker = inodeOf(reader, directory)?.loaded ? this.#markerOf(directory) : undefined;
+      const request = { after, marker };
       const listing = fetched ?? (await lister.list(directory, request, signal));
       fetched = undefined;
       if (listing === undefined) return "gone";
@@ -155,7 +156,7 @@ export class Reconciler {
     const { lister, freshness } = this.#options;
     const { directory, after, startedAtMs } = run;
     const withSelf = after === undefined;
-    const marker = freshness.markers.get(directory);
+    const marker = this.#markerOf(directory);
     const request = { ...page, after, withSelf, marker, hint: "known" } as const;
     const listing = await lister.list(directory, request, signal);
     if (listing?.isSteady !== true || listing.isGone) return undefined;
@@ -169,9 +170,16 @@ export class Reconciler {
     return { upTo: listing.upTo, digest };
   }
 
-  #markerOf({ directory }: SyncRun): UfsEntry | undefined {
+  /**
+   * Returns the remembered marker, if it would only confirm the directory's rights. It must never
+   * restore earlier ones, and a later marker can have the same time if the store's clock is wrong.
+   */
+  #markerOf(directory: InodeId): UfsEntry | undefined {
     const { reader, freshness } = this.#options;
-    return inodeOf(reader, directory)?.loaded ? freshness.markers.get(directory) : undefined;
+    const [inode, marker] = [inodeOf(reader, directory), freshness.markers.get(directory)];
+    return inode && marker && !showsOtherRights(reader, inode, inode.link, marker)
+      ? marker
+      : undefined;
   }
 
   /** Syncs a single name, or with an empty name the directory's own status. Throws as `list`. */

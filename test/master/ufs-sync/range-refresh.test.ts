@@ -1,6 +1,7 @@
 /** Runs the observer with a worker's real listing task, against a bucket that counts requests. */
 import assert from "node:assert/strict";
 import pMap from "p-map";
+import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { comparedAtMs, listedAtMs } from "../../../src/master/ufs-sync/freshness.ts";
@@ -153,6 +154,61 @@ describe("Revalidating a directory by ranges", function () {
     Object.assign(set, { fileBytes: 1, generation: 0 });
     await agedEpoch(names.slice(1));
     assert.equal(fixture.machine.at(`/m/${keyOf(set, 0)}`).size, 1);
+  });
+
+  it("looks names up if the bucket refuses the page", async () => {
+    await mount(10, {});
+    ufs.list = () => Promise.reject(new WeirError("PermissionDenied", "Cannot list"));
+    await agedEpoch();
+  });
+
+  it("makes no reader wait for the division of a large directory", async () => {
+    await mount(4100, { isListed: true });
+    const { state } = fixture.machine;
+    state.iterate = () => new Promise(() => undefined);
+    await agedEpoch(names.slice(0, 8));
+  });
+
+  it("keeps the number of ranges bounded while names are inserted", async () => {
+    await mount(1100, { isListed: true });
+    const list = ufs.list.bind(ufs);
+    const [model] = (await list(path, { limit: 1 })).entries;
+    const added = Array.from({ length: 48 }, (_, i) => ({ ...model!, name: `a${100 + i}` }));
+    ufs.list = async (at, options) => {
+      if (options.after !== undefined) return list(at, options);
+      const page = await list(at, { ...options, limit: options.limit - added.length });
+      return { ...page, entries: [...added, ...page.entries] };
+    };
+    for (let i = 0; i < 8; i++) {
+      added.push({ ...model!, name: `b${i}` });
+      await agedEpoch(names.slice(0, 8));
+      assert.ok(observer.freshness.ranges.get(directory().id)!.all.length <= 7);
+    }
+  });
+
+  it("never restores the rights of a remembered marker that has the same time", async () => {
+    await mount(10, { isListed: true });
+    const marker = {
+      ...(await ufs.stat(path))!,
+      name: "",
+      hasDefaultRights: false,
+      mode: 0o755,
+      markerSec: 100,
+    };
+    const list = ufs.list.bind(ufs);
+    ufs.stat = () => Promise.resolve({ ...marker });
+    ufs.list = async (at, options) => ({
+      ...(await list(at, options)),
+      hasMarker: true,
+      ...(options.markerSec === marker.markerSec && { hasSameMarker: true }),
+    });
+    await agedEpoch();
+    marker.mode = 0o700;
+    const { machine } = fixture;
+    machine.done(pageOf(directory().id, [], { self: marker, listedAtIndex: machine.index }));
+    assert.equal(directory().mode, 0o700);
+    await agedEpoch();
+    assert.equal(directory().mode, 0o700);
   });
 
   it("loads few unused names of a sparsely used directory", async () => {

@@ -57,8 +57,8 @@ export function servePrefetch(server: MasterServer, parts: MasterParts): void {
         file.attributesPending === true || may(metastore, caller, file, permission.read);
       return mayRead && layouts.cacheFlagsOf(inode).cache !== false;
     };
-    const wantedOf = (inodes: readonly InodeId[]) =>
-      bulkLoader.uncached(inodes.filter(isAllowed), load);
+    const wantedOf = (inodes: readonly InodeId[], options?: { isExact: boolean }) =>
+      bulkLoader.uncached(inodes.filter(isAllowed), load, options);
     const { chosen, isLimited = false }: Choice = files
       ? { chosen: await wantedOf(smallFilesOf(parts, files, caller)) }
       : await partitionsOf(parts, request, wantedOf, signal);
@@ -71,7 +71,7 @@ export function servePrefetch(server: MasterServer, parts: MasterParts): void {
     const isMost = ({ length }: readonly unknown[]) => length > chosen.length / 2;
     return {
       loaded,
-      isDeclined: isMost(others) && isMost(await wantedOf(others)),
+      isDeclined: isMost(others) && isMost(await wantedOf(others, { isExact: true })),
       isLimited,
       located: await locate(parts, request, call),
     };

@@ -1,6 +1,7 @@
 /**
  * Caches small files from the UFS in batches, for `weir fs load` and for prefetching. Each file
- * costs one UFS request: an S3 GET also returns the attributes that a listing omits.
+ * costs one UFS request: an S3 GET also returns the attributes that a listing omits. In Google
+ * Cloud Storage it does not, so a prefetch loads them first.
  *
  * Invariants
  * 1. Loading is best effort. A file that is skipped or fails is left to the ordinary file-by-file
@@ -19,7 +20,7 @@ import type { StateReader } from "../metastore/types.ts";
 import type { Layouts } from "../reads/layouts.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Inode } from "../state/core/model.ts";
-import { clusterOf, inodeOf, may, primaryLinkOf } from "../state/core/queries.ts";
+import { clusterOf, inodeOf, may, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import type { LoadAttributes, ShareLoad } from "../ufs-sync/attributes.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { allOf, storedObjectOf } from "./cache-plan.ts";
@@ -87,7 +88,7 @@ export class BulkLoader {
       batchesOf(own, maxBulkLoadFiles).map((batch) => {
         const inodes = batch.map(({ id }) => id);
         const run = () => this.#run(inodes, worker, load).catch(() => []);
-        return this.#options.shareLoad(inodes, {
+        return this.#options.shareLoad(inodes.filter(this.#bringsAttributes), {
           load: () => this.#enqueue(worker, batch[0]!.mountId, run),
           promote: async (inode) => {
             await this.#run([inode], worker, load, { isPromotion: true }).catch(() => []);
@@ -98,12 +99,19 @@ export class BulkLoader {
     return (await Promise.all(batches)).flat();
   }
 
-  /** Returns the loadable files that neither their owner nor a last holder has. */
-  async uncached(inodes: readonly InodeId[], load: BulkLoad): Promise<Inode[]> {
+  /**
+   * Returns the loadable files that neither their owner nor a last holder has. Without `isExact`,
+   * may include those of a load that was cancelled or has not reported yet.
+   */
+  async uncached(
+    inodes: readonly InodeId[],
+    load: BulkLoad,
+    { isExact = false } = {},
+  ): Promise<Inode[]> {
     const ownerOf = this.#owners(load);
     const found = this.#loadable(inodes, load.maxFileBytes).map(async (file) => {
-      // Every read and load of a file brings its attributes.
-      if (file.attributesPending === true) return [file];
+      if (!isExact && file.attributesPending === true && this.#bringsAttributes(file.id))
+        return [file];
       const [object, owner] = [storedObjectOf(file)!, ownerOf(file)];
       const among = owner === undefined ? [] : [owner, ...object.lastHolders];
       return (await this.#options.lookup.find(allOf(object), among)).workers.length > 0
@@ -112,6 +120,16 @@ export class BulkLoader {
     });
     return (await Promise.all(found)).flat();
   }
+
+  /** Returns whether loading a file's content also loads its attributes. */
+  readonly #bringsAttributes = (inode: InodeId): boolean => {
+    const { reader } = this.#options;
+    const file = inodeOf(reader, inode);
+    const mount = file && mountOf(reader, file.mountId);
+    return (
+      mount !== undefined && !(mount.layers ?? [mount]).some(({ uri }) => uri.startsWith("gs:"))
+    );
+  };
 
   /** Returns a function that finds a file's owner, unless that does not respond. */
   #owners({ zone }: BulkLoad): (file: Inode) => WorkerId | undefined {
@@ -183,7 +201,8 @@ export class BulkLoader {
     // Load the parent directories' attributes from the UFS first, because a file's attributes can
     // be stored only once its parent's are known.
     const parents = new Set(inodes.flatMap((id) => primaryLinkOf(reader, id)?.parent ?? []));
-    await loadAttributes([...parents], signal);
+    const separate = isPrefetch === true ? inodes.filter((id) => !this.#bringsAttributes(id)) : [];
+    await loadAttributes([...parents, ...separate], signal);
     // Unknown rights come with the content. Caching a file gives the caller no access to it.
     const isDenied = (file: Inode) =>
       file.attributesPending !== true && !may(reader, caller, file, permission.read);

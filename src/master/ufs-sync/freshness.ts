@@ -14,8 +14,10 @@ const maxDirectories = 100_000;
 const maxNames = 200_000;
 /** If more names of a directory are in use, the next one cannot be guessed. */
 const maxUsedNames = 2;
-/** After this long, the second of a marker's time is over, also by a clock that is a little off. */
-const settledMs = 5000;
+/** A marker of this age is not being rewritten within its second, even if the store's clock is wrong. */
+const settledMs = 24 * 3_600_000;
+/** A younger one must show the same time to two requests that are this far apart. */
+const repeatedAfterMs = 2000;
 
 /** The part of a large directory that is loaded so far. */
 interface Cursor {
@@ -77,6 +79,8 @@ export class Freshness {
   readonly #names = lru<string, number>(maxNames);
   /** The status that was read from each directory's marker. It holds while `markerSec` does. */
   readonly markers = lru<InodeId, UfsEntry>(maxDirectories);
+  /** The time of each young marker, and when the first response had shown it. */
+  readonly #young = lru<InodeId, { markerSec: number; shownAtMs: number }>(maxDirectories);
   readonly #clusterTimeMs: () => number;
 
   constructor(clusterTimeMs: () => number) {
@@ -87,9 +91,13 @@ export class Freshness {
   noteRights(directory: InodeId, atMs: number, seen: UfsEntry | undefined): void {
     this.rights.set(directory, atMs);
     if (seen?.markerSec === undefined || seen.hasGuessedRights === true) return;
-    // A long listing may have read the marker at its very start.
-    const readAtWallMs = Date.now() - (this.#clusterTimeMs() - atMs);
-    if (readAtWallMs - 1000 * seen.markerSec >= settledMs) this.markers.set(directory, seen);
+    const { markerSec } = seen;
+    if (Date.now() - 1000 * markerSec < settledMs) {
+      if (this.#young.get(directory)?.markerSec !== markerSec)
+        this.#young.set(directory, { markerSec, shownAtMs: this.#clusterTimeMs() });
+      if (atMs - this.#young.get(directory)!.shownAtMs < repeatedAfterMs) return;
+    }
+    this.markers.set(directory, seen);
   }
 
   noteName(directory: InodeId, name: string, atMs: number): void {

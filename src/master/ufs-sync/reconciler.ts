@@ -447,10 +447,18 @@ export class Reconciler {
   async #propose(
     run: SyncRun,
     listing: Listing,
-    { entries, missing }: Difference,
+    difference: Difference,
     { isLast }: { readonly isLast: boolean },
     signal: AbortSignal,
   ): Promise<boolean> {
+    const overtaken = this.#overtaken(run, difference);
+    if (overtaken.size > 0) {
+      const { directory: parent, counts, addsOnly, keepsMissing } = run;
+      const options = { counts, addsOnly, keepsMissing };
+      await pMap(overtaken, (name) => this.lookUp({ parent, name }, options, signal), lookups);
+    }
+    const entries = difference.entries.filter(({ name }) => !overtaken.has(name));
+    const missing = difference.missing.filter(({ name }) => !overtaken.has(name));
     const max = namesPerCommand;
     for (let at = 0; ; at += max) {
       const part = { entries: entries.slice(at, at + max), missing: missing.slice(at, at + max) };
@@ -460,6 +468,19 @@ export class Reconciler {
       if (rest) isStale = await this.#proposePart(run, listing, rest, isLast && isEnd, signal);
       if (isStale || isEnd) return isStale;
     }
+  }
+
+  /**
+   * Returns the differing names that a later request has compared already. Either request may have
+   * seen the newer state, so they must be looked up again.
+   */
+  #overtaken({ directory, startedAtMs }: SyncRun, { entries, missing }: Difference): Set<string> {
+    const { freshness } = this.#options;
+    const names = [...entries, ...missing].map(({ name }) => name);
+    if ((freshness.listings.get(directory) ?? -1) > startedAtMs) return new Set(names);
+    return new Set(
+      names.filter((name) => (freshness.checkedAtMs(directory, name) ?? -1) > startedAtMs),
+    );
   }
 
   /**

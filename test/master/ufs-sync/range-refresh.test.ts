@@ -156,6 +156,21 @@ describe("Revalidating a directory by ranges", function () {
     assert.equal(fixture.machine.at(`/m/${keyOf(set, 0)}`).size, 1);
   });
 
+  it("does not let a slow page undo a later lookup", async () => {
+    await mount(10, { isListed: true });
+    const list = ufs.list.bind(ufs);
+    ufs.list = async (at, options) => {
+      const page = await list(at, options);
+      fixture.clock.advance(1);
+      Object.assign(set, { files: 9, fileBytes: 2, generation: 1 });
+      for (const file of [0, 9]) await observer.syncName(directory().id, names[file]!, never);
+      return page;
+    };
+    fixture.clock.advance(1);
+    await observer.syncNow(directory().id, never);
+    assert.deepEqual([fixture.machine.at(`/m/${keyOf(set, 0)}`).size, exists(9)], [2, false]);
+  });
+
   it("looks names up if the bucket refuses the page", async () => {
     await mount(10, {});
     ufs.list = () => Promise.reject(new WeirError("PermissionDenied", "Cannot list"));

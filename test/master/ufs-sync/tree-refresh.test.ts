@@ -150,13 +150,17 @@ describe("Refreshing an expired tree", () => {
     await reading;
   });
 
-  it("remembers no marker that a long listing may have read in the second of its write", async () => {
+  it("remembers no marker that may have been read in the second of its write, by any clock", async () => {
     await mount();
     const { freshness } = observer;
     const marker = entryOf("", { markerSec: Math.floor(Date.now() / 1000) - 20 });
-    const nowMs = fixture.clock.monotonicMs();
-    freshness.noteRights(idOf("a"), nowMs - 20_000, marker);
-    freshness.noteRights(idOf("b"), nowMs, marker);
+    const firstMs = fixture.clock.monotonicMs();
+    for (const name of ["a", "b"]) freshness.noteRights(idOf(name), firstMs, marker);
+    assert.equal(freshness.markers.size, 0);
+    fixture.clock.advance(20_000);
+    // A long listing may have read the marker at its very start.
+    freshness.noteRights(idOf("a"), firstMs, marker);
+    freshness.noteRights(idOf("b"), firstMs + 20_000, marker);
     assert.deepEqual([...freshness.markers.keys()], [idOf("b")]);
   });
 

@@ -19,7 +19,7 @@ import { config, type Master } from "./master.ts";
 import { callerOf, linkTo } from "./rpc.ts";
 import { Watches } from "../../../src/client/metadata/watches.ts";
 
-const names = ["a", "b", "c"];
+export const names = ["a", "b", "c"];
 const creation = {
   kind: "create",
   mode: 0o755,
@@ -36,6 +36,7 @@ export class Client {
   readonly session: Session;
   readonly feed: ChangeFeed;
   readonly holder: LeaseHolder;
+  readonly options: InodeClientOptions;
   /** The number of lookups that were answered from a lease and checked. */
   answers = 0;
   readonly #leases: DirectoryLeases;
@@ -66,16 +67,16 @@ export class Client {
     session.whenExpired(() => holder.onExpired());
     watches.isNeeded = () => true;
     this.feed = new ChangeFeed({ masters: masters.each, watches, listener: holder, clock, logger });
-    const options = { masters, session, clock, config, cache };
-    this.#leases = new DirectoryLeases(
-      options as unknown as InodeClientOptions,
-      holder,
-      "superuser",
-    );
+    this.options = { masters, session, clock, config, cache } as unknown as InodeClientOptions;
+    this.#leases = new DirectoryLeases(this.options, holder, "superuser");
     this.host = clock;
     this.session = session;
     this.holder = holder;
     this.#random = random;
+  }
+
+  get pending(): InodeId[] {
+    return [...this.#pending].flat();
   }
 
   async mkdir(name: string): Promise<InodeId> {
@@ -119,7 +120,10 @@ export class Client {
             { kind: "link", inode, parent: targetParent, name: one(names) },
             { kind: "setAttributes", inode, mode: random.below(0o1000), ...unchanged },
           ]);
-    const touched = inode === undefined ? [parent] : [parent, targetParent, inode];
+    await this.change(command, inode === undefined ? [parent] : [parent, targetParent, inode]);
+  }
+
+  async change(command: ClientCommand, touched: readonly InodeId[]): Promise<void> {
     this.#pending.add(touched);
     await this.session.mutate([command]).finally(() => this.#pending.delete(touched));
   }
@@ -130,7 +134,7 @@ export class Client {
    * @throws Violation
    */
   check(directories: readonly InodeId[], committed: PointReader): void {
-    const pending = [...this.#pending].flat();
+    const { pending } = this;
     const { table } = this.holder;
     for (const directory of directories) {
       if (table.remainingMs(directory) === 0) continue;

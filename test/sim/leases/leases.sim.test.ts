@@ -50,12 +50,30 @@ describe("simulation of directory leases", function () {
   it("never trusts a user's lease after a change of permissions above many leases", async () => {
     let chmods = 0;
     for (let seed = firstSeed; seed < firstSeed + runs / 2; seed++) {
-      const counts = await simulateLeases(seed, {}, true).catch((cause: unknown) => {
+      const counts = await simulateLeases(seed, {}, "users").catch((cause: unknown) => {
         throw new Error(`${String(cause)}; again with LEASE_SEED=${seed}`, { cause });
       });
       chmods += counts.chmods;
     }
     assert(chmods >= runs / 3, `too quiet: ${chmods} changes`);
+  });
+
+  it("never answers from a wide lease after a conflicting change has committed", async () => {
+    let answers = 0;
+    for (let seed = firstSeed; seed < firstSeed + runs / 3; seed++) {
+      const counts = await simulateLeases(seed, {}, "wide").catch((cause: unknown) => {
+        throw new Error(`${String(cause)}; again with LEASE_SEED=${seed}`, { cause });
+      });
+      answers += counts.wideAnswers;
+    }
+    assert(answers >= 100 * runs, `too quiet: ${answers} answers`);
+  });
+
+  it("finds a name that outlives the own change of a wide lease's holder", async () => {
+    const bug: LeaseBug = { client: ({ holder }) => (holder.listings.lookups.drop = () => {}) };
+    await assert.rejects(async () => {
+      for (let seed = 1; seed <= seedsPerBug; seed++) await simulateLeases(seed, bug, "wide");
+    }, /stale (name|attributes)/);
   });
 
   it("repeats a run exactly from its seed", async () => {

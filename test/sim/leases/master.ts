@@ -17,6 +17,7 @@ import { Leadership } from "../../../src/master/runtime/leadership.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
 import { Proposer } from "../../../src/master/runtime/proposer.ts";
 import { clockOf } from "../../../src/master/state/core/queries.ts";
+import { Freshness } from "../../../src/master/ufs-sync/freshness.ts";
 import type { Input, RaftCore } from "../../../src/raft/core.ts";
 import type { RpcServer } from "../../../src/rpc/tcp/server.ts";
 import { insecurePrincipal, type Principal } from "../../../src/security/principal.ts";
@@ -129,8 +130,8 @@ export class Master {
         : { ...request, caller: "superuser" };
       return await this.#handlers.get(method)!(admitted, call);
     } catch (error) {
-      const hasEnded = method === "confirmFeed" && hasCode(error, "NotFound");
-      if (!hasEnded && !hasCode(error, "NotLeader", "Unavailable", "Busy", "SessionExpired"))
+      const isMissing = ["confirmFeed", "lookup"].includes(method) && hasCode(error, "NotFound");
+      if (!isMissing && !hasCode(error, "NotLeader", "Unavailable", "Busy", "SessionExpired"))
         this.unexpected.push(error);
       throw error;
     }
@@ -147,8 +148,11 @@ export class Master {
 
   #serve(): void {
     const { metastore, leadership, proposer, feed, host: clock } = this;
+    const layouts = { layoutOf: () => Promise.resolve(undefined) };
     const withoutUfs = {
+      layouts,
       observer: {
+        freshness: new Freshness(() => leadership.clusterTimeMs()),
         namesToCheck: () => [],
         loadAttributes: () => undefined,
         isUnlisted: () => false,
@@ -166,7 +170,10 @@ export class Master {
       logger,
       leading,
       machine: this.#machine,
-      follower: { freshness: { clusterTimeMs: () => Infinity, fetch: () => Promise.resolve() } },
+      follower: {
+        layouts: () => layouts,
+        freshness: { clusterTimeMs: () => Infinity, fetch: () => Promise.resolve() },
+      },
       raft: { readIndex: () => this.#readIndex() },
       leader: (signal: AbortSignal) => leadership.whenLeading(signal).then(leading),
     } as unknown as MasterParts;

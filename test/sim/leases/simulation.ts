@@ -19,6 +19,7 @@ import { Client } from "./client.ts";
 import { Host } from "./host.ts";
 import { Master, voters } from "./master.ts";
 import { UserRecalls } from "./user-recalls.ts";
+import { WideLeases } from "./wide-leases.ts";
 
 const busyMs = 40_000;
 const longestFaultMs = 7000;
@@ -33,7 +34,7 @@ export interface LeaseBug {
 }
 
 /** Returns counts of what happened, and a hash of the final state. @throws Violation */
-export async function simulateLeases(seed: number, bug: LeaseBug = {}, withUserRecalls = false) {
+export async function simulateLeases(seed: number, bug: LeaseBug = {}, variant?: "users" | "wide") {
   const random = seededRandom(Math.imul(seed, 0x9e3779b1));
   const timeline = new Timeline();
   // Fast masters and slow clients are the dangerous case.
@@ -43,7 +44,8 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}, withUserR
   };
   const masters: Master[] = [];
   for (const id of voters) masters.push(new Master(id, host(80), random, masters));
-  const users = withUserRecalls ? new UserRecalls(masters) : undefined;
+  const users = variant === "users" ? new UserRecalls(masters) : undefined;
+  const wide = variant === "wide" ? new WideLeases(masters, random) : undefined;
   const clients = Array.from({ length: 3 }, () => new Client(host(20), random, masters));
   for (const client of clients) bug.client?.(client);
   const committed = () =>
@@ -62,11 +64,16 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}, withUserR
   const directories: InodeId[] = [];
   for (const client of clients) {
     repeat(client.host, 5000, async () =>
-      directories.push(await client.mkdir(`d${timeline.steps}`)),
+      directories.push(...(wide?.nextDirectories() ?? [await client.mkdir(`d${timeline.steps}`)])),
     );
     repeat(client.host, 250, async () => {
       if (directories.length > 0)
         await client.act(directories.slice(-activeDirectories), committed());
+    });
+    if (wide === undefined) continue;
+    repeat(client.host, 150, async () => {
+      if (directories.length > 0)
+        await wide.act(client, directories.slice(-activeDirectories), committed());
     });
   }
   repeat(timeline, 5000, () => strike(random, timeline, masters, clients));
@@ -86,12 +93,14 @@ export async function simulateLeases(seed: number, bug: LeaseBug = {}, withUserR
       // Time alone cannot make an answer wrong.
       if (state.appliedIndex === appliedIndex && client.host.lastStep < timeline.steps) continue;
       client.check(directories.slice(-2 * activeDirectories), state);
+      wide?.check(client, directories.slice(-2 * activeDirectories), state);
     }
   }
   const terms = masters.flatMap((master) => master.terms);
   return {
     hash: committed().hash(),
     chmods: users?.changes ?? 0,
+    wideAnswers: wide?.answers ?? 0,
     failovers: terms.length - 1,
     answers: clients.reduce((sum, { answers }) => sum + answers, 0),
     recalled: terms.reduce((sum, { counts }) => sum + counts.recalled, 0),

@@ -252,9 +252,10 @@ export class DirectoryLeases {
     if (isLarge && !isObjectStart(layout)) return undefined;
     // A large immutable file may be opened with FUSE passthrough. Ask the masters in that case,
     // because the directory lease does not guarantee that the file is still immutable. In a
-    // read-only mount it does.
-    const wasImmutable = (status.isImmutable ?? layout.status.isImmutable) === true;
-    const mayPass = wasImmutable && status.size >= minLocalFileBytes;
+    // read-only mount it does. `cached` may be older than the lease, and than the policy.
+    const mayPass =
+      status.size >= minLocalFileBytes &&
+      (status.isImmutable ?? (entry.layout ?? layout).status.isImmutable) === true;
     if (mayPass && !this.table.is(leased, "isReadOnly")) return undefined;
     if (cached === undefined) layouts.adopt(layout);
     return mayPass ? fileStatus.with(status, { isImmutable: true }) : status;

@@ -250,6 +250,8 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
   onExpired(): void {
     this.#inDoubt = undefined;
     this.table.clear();
+    // A lookup in flight may name a wide lease of the old session.
+    this.ownChanges.discardAll();
   }
 
   /** Copies committed atime updates into the cache, so that later reads do not send them again. */

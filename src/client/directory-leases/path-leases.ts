@@ -11,6 +11,9 @@ import { positionOfRead } from "../metadata/listings.ts";
 import { acquireUnlisted, type DataSetOptions } from "./data-sets.ts";
 import type { LeaseHolder } from "./holder.ts";
 
+/** The rest of a session's leases is for listings and deferred changes. A wide lease saves many. */
+const maxShare = { path: 1 / 2, wide: 3 / 4 };
+
 /** Returns whether a path can lead through the inode, and another client can change its name. */
 export function needsNameLease({ inode, kind, dataSet = inode }: FileStatus): boolean {
   return (kind === "directory" || kind === "symlink") && dataSet === inode;
@@ -131,8 +134,7 @@ export class PathLeases {
   #mayRequest(directory: InodeId, purpose: "wide" | "path"): boolean {
     const { table, demand, loading, acquiring } = this.#holder;
     if (loading.has(directory) || demand.isRefused(directory, purpose)) return false;
-    // Leave the other half of the leases for listings and deferred changes. A wide lease saves many.
-    const fits = purpose === "wide" || table.size + acquiring.size < maxLeasesPerSession / 2;
+    const fits = table.size + acquiring.size < maxShare[purpose] * maxLeasesPerSession;
     return fits && this.#holder.mayLoad(directory, 0);
   }
 

@@ -42,7 +42,7 @@ import { recordRecalls, reviewOwnLeases } from "./directory-leases/commands.ts";
 import { ClaimTracker } from "./directory-leases/conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
 import { conflictsOf, recallUsers } from "./directory-leases/user-recalls.ts";
-import { exemptContended } from "./directory-leases/wide-leases.ts";
+import { exemptContended, ownWideRecalls } from "./directory-leases/wide-leases.ts";
 import { requireNoReservation } from "./writeback/reserved-entries.ts";
 import { descriptorOf, entriesOf, targetsOf } from "./command-table.ts";
 import { RangePlan } from "./ranges.ts";
@@ -228,7 +228,9 @@ function executeUnlessLeased(
   }
   savepoint.rollback();
   markContended(context, claims.concat(intrusions));
-  return { blockedBy: [...recallUsers(context, users), ...recordRecalls(context, recalls)] };
+  const blockedBy = [...recallUsers(context, users), ...recordRecalls(context, recalls)];
+  recordRecalls(context, ownWideRecalls(context, claims));
+  return { blockedBy };
 }
 
 function executeAll(scope: RequestScope, request: Request): CommandResult[] {

@@ -1,11 +1,16 @@
 import assert from "node:assert/strict";
+import { setImmediate as settle } from "node:timers/promises";
+import { DirectoryLeases } from "../../../src/client/directory-leases/directory-leases.ts";
 import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
 import { lookUpLeased } from "../../../src/client/directory-leases/lookup-loader.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { type InodeId, positionOf } from "../../../src/lib/ids.ts";
 import type { ClientCommand } from "../../../src/rpc/protocol/client-commands.ts";
-import type { LeaseGrant } from "../../../src/rpc/protocol/directory-leases.ts";
-import type { FileStatus } from "../../../src/rpc/protocol/namespace.ts";
+import {
+  type LeaseGrant,
+  maxLeasesPerSession,
+} from "../../../src/rpc/protocol/directory-leases.ts";
+import type { FileLayout, FileStatus } from "../../../src/rpc/protocol/namespace.ts";
 import { statusOfFile } from "../../fuse/status.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
@@ -69,12 +74,51 @@ describe("a name that is looked up under a wide lease", () => {
     assert.equal(cache.status(d.inode), undefined);
   });
 
+  it("is opened at the masters once it is immutable, whatever an earlier layout says", async () => {
+    const status = { ...f, size: 2 ** 26 };
+    const segments = [{ fileOffset: 0, length: status.size, block: { writeId: 1 } }];
+    const earlier = { status, segments, ufs: { writeId: 1 } } as unknown as FileLayout;
+    const leases = new DirectoryLeases({ cache } as never, holder, "superuser");
+    const open = () => leases.open(f.inode, { cached: () => earlier } as never);
+    await lookUp("f");
+    cache.putStatus(status, { index: 10, requestedAtMs: 0 });
+    assert.equal((await open())?.size, status.size);
+    const value = { ...earlier, status: { ...status, isImmutable: true } };
+    Object.defineProperty(cache.lookedUp(f.inode), "layout", { value });
+    assert.equal(await open(), undefined);
+  });
+
+  it("leaves leases for listings and writes in a tree like abc/def/file", async () => {
+    const call = async (_: unknown, request: object) => ({
+      lease: { ...request, id: positionOf(6, 0), index: 6, mode: "shared" },
+    });
+    const options = {
+      cache,
+      clock,
+      masters: { call },
+      session: { ensure() {} },
+      config: { client: {} },
+    };
+    const { paths } = new DirectoryLeases(options as never, holder, "superuser");
+    for (let i = 0; i < 4 * maxLeasesPerSession; i++) {
+      const parent = (100 + Math.floor(i / 4)) as InodeId;
+      paths.onMiss({ ...directoryOf(10_000 + i), parent, loaded: false });
+    }
+    await settle();
+    assert.equal(holder.table.size, 3072);
+    assert.ok(holder.mayLoad(undefined, 0));
+  });
+
   const move = { sourceParent: top.inode, sourceName: "d", targetParent: 9 as InodeId };
   const endings: Record<string, () => void> = {
     "a silent feed": () => clock.advance(3000),
     "a gap between two leases": () => {
       holder.table.releaseIdle(0);
       grant(11);
+    },
+    "a new session, whose lease may not be wide": () => {
+      holder.onExpired();
+      grant(9);
     },
     "an own unlink": own({ kind: "unlink", parent: d.inode, name: "f" }),
     "an own write": own({ kind: "commit", inode: f.inode }, f),

@@ -6,13 +6,14 @@
  * subdirectory without recalling that lease.
  */
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
+import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInternal } from "../core/context.ts";
 import type { Inode } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
 import { contendedClasses, mayHaveBans } from "./bans.ts";
 import type { Claim } from "./claims.ts";
-import { leaseOf } from "./table.ts";
+import { leaseOf, recallOf } from "./table.ts";
 import { countsOn } from "./tree.ts";
 
 /** Returns the directory whose wide leases cover this one. Those that writers use have none. */
@@ -47,6 +48,21 @@ export function exemptContended(context: Context, claims: readonly Claim[]): voi
     if (contendedClasses(state, parent, clusterTimeMs).includes("wide"))
       patchInternal(context, directory, { isContended: true });
   }
+}
+
+/**
+ * Returns recalls for the wide leases that a blocked request's session shares with others, since they
+ * would prevent `exemptContended`. The request must not wait for them: their release may wait for it.
+ */
+export function ownWideRecalls(
+  { state, session }: Context,
+  claims: readonly Claim[],
+): LeaseRecall[] {
+  return claims.flatMap(({ directory, against }) => {
+    const isShared = against === "wide" && countsOn(state, directory).wide > 1;
+    const own = isShared ? leaseOf(state, { directory, session }) : undefined;
+    return own?.isWide === true ? recallOf(own, false) : [];
+  });
 }
 
 export function changedDirectories(claims: readonly Claim[]): Set<InodeId> {

@@ -176,8 +176,8 @@ describe("directory leases in the state machine", () => {
 
   describe("that are wide", () => {
     const directory = (name: string) => entryOf(name, { kind: "directory", mode: 0o755 });
-    const widen = () => {
-      const lease = { session: holder, directory: id("/b"), mode: "shared", isWide: true } as const;
+    const widen = (session = holder) => {
+      const lease = { session, directory: id("/b"), mode: "shared", isWide: true } as const;
       machine.done({ kind: "grantDirectory", ...lease });
       return held("/b");
     };
@@ -220,6 +220,21 @@ describe("directory leases in the state machine", () => {
       machine.clusterTimeMs += contendedMs;
       assert.ok(widen());
       assert.ok(create("2"));
+    });
+
+    it("are recalled only once by a writer that has one itself", () => {
+      const create = (name: string) => send(createCommand(id("/b/out"), name)).results[0]![0]!.ok;
+      widen(other);
+      assert.equal(create("1"), false);
+      release(held("/b"));
+      assert.ok(create("1"));
+      const own = leaseOf(machine.state, { directory: id("/b"), session: other })!;
+      assert.equal(own.recall, "release");
+      send({ kind: "releaseDirectories", leases: [recallOf(own, false)] });
+      assert.ok(create("2"));
+      machine.clusterTimeMs += contendedMs;
+      assert.ok(widen());
+      assert.ok(create("3"));
     });
   });
 

@@ -209,8 +209,10 @@ export class ObjectFileSystem implements UnderFileSystem {
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
-    let { key } = await this.#locate(path, operation);
-    const replaced = replacedKey(key);
+    const original = (await this.#locate(path, operation)).key;
+    let key = original;
+    /** Computed only after a failure, because it takes a hash. */
+    let replaced: string | undefined;
     const { signal, buffered } = options;
     let { offset, length, fingerprint } = options;
     let failures = 0;
@@ -237,6 +239,7 @@ export class ObjectFileSystem implements UnderFileSystem {
         requireComplete(length, operation);
       } catch (thrown) {
         const error = this.#store.toError(thrown, operation, signal);
+        replaced ??= replacedKey(original);
         const isOther = hasCode(error, "Stale", "NotFound") && received === 0;
         const copy = isOther
           ? await this.#copyOf({ key, replaced, fingerprint }, operation).catch(ignoreRefusal)

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { get, type IncomingMessage } from "node:http";
+import { connect } from "node:net";
 import { ListBucketsCommand } from "@aws-sdk/client-s3";
 import { eventually } from "../../support/eventually.ts";
 import { assertS3Error, s3ClientOf, s3KeyOf } from "../../support/s3-api.ts";
@@ -9,23 +10,24 @@ import { useGatewayCluster } from "./gateway-cluster.ts";
 
 describe("a gateway's limit on open requests", () => {
   const parts = useGatewayCluster({}, { WEIR_GATEWAY_MAX_REQUESTS_PER_USER: "1" });
+  const tokenOf = async (uid: number) =>
+    (await configOfUser(parts.cluster, { uid })).security.token!;
+  const whoami = (token: string) => parts.gateway.fetch("/api/v1/whoami", { token });
+
+  // A file that is too large for the socket buffers keeps a download open.
+  before(() => parts.admin.writeFile("/large", new Uint8Array(2 ** 25), { mode: 0o644 }));
 
   it("pushes back on one user, whichever token or key is used, until a request ends", async () => {
-    const { cluster, gateway, admin } = parts;
-    const tokenOf = async (uid: number) => (await configOfUser(cluster, { uid })).security.token!;
+    const { cluster, gateway } = parts;
     const [first, second, other] = [
       await tokenOf(15_001),
       await tokenOf(15_001),
       await tokenOf(15_002),
     ];
     const s3 = s3ClientOf(gateway, await s3KeyOf(cluster, { uid: 15_001 }));
-    // A file that is too large for the socket buffers keeps the download open.
-    await admin.writeFile("/large", new Uint8Array(2 ** 25));
-    await admin.setAttributes("/large", { mode: 0o644 });
     const headers = { authorization: `Bearer ${first}` };
     const download = get(`${gateway.url}/api/v1/files/content?path=/large`, { headers });
     const [response] = (await once(download, "response")) as [IncomingMessage];
-    const whoami = (token: string) => gateway.fetch("/api/v1/whoami", { token });
     try {
       assert.equal(response.statusCode, 200);
       const refused = await whoami(second);
@@ -43,5 +45,24 @@ describe("a gateway's limit on open requests", () => {
       assert.equal((await whoami(second)).status, 200);
       return true;
     });
+  });
+
+  it("ends stalled batch reads with their connection, also a pipelined one", async () => {
+    const tokens = [await tokenOf(15_003), await tokenOf(15_004)];
+    const allGet = async (status: number) => {
+      for (const token of tokens) assert.equal((await whoami(token)).status, status);
+      return true;
+    };
+    await allGet(200);
+    const { host, hostname, port } = new URL(parts.gateway.url);
+    const body = JSON.stringify({ files: [{ path: "/large" }] });
+    const requestOf = (token: string) =>
+      `POST /api/v1/files/read HTTP/1.1\r\nhost: ${host}\r\nauthorization: Bearer ${token}\r\n` +
+      `content-type: application/json\r\ncontent-length: ${body.length}\r\n\r\n${body}`;
+    const socket = connect(Number(port), hostname);
+    socket.write(tokens.map(requestOf).join(""));
+    await once(socket, "readable");
+    await allGet(429).finally(() => socket.destroy());
+    await eventually("both reads to end", () => allGet(200));
   });
 });

@@ -1,6 +1,5 @@
 /** Routes that read or prefetch many files with one request, and report errors per file. */
 import type { OutgoingHttpHeaders } from "node:http";
-import { pipeline } from "node:stream/promises";
 import type { FastifyReply } from "fastify";
 import { fromApiPath, toApiMessage } from "../../../api/paths.ts";
 import * as schemas from "../../../api/schemas/batches.ts";
@@ -9,6 +8,7 @@ import { type Chunk, defaultAheadBytes } from "../../../client/batch/read-files.
 import type { Logger } from "../../../lib/logger.ts";
 import { chunkTurn } from "../../admission.ts";
 import type { Gateway } from "../../context.ts";
+import { write } from "../../send-range.ts";
 import type { Api } from "../api.ts";
 import { problemOf } from "../problem.ts";
 
@@ -33,7 +33,8 @@ export function batchRoutes(api: Api, { logger }: Gateway): void {
       },
     },
     handler: async ({ client, body: { files } }, reply) => {
-      const ranges = files.map((file) => ({ ...file, path: fromApiPath(file.path) }));
+      // With a start, a whole file shares its version with the other ranges of its path.
+      const ranges = files.map((file) => ({ start: 0, ...file, path: fromApiPath(file.path) }));
       const share = Math.max(aheadBytes.min, Math.floor(freeBytes / 4));
       freeBytes -= share;
       await sendFrames(reply, client.readFiles(ranges, share), logger).finally(
@@ -67,16 +68,19 @@ export function batchRoutes(api: Api, { logger }: Gateway): void {
 async function sendFrames(reply: FastifyReply, chunks: AsyncGenerator<Chunk>, logger: Logger) {
   // Wait for the first chunk, so that a failure of the whole request still gets an error status.
   let next = await chunks.next();
-  const frames = async function* () {
-    for (; next.done !== true; next = await chunks.next()) {
-      const frame = frameOf(next.value);
-      (await chunkTurn(reply.request.raw, frame.length))();
-      yield frame;
-    }
-  };
   try {
     const head = { ...(reply.getHeaders() as OutgoingHttpHeaders), "content-type": framesType };
-    await pipeline(frames, reply.hijack().raw.writeHead(200, head));
+    const response = reply.hijack().raw.writeHead(200, head);
+    for (; next.done !== true; next = await chunks.next()) {
+      const frame = frameOf(next.value);
+      (await chunkTurn(response.req, frame.length))();
+      // Watch the socket: a response that is queued behind another never learns that it closed.
+      if (response.req.socket.destroyed) return;
+      const hasRoom = response.writableLength + frame.length < response.writableHighWaterMark;
+      if (hasRoom) response.write(frame);
+      else await write(response, frame);
+    }
+    response.end();
   } catch (error) {
     logger.debug({ error: String(error) }, "batch read aborted");
     reply.raw.destroy();

@@ -6,6 +6,7 @@ import { createHmac, createSecretKey, hash, hkdfSync, timingSafeEqual } from "no
 import type { Clock } from "../lib/clock.ts";
 import {
   appended,
+  boolean,
   encode,
   type Infer,
   list,
@@ -55,6 +56,8 @@ const claimFields = {
   /** Times are in milliseconds since the Unix epoch. */
   issuedAtMs: unsigned(),
   expiresAtMs: unsigned(),
+  /** Also allows an explicit load, which evicts other data without passing admission. */
+  mayLoad: appended(boolean),
 };
 const claims = struct(claimFields);
 
@@ -90,7 +93,7 @@ export function allowsCreate(
   return mode === "create" && grants.some(covers);
 }
 
-type Rights = Pick<BlockToken, "mode" | "owner" | "grants">;
+type Rights = Pick<BlockToken, "mode" | "owner" | "grants" | "mayLoad">;
 
 /** Remembers the last signature, because consecutive checks usually concern the same token. */
 const signerFor = oncePerSecret((secret) => {
@@ -132,7 +135,8 @@ export class BlockTokens {
     return this.#issue(this.#keyring.current, rights, issuedAtMs);
   }
 
-  #issue(secret: ClusterSecret, { mode, owner, grants }: Rights, issuedAtMs?: number): BlockToken {
+  #issue(secret: ClusterSecret, rights: Rights, issuedAtMs?: number): BlockToken {
+    const { mode, owner, grants, mayLoad } = rights;
     const nowMs = Math.floor(this.#clock.wallMs());
     const expiresAtMs = nowMs + this.lifetimeMs;
     const token = {
@@ -141,6 +145,7 @@ export class BlockTokens {
       grants,
       issuedAtMs: issuedAtMs ?? nowMs,
       expiresAtMs,
+      mayLoad,
       signature: "",
     };
     token.signature = this.#sign(token, secret);

@@ -38,7 +38,7 @@ export async function* cacheFiles(
   const ranges = (async function* () {
     for await (const path of names) yield { path };
   })();
-  const windows = windowsOf(resolveAll(paths, ranges, { isBackground: true }), keep);
+  const windows = windowsOf(resolveAll(paths, ranges, keep), keep);
   const [failed, declined] = [new WeakSet<BatchFile>(), new WeakSet<BatchFile>()];
   const send = async ({ pieces, ended }: Window) => {
     await paths.inodes.transfers.keep([...pieces.keys()], keep);

@@ -1,7 +1,8 @@
 /** Resolves a stream of paths in groups, each with one call to the leader. */
-import { pMapIterable } from "p-map";
+import pMap, { pMapIterable } from "p-map";
+import type { BatchRead } from "../../blocks/types.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { hasCode, knownCode, undefinedOn, WeirError } from "../../lib/errors.ts";
+import { hasCode, knownCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import {
   maxBatchItems,
@@ -27,7 +28,7 @@ export type Stream<T> = Iterable<T> | AsyncIterable<T>;
 /** What is known of one path. Without `layout` and `error`, it needs an ordinary open. */
 export interface BatchFile {
   layout?: FileLayout | undefined;
-  appliedIndex?: number;
+  appliedIndex?: number | undefined;
   error?: WeirError | undefined;
   /** The version of which the caller has received bytes. */
   delivered?: FileStatus;
@@ -38,6 +39,8 @@ export interface Item extends FileRange {
 }
 
 const groupsAtOnce = 3;
+/** Concurrent calls per group for the paths that its own call left undecided. */
+const singlesAtOnce = 16;
 /** A group waits this long for more input, because the producer may be waiting for a result. */
 const lingerMs = 5;
 /** A group ends once it has this many bytes of paths, and no path may be longer. */
@@ -45,12 +48,12 @@ const maxPathBytes = maxResolvedPathBytes / 2;
 
 /**
  * Yields the items in order, in groups. Ranges of one path share a `BatchFile`, unless ranges of
- * `maxBatchItems` other paths lie between them.
+ * `maxBatchItems` other paths lie between them, or it could not be opened.
  */
 export function resolveAll(
   paths: Paths,
   ranges: Stream<FileRange>,
-  { isBackground = false } = {},
+  keep?: BatchRead["keep"],
 ): AsyncIterable<Item[]> {
   const ranged = lru<string, BatchFile>(maxBatchItems);
   const resolveGroup = async (group: readonly FileRange[]) => {
@@ -61,13 +64,17 @@ export function resolveAll(
       if (error !== undefined) return { path, file: { error } };
       // A whole file that is asked for again, as in the next epoch, may have a newer version.
       const isRange = start !== undefined || end !== undefined;
+      if (ranged.peek(path)?.error !== undefined) ranged.delete(path);
       const known = (isRange ? ranged.get(path) : undefined) ?? unknown.get(path)?.file;
       const item = { path, start, end, file: known ?? {} };
       if (known === undefined) unknown.set(path, item);
       if (isRange) ranged.set(path, item.file);
       return item;
     });
-    if (unknown.size > 0) await resolve(paths, [...unknown.values()], isBackground);
+    const left = unknown.size > 0 ? await resolve(paths, [...unknown.values()], keep) : [];
+    // In order, each of these would wait for a slow UFS only after the one before it had.
+    if (keep === undefined)
+      await pMap(left, (item) => resolveAlone(paths, item), { concurrency: singlesAtOnce });
     return items;
   };
   return pMapIterable(groupsOf(ranges), resolveGroup, { concurrency: groupsAtOnce });
@@ -79,17 +86,19 @@ export function clamped({ start = 0, end = Infinity }: FileRange, size: number) 
   return { offset: at(start), length: Math.max(0, at(end) - at(start)) };
 }
 
-async function resolve(paths: Paths, items: readonly Item[], isBackground: boolean) {
+/** Fills in the items' files with one call. Returns the items that met an outage or overload. */
+async function resolve(paths: Paths, items: readonly Item[], keep: BatchRead["keep"]) {
   const asked = items.map((item) => ({
     path: item.path,
     willRead: clamped(item, (item.start ?? 0) < 0 ? 0 : Number.MAX_SAFE_INTEGER),
   }));
-  const request = { paths: asked, isBackground };
+  const request = { paths: asked, keep };
   const response = await paths
     .read(masterApi.resolveFiles, request)
     .catch(undefinedOn("DeadlineExceeded"));
   // One slow UFS must not fail the other files. Ordinary opens each have a deadline of their own.
-  if (response === undefined) return;
+  if (response === undefined) return items;
+  const left: Item[] = [];
   const { outcomes, layouts, token, appliedIndex } = response;
   const byInode = new Map(layouts.map((layout) => [layout.status.inode, layout]));
   const tokens = token && [token];
@@ -98,7 +107,8 @@ async function resolve(paths: Paths, items: readonly Item[], isBackground: boole
     if (outcome.kind === "failed") {
       const error = new WeirError(knownCode(outcome.code), outcome.message);
       // An ordinary open waits out the outage that may have caused this.
-      if (!hasCode(error, "Unavailable", "Busy", "DeadlineExceeded")) file.error = error;
+      if (hasCode(error, "Unavailable", "Busy", "DeadlineExceeded")) left.push(items[index]!);
+      else file.error = error;
       continue;
     }
     const found = byInode.get(outcome.inode);
@@ -106,6 +116,19 @@ async function resolve(paths: Paths, items: readonly Item[], isBackground: boole
     if (!layout || layout.end !== undefined || layout.status.draft !== undefined) continue;
     file.layout = readAs({ ...layout, tokens }, paths.config.client.readType);
     file.appliedIndex = appliedIndex;
+  }
+  return left;
+}
+
+async function resolveAlone(paths: Paths, { path, file }: Item): Promise<void> {
+  try {
+    const options = { follow: true, forReading: true, withLayout: true };
+    const { layout, appliedIndex } = await paths.resolve(path, options);
+    if (layout === undefined || layout.status.draft !== undefined) return;
+    file.layout = readAs(layout, paths.config.client.readType);
+    file.appliedIndex = appliedIndex;
+  } catch (thrown) {
+    file.error = toWeirError(thrown, `Cannot read ${quoted(path)}`);
   }
 }
 

@@ -15,7 +15,7 @@ import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { isAccessKey, ordinaryUserOf, type Principal } from "../../security/principal.ts";
 import type { Identities } from "./identities.ts";
-import { type Roles, rolesOfMethod } from "./roles.ts";
+import { type Roles, rolesOfMethod, users } from "./roles.ts";
 import { rolesOfCommand } from "../state/command-table.ts";
 
 const superusers: Roles = ["admin", "master", "worker"];
@@ -23,6 +23,7 @@ const superusers: Roles = ["admin", "master", "worker"];
 interface GatedFields {
   readonly caller: Actor;
   readonly commands?: readonly ClientCommand[];
+  readonly keep?: unknown;
 }
 
 /**
@@ -39,8 +40,8 @@ export function authorize<Q>(
   if (principal.kind === "insecure") return request;
   const { caller, commands = [] } = request as GatedFields;
   const role = principal.role === "admin" && caller !== "superuser" ? "user" : principal.role;
-  requireAllowed(role, method, commands);
-  if (isAccessKey(principal)) requireAllowed("gateway", method, commands);
+  requireAllowed(role, method, request as GatedFields);
+  if (isAccessKey(principal)) requireAllowed("gateway", method, request as GatedFields);
   for (const each of commands) if (each.kind === "addUser") identities.checkNewUser(each.user);
   return request;
 }
@@ -48,9 +49,10 @@ export function authorize<Q>(
 function requireAllowed(
   role: Principal["role"],
   method: string,
-  commands: readonly ClientCommand[],
+  { commands = [], keep }: GatedFields,
 ): void {
   requireRole(role, rolesOfMethod(method), method);
+  if (method === "resolveFiles" && keep === "load") requireRole(role, users, "load");
   for (const command of commands) requireRole(role, rolesOfCommand(command), command.kind);
 }
 

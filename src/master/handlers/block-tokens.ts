@@ -201,7 +201,7 @@ export async function withLayout<T extends { readonly status: FileStatus }>(
 export async function listedLayouts(
   parts: MasterParts,
   entries: readonly { readonly status: Pick<FileStatus, "inode" | "kind" | "attributesPending"> }[],
-  { consistency, caller }: Read,
+  { consistency, caller, mayLoad }: Read & Pick<BlockToken, "mayLoad">,
   { principal, signal }: Pick<CallContext, "principal" | "signal">,
 ): Promise<{ layouts: FileLayout[]; token: BlockToken | undefined }> {
   const { metastore, blockTokens } = parts;
@@ -225,10 +225,8 @@ export async function listedLayouts(
       rangeCount += grant.ranges?.length ?? 0;
     }
   }
-  return {
-    layouts,
-    token: blockTokens?.issue({ mode: "read", owner: ownerOf(parts, principal, caller), grants }),
-  };
+  const owner = ownerOf(parts, principal, caller);
+  return { layouts, token: blockTokens?.issue({ mode: "read", owner, grants, mayLoad }) };
 }
 
 /**

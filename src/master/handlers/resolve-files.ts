@@ -24,16 +24,16 @@ const pathsPerIteration = 16;
 export function serveResolveFiles(server: MasterServer, parts: MasterParts): void {
   const { metastore } = parts;
 
-  server.handle(masterApi.resolveFiles, async ({ paths, isBackground, caller, holder }, call) => {
+  server.handle(masterApi.resolveFiles, async ({ paths, keep, caller, holder }, call) => {
     const { signal } = call;
     requireFew(paths);
     setMaxListeners(0, signal);
     const { observer } = await confirmedLeader(parts, signal);
     // This walks all paths in one iteration, so those with symbolic links are loaded singly below.
-    const together = { caller, isBackground, noSymlinks: true };
+    const together = { caller, isBackground: keep !== undefined, noSymlinks: true };
     await waitForUfs(signal, observer.loadPaths(paths, together, signal));
     const options = { caller, follow: true };
-    const read = { consistency: "linearizable", caller, holder } as const;
+    const read = { consistency: "linearizable", caller, holder, mayLoad: keep === "load" } as const;
     const open = async ({ path, willRead }: (typeof paths)[number]) => {
       checkLength(path);
       const directories = () =>

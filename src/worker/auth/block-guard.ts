@@ -89,6 +89,7 @@ export class BlockGuard implements BlockService {
     let [current] = request.reads;
     try {
       const token = tokens.verify(request.token);
+      if (request.keep === "load" && token.mayLoad !== true) throw notCovered();
       for (current of request.reads)
         if (!allowsRead(token, current, blockSizeBytes)) throw notCovered();
     } catch (error) {

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { PassThrough, Readable } from "node:stream";
 import { prefetchResult } from "../../../src/api/schemas/batches.ts";
 import { problemDetails } from "../../../src/api/schemas/common.ts";
 import { WeirClient } from "../../../src/client/client.ts";
@@ -13,7 +14,7 @@ import { maxBatchItems, maxResolvedFiles } from "../../../src/rpc/protocol/bulk-
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { firstReadOf, openRawBlocks } from "../../support/raw-blocks.ts";
 import { configOfUser } from "../../support/users.ts";
-import { weir } from "../support/weir-command.ts";
+import { weir, weirIn } from "../support/weir-command.ts";
 import { assertProblem, type useGatewayCluster } from "./gateway-cluster.ts";
 
 const MiB = 1024 * 1024;
@@ -143,15 +144,56 @@ export function describeBatches(parts: Parts): void {
     assert.deepEqual(await both(), ["xx", "xx"]);
   });
 
-  it("opens files one by one if their group times out", async () => {
+  it("opens files singly but concurrently if their group times out", async () => {
     const { at } = await mount(parts, { a: "abc" });
     const client = parts.admin.as("superuser");
     const call = client.masters.call.bind(client.masters);
     const late = new WeirError("DeadlineExceeded", "Too late");
-    client.masters.call = (method, ...rest) =>
-      method.name === "resolveFiles" ? Promise.reject(late) : call(method, ...rest);
+    let [running, most] = [0, 0];
+    client.masters.call = (method, ...rest) => {
+      if (method.name === "resolveFiles") return Promise.reject(late);
+      most = Math.max(most, ++running);
+      return call(method, ...rest).finally(() => running--);
+    };
     const items = [`${at}/a`, `${at}/absent`, { path: `${at}/a`, start: -1 }];
     assert.deepEqual((await read(client, items)).map(String), ["abc", "NotFound", "c"]);
+    assert.equal(most, 2);
+  });
+
+  it("tries a path again for ranges that come after its failure", async () => {
+    const range = { path: "/batch-late", start: 1 };
+    const input = new PassThrough({ objectMode: true });
+    const results = new Weir(parts.admin).readFiles(input);
+    input.write(range);
+    const seen: string[] = [];
+    for await (const { bytes, error } of results) {
+      if (seen.push(error?.code ?? String(bytes)) > 1) break;
+      await parts.admin.writeFile(range.path, Buffer.from("ab"));
+      input.end(range);
+    }
+    assert.deepEqual(seen, ["NotFound", "b"]);
+  });
+
+  it("lets a read-only user announce files, but not load them", async () => {
+    const path = `${(await mount(parts, { a: "a" })).at}/a`;
+    const config = await configOfUser(parts.cluster, { uid: 4243, role: "read-only" });
+    const client = await WeirClient.connect({ config, logger, name: "read-only" });
+    const raw = await openRawBlocks(config, client.masters.credentials);
+    try {
+      await assert.rejects(client.cacheFiles([path], "load").next(), { code: "NotPermitted" });
+      for await (const { error } of client.cacheFiles([path], "hint")) assert.ifError(error);
+      const block = await firstReadOf(client, path);
+      const [worker] = await client.inodes.workers.live();
+      const load = (token: typeof block.token) =>
+        raw.readBatch!(worker!.id, { reads: [block], token, keep: "load" });
+      await assert.rejects(load(block.token), { code: "PermissionDenied" });
+      await assert.rejects(load({ ...block.token!, mayLoad: true }), { code: "Unauthenticated" });
+    } finally {
+      await Promise.all([raw.close(), client.close()]);
+    }
+    const before = clients.remote.inodes.readBytes.remote;
+    for await (const { error } of clients.remote.cacheFiles([path], "load")) assert.ifError(error);
+    assert.equal(clients.remote.inodes.readBytes.remote, before, "a user's load became a read");
   });
 
   it("takes a bounded part of an endless input, and ends it", async () => {
@@ -211,7 +253,7 @@ export function describeBatches(parts: Parts): void {
       path: `${at}/${name}`,
       willRead: { offset: 0, length: 1 },
     }));
-    const request = { paths, isBackground: false };
+    const request = { paths };
     const { outcomes, layouts, token } = await clients.remote.masters.call(
       masterApi.resolveFiles,
       request,
@@ -233,7 +275,7 @@ export function describeBatches(parts: Parts): void {
     const files = many(maxBatchItems + 1, { path: "/" });
     await assertProblem(post("read", { files }), 400, invalid.code);
     const paths = many(maxResolvedFiles + 1, { path: "/", willRead: { offset: 0, length: 0 } });
-    const request = { paths, isBackground: false };
+    const request = { paths };
     await assert.rejects(admin.masters.call(masterApi.resolveFiles, request, limits), invalid);
     const block = await firstReadOf(admin, `${(await mount(parts, { large })).at}/large`);
     const [worker] = await admin.inodes.workers.live();
@@ -267,6 +309,11 @@ export function describeBatches(parts: Parts): void {
     assert.equal(status, 1);
     await rm(join(directory, "large"));
     assert.deepEqual(await read(clients.remote, [`${at}/large`]), [large]);
+    const stdin = Readable.from(
+      [`${at}/lar`, "ge\r", `\n${at}/é`].map((each) => Buffer.from(each)),
+    );
+    const piped = ["fs", "load", "--from-list", "-", "--config", parts.cluster.configPath];
+    assert.match((await weirIn({ stdin }, piped)).stdout, /^Loaded 2 files/);
     assert.match((await load("--from-list", list)).stderr, /load "é": expected an absolute path/);
     assert.match((await load("--from-list", `${list}-no`)).stderr, /Cannot read the list/);
     assert.match((await load("--from-list", list, "--background")).stderr, /cannot be used with/);

@@ -12,6 +12,7 @@ import {
   text,
   union,
   unsigned,
+  word,
 } from "../../../lib/codec/schema.ts";
 import { cover, leaseGrant, leaseMode } from "../directory-leases.ts";
 import { blockFileId, inodeId as inode, sessionId as session, writeId } from "../ids.ts";
@@ -112,8 +113,8 @@ export const namespaceMethods = {
       paths: list(
         struct({ path: name, willRead: struct({ offset: unsigned(), length: unsigned() }) }),
       ),
-      /** No reader is waiting for these files yet. */
-      isBackground: boolean,
+      /** As in `BatchRead`: no reader is waiting yet. `load` needs the role of a data job. */
+      keep: appended(word("hint", "load")),
       caller: optionalCaller,
       holder,
     }),

@@ -104,6 +104,9 @@ export abstract class InodeMetadata {
     const send = (withCover?: { expired: readonly string[] }) =>
       this.read(masterApi.lookup, { ...place, consistency: "linearizable", withCover }, from);
     if (leaseHolder === undefined || this.identity === "unknown") return send();
+    // This lookup only refreshes a listed entry. An open fetches the layouts of its whole page.
+    const listed = this.leases!.child(place.parent, place.name);
+    if (typeof listed === "number" && this.cache.leased(listed) !== undefined) return send();
     const { paths } = this.leases!;
     if (isMiss && directory !== undefined) paths.onMiss(directory);
     const response = await lookUpLeased(leaseHolder, place, requestedAtMs, send);

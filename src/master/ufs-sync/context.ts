@@ -65,11 +65,14 @@ export type SyncContext = Readonly<ReturnType<typeof createContext>>;
 export function createContext(options: SyncOptions) {
   const { reader } = options;
   const waits = new WaitPolicy(options);
+  const groupCommit = new GroupCommit(options.clock);
+  const propose: SyncOptions["propose"] = (...args) => groupCommit.timed(options.propose(...args));
   const shared = {
     ...options,
     waits,
     firstReads: new FirstReads(options),
-    groupCommit: new GroupCommit(options.clock),
+    groupCommit,
+    propose,
     flights: new Flights(),
     freshness: new Freshness(options.clusterTimeMs),
     changed: new ChangedNames(reader),

@@ -14,7 +14,11 @@ import type { Clock } from "../../lib/clock.ts";
  */
 const crowd = 24;
 const maxDelay = 2;
-/** A longer lookup counts as this long. */
+/** Fewer readers cannot form groups that are worth a wait. */
+const minPeakForSlowCommits = 6;
+/** A result may wait as long as it took if commits take this share of that time. */
+const slowCommitShare = 0.5;
+/** A longer lookup or commit counts as this long. */
 const maxDurationMs = 200;
 const peakHalfLifeMs = 2000;
 
@@ -26,6 +30,7 @@ export class GroupCommit {
   #peak = 0;
   #peakAtMs: number;
   #typicalMs: number | undefined;
+  #commitMs = 0;
   #cancelTimer: (() => void) | undefined;
 
   constructor(clock: Clock) {
@@ -53,8 +58,20 @@ export class GroupCommit {
     return released;
   }
 
+  /** Measures a proposal that has just been made. Slow commits are a sign of busy masters. */
+  async timed<T>(proposal: Promise<T>): Promise<T> {
+    const startMs = this.#clock.monotonicMs();
+    const result = await proposal;
+    const tookMs = Math.min(maxDurationMs, this.#clock.monotonicMs() - startMs);
+    this.#commitMs = 0.9 * this.#commitMs + 0.1 * tookMs;
+    return result;
+  }
+
   #schedule(): void {
-    const delayMs = this.#typicalMs! * Math.min(maxDelay, (this.#peak / crowd) ** 2);
+    const typicalMs = this.#typicalMs!;
+    const commitMs = this.#peak < minPeakForSlowCommits ? 0 : this.#commitMs;
+    const slowness = Math.min(1, commitMs / Math.max(1, slowCommitShare * typicalMs));
+    const delayMs = typicalMs * Math.min(maxDelay, Math.max(slowness, this.#peak / crowd) ** 2);
     // Waiting for all readers would leave the UFS idle while the masters work, and the reverse.
     if (this.#inFlight === 0 || this.#held.length >= this.#peak / 2 || delayMs < 1) this.#release();
     else this.#cancelTimer ??= this.#clock.after(Math.round(delayMs), () => this.#release());

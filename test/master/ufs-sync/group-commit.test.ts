@@ -3,15 +3,15 @@ import { setImmediate } from "node:timers/promises";
 import { GroupCommit } from "../../../src/master/ufs-sync/group-commit.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
-/** Starts lookups that take 30 ms. `finish` ends some, and returns how many have been released. */
-function start(count: number) {
+/** Starts lookups that take `tookMs`. `finish` ends some, and returns how many have been released. */
+function start(count: number, tookMs = 30) {
   const clock = new ManualClock();
   const group = new GroupCommit(clock);
   const ends: (() => void)[] = [];
   let released = 0;
   for (let i = 0; i < count; i++)
     void group.join(new Promise<void>((end) => ends.push(end))).then(() => released++);
-  clock.advance(30);
+  clock.advance(tookMs);
   const finish = async (more: number) => {
     for (const end of ends.splice(0, more)) end();
     await setImmediate();
@@ -26,6 +26,22 @@ describe("GroupCommit", () => {
     assert.deepEqual([await finish(31), await finish(1), await finish(32)], [0, 32, 64]);
     assert.equal(await group.join(Promise.resolve("lone")), "lone");
   });
+
+  for (const [commitMs, released] of [
+    [2, 1],
+    [20, 0],
+  ] as const) {
+    it(`releases ${released} of 8 lookups early if commits take ${commitMs} ms`, async () => {
+      const { clock, group, finish } = start(8, 30 - commitMs);
+      const commits = Array.from({ length: 20 }, () => group.timed(Promise.resolve()));
+      clock.advance(commitMs);
+      await Promise.all(commits);
+      await finish(1);
+      clock.advance(4);
+      assert.equal(await finish(0), released);
+      assert.equal(await finish(3 + released), 4 + released);
+    });
+  }
 
   it("stops waiting for slow lookups", async () => {
     const { clock, finish } = start(64);

@@ -1,5 +1,6 @@
 /** Limits what an ordinary user's reads of small files cost the bucket and the masters. */
 import assert from "node:assert/strict";
+import { EventEmitter, once } from "node:events";
 import { connect } from "../../../src/client/sdk.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import {
@@ -19,6 +20,7 @@ const { flat } = readCases;
 const sample = wholeFiles(readCases.sample.set, 300);
 const crowdedSample = wholeFiles(readCases.sample.set, 640);
 const epoch = wholeFiles({ ...readCases.epoch.set, files: 1500 });
+const agedSample = wholeFiles(readCases.sample.set, 40);
 const minAgeMs = 15_000;
 
 /** The two ways in which an ordinary user reads through FUSE. */
@@ -101,6 +103,31 @@ export function describeTrainingCounts(world: CountedCluster): void {
     const counts = await world.read(await world.attach(set), start, { uid });
     const ratio = counts.bytes / bytesOf(start.reads);
     assert.ok(ratio >= 1 && ratio <= 4, `${ratio} bytes per byte: ${JSON.stringify(counts)}`);
+  });
+
+  it("aged sample: one lookup and one round trip to the bucket per file", async () => {
+    const name = await world.attach(agedSample.set);
+    await world.command("policy", "set", `/${name}`, "--sync-interval", "3s");
+    const read = () => world.read(name, agedSample, { uid });
+    // The second pass caches the names that were looked up before the lease was granted.
+    await read();
+    await read();
+    await sleep(3000);
+    // A directory's request is answered only after that for its file has arrived.
+    const [arrivals, seen] = [new EventEmitter().setMaxListeners(0), new Set<string>()];
+    world.bucket.gate = (path) => {
+      const [directory, file] = path.split("/");
+      if (!directory || seen.has(directory)) return undefined;
+      if (!file) return once(arrivals, directory);
+      seen.add(directory);
+      arrivals.emit(directory);
+      return undefined;
+    };
+    const costs = await world.costsOf(read).finally(() => (world.bucket.gate = undefined));
+    assert.ok(costs.requests > agedSample.reads.length, `not aged: ${JSON.stringify(costs)}`);
+    // The directories above the sample expire too.
+    assertPerFile(costs, agedSample, { get: 0, requests: 2.25 });
+    assertPerFile({ ...costs, calls: costs.byMethod["lookup"]! }, agedSample, { calls: 1.5 });
   });
 
   it("aged epoch: 0.02 requests per file", async () => {

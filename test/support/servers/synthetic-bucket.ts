@@ -63,6 +63,8 @@ export class SyntheticBucket {
       .catch(() => response.destroy())
       .finally(() => this.#inFlight--);
   });
+  /** Delays a request until the returned promise resolves. `path` is its key or prefix. */
+  gate: ((path: string) => Promise<unknown> | undefined) | undefined;
   #counts = noCounts();
   #inFlight = 0;
   #barrier: ((offset: number) => Promise<void> | undefined) | undefined;
@@ -135,6 +137,7 @@ export class SyntheticBucket {
     const kind = kinds[request.method as keyof typeof kinds] ?? "other";
     this.#counts[kind]++;
     this.#counts.requests++;
+    await this.gate?.(url.searchParams.get("prefix") ?? key);
     if (this.#options.latencyMs) await sleep(this.#options.latencyMs);
 
     const xml = (status: number, body: string) =>

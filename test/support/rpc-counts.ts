@@ -5,7 +5,7 @@
 import type { ControlledProcess } from "./local-cluster.ts";
 
 /** Only timers and long polls make these calls. cluster/idle.test.ts limits them. */
-const periodic = /heartbeat|pinned|keepSession|confirmFeed|pollRelay|traffic/i;
+const periodic = /heartbeat|pinned|keepSession|confirmFeed|pollRelay|pollLookups|traffic/i;
 /** How long a client caches these results. More frequent calls are counted. */
 const cachedForMs: Record<string, number> = { workerChanges: 2000, mounts: 60_000 };
 

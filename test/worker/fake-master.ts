@@ -122,6 +122,10 @@ export class FakeMaster {
       this.results.push(...results);
       return {};
     });
+    server.handle(masterApi.pollLookups, async ({ results }) => {
+      this.results.push(...results);
+      return { tasks: [] };
+    });
     server.handle(masterApi.mountTargets, async () => ({ mounts: this.mounts, hiddenKey: "key" }));
   }
 

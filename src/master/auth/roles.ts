@@ -149,6 +149,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   registerWorker: workers,
   heartbeat: workers,
   taskResults: workers,
+  pollLookups: workers,
   stageOutput: workers,
   checkCached: workers,
   stagedObject: workers,

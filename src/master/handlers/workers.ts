@@ -164,6 +164,19 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     return {};
   });
 
+  server.handle(masterApi.pollLookups, async ({ worker, incarnation, term, results }, call) => {
+    // Take the results at once, because the next heartbeat no longer lists their tasks.
+    const dispatcher = parts.leading()?.dispatcher;
+    if (dispatcher === undefined || term !== leadership.leaderTerm?.term) return { tasks: [] };
+    const from = {
+      worker,
+      incarnation,
+      connection: call.connection.id,
+      isAborted: () => call.aborted,
+    };
+    return { tasks: await dispatcher.pollLookups(from, results) };
+  });
+
   const sweeps = new RateLimiter(parts.clock);
   server.handle(masterApi.checkCached, async ({ blockFiles }, { signal }) => {
     if (blockFiles.length > maxCheckedAtOnce) {

@@ -18,11 +18,18 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { MountId, WorkerId } from "../../lib/ids.ts";
-import { batchConcurrency, opsOf, type Task, type TaskResult } from "../../rpc/protocol/tasks.ts";
+import {
+  batchConcurrency,
+  isLookup,
+  opsOf,
+  type Task,
+  type TaskResult,
+} from "../../rpc/protocol/tasks.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { notLeader } from "../../rpc/tcp/wire.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
+import { type LookupCall, LookupPolls } from "./lookup-polls.ts";
 import type { Poll, WorkerRegistry } from "./registry.ts";
 
 /** Maximum tasks per heartbeat response. */
@@ -79,6 +86,8 @@ interface Assigned {
    * task.
    */
   confirmed: boolean;
+  /** The task went through a lookup poll, so the next heartbeat may have been sent before it. */
+  mayCrossHeartbeat: boolean;
   cancelled: boolean;
 }
 
@@ -92,6 +101,7 @@ export class TaskDispatcher {
   readonly #isSuspect: (worker: WorkerId) => boolean;
   readonly #withheld = new Set<WorkerId>();
   readonly #leaderTerm: LeaderTerm;
+  readonly #lookupPolls: LookupPolls;
   #nextTaskId: number;
   #queue: Queued[] = [];
   readonly #assigned = new Map<number, Assigned>();
@@ -112,6 +122,7 @@ export class TaskDispatcher {
     this.#isLive = options.isLive;
     this.#isSuspect = options.isSuspect ?? ((worker) => !options.isLive(worker));
     this.#leaderTerm = options.leaderTerm;
+    this.#lookupPolls = new LookupPolls(options.clock);
     // Include the term in task ids, so that a late result from an earlier leader term never matches
     // a task of this term.
     this.#nextTaskId = (options.leaderTerm.term % termsInIds) * tasksPerTerm + 1;
@@ -119,6 +130,7 @@ export class TaskDispatcher {
     this.#leaderTerm.signal.addEventListener("abort", () => {
       stopListening();
       this.#cancelRetry?.();
+      this.#lookupPolls.release();
       const error = abortError(this.#leaderTerm.signal, "Stopped waiting for a worker task");
       const queued = this.#queue.splice(0);
       const assigned = [...this.#assigned.values()].map((each) => each.queued);
@@ -226,6 +238,13 @@ export class TaskDispatcher {
     if (this.#queue.length > 0) this.#planRound();
   }
 
+  /** Like `results`, and resolves with the worker's next lookups, if there are any soon. */
+  async pollLookups(call: LookupCall, results: readonly TaskResult[]): Promise<readonly Task[]> {
+    this.results(call.worker, results);
+    // A worker that fails quickly must not attract lookups.
+    return results.some(({ kind }) => kind === "failed") ? [] : this.#lookupPolls.hold(call);
+  }
+
   #isOfLaterTerm(taskId: number): boolean {
     const ahead = Math.floor(taskId / tasksPerTerm) - (this.#leaderTerm.term % termsInIds);
     return ahead !== 0 && (ahead + termsInIds) % termsInIds < termsInIds / 2;
@@ -290,10 +309,10 @@ export class TaskDispatcher {
       if (assigned.worker !== worker || !which(assigned)) continue;
       this.#assigned.delete(taskId);
       const { queued } = assigned;
-      const isLookup = ["listDirectory", "listTree", "readProperties", "readLog"].includes(
+      const isRead = ["listDirectory", "listTree", "readProperties", "readLog"].includes(
         queued.task.kind,
       );
-      if (isLookup && queued.placement.only === undefined) {
+      if (isRead && queued.placement.only === undefined) {
         this.#queue.unshift(queued);
         this.#planRound();
       } else queued.reject(gone(worker, reason));
@@ -311,11 +330,14 @@ export class TaskDispatcher {
 
   #round(): void {
     const loads = new Map<WorkerId, Load>();
-    for (const poll of this.#registry.openPolls()) {
+    const lookupPolls = this.#lookupPolls.oldest();
+    // A heartbeat replaces a lookup poll in `loads`, but keeps its place in the order.
+    for (const poll of [...lookupPolls.values(), ...this.#registry.openPolls()]) {
       if (!this.#takesTasks(poll.worker) || this.#withheld.has(poll.worker)) continue;
       const slots = poll.freeSlots;
       loads.set(poll.worker, {
         poll,
+        lookupPoll: lookupPolls.get(poll.worker),
         tasks: [],
         slots,
         running: 0,
@@ -344,7 +366,11 @@ export class TaskDispatcher {
         queued.reject(gone(only, this.#isLive(only) ? "does not respond" : "was lost"));
         continue;
       }
-      const open = this.#reaching(queued, [...loads.values()]).filter(
+      const isSmall = isLookup(queued.task);
+      const polling = [...loads.values()].filter(
+        (load) => isSmall || load.poll !== load.lookupPoll,
+      );
+      const open = this.#reaching(queued, polling).filter(
         (load) =>
           load.tasks.length < tasksPerReply &&
           (urgent
@@ -360,7 +386,8 @@ export class TaskDispatcher {
         preferred === undefined &&
         now - queued.queuedMs < preferenceMs &&
         prefer.some((worker) => this.#takesTasks(worker));
-      const chosen = preferred ?? (mayWait ? undefined : leastLoaded(open));
+      const waiting = isSmall ? open.find((load) => load.lookupPoll !== undefined) : undefined;
+      const chosen = preferred ?? (mayWait ? undefined : (waiting ?? leastLoaded(open)));
       if (chosen === undefined) {
         left.push(queued);
         continue;
@@ -368,24 +395,30 @@ export class TaskDispatcher {
       if (urgent) chosen.urgent -= urgentRequestsOf(queued.task);
       else if (takesSlot(queued)) chosen.slots--;
       countMount(chosen, queued);
-      chosen.tasks.push(queued.task);
-      this.#assigned.set(queued.task.taskId, {
-        queued,
-        worker: chosen.poll.worker,
-        incarnation: chosen.poll.incarnation,
-        connection: chosen.poll.connection,
-        confirmed: false,
-        cancelled: queued.placement.cancel?.aborted === true,
-      });
+      chosen.tasks.push(queued);
     }
     this.#queue = left;
-    for (const { poll, tasks } of loads.values()) {
-      if (tasks.length > 0) poll.answer(tasks);
-    }
+    for (const load of loads.values()) if (load.tasks.length > 0) this.#send(load);
     // Retry on a timer, because no event marks the end of a task's wait for a preferred worker.
     this.#cancelRetry?.();
     this.#cancelRetry =
       left.length === 0 ? undefined : this.#clock.after(preferenceMs, () => this.#planRound());
+  }
+
+  #send({ poll: general, lookupPoll, tasks }: Load): void {
+    const poll = lookupPoll && tasks.every(({ task }) => isLookup(task)) ? lookupPoll : general;
+    for (const queued of tasks) {
+      this.#assigned.set(queued.task.taskId, {
+        queued,
+        worker: poll.worker,
+        incarnation: poll.incarnation,
+        connection: poll.connection,
+        confirmed: false,
+        mayCrossHeartbeat: poll === lookupPoll,
+        cancelled: queued.placement.cancel?.aborted === true,
+      });
+    }
+    poll.answer(tasks.map(({ task }) => task));
   }
 
   #hasSlotForMount({ poll, mounts }: Load, { task, placement }: Queued): boolean {
@@ -407,8 +440,10 @@ export class TaskDispatcher {
 
 /** A worker's remaining capacity and new assignments in one scheduling round. */
 interface Load {
+  /** The worker's heartbeat, or `lookupPoll` if none is waiting. */
   readonly poll: Poll;
-  readonly tasks: Task[];
+  readonly lookupPoll: Poll | undefined;
+  readonly tasks: Queued[];
   slots: number;
   /** Number of tasks already assigned that count against the worker's concurrency limit. */
   running: number;
@@ -466,6 +501,9 @@ function leastLoaded<L extends { slots: number }>(loads: readonly L[]): L | unde
  * response.
  */
 function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assigned): boolean {
+  const mayBeOlder = assigned.mayCrossHeartbeat && assigned.connection === connection;
+  assigned.mayCrossHeartbeat = false;
+  if (mayBeOlder) return true;
   if (taskIds !== undefined) return taskIds.includes(taskId);
   assigned.confirmed ||= assigned.connection === connection;
   return assigned.confirmed;

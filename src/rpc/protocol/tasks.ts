@@ -754,3 +754,8 @@ export const heartbeatReply = struct({
   schemes: appended(list(text)),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;
+
+/** Returns whether a task looks up a single name. It changes nothing, and its result is small. */
+export function isLookup(each: Task): boolean {
+  return each.kind === "listDirectory" && (each.only !== undefined || each.paths?.length === 1);
+}

@@ -5,7 +5,8 @@
  * Invariants
  * 1. Each master receives, in order, every change since its last acknowledged report, or a full
  *    report on request.
- * 2. A task result is resent until a leader acknowledges it or the leader's term ends.
+ * 2. A task result is resent until a leader acknowledges it or the leader's term ends. Lookups
+ *    are repeated instead (lookups.ts).
  */
 import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
@@ -18,13 +19,20 @@ import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { MisplacedPins } from "../../rpc/protocol/namespace.ts";
-import type { HeartbeatReply, Task, TaskResult, UnhealthyMount } from "../../rpc/protocol/tasks.ts";
+import {
+  type HeartbeatReply,
+  isLookup,
+  type Task,
+  type TaskResult,
+  type UnhealthyMount,
+} from "../../rpc/protocol/tasks.ts";
 import type { NatsServer } from "../../blocks/nats-connection/access.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { BlockStore } from "../storage/block-store.ts";
+import { runLookups } from "./lookups.ts";
 import { OrphanedData } from "./orphaned-data.ts";
 import { Reporter } from "./reporter.ts";
-import { isLookup, WorkerTasks, type Attempt } from "../tasks/task-table.ts";
+import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
@@ -77,8 +85,6 @@ const retryMs = 200;
 /** A late response still renews the write-back lease. Pings detect a master that is gone. */
 const responseTimeoutMs = 15_000;
 const resultsPerCall = 64;
-/** While `minLookups` are running, messages about lookups wait a little, so that each carries several. */
-const linger = { minLookups: 8, msPerLookup: 0.5, maxMs: 8 };
 
 interface Reporting {
   readonly ending: AbortController;
@@ -320,11 +326,10 @@ export class WorkerHeartbeat {
         // Remember the leader, so that task results are not sent to an unresponsive former leader.
         if (reply.leader && reply.term >= this.#tasks.term)
           this.#options.masters.noteLeader(master);
-        await this.#handleReply(reply, startedMs);
+        await this.#handleReply(master, reply, startedMs);
         // Avoid a busy loop if the master responds immediately without tasks.
         const tookMs = performance.now() - startedMs;
         if (!report.more && reply.tasks.length === 0 && tookMs < 20) await sleep(20, signal);
-        else if (hadTasks && reply.tasks.every(isLookup)) await this.#linger();
       } catch (err) {
         if (signal.aborted) return;
         if (!silent) {
@@ -337,7 +342,7 @@ export class WorkerHeartbeat {
     }
   }
 
-  async #handleReply(reply: HeartbeatReply, sentMs: number): Promise<void> {
+  async #handleReply(master: RpcClient, reply: HeartbeatReply, sentMs: number): Promise<void> {
     const { blockStore, logger } = this.#options;
     // The master takes the next report as proof that the others are gone.
     for (const blockFile of reply.wanted ?? []) blockStore.track(blockFile);
@@ -349,7 +354,19 @@ export class WorkerHeartbeat {
     }
     this.#restoredId = reply.restoredId ?? this.#restoredId;
     if (reply.schemes !== undefined) this.#options.onSchemes?.(reply.schemes);
-    if (!reply.leader || !this.#tasks.take(reply, sentMs)) return;
+    const tasks = reply.tasks.filter((task) => !isLookup(task));
+    if (!reply.leader || !this.#tasks.take({ ...reply, tasks }, sentMs)) return;
+    const source = {
+      master,
+      term: reply.term,
+      worker: this.#registration!.worker,
+      incarnation: this.#incarnation,
+      table: this.#tasks,
+      clock: systemClock,
+      logger,
+      stopping: this.#stopping.signal,
+    };
+    runLookups(source, reply.tasks.filter(isLookup));
     // Do not await the disk updates. The changes take effect in memory at once, and waiting for a
     // hung disk would block heartbeats.
     const warn = (blockFile: BlockFileId) => (err: unknown) =>
@@ -361,12 +378,6 @@ export class WorkerHeartbeat {
     }
     for (const id of untracked) blockStore.untrack(id).catch(warn(id));
     if (reply.obsolete !== undefined) await this.#orphans.take(reply.obsolete);
-  }
-
-  async #linger(): Promise<void> {
-    const { lookups } = this.#tasks;
-    if (lookups >= linger.minLookups)
-      await sleep(Math.min(linger.maxMs, Math.floor(lookups * linger.msPerLookup)));
   }
 
   async #deliver(): Promise<void> {
@@ -386,7 +397,6 @@ export class WorkerHeartbeat {
         const options = { deadlineMs: 5000, signal, idempotent: true };
         await masters.call(masterApi.taskResults, { worker, results }, options);
         this.#tasks.delivered(results);
-        if (results.every(({ kind }) => kind === "listed")) await this.#linger();
       } catch (thrown) {
         if (signal.aborted) return;
         const err = toWeirError(thrown, "Cannot deliver results");

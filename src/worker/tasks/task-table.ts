@@ -61,8 +61,6 @@ interface WritebackEntry {
 export type Orders = Pick<HeartbeatReply, "term" | "tasks" | "cancelled" | "writebackLeaseMs">;
 
 export class WorkerTasks {
-  /** Number of running lookups of single names. */
-  lookups = 0;
   readonly retries: RetryHistory;
   readonly #execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
   readonly #onResult: () => void;
@@ -136,6 +134,18 @@ export class WorkerTasks {
     return true;
   }
 
+  /** Starts a task whose result the caller delivers. Returns undefined if it is running already. */
+  startLookup(task: Task): Promise<TaskResult> | undefined {
+    if (this.#running.has(task.taskId)) return undefined;
+    const running: Running = { term: this.#term, abort: new AbortController(), result: undefined };
+    this.#running.set(task.taskId, running);
+    return this.#run(task, running);
+  }
+
+  endLookup(taskId: number): void {
+    this.#running.delete(taskId);
+  }
+
   /** Returns up to `limit` undelivered results. */
   results(limit: number): TaskResult[] {
     const done: TaskResult[] = [];
@@ -201,9 +211,7 @@ export class WorkerTasks {
     }
     const result =
       task.kind === "writebackOp" ? this.#runWriteback(task, running) : this.#run(task, running);
-    if (isLookup(task)) this.lookups++;
     void result.then((answer) => {
-      if (isLookup(task)) this.lookups--;
       running.result = answer;
       this.#onResult();
     });
@@ -268,10 +276,6 @@ export class WorkerTasks {
       );
     this.#lease.check();
   }
-}
-
-export function isLookup(task: Task): boolean {
-  return task.kind === "listDirectory" && (task.only !== undefined || task.paths?.length === 1);
 }
 
 function isJob(running: Running | JobRun): running is JobRun {

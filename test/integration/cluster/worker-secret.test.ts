@@ -93,6 +93,12 @@ describe("The secret shared by masters and workers [needs: s3]", function () {
           () => master.call(masterApi.registerWorker, identity, within),
           () => master.call(masterApi.heartbeat, beat, within),
           () => master.call(masterApi.taskResults, { worker, results: [] }, within),
+          () =>
+            master.call(
+              masterApi.pollLookups,
+              { worker, incarnation: "a", term: 1, results: [] },
+              within,
+            ),
         ];
         for (const call of calls) {
           await assert.rejects(call(), (thrown) => {

@@ -108,6 +108,57 @@ describe("TaskDispatcher", () => {
   const mountsIn = (tasks: readonly Task[]) =>
     tasks.map((task) => ("mount" in task ? (task.mount.id as number) : 0));
 
+  describe("lookup polls", () => {
+    function lookUp(count = 1): void {
+      const mount = { id: 1 as MountId, uri: "file:///x", readOnly: false, options: {} };
+      const task = {
+        kind: "listDirectory",
+        mount,
+        path: "",
+        only: "a",
+        after: undefined,
+        limit: 1,
+      } as const;
+      for (let i = 0; i < count; i++)
+        dispatcher.run(task, { urgent: true }, new AbortController().signal).catch(() => undefined);
+    }
+    const pollLookups = (worker: WorkerId, isAborted = () => false) =>
+      dispatcher.pollLookups({ worker, incarnation: "first", connection: 1, isAborted }, []);
+
+    it("carry lookups instead of a heartbeat, up to the limit of the mount", async () => {
+      const [other, own, waiting] = [poll(one), poll(two), pollLookups(two)];
+      lookUp(65);
+      assert.deepEqual([(await waiting).length, (await other).length], [64, 1]);
+      clock.advance(1000);
+      assert.deepEqual(await own, []);
+    });
+
+    it("carry no other task, nothing after a disconnect, and end with the term", async () => {
+      const polls = [pollLookups(one, () => true), pollLookups(two)];
+      list(1).catch(() => undefined);
+      lookUp();
+      assert.equal((await polls[1]!).length, 1);
+      leaderTerm.abort();
+      assert.deepEqual(await polls[0], []);
+    });
+
+    it("have a lost lookup resent, but not for a heartbeat that may have crossed it", async () => {
+      lookUp();
+      const sent = await pollLookups(one);
+      const crossing = poll(one, { taskIds: [] });
+      await turn();
+      assert.deepEqual(await poll(one, { taskIds: [] }), sent);
+      assert.deepEqual(await crossing, []);
+    });
+
+    it("have a lookup reassigned if their worker is lost", async () => {
+      lookUp();
+      const sent = await pollLookups(one);
+      dispatcher.workerLost(one);
+      assert.deepEqual(await poll(two), sent);
+    });
+  });
+
   it("counts staging tasks against the limit of their mount", async () => {
     live = new Set([one]);
     const mount = { id: 7 as MountId, uri: "file:///x", readOnly: false, options: {} };

@@ -13,7 +13,7 @@ import {
 import { blockFileId, inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { medium, natsServer, stagedObject } from "../namespace.ts";
-import { heartbeat, heartbeatReply, mountTarget, taskResult } from "../tasks.ts";
+import { heartbeat, heartbeatReply, mountTarget, task, taskResult } from "../tasks.ts";
 import { formatMark } from "../../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "../durability.ts";
 import { nothing } from "./fields.ts";
@@ -55,6 +55,17 @@ export const workerMethods = {
     "taskResults",
     struct({ worker: unsigned<WorkerId>(), results: list(taskResult) }),
     nothing,
+  ),
+  /** Delivers the results of lookups to the leader of `term`, and waits briefly for further ones. */
+  pollLookups: method(
+    "pollLookups",
+    struct({
+      worker: unsigned<WorkerId>(),
+      incarnation: text,
+      term: unsigned(),
+      results: list(taskResult),
+    }),
+    struct({ tasks: list(task) }),
   ),
   /** Returns those of up to 1,000 cached block files that are not copies of UFS data. */
   checkCached: method(

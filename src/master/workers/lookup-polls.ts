@@ -1,0 +1,53 @@
+/**
+ * Holds the calls in which workers have returned lookups, so that their responses can carry the next
+ * ones (worker/heartbeat/lookups.ts). A reader that gets a result usually asks again at once.
+ */
+import type { Clock } from "../../lib/clock.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import type { Task } from "../../rpc/protocol/tasks.ts";
+import type { Poll } from "./registry.ts";
+
+/** Short, because a worker that has frozen meanwhile still gets lookups through its polls. */
+const holdMs = 200;
+const maxPolls = 256;
+
+export interface LookupCall extends Pick<Poll, "worker" | "incarnation" | "connection"> {
+  readonly isAborted: () => boolean;
+}
+
+export class LookupPolls {
+  readonly #clock: Clock;
+  readonly #open = new Map<Poll, LookupCall>();
+
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  /** Resolves with the tasks that the poll is answered with, or with none after `holdMs`. */
+  hold(call: LookupCall): Promise<readonly Task[]> {
+    if (this.#open.size >= maxPolls) return Promise.resolve([]);
+    return new Promise((resolve) => {
+      const { worker, incarnation, connection } = call;
+      const answer = (tasks: readonly Task[]) => {
+        this.#open.delete(poll);
+        cancelTimer();
+        resolve(tasks);
+      };
+      const poll = { worker, incarnation, connection, freeSlots: 0, taskIds: undefined, answer };
+      const cancelTimer = this.#clock.after(holdMs, () => answer([]));
+      this.#open.set(poll, call);
+    });
+  }
+
+  /** Returns each worker's oldest poll, oldest first. */
+  oldest(): Map<WorkerId, Poll> {
+    const polls = new Map<WorkerId, Poll>();
+    for (const [poll, { worker, isAborted }] of this.#open)
+      if (!polls.has(worker) && !isAborted()) polls.set(worker, poll);
+    return polls;
+  }
+
+  release(): void {
+    for (const poll of this.#open.keys()) poll.answer([]);
+  }
+}

@@ -136,8 +136,10 @@ export class CountedMount {
       { deadlineMs: waitMs, idempotent: true },
     );
     const bucket = new Map<string, number>();
-    for (const kind of this.#tap.requests.map(kindOf))
-      bucket.set(kind, (bucket.get(kind) ?? 0) + 1);
+    // Reading the metrics makes the master check the buckets of earlier tests too.
+    const { hostname } = new URL(this.bucket.target(this.#tap.endpoint).uri);
+    const own = this.#tap.requests.filter(({ path }) => path.split("/")[1] === hostname);
+    for (const kind of own.map(kindOf)) bucket.set(kind, (bucket.get(kind) ?? 0) + 1);
     const stats = await readFile(join(this.#mountPoint, ".weir/stats"), "utf8");
     return {
       bucket,

@@ -14,7 +14,7 @@ import {
 import { s3ClientOf, s3KeyOf } from "../../support/s3-api.ts";
 import { type BucketCounts, contentOf, keyOf } from "../../support/servers/synthetic-bucket.ts";
 import { CountedCluster } from "./counted-cluster.ts";
-import { describeTrainingCounts } from "./training-counts.ts";
+import { describeFurtherCounts, describeTrainingCounts } from "./training-counts.ts";
 
 const { headers, ranges, scan, oversized } = readCases;
 /** Long enough that concurrent misses overlap. */
@@ -47,7 +47,7 @@ export function describeCounts(mount: Mount): void {
   describe("of a bucket", function () {
     this.timeout(600_000);
     const world = new CountedCluster({ latencyMs, overrides });
-    describeTrainingCounts(world);
+    describeTrainingCounts(world, mount.shortCircuit ? "root's mount" : "a user's mount");
     describeLargeFiles(world);
   });
 
@@ -61,13 +61,14 @@ export function describeCounts(mount: Mount): void {
   });
 }
 
-/** Declares the tests that read gigabytes. */
+/** Declares the tests that read gigabytes, and those of the other kind of mount. */
 export function describeBulkCounts(mount: Mount): void {
   const overrides = overridesOf(mount);
 
   describe("of a bucket", function () {
     this.timeout(600_000);
     const world = new CountedCluster({ latencyMs, overrides });
+    describeFurtherCounts(world, mount.shortCircuit ? "a user's mount" : "root's mount");
 
     it("scan: fetches at most 1.05 bytes per byte with 8 GETs at once, and nothing again", async () => {
       const name = await world.attach(scan.set);

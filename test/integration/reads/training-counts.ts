@@ -26,6 +26,7 @@ const minAgeMs = 15_000;
 /** The two ways in which an ordinary user reads through FUSE. */
 const mounts = { "root's mount": { uid }, "a user's mount": { at: "user-mnt" } };
 
+type Where = keyof typeof mounts;
 type Limits = Partial<Record<"requests" | "get" | "entries" | "calls", number>>;
 
 function assertPerFile(costs: Costs, { reads }: ReadCase, limits: Limits): void {
@@ -42,29 +43,32 @@ function assertCold(costs: Costs, each: ReadCase, limits: Limits): void {
   assertPerFile(costs, each, limits);
 }
 
-/** Declares the tests. The cluster's sync interval must outlast them. */
-export function describeTrainingCounts(world: CountedCluster): void {
-  /** The first epoch. It ages while the other tests run. */
-  let aging: { name: string; sinceMs: number } | undefined;
-
-  before(() => world.mountWithToken("user-mnt", uid));
+/** Declares the tests of a cold and a cached pass. `onEpoch` gets the name of the epoch's mount. */
+function describePasses(world: CountedCluster, where: Where, onEpoch?: (name: string) => void) {
+  if (where === "a user's mount") before(() => world.mountWithToken("user-mnt", uid));
 
   for (const [title, each, requests] of [
     ["epoch", epoch, 1.1],
     ["flat", flat, 1.1],
     ["sample", sample, 2.1],
   ] as const) {
-    for (const [where, how] of Object.entries(mounts)) {
-      it(`${title} on ${where}: ${requests} requests per file, then 0.05 calls to masters`, async () => {
-        const name = await world.attach(each.set);
-        const cold = await world.costsOf(() => world.read(name, each, how));
-        const cached = await world.costsOf(() => world.read(name, each, how));
-        if (each === epoch) aging ??= { name, sinceMs: performance.now() };
-        assertCold(cold, each, { requests });
-        assertPerFile(cached, each, { get: 0, calls: 0.05 });
-      });
-    }
+    it(`${title} on ${where}: ${requests} requests per file, then 0.05 calls to masters`, async () => {
+      const name = await world.attach(each.set);
+      const pass = () => world.costsOf(() => world.read(name, each, mounts[where]));
+      const [cold, cached] = [await pass(), await pass()];
+      if (each === epoch) onEpoch?.(name);
+      assertCold(cold, each, { requests });
+      assertPerFile(cached, each, { get: 0, calls: 0.05 });
+    });
   }
+}
+
+/** Declares the tests that every CI run has. The cluster's sync interval must outlast them. */
+export function describeTrainingCounts(world: CountedCluster, where: Where): void {
+  /** The first epoch. It ages while the other tests run. */
+  let aging: { name: string; sinceMs: number } | undefined;
+
+  describePasses(world, where, (name) => (aging = { name, sinceMs: performance.now() }));
 
   it("64 readers: 0.25 log entries per cold file", async () => {
     const name = await world.attach(crowdedSample.set);
@@ -79,6 +83,32 @@ export function describeTrainingCounts(world: CountedCluster): void {
     assertCold(costs, epoch, { requests: 1.1, entries: 0.05 });
     assert.equal((await world.read(name, epoch, { uid })).get, 0);
   });
+
+  it("a reader that stops after 5 %: 4 bytes fetched per byte", async () => {
+    const { set } = readCases.epoch;
+    const start = wholeFiles(set, set.files / 20);
+    const counts = await world.read(await world.attach(set), start, { uid });
+    const ratio = counts.bytes / bytesOf(start.reads);
+    assert.ok(ratio >= 1 && ratio <= 4, `${ratio} bytes per byte: ${JSON.stringify(counts)}`);
+  });
+
+  it("aged epoch: 0.02 requests per file", async () => {
+    const name = aging?.name ?? (await world.attach(epoch.set));
+    if (aging === undefined) await world.read(name, epoch, mounts[where]);
+    const sinceMs = aging?.sinceMs ?? performance.now();
+    await sleep(Math.max(0, sinceMs + minAgeMs - performance.now()));
+    // All metadata is older than this interval, which is longer on a slower machine.
+    const interval = `${Math.floor((0.9 * (performance.now() - sinceMs)) / 1000)}s`;
+    await world.command("policy", "set", `/${name}`, "--sync-interval", interval);
+    const costs = await world.costsOf(() => world.read(name, epoch, mounts[where]));
+    assert.ok(costs.list > 0, "the metadata had not aged");
+    assertPerFile(costs, epoch, { get: 0, requests: 0.02 });
+  });
+}
+
+/** Declares the tests for which not every CI run has time. */
+export function describeFurtherCounts(world: CountedCluster, where: Where): void {
+  describePasses(world, where);
 
   it("from a list with the SDK: the same, and no call per file", async () => {
     const name = await world.attach(epoch.set);
@@ -95,14 +125,6 @@ export function describeTrainingCounts(world: CountedCluster): void {
     assert.deepEqual(files, []);
     assertCold(costs, epoch, { requests: 1.1, entries: 0.05 });
     assert.equal(costs.byMethod["resolve"] ?? costs.byMethod["layout"], undefined);
-  });
-
-  it("a reader that stops after 5 %: 4 bytes fetched per byte", async () => {
-    const { set } = readCases.epoch;
-    const start = wholeFiles(set, set.files / 20);
-    const counts = await world.read(await world.attach(set), start, { uid });
-    const ratio = counts.bytes / bytesOf(start.reads);
-    assert.ok(ratio >= 1 && ratio <= 4, `${ratio} bytes per byte: ${JSON.stringify(counts)}`);
   });
 
   it("aged sample: one lookup and one round trip to the bucket per file", async () => {
@@ -128,18 +150,5 @@ export function describeTrainingCounts(world: CountedCluster): void {
     // The directories above the sample expire too.
     assertPerFile(costs, agedSample, { get: 0, requests: 2.25 });
     assertPerFile({ ...costs, calls: costs.byMethod["lookup"]! }, agedSample, { calls: 1.5 });
-  });
-
-  it("aged epoch: 0.02 requests per file", async () => {
-    const name = aging?.name ?? (await world.attach(epoch.set));
-    if (aging === undefined) await world.read(name, epoch, { uid });
-    const sinceMs = aging?.sinceMs ?? performance.now();
-    await sleep(Math.max(0, sinceMs + minAgeMs - performance.now()));
-    // All metadata is older than this interval, which is longer on a slower machine.
-    const interval = `${Math.floor((0.9 * (performance.now() - sinceMs)) / 1000)}s`;
-    await world.command("policy", "set", `/${name}`, "--sync-interval", interval);
-    const costs = await world.costsOf(() => world.read(name, epoch, { uid }));
-    assert.ok(costs.list > 0, "the metadata had not aged");
-    assertPerFile(costs, epoch, { get: 0, requests: 0.02 });
   });
 }

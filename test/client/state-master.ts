@@ -19,6 +19,7 @@ import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import { ManualClock } from "../support/manual-clock.ts";
 import { blockSizeBytes, Machine, requestOf } from "../master/state/machine-fixture.ts";
 import { authorize } from "../../src/master/auth/gate.ts";
+import { Freshness } from "../../src/master/ufs-sync/freshness.ts";
 import { insecurePrincipal } from "../../src/security/principal.ts";
 
 export class StateMaster {
@@ -108,6 +109,7 @@ export class StateMaster {
     };
     // There is no UFS here.
     const observer = {
+      freshness: new Freshness(() => 0),
       namesToCheck: () => [],
       isUnlisted: () => false,
       checkOpened: () => Promise.resolve(),

@@ -1,7 +1,8 @@
 /**
  * Renews the expiring tokens that authorize block reads and writes on workers. A token is renewed
  * when it is used, so idle files cost nothing: before a read if it has expired by the client's clock,
- * and after a worker has rejected it, because that clock may be wrong.
+ * and after a worker has rejected it, because that clock may be wrong. One renewal extends all read
+ * tokens of the same owner, so the cost does not grow with the number of files.
  */
 import type { BlockClient } from "../blocks/types.ts";
 import { type Clock, systemClock, waitAtMost } from "../lib/clock.ts";
@@ -9,18 +10,18 @@ import { lru } from "../lib/collections/lru.ts";
 import { hasCode } from "../lib/errors.ts";
 import type { BlockToken } from "../security/block-tokens.ts";
 
-/** As many as the client caches layouts. */
-const maxTokens = 10_000;
+/** Limits the write tokens and the owners of read tokens whose renewals are remembered. */
+const maxRenewals = 10_000;
 /** A token is renewed in the background during this last part of its lifetime. */
 const earlyPart = 1 / 10;
 /** How long a read waits for a renewal before it tries the token that seems to have expired. */
 const renewalWaitMs = 3000;
 
 interface Renewals {
-  latest: BlockToken;
+  latest?: BlockToken;
   /** When `latest` expires by the client's wall clock. */
   untilMs: number;
-  running?: Promise<BlockToken> | undefined;
+  running?: Promise<void> | undefined;
 }
 
 /** Returns a client that renews tokens, and repeats a request once if its token is rejected. */
@@ -29,37 +30,48 @@ export function withTokenRenewal(
   renew: (token: BlockToken) => Promise<BlockToken>,
   clock: Pick<Clock, "wallMs"> = systemClock,
 ): BlockClient {
-  // The key is the signature of the original token, because callers keep passing that one: the
-  // token stored in a layout or lease is never updated.
-  const renewals = lru<string, Renewals>(maxTokens);
-  const latest = (token: BlockToken | undefined) =>
-    token && (renewals.get(token.signature)?.latest ?? token);
+  const renewals = lru<string, Renewals>(maxRenewals);
 
-  function startRenewal(token: BlockToken): Promise<BlockToken> {
-    const known = renewals.get(token.signature) ?? { latest: token, untilMs: token.expiresAtMs };
-    renewals.set(token.signature, known);
+  function latest(token: BlockToken): BlockToken {
+    const renewed = renewals.get(keyOf(token))?.latest;
+    if (renewed === undefined) return token;
+    return token.mode === "read" ? { ...token, extension: renewed.extension } : renewed;
+  }
+
+  function startRenewal(token: BlockToken): Promise<void> {
+    const known = renewals.get(keyOf(token)) ?? { untilMs: 0 };
+    renewals.set(keyOf(token), known);
     const run = async () => {
       const askedMs = clock.wallMs();
-      const fresh = await renew(token);
+      known.latest = await renew(token);
       // Count from the request, or a clock that is ahead would renew the token for every read.
-      known.untilMs = askedMs + fresh.expiresAtMs - fresh.issuedAtMs;
-      return (known.latest = fresh);
+      known.untilMs = askedMs + lifetimeMsOf(known.latest);
     };
     return (known.running ??= run().finally(() => (known.running = undefined)));
   }
 
   async function currentToken(token: BlockToken): Promise<BlockToken> {
-    const leftMs = (renewals.get(token.signature)?.untilMs ?? token.expiresAtMs) - clock.wallMs();
-    if (leftMs <= earlyPart * (token.expiresAtMs - token.issuedAtMs)) {
+    const untilMs = Math.max(renewals.get(keyOf(token))?.untilMs ?? 0, token.expiresAtMs);
+    const leftMs = untilMs - clock.wallMs();
+    if (leftMs <= earlyPart * lifetimeMsOf(token)) {
       const renewal = startRenewal(token).catch(() => undefined);
       if (leftMs <= 0) await waitAtMost(renewalWaitMs, renewal);
     }
-    return latest(token)!;
+    return latest(token);
   }
 
   async function renewAfter(error: unknown, token: BlockToken | undefined): Promise<BlockToken> {
     if (token === undefined || !hasCode(error, "Unauthenticated")) throw error;
-    return await startRenewal(token);
+    // The shared renewal of another token fails if that one's secret has been retired.
+    for (;;) {
+      const isShared = renewals.get(keyOf(token))?.running !== undefined;
+      try {
+        await startRenewal(token);
+        return latest(token);
+      } catch (failure) {
+        if (!isShared || !hasCode(failure, "Unauthenticated")) throw failure;
+      }
+    }
   }
 
   return {
@@ -91,7 +103,7 @@ export function withTokenRenewal(
       try {
         return await client.openBlockFile(chain, blockFile, {
           ...options,
-          token: latest(options.token),
+          token: options.token && latest(options.token),
         });
       } catch (error) {
         const token = await renewAfter(error, options.token);
@@ -102,4 +114,13 @@ export function withTokenRenewal(
     putWhole: client.putWhole,
     close: () => client.close(),
   };
+}
+
+/** Callers keep passing the original token, because a layout or lease is never updated. */
+function keyOf({ mode, owner, signature }: BlockToken): string {
+  return mode === "read" ? owner : signature;
+}
+
+function lifetimeMsOf({ issuedAtMs, expiresAtMs }: BlockToken): number {
+  return expiresAtMs - issuedAtMs;
 }

@@ -61,7 +61,18 @@ const claimFields = {
 };
 const claims = struct(claimFields);
 
-export const blockToken = struct({ ...claimFields, signature: text });
+/**
+ * Keeps all read tokens of one owner valid until `expiresAtMs`. Masters would renew any of them
+ * without a further check, so one signature per owner grants no more than one per token.
+ */
+const extension = struct({ expiresAtMs: unsigned(), signature: text });
+const extensionClaims = struct({ owner: text, expiresAtMs: unsigned() });
+
+export const blockToken = struct({
+  ...claimFields,
+  signature: text,
+  extension: appended(extension),
+});
 export type BlockToken = Infer<typeof blockToken>;
 
 /** Returns a 132-bit digest of a UFS location, so that long paths do not enlarge tokens. */
@@ -96,8 +107,8 @@ export function allowsCreate(
 type Rights = Pick<BlockToken, "mode" | "owner" | "grants" | "mayLoad">;
 
 /** Remembers the last signature, because consecutive checks usually concern the same token. */
-const signerFor = oncePerSecret((secret) => {
-  const key = createSecretKey(Buffer.from(hkdfSync("sha256", secret, "", "weir block tokens", 32)));
+function signer(secret: ClusterSecret, purpose: string) {
+  const key = createSecretKey(Buffer.from(hkdfSync("sha256", secret, "", purpose, 32)));
   let last: { message: Buffer; signature: string } | undefined;
   return (message: Buffer): string => {
     if (last?.message.equals(message) !== true) {
@@ -105,7 +116,9 @@ const signerFor = oncePerSecret((secret) => {
     }
     return last.signature;
   };
-});
+}
+const tokenSigner = oncePerSecret((secret) => signer(secret, "weir block tokens"));
+const extensionSigner = oncePerSecret((secret) => signer(secret, "weir block token extensions"));
 
 /** Signs and verifies block tokens. */
 export class BlockTokens {
@@ -168,15 +181,35 @@ export class BlockTokens {
     return this.#issue(secret, rights, issuedAtMs);
   }
 
+  /** Adds an extension of `lifetimeMs` from now. The caller must have authenticated the owner. */
+  extend(token: BlockToken): BlockToken {
+    const expiresAtMs = Math.floor(this.#clock.wallMs()) + this.lifetimeMs;
+    const message = encode(extensionClaims, { owner: token.owner, expiresAtMs });
+    const signature = extensionSigner(this.#keyring.current)(message);
+    return { ...token, extension: { expiresAtMs, signature } };
+  }
+
+  #isExtended({ mode, owner, extension }: BlockToken): boolean {
+    if (mode !== "read" || extension === undefined) return false;
+    const { expiresAtMs, signature } = extension;
+    if (expiresAtMs <= this.#clock.wallMs()) return false;
+    const message = encode(extensionClaims, { owner, expiresAtMs });
+    return this.#secretOf(signature, (secret) => extensionSigner(secret)(message)) !== undefined;
+  }
+
   /** Returns whether this cluster signed the token, which may have expired. */
   isAuthentic(token: BlockToken): boolean {
     return this.#signerOf(token) !== undefined;
   }
 
   #signerOf(token: BlockToken): ClusterSecret | undefined {
-    const given = Buffer.from(token.signature);
+    return this.#secretOf(token.signature, (secret) => this.#sign(token, secret));
+  }
+
+  #secretOf(signature: string, sign: (secret: ClusterSecret) => string): ClusterSecret | undefined {
+    const given = Buffer.from(signature);
     return this.#keyring.accepted.find((secret) => {
-      const expected = Buffer.from(this.#sign(token, secret));
+      const expected = Buffer.from(sign(secret));
       return given.length === expected.length && timingSafeEqual(given, expected);
     });
   }
@@ -187,14 +220,14 @@ export class BlockTokens {
     if (!this.isAuthentic(token)) {
       throw rejected("its signature is wrong. Hint: give masters and workers the same secret");
     }
-    if (token.expiresAtMs <= this.#clock.wallMs()) {
+    if (token.expiresAtMs <= this.#clock.wallMs() && !this.#isExtended(token)) {
       throw rejected("it has expired. Hint: synchronize the clocks of masters and workers");
     }
     return token;
   }
 
   #sign(token: Infer<typeof claims>, secret: ClusterSecret): string {
-    return signerFor(secret)(encode(claims, token));
+    return tokenSigner(secret)(encode(claims, token));
   }
 }
 

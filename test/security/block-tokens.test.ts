@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { createSecretKey, randomBytes } from "node:crypto";
+import { withTokenRenewal } from "../../src/client/token-renewal.ts";
 import { systemClock } from "../../src/lib/clock.ts";
-import { BlockTokens } from "../../src/security/block-tokens.ts";
+import { type BlockToken, BlockTokens } from "../../src/security/block-tokens.ts";
 import { Keyring } from "../../src/security/keyring.ts";
 import { activeEntry, retiredEntry, Revocations } from "../../src/security/revocations.ts";
 import { secretFingerprint } from "../../src/security/tls/credentials.ts";
@@ -14,9 +15,52 @@ describe("A block token that is renewed during a rotation", () => {
     const forged = tokens.issue({ mode: "read", owner: "thief", grants: [] });
     revocations.add([activeEntry(secretFingerprint(secrets[1]))]);
     const renewed = tokens.reissue(forged);
+    const extended = tokens.extend(forged);
     assert.ok(tokens.isAuthentic(renewed));
     revocations.add([retiredEntry(secretFingerprint(secrets[0]))]);
     assert.ok(!tokens.isAuthentic(renewed));
+    assert.throws(() => tokens.verify(extended), { code: "Unauthenticated" });
     assert.throws(() => tokens.reissue(renewed), { code: "Unauthenticated" });
+  });
+});
+
+describe("The extension of a read token", () => {
+  const lifetimeMs = 60_000;
+  let nowMs = 0;
+  const clock = { wallMs: () => nowMs };
+  const secrets = [createSecretKey(randomBytes(32))];
+  const tokens = new BlockTokens(new Keyring(() => secrets, new Revocations()), lifetimeMs, clock);
+  const issue = (owner: string, mode: BlockToken["mode"] = "read") =>
+    tokens.issue({ mode, owner, grants: [] }, ++nowMs);
+
+  it("serves only unchanged read tokens of its owner, for one lifetime", () => {
+    const own = issue("ann");
+    const others = [issue("bob"), issue("ann", "write"), issue("ann", "create")];
+    others.push({ ...issue("bob"), owner: "ann" }, { ...own, mayLoad: true });
+    nowMs += lifetimeMs;
+    const extension = tokens.extend(issue("ann")).extension!;
+    const refuses = (token: BlockToken) =>
+      assert.throws(() => tokens.verify(token), { code: "Unauthenticated" });
+    tokens.verify({ ...own, extension });
+    for (const token of others) refuses({ ...token, extension });
+    nowMs += lifetimeMs;
+    refuses({ ...own, extension });
+    refuses({ ...own, extension: { ...extension, expiresAtMs: nowMs + 1 } });
+  });
+
+  it("is requested once per owner and lifetime, for any number of files", async () => {
+    const files = Array.from({ length: 100 }, (_, i) => issue(i % 2 ? "ann" : "bob"));
+    let calls = 0;
+    const renew = async (token: BlockToken) => {
+      calls++;
+      return tokens.extend(token);
+    };
+    const client = withTokenRenewal({} as never, renew, clock);
+    for (const epoch of [1, 2]) {
+      nowMs += lifetimeMs;
+      for (const token of files)
+        assert.equal(tokens.verify(await client.currentToken!(token)).signature, token.signature);
+      assert.equal(calls, 2 * epoch);
+    }
   });
 });

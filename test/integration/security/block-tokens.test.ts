@@ -61,12 +61,15 @@ describe("Block tokens", () => {
   it("expire, and can be renewed only unchanged and by their owner", async () => {
     await admin.writeFile("/expiring", Buffer.from("data"), inCache);
     const read = await firstReadOf(user, "/expiring");
+    const foreign = await firstReadOf(admin, "/expiring");
     await untilExpired();
     const rejected = { code: "Unauthenticated" };
     await assert.rejects(readText(raw, await anyWorker(), read), rejected);
     assert.equal(await readText(withTokenRenewal(raw, renew), await anyWorker(), read), "data");
     await assert.rejects(renew({ ...read.token!, grants: [] }), rejected);
-    await assert.rejects(renew((await firstReadOf(admin, "/expiring")).token!), rejected);
+    await assert.rejects(renew(foreign.token!), rejected);
+    const token = { ...foreign.token!, extension: (await renew(read.token!)).extension };
+    await assert.rejects(readText(raw, await anyWorker(), { ...foreign, token }), rejected);
   });
 
   it("keep open files readable after chmod, unlink and overwrite", async () => {

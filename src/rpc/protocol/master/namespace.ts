@@ -261,7 +261,8 @@ export const namespaceMethods = {
   ),
   /**
    * Renews a block token that was issued to this client, even if it has expired. A write token is
-   * renewed only while its write lease still exists.
+   * renewed only while its write lease still exists. A read token gets an `extension`, which the
+   * client can add to all read tokens with the same owner.
    */
   renewBlockToken: method(
     "renewBlockToken",

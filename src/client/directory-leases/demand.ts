@@ -52,6 +52,8 @@ export class Demand {
   readonly #lookups = lru<InodeId, Misses>(maxTracked);
   readonly #usedBelow = lru<InodeId, Misses>(maxTracked);
   readonly #loadedBelow = lru<InodeId, number>(maxTracked);
+  /** The number of a directory's children that have had a lookup in an unloaded subdirectory. */
+  readonly #branchesBelow = lru<InodeId, number>(maxTracked);
   readonly #refusedUntilMs = lru<string, number>(maxTracked);
   #nextRefreshMs = Number.NEGATIVE_INFINITY;
 
@@ -79,13 +81,22 @@ export class Demand {
 
   /**
    * Counts a lookup in a directory that no lease covers. Returns the lease to request now, if any: a
-   * wide one on its parent, or its own.
+   * wide one on its parent, or its own. `grandparent` is undefined if it is not known.
    */
-  missUncovered({ inode, parent, loaded, mountPoint }: FileStatus): "wide" | "path" | undefined {
+  missUncovered(
+    { inode, parent, loaded, mountPoint }: FileStatus,
+    grandparent: InodeId | undefined,
+  ): "wide" | "path" | undefined {
     const lastMs = this.#lookups.peek(inode)?.atMs ?? Number.NEGATIVE_INFINITY;
     if (this.#count(this.#lookups, inode, missesPerPage)) return loaded ? undefined : "path";
     const isCounted = this.#clock.monotonicMs() - lastMs < windowMs;
     if (isCounted || parent === undefined || mountPoint) return undefined;
+    if (!loaded && grandparent !== undefined && !this.#usedBelow.has(parent)) {
+      const siblings = this.#branchesBelow.get(grandparent) ?? 0;
+      this.#branchesBelow.set(grandparent, siblings + 1);
+      // In a tree like ab/cd/file, each `ab` would otherwise leave its first files uncovered.
+      if (siblings >= leadingSiblings) return "wide";
+    }
     const weight = 1 / siblingsPerWideLease[loaded ? "loaded" : "unloaded"];
     return this.#count(this.#usedBelow, parent, 1, weight) ? "wide" : undefined;
   }

@@ -98,7 +98,8 @@ export class PathLeases {
     const { table, listings, demand, covering } = this.#holder;
     const { inode, parent, dataSet } = status;
     if (dataSet !== undefined || table.has(inode) || listings.lookups.of(inode)) return;
-    const purpose = demand.missUncovered(status);
+    const above = parent && this.#options.cache.status(parent);
+    const purpose = demand.missUncovered(status, above?.mountPoint ? undefined : above?.parent);
     const leased = purpose === "wide" ? parent! : inode;
     if (purpose === undefined || (purpose === "path" && covering.has(leased))) return;
     const request: Promise<unknown> = this.#acquire(leased, purpose)

@@ -88,7 +88,7 @@ describe("a name that is looked up under a wide lease", () => {
     assert.equal(await open(), undefined);
   });
 
-  it("leaves leases for listings and writes in a tree like abc/def/file", async () => {
+  function grantedPaths() {
     const call = async (_: unknown, request: object) => ({
       lease: { ...request, id: positionOf(6, 0), index: 6, mode: "shared" },
     });
@@ -99,7 +99,23 @@ describe("a name that is looked up under a wide lease", () => {
       session: { ensure() {} },
       config: { client: {} },
     };
-    const { paths } = new DirectoryLeases(options as never, holder, "superuser");
+    return new DirectoryLeases(options as never, holder, "superuser").paths;
+  }
+
+  it("gets its lease with the first file of each further `ab` in ab/cd/file", async () => {
+    const paths = grantedPaths();
+    const branches = [100, 101, 102, 103, 104].map(directoryOf);
+    for (const branch of branches) {
+      cache.putStatus({ ...branch, parent: top.inode }, cache.mark());
+      paths.onMiss({ ...directoryOf(branch.inode + 100), parent: branch.inode, loaded: false });
+    }
+    await settle();
+    const areWide = branches.map(({ inode }) => holder.table.is(inode, "isWide"));
+    assert.deepEqual(areWide, [false, false, false, true, true]);
+  });
+
+  it("leaves leases for listings and writes in a tree like abc/def/file", async () => {
+    const paths = grantedPaths();
     for (let i = 0; i < 4 * maxLeasesPerSession; i++) {
       const parent = (100 + Math.floor(i / 4)) as InodeId;
       paths.onMiss({ ...directoryOf(10_000 + i), parent, loaded: false });

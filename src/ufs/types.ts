@@ -463,6 +463,8 @@ export interface StartRequest {
   readonly length: number;
   /** Must consume or cancel the download. */
   readonly take: (start: FileStart) => void;
+  /** Receives the result of `clientPropertiesOf`, if the download shows all of it. */
+  readonly onProperties?: ((found: FoundProperties) => void) | undefined;
 }
 
 export interface UnderFileSystem {

@@ -161,7 +161,9 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     };
     checkLength(path);
     const find = () => resolvePath(metastore, path, options);
-    const whole = { ...options, path, willRead: request.willRead };
+    const needsProperties = forReading === true && request.withProperties === true;
+    const willRead = request.willRead && { ...request.willRead, withProperties: needsProperties };
+    const whole = { ...options, path, willRead };
     const read = () => whenLoaded(parts, find, call, respond, whole);
     const target = () =>
       Array.from(pathSteps(metastore, path, options), ({ directory }) => directory);
@@ -182,7 +184,6 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       return resolveNow();
     };
     const resolve = request.asObject === true ? resolveObject : resolveNow;
-    const needsProperties = forReading === true && request.withProperties === true;
     const resolved = needsProperties ? withProperties(parts, resolve, call.signal) : resolve();
     if (forReading !== true || request.withLayout !== true) return resolved;
     return withLayout(parts, resolved, request, call);

@@ -20,7 +20,9 @@ import { workersOf } from "../state/core/queries.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 /** The bytes that a caller reads next. A length of 0 means none, and undefined that nobody knows. */
-export type WillRead = { readonly offset: number; readonly length: number } | undefined;
+export type WillRead =
+  | { readonly offset: number; readonly length: number; readonly withProperties?: boolean }
+  | undefined;
 
 export const noRead: WillRead = { offset: 0, length: 0 };
 
@@ -83,7 +85,8 @@ export class FirstReads {
     const worker = placement.owner({ inode, offset: 0, blockSizeBytes: stripeBytes }, zone);
     if (others.length > 0 || worker === undefined) return {};
     if (!this.#options.dispatcher.isResponsive(worker, mount.id)) return {};
-    return { worker, earlyRead: { length: willRead && fetchedFor(willRead) } };
+    const properties = willRead?.withProperties === true && { propertiesOf: inode };
+    return { worker, earlyRead: { length: willRead && fetchedFor(willRead), ...properties } };
   }
 
   async #reserve(): Promise<void> {

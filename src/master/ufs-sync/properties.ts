@@ -90,20 +90,19 @@ export async function loadProperties(
   const own = inode.properties;
   // Every change that Weir makes to the object's properties changes the key.
   const key = JSON.stringify([inode.id, inode.persistedVersion, inode.ctime, paths, own]);
-  const refresh = async () => {
-    const start = () => ({ ended: fetchProperties(sync, inode, paths) });
-    const properties = await flights.share("properties", key, start).ended;
+  const keep = (properties: ClientProperties, atMs: number) => {
     const version = inode.persistedVersion;
-    sync.properties.set(inode.id, {
-      key,
-      atMs: nowMs,
-      properties,
-      version,
-      paths,
-      own: own?.values,
-    });
+    sync.properties.set(inode.id, { key, atMs, properties, version, paths, own: own?.values });
     return properties;
   };
+  const refresh = async () => {
+    const start = () => ({ ended: fetchProperties(sync, inode, paths) });
+    return keep(await flights.share("properties", key, start).ended, nowMs);
+  };
+  const early = sync.lister.takeEarlyProperties(inode.id);
+  const isUnchanged = inode.form === "source" && own === undefined && paths.length === 1;
+  if (early !== undefined && isUnchanged && early.fingerprint === inode.source?.fingerprint)
+    keep(early.properties, early.atMs);
   const entry = sync.properties.get(inode.id);
   const current = async () => {
     if (entry?.key === key && entry.atMs > sinceMs) return entry.properties;

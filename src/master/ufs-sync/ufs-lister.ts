@@ -1,12 +1,13 @@
 /** Sends the observer's requests to a UFS, through a worker. */
 import { withTimeout } from "../../lib/abort.ts";
 import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
-import type { LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
+import type { EarlyProperties, LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Mount, WritebackOp } from "../state/core/model.ts";
@@ -30,6 +31,8 @@ const movePauseMs = 20;
 /** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
 const moveTimeoutMs = 600_000;
 const outagePauseMs = 1000;
+/** Properties wait here only until their lookup is committed. */
+const maxEarlyProperties = 4096;
 
 /**
  * One page of a UFS listing, with the log index that this master had applied when it requested the
@@ -96,6 +99,7 @@ export interface UfsListerOptions {
   readonly dispatcher: TaskDispatcher;
   readonly propose: Propose;
   readonly clock: Clock;
+  readonly clusterTimeMs: () => number;
   readonly waits: WaitPolicy;
   /**
    * Returns a pending rename or deletion of the directory or an ancestor, which a listing must wait
@@ -114,6 +118,7 @@ interface UfsLocation {
 
 export class UfsLister {
   readonly #options: UfsListerOptions;
+  readonly #early = lru<InodeId, EarlyProperties & { atMs: number }>(maxEarlyProperties);
 
   constructor(options: UfsListerOptions) {
     this.#options = options;
@@ -312,6 +317,13 @@ export class UfsLister {
     return result.found;
   }
 
+  /** Removes and returns the properties that a lookup has fetched, with its cluster time. */
+  takeEarlyProperties(inode: InodeId) {
+    const found = this.#early.get(inode);
+    this.#early.delete(inode);
+    return found;
+  }
+
   /** Like `#locationOf`, unless a rename or deletion of the directory is pending. */
   #steadyLocationOf(directory: InodeId): UfsLocation | undefined {
     const at = this.#locationOf(directory);
@@ -404,7 +416,7 @@ export class UfsLister {
     if (result.kind !== "listed") throw noRoot(mount, result);
   }
 
-  #run(
+  async #run(
     task: Parameters<TaskDispatcher["run"]>[0],
     signal: AbortSignal,
     {
@@ -412,7 +424,8 @@ export class UfsLister {
       worker,
     }: { timeoutMs?: number; worker?: WorkerId | undefined } = {},
   ) {
-    return withTimeout(timeoutMs, signal, (limit) =>
+    const atMs = this.#options.clusterTimeMs();
+    const result = await withTimeout(timeoutMs, signal, (limit) =>
       task.kind === "listDirectory" && worker === undefined
         ? runListing(this.#options, task, limit)
         : this.#options.dispatcher.run(
@@ -421,6 +434,9 @@ export class UfsLister {
             limit,
           ),
     );
+    if (result.kind === "listed")
+      for (const found of result.properties ?? []) this.#early.set(found.inode, { ...found, atMs });
+    return result;
   }
 
   #checkWorkers(): void {

@@ -238,7 +238,13 @@ const lookupHint = word("likelyFile", "unknown", "known", "likelyMarked");
 export type LookupHint = Infer<typeof lookupHint>;
 
 /** Lets a lookup fetch a file's first bytes. Without `length`, the worker decides by recent reads. */
-const earlyRead = struct({ length: optional(unsigned()) });
+const earlyRead = struct({
+  length: optional(unsigned()),
+  /** Also returns the S3 properties, under this id, if they cost no further request. */
+  propertiesOf: appended(inodeId),
+});
+const earlyProperties = struct({ inode: inodeId, fingerprint: text, properties: clientProperties });
+export type EarlyProperties = Infer<typeof earlyProperties>;
 export type EarlyRead = Infer<typeof earlyRead>;
 
 export const task = union({
@@ -502,6 +508,7 @@ export const taskResult = union({
     hasMarker: appended(boolean),
     self: appended(ufsEntry),
     wrongClock: appended(wrongClock),
+    properties: appended(list(earlyProperties)),
   },
   listedTree: {
     taskId: unsigned(),

@@ -17,7 +17,7 @@ import { textOf } from "../paths.ts";
 import type { FoundProperties, OperationControl, PortableProperties } from "../types.ts";
 import { fromMetadata, timestampOf, toMetadata } from "./keys.ts";
 import { type ObjectProperties, type Tags, toPortable, userMetadataOf } from "./properties.ts";
-import { objectFingerprint } from "./responses.ts";
+import { type Head, objectFingerprint } from "./responses.ts";
 import type { ObjectStore } from "./store.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { unknownType } from "../../lib/content-types.ts";
@@ -65,6 +65,12 @@ export async function readClientProperties(
 ): Promise<FoundProperties | undefined> {
   const head = await store.describe(key, operation);
   if (head === undefined) return undefined;
+  const tags = head.TagCount ? await store.properties.tagsOf(key, operation) : undefined;
+  return { fingerprint: objectFingerprint(head), properties: clientPropertiesIn(head, tags) };
+}
+
+/** Returns the properties in a HEAD or GET response, which shows only the number of tags. */
+export function clientPropertiesIn(head: Head, tags: Tags = {}): ClientProperties {
   const headers: Record<string, string> = {};
   for (const [name, field] of fields) {
     if (head[field]) headers[name] = head[field];
@@ -73,8 +79,7 @@ export async function readClientProperties(
     const name = stored.slice(stored.startsWith(escapedNamePrefix) ? escapedNamePrefix.length : 0);
     headers[metadataPrefix + name.toLowerCase()] = value;
   }
-  const tags = head.TagCount ? await store.properties.tagsOf(key, operation) : undefined;
-  return { fingerprint: objectFingerprint(head), properties: { headers, tags: tags ?? {} } };
+  return { headers, tags };
 }
 
 /**

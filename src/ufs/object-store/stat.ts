@@ -4,6 +4,7 @@
  */
 import { failureClassOf, ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { defaultDirectory, type StartRequest, type StatHint, type UfsStat } from "../types.ts";
+import { clientPropertiesIn } from "./client-properties.ts";
 import { below, compareKeys, fromMetadata, timestampOf } from "./keys.ts";
 import { asListed } from "./listing.ts";
 import type { KeyLocation } from "./locations.ts";
@@ -206,5 +207,7 @@ async function statByGet(
   }
   const stat = statOf({ ...head, ContentLength: size }, store.options);
   start.take({ stat, length, chunks, cancel });
+  if (head !== undefined && !head.TagCount)
+    start.onProperties?.({ fingerprint: stat.fingerprint, properties: clientPropertiesIn(head) });
   return stat;
 }

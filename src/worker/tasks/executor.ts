@@ -7,6 +7,7 @@ import { hasCode, partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
 import {
+  type EarlyProperties,
   type EarlyRead,
   type RunJobTask,
   type Task,
@@ -14,7 +15,7 @@ import {
   unmountedId,
 } from "../../rpc/protocol/tasks.ts";
 import { requestConcurrency } from "../../ufs/resilience/retries.ts";
-import type { StatHint, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
+import type { FoundProperties, StatHint, UfsStat, UnderFileSystem } from "../../ufs/types.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { dropBlockFiles, findCached } from "./cache-tasks.ts";
@@ -301,13 +302,17 @@ async function listIn(
 ): Promise<
   Pick<
     Extract<TaskResult, { kind: "listed" }>,
-    "entries" | "last" | "after" | "hasMarker" | "hasSameMarker"
+    "entries" | "last" | "after" | "hasMarker" | "hasSameMarker" | "properties"
   >
 > {
-  const statAt = (at: string, expected: StatHint | undefined, read: EarlyRead | undefined) =>
-    read
-      ? earlyReads.stat({ ufs, mountId: mount.id, path: at }, expected, read)
-      : ufs.stat(at, expected);
+  const early: { properties?: EarlyProperties[] } = {};
+  const statAt = (at: string, expected: StatHint | undefined, read: EarlyRead | undefined) => {
+    if (read === undefined) return ufs.stat(at, expected);
+    const inode = read.propertiesOf;
+    const keep =
+      inode && ((found: FoundProperties) => (early.properties ??= []).push({ inode, ...found }));
+    return earlyReads.stat({ ufs, mountId: mount.id, path: at }, expected, read, keep);
+  };
   if (paths !== undefined) {
     const found = await pMap(
       paths,
@@ -321,7 +326,7 @@ async function listIn(
       },
       requestConcurrency,
     );
-    return { entries: found.flat(), last: true };
+    return { entries: found.flat(), last: true, ...early };
   }
   if (only === undefined) return ufs.list(path, { after, limit, markerSec, signal });
   if (only === "" && isObjectStoreUri(ufs.uri)) {
@@ -337,7 +342,7 @@ async function listIn(
     !stat.lacksMetadata &&
     (await isOwnCopy(ufs, joinPath(path, only), stat, known).catch(ignoreRefusal));
   const entry = { ...stat, name: only, ...(isCopy && { copyOf: known.fingerprint }) };
-  return { entries: [entry], last: false };
+  return { entries: [entry], last: false, ...early };
 }
 
 /** Returns whether a file has another fingerprint than `known` only because Weir has copied it. */

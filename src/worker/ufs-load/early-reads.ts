@@ -17,6 +17,7 @@ import type { EarlyRead } from "../../rpc/protocol/tasks.ts";
 import type {
   FileStart,
   ReadOptions,
+  StartRequest,
   StatHint,
   UfsStat,
   UnderFileSystem,
@@ -73,13 +74,18 @@ export class EarlyReads {
     at: MountedPath,
     hint: StatHint | undefined,
     wanted: EarlyRead,
+    onProperties?: StartRequest["onProperties"],
   ): Promise<UfsStat | undefined> {
     const habit = this.#habitOf(at);
     const guess = habit !== undefined && habit.credit >= credits.needed ? habit.length : 0;
     const length = Math.min(stripeBytes, wanted.length ?? guess);
     const isFetched = length > 0 && this.#keptBytes < maxBytes;
     const take = (start: FileStart) => this.#keep(at, start);
-    const stat = await at.ufs.stat(at.path, hint, isFetched ? { length, take } : undefined);
+    const stat = await at.ufs.stat(
+      at.path,
+      hint,
+      isFetched ? { length, take, onProperties } : undefined,
+    );
     if (wanted.length === undefined && stat?.kind === "file") {
       this.#unread.set(keyOf(at), { size: stat.size, number: ++this.#lookups });
       const now = this.#habitOf(at);

@@ -148,6 +148,38 @@ describe("A lookup in a bucket [needs: s3]", function () {
     assert.deepEqual(await costOf(() => resolveToRead("d/tail", { offset: 2 ** 20 })), ["HEAD"]);
   });
 
+  it("takes the S3 properties from that request too, unless the object has tags", async () => {
+    const object = { Bucket, Body: Buffer.from("x"), ContentType: "a/b", Metadata: { by: "me" } };
+    for (const name of ["d/new", "d/listed", "e/new", "d/tagged"]) {
+      const Tagging = name === "d/tagged" ? "k=v" : undefined;
+      await sdk.send(new library.PutObjectCommand({ ...object, Key: keyOf(name), Tagging }));
+    }
+    await mount([], hourMs);
+    const parent = (await resolve("d")).status.inode;
+    const asGateway = {
+      forReading: true,
+      withProperties: true,
+      willRead: { offset: 0, length: 1 },
+    };
+    const headers = { "content-type": "a/b", "x-amz-meta-by": "me" };
+    const get = (name: string, tags = {}) =>
+      costOf(async () => {
+        const request = { path: `${root}/${name}`, consistency: "linearizable" } as const;
+        const found = await admin.masters.call(
+          masterApi.resolve,
+          { ...request, ...asGateway },
+          limits,
+        );
+        assert.deepEqual(structuredClone(found.properties), { headers, tags });
+      });
+    assert.deepEqual(await get("d/new"), ["GET"]);
+    assert.deepEqual(await get("d/new"), []);
+    assert.deepEqual((await get("e/new")).sort(), ["GET", "probe"]);
+    await list(parent);
+    assert.deepEqual(await get("d/listed"), ["GET"]);
+    await get("d/tagged", { k: "v" });
+  });
+
   it("describes large, empty, encoded, unreadable and missing objects to a reader", async () => {
     await Promise.all([put("large/f", "ab".repeat(200_000)), put("empty/f", "")]);
     const encoded = {

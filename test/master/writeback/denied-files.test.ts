@@ -123,6 +123,7 @@ for (const kind of ["a bucket", "a union's write layer", "a union's lower layer"
     async function namesIn(path: string): Promise<string[]> {
       const { machine, leader, clock, moves } = world;
       const lister = new UfsLister({
+        clusterTimeMs: () => 0,
         waits: new WaitPolicy({ ...syncDefaults, clock }),
         reader: machine.state,
         clock,

@@ -1099,8 +1099,7 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
             ({ path, query }) => path === `/${own.Bucket}/a/b/c` && !query.includes("tagging"),
           )
           .map(({ method }) => method);
-        // The S3 API also shows the object's headers.
-        assert.deepEqual(methods, way === "s3" ? ["GET", "HEAD"] : ["GET"]);
+        assert.deepEqual(methods, ["GET"]);
       });
     }
   });

@@ -114,7 +114,7 @@ export function makeSharedParts(options: InodeClientOptions): SharedParts {
     distance: (id) => distanceTo(workers.get(id)?.address, local.sharesNow(id)),
     distrusts: (id) => workers.distrusts(id) || workers.isSilent(id),
   });
-  const pages = new LocatedPages(clock);
+  const pages = new LocatedPages(clock, config.client);
   const { sharing } = local;
   const { zone, machine } = config.client;
   const owners = new Owners({ workers, sharing, replicas, zone, machine });

@@ -24,7 +24,9 @@ import { openForReading, type SharedDirectory } from "../short-circuit/shared-di
 import { VerifiedBlockFile } from "../short-circuit/verified-block-file.ts";
 
 /** Memory for places, which suffices for 500,000 small files or 800 GiB of large ones. */
-const maxPlacesBytes = 128 * 1024 * 1024;
+const minPlacesBytes = 128 * 1024 * 1024;
+/** Leaves room for the places of all files whose names a larger metadata cache can hold. */
+const bytesPerCacheEntry = 1280;
 const placeBytes = 240;
 const maxDescriptors = 1024;
 const sweepMs = 2000;
@@ -65,19 +67,20 @@ interface Descriptor {
 export class LocatedPages {
   readonly #clock: Clock;
   /** The known places in each stripe. */
-  readonly #places = new LRUCache<string, Place[]>({
-    maxSize: maxPlacesBytes,
-    sizeCalculation: (places) =>
-      places.reduce((sum, { crcs }) => sum + placeBytes + 8 * crcs.length, 1),
-  });
+  readonly #places: LRUCache<string, Place[]>;
   readonly #descriptors = lru<string, Descriptor>(maxDescriptors, retire);
   /** Direct reads are reported to their worker periodically, which needs them for eviction. */
   readonly #unreported = new Map<ColocatedWorker, BlockOffset[]>();
   #cancelSweep: (() => void) | undefined;
   #isClosed = false;
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, { cacheEntries } = { cacheEntries: 0 }) {
     this.#clock = clock;
+    this.#places = new LRUCache({
+      maxSize: Math.max(minPlacesBytes, bytesPerCacheEntry * cacheEntries),
+      sizeCalculation: (places) =>
+        places.reduce((sum, { crcs }) => sum + placeBytes + 8 * crcs.length, 1),
+    });
   }
 
   /** Returns whether the place of `length` bytes is known. */

@@ -59,6 +59,8 @@ export abstract class InodeMetadata {
 
   /** @throws WeirError `NotFound`, `NotDirectory` */
   async lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus> {
+    const hit = options?.fresh === true ? undefined : this.#lookedUp(parent, name);
+    if (hit !== undefined) return this.overlaid(hit);
     const { leases } = this;
     let leased = leases?.child(parent, name);
     const isMiss = (leased ?? this.cache.name(parent, name)) === undefined;
@@ -93,6 +95,17 @@ export abstract class InodeMetadata {
       if (hasCode(error, "NotFound")) this.cache.putAbsence(parent, name, mark);
       throw error;
     }
+  }
+
+  /** Answers for a name that a lease covers without a listing, with the fewest checks of that lease. */
+  #lookedUp(parent: InodeId, name: string): FileStatus | undefined {
+    const { cache } = this;
+    if (cache.listings.of(parent)?.decides(name) === true) return undefined;
+    const inode = cache.lookedUpName(parent, name)?.inode;
+    if (inode === undefined || !this.#isKnownSearchable(parent)) return undefined;
+    if (cache.listings.covered(inode)?.state === "lagging") return undefined;
+    const status = this.cachedStatus(inode);
+    return status?.nlink === 0 ? undefined : status;
   }
 
   async #ask(place: PathPlace, { requestedAtMs }: Mark, isMiss: boolean) {
@@ -145,9 +158,13 @@ export abstract class InodeMetadata {
     const known = this.cache.name(parent, name);
     if (known === undefined || known === "absent") return undefined;
     if (!this.#isCurrent(parent, name, known)) return undefined;
-    if (this.identity === "superuser") return known;
-    const status = this.cache.status(parent);
-    return status !== undefined && this.#mayPass(status) ? known : undefined;
+    return this.#isKnownSearchable(parent) ? known : undefined;
+  }
+
+  #isKnownSearchable(directory: InodeId): boolean {
+    if (this.identity === "superuser") return true;
+    const status = this.cache.status(directory);
+    return status !== undefined && this.#mayPass(status);
   }
 
   async getStatus(inode: InodeId): Promise<FileStatus> {

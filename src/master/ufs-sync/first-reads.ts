@@ -107,7 +107,5 @@ export class FirstReads {
 
 /** Rounds a range out as a cache miss does (worker/ufs-load/block-loader.ts). */
 function fetchedFor({ offset, length }: NonNullable<WillRead>): number {
-  const isPadded = length >= pageBytes / 2 && length < 4 * pageBytes;
-  const pages = Math.ceil((offset + length) / pageBytes) + (isPadded ? 1 : 0);
-  return Math.min(stripeBytes, pages * pageBytes);
+  return Math.min(stripeBytes, Math.ceil((offset + length) / pageBytes) * pageBytes);
 }

@@ -1,7 +1,6 @@
 /**
  * Reads blocks through the cache. A miss fetches the requested range, rounded out to pages:
- * read-ahead is the reader's job. A miss of medium size gets one more page, because the kernel
- * sometimes reads that much further when a program repeats the read.
+ * read-ahead is the reader's job.
  *
  * Invariants
  * 1. A page is part of at most one fetch, which all its readers share. A fetch covers adjacent
@@ -48,7 +47,7 @@ type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
 /** Reads a range of a block from other workers. The stream may end early. */
 export type Others = (range: Range, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 
-interface Miss extends Pick<BlockRead, "holders" | "purpose"> {
+interface Miss extends Pick<BlockRead, "holders"> {
   readonly reason: Exclude<MissReason, "secondCopy">;
   /** Nobody waits for the bytes yet, so other fetches go first. */
   readonly isBackground?: boolean;
@@ -114,7 +113,7 @@ export class BlockLoader {
     const { blockStore, peers } = this.#options;
     const { ufs, holders, purpose } = request;
     const { mayForward } = options;
-    const miss: Miss = { reason: "read", signal, isStreamed: true, holders, purpose, mayForward };
+    const miss: Miss = { reason: "read", signal, isStreamed: true, holders, mayForward };
     const end = request.offset + request.length;
     let at = request.offset;
     let source = ufs;
@@ -346,15 +345,7 @@ export class BlockLoader {
    */
   #start(block: Block, range: { from: number; to: number }, source: Source, miss: Miss) {
     const { blockStore } = this.#options;
-    const length = range.to - range.from;
-    const isPadded =
-      miss.reason === "read" &&
-      miss.purpose !== "forward" &&
-      length >= pageBytes / 2 &&
-      length < 4 * pageBytes;
-    const padded = range.to + (isPadded ? pageBytes : 0);
-    const stripeEnd = range.from - (range.from % stripeBytes) + stripeBytes;
-    const end = Math.min(block.blockLength, stripeEnd, Math.ceil(padded / pageBytes) * pageBytes);
+    const end = Math.min(block.blockLength, Math.ceil(range.to / pageBytes) * pageBytes);
     const joined: Fetch[] = [];
     const missing: Fetch[] = [];
     for (let at = range.from - (range.from % pageBytes); at < range.to; ) {

@@ -105,8 +105,8 @@ export function describeBulkCounts(mount: Mount): void {
 /** Declares the tests of the bytes that are fetched for large files. */
 function describeLargeFiles(world: CountedCluster): void {
   for (const [title, each, limit] of [
-    ["headers", headers, 10],
-    ["ranges", ranges, 4],
+    ["headers", headers, 5],
+    ["ranges", ranges, 2.5],
   ] as const) {
     it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
       const name = await world.attach(each.set);
@@ -147,8 +147,8 @@ function describeLargeFiles(world: CountedCluster): void {
     }
 
     for (const [title, each, limit] of [
-      ["headers", headers, 10],
-      ["ranges", ranges, 4],
+      ["headers", headers, 5],
+      ["ranges", ranges, 2.5],
     ] as const) {
       it(`${title}: fetches at most ${limit} bytes per byte, and nothing again`, async () => {
         const name = await world.attach(each.set);

@@ -161,15 +161,10 @@ describe("the block loader", () => {
     assert.deepEqual([loader.missBytes, loader.storeBytes], [pageBytes, pageBytes]);
   });
 
-  it("adds the next page to a miss of medium size, within its stripe", async () => {
+  it("fetches only the pages that a miss touches", async () => {
     await start();
     await read(1, 4096, pageBytes);
-    await read(1, 4096 + pageBytes, pageBytes);
-    await read(1, stripeBytes - pageBytes, pageBytes);
-    assert.deepEqual(storeReads, [
-      { offset: 0, length: 3 * pageBytes },
-      { offset: stripeBytes - pageBytes, length: pageBytes },
-    ]);
+    assert.deepEqual(storeReads, [{ offset: 0, length: 2 * pageBytes }]);
   });
 
   it("makes one request for each run of missing pages within a stripe", async () => {

@@ -6,6 +6,7 @@
  * Invariant: all users share the cached listings, so each method checks this user's permissions. If
  * access would be denied, or depends on an ACL or a remapped identity, the masters decide.
  */
+import { stripeBytes } from "../../blocks/pages.ts";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
@@ -35,6 +36,8 @@ const sortedPerMiss = 100;
 const maxKeptNames = 1000;
 /** A page this small costs little more than one layout, unless it needs attributes from the UFS. */
 const cheapPageSize = 32;
+/** Each lookup of a large file pays for the attributes of this many of its siblings. */
+const siblingsPerLargeFile = 16;
 
 export class DirectoryLeases {
   readonly table: LeaseTable;
@@ -203,6 +206,19 @@ export class DirectoryLeases {
   }
 
   /**
+   * Counts a lookup of a listed name. If large files keep lacking their attributes, fetches those of
+   * a small directory in the background. Readers of Parquet or video files would otherwise wait for a
+   * request and a log entry before each first read, which often starts at the end.
+   */
+  onListedMiss(inode: InodeId): void {
+    const entry = this.#holder.listings.covered(inode);
+    if (entry?.status.attributesPending !== true || entry.status.size <= stripeBytes) return;
+    const { directory, entries } = entry.listing;
+    if (entries.size > pageSize || this.#listing(directory, listAccess) === undefined) return;
+    void this.#reloadPageOf(entry, Math.max(2, entries.size / siblingsPerLargeFile));
+  }
+
+  /**
    * Counts a cache miss in a directory and, after enough misses, fetches more of its listing.
    * Returns whether it fetched any.
    */
@@ -265,14 +281,14 @@ export class DirectoryLeases {
    * Fetches attributes and block layouts for the listing page that contains an entry, once the
    * directory has had enough cache misses to justify it.
    */
-  async #reloadPageOf({ listing, name, status }: Entry): Promise<void> {
+  async #reloadPageOf({ listing, name, status }: Entry, misses = missesPerPage): Promise<void> {
     const { demand, loading } = this.#holder;
     const { directory } = listing;
     const unsorted = listing.sorted === undefined ? listing.entries.size : 0;
     const isCheap =
       listing.entries.size <= cheapPageSize &&
       [...listing.entries.values()].every(({ state }) => state !== "unknown");
-    const needed = isCheap ? 1 : Math.max(missesPerPage, unsorted / sortedPerMiss);
+    const needed = isCheap ? 1 : Math.max(misses, unsorted / sortedPerMiss);
     if (!loading.has(directory) && !demand.miss(directory, needed)) return;
     const { names, entries } = listing;
     const place = bisect(names.length, (at) => names[at]! < name);

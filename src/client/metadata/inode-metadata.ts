@@ -120,6 +120,7 @@ export abstract class InodeMetadata {
     // This lookup only refreshes a listed entry. An open fetches the layouts of its whole page.
     const listed = this.leases!.child(place.parent, place.name);
     if (typeof listed === "number" && this.cache.leased(listed) !== undefined) return send();
+    if (typeof listed === "number") this.leases!.onListedMiss(listed);
     const { paths } = this.leases!;
     if (isMiss && directory !== undefined) paths.onMiss(directory);
     const response = await lookUpLeased(leaseHolder, place, requestedAtMs, send);

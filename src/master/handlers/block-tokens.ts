@@ -196,12 +196,17 @@ export async function withLayout<T extends { readonly status: FileStatus }>(
 
 /**
  * Returns the first few extents of each listed file that the caller may read, with one read token
- * that covers them all.
+ * that covers them all. `length` limits them to the first bytes of each file.
  */
 export async function listedLayouts(
   parts: MasterParts,
   entries: readonly { readonly status: Pick<FileStatus, "inode" | "kind" | "attributesPending"> }[],
-  { consistency, caller, mayLoad }: Read & Pick<BlockToken, "mayLoad">,
+  {
+    consistency,
+    caller,
+    mayLoad,
+    length,
+  }: Read & Pick<BlockToken, "mayLoad"> & { length?: number },
   { principal, signal }: Pick<CallContext, "principal" | "signal">,
 ): Promise<{ layouts: FileLayout[]; token: BlockToken | undefined }> {
   const { metastore, blockTokens } = parts;
@@ -213,7 +218,7 @@ export async function listedLayouts(
     if (grants.length + rangeCount + extentsPerListedFile > grantsPerListing) break;
     if (status.kind !== "file" || status.attributesPending === true) continue;
     const layout = await source
-      .layoutOf(status.inode, 0, undefined, extentsPerListedFile)
+      .layoutOf(status.inode, 0, length, extentsPerListedFile)
       .catch(undefinedOn("NotFound"));
     const file = inodeOf(metastore, status.inode);
     if (layout === undefined || file === undefined || file.attributesPending === true) continue;

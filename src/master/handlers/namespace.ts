@@ -11,6 +11,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import {
   type Actor,
   type FileKind,
+  layoutWindowBytes,
   maxNameBytes,
   uidOf,
   type WriteType,
@@ -339,7 +340,9 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
         ...listedLease(parts, request, leaseId),
       });
       if (request.withLayouts !== true) return page;
-      return { ...page, ...(await listedLayouts(parts, entries, request, { signal, principal })) };
+      // From the first window of a UFS object, the client derives all others.
+      const read = { ...request, length: layoutWindowBytes };
+      return { ...page, ...(await listedLayouts(parts, entries, read, { signal, principal })) };
     }
   });
 

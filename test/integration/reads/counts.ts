@@ -115,6 +115,17 @@ function describeLargeFiles(world: CountedCluster): void {
     });
   }
 
+  it("footers: large files share their log entries and lookups", async () => {
+    const set = { ...headers.set, files: 64, perDirectory: 64 };
+    const footer = { offset: set.fileBytes - 4096, length: 4096 };
+    const reads = Array.from({ length: set.files }, (_, file) => ({ file, ...footer }));
+    const name = await world.attach(set);
+    const footers = { ...headers, set, reads };
+    const costs = await world.costsOf(() => world.read(name, footers, { readers: 1 }));
+    const { lookup = 0, layout = 0 } = costs.byMethod;
+    assert.ok(costs.entries < set.files / 2 && lookup + layout < set.files, JSON.stringify(costs));
+  });
+
   it("pieces of 4 MiB: fetches at most 2.5 bytes per byte", async () => {
     const reads = ranges.reads.slice(0, 8).map((read) => ({ ...read, length: 4 * 2 ** 20 }));
     const pieces = { ...ranges, reads };

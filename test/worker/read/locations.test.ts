@@ -128,13 +128,13 @@ describe("locating pages for a co-located client", () => {
   it("loads the pages of a range only if it names the UFS", async () => {
     const range = rangeOf(1, pageBytes + 5, pageBytes);
     assert.equal(await locate({ ...range, ufs: undefined }), undefined);
-    assert.deepEqual((await locate(range))?.range, [pageBytes, 3 * pageBytes]);
+    assert.deepEqual((await locate(range))?.range, [pageBytes, 2 * pageBytes]);
     assert.ok(await locate({ ...range, ufs: undefined }));
     assert.deepEqual((await locate(rangeOf(2, 299_999, 1)))?.range, [
       pageBytes,
       300_000 - pageBytes,
     ]);
-    assert.equal(loader.storeBytes, 2 * pageBytes + 300_000);
+    assert.equal(loader.storeBytes, pageBytes + 300_000);
     assert.deepEqual((await locate(rangeOf(1, 3 * pageBytes, 1)))?.range, [
       pageBytes,
       3 * pageBytes,
@@ -151,7 +151,7 @@ describe("locating pages for a co-located client", () => {
   it("reads from the UFS only what other workers lack", async () => {
     hasPeer = true;
     assert.ok(await locate({ ...rangeOf(1, 0, 3 * pageBytes), holders: [2 as WorkerId] }));
-    assert.equal(loader.storeBytes, 3 * pageBytes);
+    assert.equal(loader.storeBytes, 2 * pageBytes);
   });
 
   it("fetches a page again after a client has reported it as corrupt", async () => {
@@ -160,7 +160,7 @@ describe("locating pages for a co-located client", () => {
     await flipByte((await locate(range))!.path, offset);
     await client.call(workerApi.verifyBlock, { ...range, offset }, options);
     assert.ok(await locate(range));
-    assert.equal(loader.storeBytes, 5 * pageBytes);
+    assert.equal(loader.storeBytes, 4 * pageBytes);
   });
 
   it("loads nothing for a client that has not proved to be local", async () => {

@@ -24,6 +24,11 @@ const lookupsPerLargeFirstPage = 16;
 const weightOfFound = 1 / 16;
 /** A name is expected to be a file once this many lookups at its depth have found only files. */
 const minFileStreak = 8;
+/**
+ * Each subdirectory in use has cost a request. A few of them pay for a page of their parent's
+ * recursive listing. The whole tree must fit in one message.
+ */
+const tree = { minUsed: 8, usedPerPage: 2, maxPages: 16 };
 
 export class LookupHistory {
   readonly #reader: PointReader;
@@ -31,6 +36,8 @@ export class LookupHistory {
   readonly #lookups = lru<InodeId, { count: number; readonly firstAtMs: number }>(maxTracked);
   readonly #fileStreaks = lru<string, number>(maxTracked);
   readonly #largeLevels = lru<string, true>(maxTracked);
+  /** The number of each directory's subdirectories that have had lookups before any listing. */
+  readonly #usedBelow = lru<InodeId, number>(maxTracked);
 
   constructor(reader: PointReader) {
     this.#reader = reader;
@@ -45,6 +52,9 @@ export class LookupHistory {
     { isLarge, nowMs, sinceMs }: { isLarge: boolean; nowMs: number; sinceMs: number },
   ): boolean {
     const known = this.#lookups.get(directory.id);
+    const parent = directory.link?.parent;
+    if (known === undefined && !isLarge && !directory.loaded && parent !== undefined)
+      this.#usedBelow.set(parent, (this.#usedBelow.get(parent) ?? 0) + 1);
     const lookups = known && known.firstAtMs >= sinceMs ? known : { count: 0, firstAtMs: nowMs };
     lookups.count += isLarge && this.#isPartOfBucket(directory) ? weightOfFound : 1;
     const isDue = lookups.count >= this.#priceOf(directory, isLarge);
@@ -64,6 +74,22 @@ export class LookupHistory {
     const directory = inodeOf(this.#reader, id);
     if (directory?.loaded === true) this.#largeLevels.delete(this.#levelOf(directory));
     else if (directory !== undefined) this.#largeLevels.set(this.#levelOf(directory), true);
+  }
+
+  /**
+   * Returns the parent of a directory that has just been listed, if lookups have paid for loading its
+   * whole tree. Assumes that the directory's siblings are like it.
+   */
+  paidTreeAbove(id: InodeId): { top: InodeId; maxPages: number } | undefined {
+    const directory = inodeOf(this.#reader, id);
+    if (directory?.loaded !== true || directory.nlink > 2 || directory.mountPoint) return undefined;
+    const parent = directory.link && inodeOf(this.#reader, directory.link.parent);
+    const used = (parent && this.#usedBelow.get(parent.id)) ?? 0;
+    if (parent?.loaded !== true || used < tree.minUsed) return undefined;
+    const maxPages = Math.min(tree.maxPages, Math.floor(used / tree.usedPerPage));
+    const pages = (parent.childCount + (parent.nlink - 2) * directory.childCount) / pageLength;
+    const savesRequests = pages < (parent.usage?.unloadedDirectories ?? 0);
+    return pages <= maxPages && savesRequests ? { top: parent.id, maxPages } : undefined;
   }
 
   /** Returns what to expect under a new name, `depth` unknown directories below `directory`. */

@@ -24,6 +24,7 @@ import { expectsFile, noRead, type WillRead } from "./first-reads.ts";
 import { nameKey } from "./flights.ts";
 import { joinListing, listSince, loadFirstPage } from "./listings.ts";
 import type { RangeRefresh } from "./range-refresh.ts";
+import { loadTree } from "./tree-load.ts";
 import { pageLength } from "./ufs-lister.ts";
 import { stoppedWaiting } from "./wait-policy.ts";
 
@@ -65,6 +66,8 @@ export async function loadName(
     if (isUnlisted(sync, directory)) {
       await loadFirstPage(sync, directory, signal);
       sync.history.recordFirstPage(directory);
+      const tree = sync.history.paidTreeAbove(directory);
+      if (tree !== undefined) void loadTree(sync, tree.top, "superuser", tree.maxPages);
     } else joinListing(sync, directory, false);
   }
   for (let count = 0; count < maxLookups && isUnknown(sync, directory, name); count++) {
@@ -142,6 +145,8 @@ function shouldList(sync: SyncContext, directory: InodeId, sinceMs: number): boo
   if (sync.flights.get("listing", directory)) return true;
   const { reader, clusterTimeMs } = sync;
   const inode = inodeOf(reader, directory)!;
+  const isInTreeLoad = inode.link && sync.flights.get("treeLoad", inode.link.parent);
+  if (isInTreeLoad && isUnlisted(sync, directory)) return false;
   const isLarge = inode.loaded ? inode.childCount > pageLength : !isUnlisted(sync, directory);
   return sync.history.paysForListing(inode, { isLarge, nowMs: clusterTimeMs(), sinceMs });
 }

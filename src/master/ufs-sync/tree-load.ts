@@ -1,6 +1,7 @@
 /**
  * Loads a small tree of a bucket with one recursive listing. A zarr array can have a directory for
- * each chunk, and each would otherwise cost two requests and two log entries.
+ * each chunk, and a set of images for each class. Each would otherwise cost two requests and two
+ * log entries.
  *
  * Invariants
  * 1. This is only a shortcut, which is tried once per directory. Whatever it leaves out, for any
@@ -17,17 +18,22 @@ import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { isMoving, isUnlisted, type SyncContext } from "./context.ts";
 import { applyFetched } from "./listings.ts";
 
-/** These share log entries. */
-const directoriesAtOnce = 64;
+/** These share log entries. Readers wait while the masters apply one. */
+const atOnce = { directories: 64, names: 100 };
 
 /** Implements `UfsObserver.loadTree`. Never rejects. */
-export async function loadTree(sync: SyncContext, top: InodeId, caller: Actor): Promise<void> {
+export async function loadTree(
+  sync: SyncContext,
+  top: InodeId,
+  caller: Actor,
+  maxPages = 1,
+): Promise<void> {
   const inode = inodeOf(sync.reader, top);
   if (inode === undefined || (inode.loaded && !inode.usage?.unloadedDirectories)) return;
   const mount = mountOf(sync.reader, inode.mountId);
   if (mount === undefined || mount.layers || !isObjectStoreUri(mount.uri)) return;
   if (!sync.treeLoads.has(top)) {
-    const ended = listAndApply(sync, top, caller).catch((error: unknown) =>
+    const ended = listAndApply(sync, top, caller, maxPages).catch((error: unknown) =>
       sync.logger.debug({ directory: top, error: String(error) }, "cannot load a tree"),
     );
     // Notifications for the keys below `top` wait for this flight.
@@ -36,10 +42,15 @@ export async function loadTree(sync: SyncContext, top: InodeId, caller: Actor): 
   await sync.treeLoads.get(top);
 }
 
-async function listAndApply(sync: SyncContext, top: InodeId, caller: Actor): Promise<void> {
+async function listAndApply(
+  sync: SyncContext,
+  top: InodeId,
+  caller: Actor,
+  maxPages: number,
+): Promise<void> {
   const { reader, lister, reconciler, leaderTerm } = sync;
   const startedAtMs = sync.clusterTimeMs();
-  const pages = await lister.listSmallTree(top, leaderTerm.signal);
+  const pages = await lister.listSmallTree(top, maxPages, leaderTerm.signal);
 
   /** Returns a directory with its page, unless it has been changed through Weir meanwhile. */
   const unchanged = (id: InodeId) => {
@@ -52,13 +63,16 @@ async function listAndApply(sync: SyncContext, top: InodeId, caller: Actor): Pro
     return page?.self && changedIndex <= page.listedAtIndex ? [{ inode, page }] : [];
   };
 
-  /** Returns the subdirectories. */
-  const apply = async (ids: readonly InodeId[]) => {
+  const storeRights = async (ids: readonly InodeId[]) => {
     const pending = ids
       .flatMap(unchanged)
       .flatMap(({ inode, page }) => (inode.attributesPending ? { inode, entry: page.self } : []));
     if (pending.length > 0)
       await reconciler.storeAttributes(pending, startedAtMs, leaderTerm.signal);
+  };
+
+  /** Returns the subdirectories. */
+  const apply = async (ids: readonly InodeId[]) => {
     const below = ids.flatMap(unchanged).map(async ({ inode, page }) => {
       if (!may(reader, caller, inode, permission.read | permission.execute)) return [];
       if (isUnlisted(sync, inode.id)) await applyFetched(sync, inode.id, { page, startedAtMs });
@@ -73,7 +87,15 @@ async function listAndApply(sync: SyncContext, top: InodeId, caller: Actor): Pro
 
   const level = [top];
   while (level.length > 0) {
-    for (const ids of batchesOf(level.splice(0), directoriesAtOnce))
-      level.push(...(await apply(ids)));
+    for (const ids of batchesOf(level.splice(0), atOnce.directories)) {
+      await storeRights(ids);
+      for (const left = [...ids]; left.length > 0; ) {
+        let names = 0;
+        const last = left.findIndex(
+          (id) => (names += unchanged(id)[0]?.page.entries.length ?? 0) >= atOnce.names,
+        );
+        level.push(...(await apply(left.splice(0, last + 1 || left.length))));
+      }
+    }
   }
 }

@@ -246,15 +246,19 @@ export class UfsLister {
 
   /**
    * Returns the listings of all directories at and below `top` by their UFS paths. Returns none if
-   * that takes more than one request, or if a queued rename may affect them. Throws as `listTree`.
+   * that takes more than `maxPages`, or if a queued rename may affect them. Throws as `listTree`.
    */
-  async listSmallTree(top: InodeId, signal: AbortSignal): Promise<Map<string, Listing>> {
+  async listSmallTree(
+    top: InodeId,
+    maxPages: number,
+    signal: AbortSignal,
+  ): Promise<Map<string, Listing>> {
     const at = this.#steadyLocationOf(top);
     if (at === undefined || this.#options.renamesOf(at.mount.id).length > 0) return new Map();
     this.#checkWorkers();
     const listedAtIndex = this.#options.appliedIndex();
     const task = { kind: "listTree" as const, mount: mountTargetOf(at.mount), path: at.path };
-    const result = await this.#run({ ...task, directories: undefined, maxPages: 1 }, signal);
+    const result = await this.#run({ ...task, directories: undefined, maxPages }, signal);
     if (result.kind !== "listedTree")
       throw failureOf(result, `Cannot list the tree "${at.mount.uri}/${at.path}"`);
     const whole = { listedAtIndex, upTo: undefined, isGone: false, isSteady: true };

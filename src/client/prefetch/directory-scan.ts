@@ -7,7 +7,12 @@
 import { LRUCache } from "lru-cache";
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { filesPerRead, maxBulkLoadFiles, nearNames } from "../../rpc/protocol/bulk-reads.ts";
+import {
+  creditRatio,
+  filesPerRead,
+  maxBulkLoadFiles,
+  nearNames,
+} from "../../rpc/protocol/bulk-reads.ts";
 import type { Credit } from "./credit.ts";
 
 /** Prefetching starts no sooner than when this many different files have been read. */
@@ -130,10 +135,16 @@ export class DirectoryScan {
     ].slice(0, maxBulkLoadFiles);
     const freeBytes = Math.min(space.freeBytes, credit.limitBytes - credit.unreadBytes);
     let leftBytes = freeBytes;
-    const taken = wanted.filter(({ size }) => (leftBytes -= size) >= 0);
+    // A sibling may be another data set, so its reads pay for no more than one batch here.
+    const [reads, files] = [this.#read.size, this.#countedFiles];
+    const limitFiles = Math.max(maxBulkLoadFiles, creditRatio({ reads, files }) * reads);
+    const freeFiles = Math.max(0, limitFiles - this.#charged.size);
+    const taken = wanted.slice(0, freeFiles).filter(({ size }) => (leftBytes -= size) >= 0);
     // Save up, because a batch costs tasks and log entries however small it is.
     const isSmall =
-      taken.length < minFiles || freeBytes < Math.min(credit.limitBytes, space.budgetBytes) / 4;
+      taken.length < minFiles ||
+      freeFiles < limitFiles / 4 ||
+      freeBytes < Math.min(credit.limitBytes, space.budgetBytes) / 4;
     if (isSmall && taken.length < wanted.length) return [];
     for (const { inode, size } of taken) {
       this.refund(inode);

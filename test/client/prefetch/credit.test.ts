@@ -32,9 +32,17 @@ function costsOf(reads: readonly number[], perDirectory: number) {
 }
 
 describe("The credit for prefetching", () => {
+  it("fetches at most 4 bytes per byte for 5 % of a directory whose sibling was read whole", () => {
+    const sibling = shuffled([...Array(2000).keys()], 1);
+    const sample = sibling.slice(0, 100).map((file) => 2000 + file);
+    const fetched = costsOf([...sibling, ...sample], 2000).fetched - sibling.length;
+    assert.ok(fetched <= 4 * sample.length, `${fetched} files`);
+  });
+
   for (const [files, perDirectory] of [
     [5000, 100],
     [5000, 5000],
+    [5000, 1000],
     [5000, 20],
     [400, 100],
   ] as const) {

@@ -228,23 +228,19 @@ export class Prefetcher {
       else if (!layout && status.kind === "file" && isSmallSize(status.size)) missing.push(entry);
     }
     await this.#options.owners.ready();
-    const left = () => [...files.keys()].filter((file) => !this.#has(file));
+    let left = [...files.keys()].filter((file) => !this.#has(file));
     const isWanted = (file: SmallFile) => this.#isWanted(files.get(file)!);
-    const sources = new Map(left().map((file) => [file, this.#sourcesOf(file)]));
+    const sources = new Map(left.map((file) => [file, this.#sourcesOf(file)]));
     for (const round of [0, 1]) {
       const byWorker = new Map<WorkerId, SmallFile[]>();
-      for (const file of left()) {
+      for (const file of left) {
         const worker = sources.get(file)?.[round];
         if (worker !== undefined) byWorker.set(worker, [...(byWorker.get(worker) ?? []), file]);
       }
       await Promise.all(Array.from(byWorker, ([id, its]) => this.#getFrom(id, its, isWanted)));
+      left = left.filter((file) => !this.#has(file));
     }
-    return [
-      ...missing,
-      ...left()
-        .filter(isWanted)
-        .map((file) => files.get(file)!),
-    ];
+    return [...missing, ...left.filter(isWanted).map((file) => files.get(file)!)];
   }
 
   /** Returns the nearest holder, which saves the owner a copy, and then the owner. */

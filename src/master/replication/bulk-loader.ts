@@ -22,6 +22,7 @@ import type { Propose } from "../runtime/leader-loop.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, may, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import type { LoadAttributes, ShareLoad } from "../ufs-sync/attributes.ts";
+import type { GroupCommit } from "../ufs-sync/group-commit.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { allOf, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";
@@ -90,8 +91,8 @@ export class BulkLoader {
         const run = () => this.#run(inodes, worker, load).catch(() => []);
         return this.#options.shareLoad(inodes.filter(this.#bringsAttributes), {
           load: () => this.#enqueue(worker, batch[0]!.mountId, run),
-          promote: async (inode) => {
-            await this.#run([inode], worker, load, { isPromotion: true }).catch(() => []);
+          promote: async (inode, group) => {
+            await this.#run([inode], worker, load, group).catch(() => []);
           },
         });
       }),
@@ -190,12 +191,14 @@ export class BulkLoader {
     });
   }
 
+  /** Runs a batch, or with `group` a promotion. */
   async #run(
     inodes: readonly InodeId[],
     worker: WorkerId,
     { caller, signal, maxFileBytes, isPrefetch }: BulkLoad,
-    { isPromotion = false } = {},
+    group?: GroupCommit,
   ): Promise<Inode[]> {
+    const isPromotion = group !== undefined;
     const { reader, layouts, dispatcher, propose, loadAttributes } = this.#options;
     signal.throwIfAborted();
     // Load the parent directories' attributes from the UFS first, because a file's attributes can
@@ -211,11 +214,12 @@ export class BulkLoader {
       return ufs === undefined ? [] : [{ inode: file.id, size: file.size, ufs }];
     });
     if (objects.length === 0) return [];
-    const result = await dispatcher.run(
+    const task = dispatcher.run(
       { kind: "loadObjects", objects, isPrefetch, isPromotion },
       { only: worker, urgent: isPromotion, cancel: signal },
       timeoutSignal(isPromotion ? promotionTimeoutMs : taskTimeoutMs),
     );
+    const result = await (group?.join(task) ?? task);
     if (result.kind !== "objectsLoaded") return [];
     const loaded = objects.flatMap(({ inode, ufs: { writeId } }, index) => {
       const [file, outcome] = [inodeOf(reader, inode), result.objects[index]];

@@ -11,7 +11,7 @@ import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, inodeOf, mountOf, primaryLinkOf, workersOf } from "../state/core/queries.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { requestsOfBatch } from "../workers/task-dispatcher.ts";
-import { type MountQueue, possiblePaths, type SyncContext } from "./context.ts";
+import { type MountQueue, possiblePaths, type Promote, type SyncContext } from "./context.ts";
 import type { ReadRoute, WillRead } from "./first-reads.ts";
 
 const inodesPerTask = 64;
@@ -78,12 +78,16 @@ export async function loadWithReadAhead(
     sync.history.recordDemand(inodeOf(reader, link.parent)!);
   const scan = sync.scans.get(link.parent);
   const count = scan?.next === inode ? scan.count : 1;
+  const load = () => loadAttributes(sync, [inode], signal, new Map([[inode, willRead]]));
+  // Outside a scan, the next name is only remembered, so the request need not wait for the metastore.
+  const early = count === 1 ? load() : undefined;
+  early?.catch(() => undefined);
   const following = await namesBelow(reader, link.parent, count, link.name);
   const ahead = following.map(({ child }) => child);
   const next = ahead.length === count ? ahead.pop() : undefined;
   if (next !== undefined)
     sync.scans.set(link.parent, { next, count: Math.min(2 * count, maxReadAhead) });
-  const loading = loadAttributes(sync, [inode], signal, new Map([[inode, willRead]]));
+  const loading = early ?? load();
   loadAttributes(sync, ahead, sync.leaderTerm.signal).catch(() => undefined);
   await loading;
 }
@@ -95,7 +99,7 @@ export async function loadWithReadAhead(
  */
 export type ShareLoad = <T>(
   inodes: readonly InodeId[],
-  work: { load: () => Promise<T>; promote: (inode: InodeId) => Promise<void> },
+  work: { load: () => Promise<T>; promote: Promote },
 ) => Promise<T>;
 
 export function loadSharing({ promotions, flights }: SyncContext): ShareLoad {
@@ -118,7 +122,7 @@ function enqueue(
   return sync.flights.share("attributes", inode, () => {
     const promote = sync.promotions.get(inode);
     sync.promotions.delete(inode);
-    if (promote !== undefined) return { ended: promote(inode) };
+    if (promote !== undefined) return { ended: promote(inode, sync.groupCommit) };
     const { mountId, kind, size } = inodeOf(sync.reader, inode)!;
     const mayRead = reads?.has(inode) === true && kind === "file" && size > 0;
     const route = mayRead

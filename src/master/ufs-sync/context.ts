@@ -60,6 +60,9 @@ export interface MountQueue {
   runningRequests: number;
 }
 
+/** Gets a file's attributes from its bulk load. The request joins `group`, like any lookup. */
+export type Promote = (inode: InodeId, group: GroupCommit) => Promise<void>;
+
 export type SyncContext = Readonly<ReturnType<typeof createContext>>;
 
 export function createContext(options: SyncOptions) {
@@ -94,7 +97,7 @@ export function createContext(options: SyncOptions) {
     /** Per directory: the inode that a sequential scan would need next, and the read-ahead size. */
     scans: lru<InodeId, { next: InodeId; count: number }>(maxRecent),
     /** The files in a bulk load, each with a function that gets its attributes from that load. */
-    promotions: new Map<InodeId, (inode: InodeId) => Promise<void>>(),
+    promotions: new Map<InodeId, Promote>(),
     queues: new Map<MountId, MountQueue>(),
     properties: new LRUCache<InodeId, CachedProperties>({
       maxSize: propertyCacheBytes,

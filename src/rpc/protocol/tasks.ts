@@ -762,7 +762,8 @@ export const heartbeatReply = struct({
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;
 
-/** Returns whether a task looks up a single name. It changes nothing, and its result is small. */
+/** Returns whether a task looks up a single name or file. It is idempotent, with a small result. */
 export function isLookup(each: Task): boolean {
+  if (each.kind === "loadObjects") return each.isPromotion === true;
   return each.kind === "listDirectory" && (each.only !== undefined || each.paths?.length === 1);
 }

@@ -1,4 +1,5 @@
 /** The tasks that load files in batches. */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import pMap from "p-map";
 import { LRUCache } from "lru-cache";
 import { blockFileName } from "../../blocks/types.ts";
@@ -9,6 +10,12 @@ import type { ReadAttributes } from "../../ufs/types.ts";
 import type { Others } from "../ufs-load/block-loader.ts";
 import type { CopyOptions } from "./replicate-task.ts";
 import type { CompactOptions } from "./rewrite-task.ts";
+
+/**
+ * Prefetches that start in one turn of the event loop. Their responses arrive at the same rate, so
+ * turns stay short when CPU time is scarce, and a reader's miss takes several. Idle turns take no time.
+ */
+export const prefetchesPerTurn = 6;
 
 type LoadTask = Extract<Task, { kind: "loadObjects" }>;
 
@@ -27,6 +34,8 @@ export class ObjectLoads {
   readonly #options: LoadOptions;
   /** By block file. An entry is needed until the leader has the result of its batch. */
   readonly #recent = new LRUCache<string, Load>({ max: 4096, ttl: 60_000, ttlResolution: 0 });
+  /** The latest turn in which prefetches are to start. */
+  #turn = { begun: Promise.resolve(), free: 0 };
 
   constructor(options: LoadOptions) {
     this.#options = options;
@@ -42,11 +51,20 @@ export class ObjectLoads {
     return { kind: "objectsLoaded", taskId: task.taskId, objects };
   }
 
+  #takeTurn(): Promise<void> {
+    if (this.#turn.free === 0)
+      this.#turn = { begun: this.#turn.begun.then(() => nextTurn()), free: prefetchesPerTurn };
+    this.#turn.free--;
+    return this.#turn.begun;
+  }
+
   async #load(
     { inode, size, ufs }: LoadTask["objects"][number],
     { isPrefetch, isPromotion = false }: LoadTask,
     signal: AbortSignal,
   ) {
+    const isBackground = isPrefetch === true && !isPromotion;
+    if (isBackground) await this.#takeTurn();
     signal.throwIfAborted();
     const { blockStore, loader } = this.#options;
     const blockFile = { inode, writeId: ufs.writeId };
@@ -63,7 +81,7 @@ export class ObjectLoads {
       loader.hold(
         { blockFile, blockIndex: 0, blockLength: size, offset: 0, length: size },
         { blockOffset: 0, onAttributes, ...ufs },
-        { reason, isBackground: reason === "prefetch" && !isPromotion, signal },
+        { reason, isBackground, signal },
       );
     if (isPromotion) {
       // The caller may want only the attributes, so it does not wait for the content.

@@ -12,7 +12,11 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
-import { refreshBlockFiles } from "../../../src/worker/tasks/load-task.ts";
+import {
+  ObjectLoads,
+  prefetchesPerTurn,
+  refreshBlockFiles,
+} from "../../../src/worker/tasks/load-task.ts";
 import { WorkerBlockService } from "../../../src/worker/block-service.ts";
 import type { BlockStore } from "../../../src/worker/storage/block-store.ts";
 import type { BlockFileWriters } from "../../../src/worker/storage/sink.ts";
@@ -126,6 +130,33 @@ describe("the block loader", () => {
     gateOffset = offset;
     return go;
   };
+
+  it("starts a promotion at once, and only a few prefetches in each turn", async () => {
+    await start();
+    await blockStore.scanned;
+    const go = closeGate();
+    const loads = new ObjectLoads({ blockStore, loader });
+    const objects = Array.from({ length: 20 }, (_, i) => {
+      const { blockFile, ufs: source } = requestOf(i + 1, 0, i + 1, i + 1);
+      return {
+        inode: blockFile.inode,
+        size: i + 1,
+        ufs: { ...source, writeId: blockFile.writeId },
+      };
+    });
+    const task = { kind: "loadObjects", taskId: 1, objects, isPrefetch: true } as const;
+    const promotion = { ...task, objects: objects.slice(-1), isPromotion: true };
+    const ends = [loads.run(task, never), loads.run(promotion, never)];
+    const started: number[] = [];
+    for (let before = 0; before < objects.length; before = storeReads.length) {
+      await nextTurn();
+      started.push(storeReads.length - before);
+    }
+    go();
+    await Promise.all(ends);
+    assert.equal(Math.max(...started), prefetchesPerTurn);
+    assert.deepEqual([storeReads[0]!.length, storeReads.length], [20, 20]);
+  });
 
   it("starts reads before queued background fetches, and promotes one that is read", async () => {
     await start();

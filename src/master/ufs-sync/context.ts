@@ -16,6 +16,7 @@ import { GroupCommit } from "./group-commit.ts";
 import { ListSlots } from "./paths/list-slots.ts";
 import { LookupHistory } from "./lookup-history.ts";
 import { Reconciler } from "./reconciler.ts";
+import { ResponseOrder } from "./response-order.ts";
 import { UfsLister, type UfsListerOptions } from "./ufs-lister.ts";
 import { WaitPolicy } from "./wait-policy.ts";
 
@@ -28,7 +29,6 @@ export interface SyncOptions
   extends Omit<UfsListerOptions, "waits">,
     Pick<LeaderContext, "logger"> {
   readonly leaderTerm: { readonly signal: AbortSignal };
-  readonly clusterTimeMs: () => number;
   /** The cluster's default. */
   readonly syncIntervalMs: number;
   /** How long a caller waits for the UFS before it gets the cached metadata. */
@@ -70,6 +70,7 @@ export function createContext(options: SyncOptions) {
   const waits = new WaitPolicy(options);
   const groupCommit = new GroupCommit(options.clock);
   const propose: SyncOptions["propose"] = (...args) => groupCommit.timed(options.propose(...args));
+  const freshness = new Freshness(options.clusterTimeMs);
   const shared = {
     ...options,
     waits,
@@ -77,7 +78,8 @@ export function createContext(options: SyncOptions) {
     groupCommit,
     propose,
     flights: new Flights(),
-    freshness: new Freshness(options.clusterTimeMs),
+    freshness,
+    order: new ResponseOrder(reader, freshness),
     changed: new ChangedNames(reader),
     lister: new UfsLister({ ...options, waits }),
   };

@@ -87,9 +87,13 @@ export class Freshness {
     this.#clusterTimeMs = clusterTimeMs;
   }
 
+  noteListing(directory: InodeId, atMs: number): void {
+    if (atMs > (this.listings.get(directory) ?? -1)) this.listings.set(directory, atMs);
+  }
+
   /** Records that a directory's own status was compared with `seen`. */
   noteRights(directory: InodeId, atMs: number, seen: UfsEntry | undefined): void {
-    this.rights.set(directory, atMs);
+    this.rights.set(directory, Math.max(atMs, this.rights.get(directory) ?? atMs));
     if (seen?.markerSec === undefined || seen.hasGuessedRights === true) return;
     const { markerSec } = seen;
     if (Date.now() - 1000 * markerSec < settledMs) {

@@ -191,14 +191,15 @@ export class RangeRefresh {
       confirmed &&
       isDeepStrictEqual(ctime, confirmed.ctime) &&
       changed.isUntouched(inode, confirmed.index);
-    const page = await reconciler.listRange(
-      { directory, startedAtMs, counts, after },
-      {
-        limit: inode.loaded ? maxListed : range.limit,
-        digest: isUntouched ? confirmed.digest : "",
-      },
-      this.#sync.leaderTerm.signal,
-    );
+    const run = { directory, startedAtMs, counts, after };
+    const limit = inode.loaded ? maxListed : range.limit;
+    const request = { limit, digest: isUntouched ? confirmed.digest : "" };
+    let page;
+    try {
+      page = await reconciler.listRange(run, request, this.#sync.leaderTerm.signal);
+    } finally {
+      this.#sync.order.end(run);
+    }
     if (page === undefined) return;
     const { all } = ranges;
     const { upTo, digest } = page;
@@ -213,7 +214,6 @@ export class RangeRefresh {
     range.confirmed = digest === undefined ? undefined : { digest, index, ctime };
     if (inodeOf(reader, directory)?.loaded !== true) return;
     const oldestMs = all.reduce((min, { atMs }) => Math.min(min, atMs), Infinity);
-    if (oldestMs > (freshness.listings.get(directory) ?? -1))
-      freshness.listings.set(directory, oldestMs);
+    freshness.noteListing(directory, oldestMs);
   }
 }

@@ -8,6 +8,7 @@
  *    disappeared is emptied bottom-up and is never removed while it has entries.
  * 3. A page rejected as stale, because of a concurrent change through Weir, is listed again.
  * 4. A sync of a loaded directory that finds no difference proposes nothing (freshness.ts).
+ * 5. A response never undoes that to a later request (response-order.ts).
  */
 import pMap from "p-map";
 import { backoffMs } from "../../lib/backoff.ts";
@@ -21,6 +22,7 @@ import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
+import { abortable } from "../runtime/signals.ts";
 import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, mountOf, primaryLinkOf } from "../state/core/queries.ts";
@@ -37,7 +39,9 @@ import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "
 import { type FirstReads, isBucket, type WillRead } from "./first-reads.ts";
 import type { GroupCommit } from "./group-commit.ts";
 import type { Freshness } from "./freshness.ts";
+import type { Fact, ResponseOrder } from "./response-order.ts";
 import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
+import { stoppedWaiting } from "./wait-policy.ts";
 
 /** Entries added or removed per command. Applying them takes a few milliseconds. */
 const namesPerCommand = 250;
@@ -80,10 +84,12 @@ interface ReconcilerOptions {
   readonly lister: UfsLister;
   readonly changed: ChangedNames;
   readonly freshness: Freshness;
+  readonly order: ResponseOrder;
   readonly flights: Flights;
   readonly firstReads: FirstReads;
   readonly groupCommit: GroupCommit;
   readonly propose: Propose;
+  readonly leaderTerm: { readonly signal: AbortSignal };
   readonly clusterTimeMs: () => number;
 }
 
@@ -112,7 +118,7 @@ export class Reconciler {
    * @throws WeirError the UFS's error; `Stale` after too many retries; the reason of `signal`
    */
   async list(run: SyncRun, signal: AbortSignal, fetched?: Listing): Promise<SyncEnd> {
-    const { reader, freshness, flights, lister } = this.#options;
+    const { reader, freshness, flights, lister, order } = this.#options;
     const { directory, startedAtMs } = run;
     let { after } = run;
     let retries = 0;
@@ -122,6 +128,8 @@ export class Reconciler {
       const listing = fetched ?? (await lister.list(directory, request, signal));
       fetched = undefined;
       if (listing === undefined) return "gone";
+      const view = order.viewOfPage(directory, { ...listing, from: run.after, after });
+      await order.announce(run, order.ownStatus(directory, listing), view);
       const isStale = await this.#applyListing(run, listing, after, signal);
       if (isStale) {
         await this.#backOff(directory, retries++, signal);
@@ -132,20 +140,24 @@ export class Reconciler {
       retries = 0;
       after = listing.upTo;
       if (after !== undefined) return run.onPage?.(after) === false ? "partial" : undefined;
-      freshness.listings.set(directory, startedAtMs);
+      freshness.noteListing(directory, startedAtMs);
       freshness.cursors.delete(directory);
       return listing.isGone ? "gone" : "whole";
     };
-    for (;;) {
-      const end = await flights.add("page", directory, { ended: syncPage() }).ended;
-      if (end !== undefined) return end;
+    try {
+      for (;;) {
+        const end = await flights.add("page", directory, { ended: syncPage() }).ended;
+        if (end !== undefined) return end;
+      }
+    } finally {
+      order.end(run);
     }
   }
 
   /**
    * Syncs the page after `run.after`, unless it still has `digest`. Returns where it ends, with its
    * digest if the entries in the metastore were the same. Returns undefined if the page is stale, or
-   * its directory is gone or being moved.
+   * its directory is gone or being moved. The caller must end the run in `ResponseOrder`.
    * @throws WeirError the UFS's error; the reason of `signal`
    */
   async listRange(
@@ -153,7 +165,7 @@ export class Reconciler {
     page: Pick<ListRequest, "limit" | "digest">,
     signal: AbortSignal,
   ): Promise<Pick<Listing, "upTo" | "digest"> | undefined> {
-    const { lister, freshness } = this.#options;
+    const { reader, lister, freshness, order, changed } = this.#options;
     const { directory, after, startedAtMs } = run;
     const withSelf = after === undefined;
     const marker = this.#markerOf(directory);
@@ -161,8 +173,23 @@ export class Reconciler {
     const listing = await lister.list(directory, request, signal);
     if (listing?.isSteady !== true || listing.isGone) return undefined;
     let { digest } = listing;
+    const isSame = digest === page.digest;
+    const shown = {
+      from: after,
+      upTo: listing.upTo,
+      entries: isSame ? undefined : listing.entries,
+    };
+    await order.announce(
+      run,
+      order.ownStatus(directory, listing),
+      order.viewOfPage(directory, shown),
+    );
+    // The digest stands for the metastore as it was before the request.
+    const inode = inodeOf(reader, directory);
+    if (isSame && inode && !changed.isUntouched(inode, listing.listedAtIndex))
+      return this.listRange(run, { ...page, digest: "" }, signal);
     const part = { ...run, isPartial: !withSelf, onUnsettled: () => (digest = undefined) };
-    const isStale = await (digest === page.digest
+    const isStale = await (isSame
       ? this.#propose(run, listing, { entries: [], missing: [] }, { isLast: false }, signal)
       : this.#applyListing(part, listing, after, signal));
     if (isStale) return undefined;
@@ -184,9 +211,14 @@ export class Reconciler {
 
   /** Syncs a single name, or with an empty name the directory's own status. Throws as `list`. */
   lookUp(link: Link, options: LookupOptions, signal: AbortSignal): Promise<NameEnd> {
-    const { flights, clusterTimeMs } = this.#options;
-    const run = { directory: link.parent, startedAtMs: clusterTimeMs(), counts: noCounts() };
-    const ended = this.#one({ ...run, ...options }, link.name, signal);
+    const { flights, order, clusterTimeMs } = this.#options;
+    const run = {
+      directory: link.parent,
+      startedAtMs: clusterTimeMs(),
+      counts: noCounts(),
+      ...options,
+    };
+    const ended = this.#one(run, link.name, signal).finally(() => order.end(run));
     return flights.add("name", nameKey(link), { ended }).ended;
   }
 
@@ -204,36 +236,80 @@ export class Reconciler {
 
   /**
    * Replaces placeholder attributes with those of a request that began at `startedAtMs`. An inode
-   * without an entry keeps its placeholders, which grant no access.
+   * without an entry keeps its placeholders, which grant no access. An overtaken directory stays
+   * pending.
    */
   async storeAttributes(
     seen: readonly { inode: Inode; entry: UfsEntry | undefined }[],
     startedAtMs: number,
     signal: AbortSignal,
   ): Promise<void> {
-    const { reader, freshness, propose } = this.#options;
+    const { order } = this.#options;
+    const run = { startedAtMs };
+    const all = seen.map(({ inode, entry }) => {
+      const self = entry?.kind === "directory" ? entry : undefined;
+      return { inode, entry, facts: order.ownStatus(inode.id, { self }) };
+    });
+    try {
+      await order.announce(
+        run,
+        all.flatMap(({ facts }) => facts),
+      );
+      const current = all.filter(
+        ({ facts }) => !facts.some((fact) => order.isOvertaken(fact, startedAtMs)),
+      );
+      await this.#proposeAttributes(current, startedAtMs, signal);
+    } finally {
+      order.end(run);
+    }
+  }
+
+  async #proposeAttributes(
+    seen: readonly { inode: Inode; entry: UfsEntry | undefined; facts: Fact[] }[],
+    startedAtMs: number,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { reader, freshness } = this.#options;
     const inodes = seen.map(({ inode, entry }) => {
-      if (entry?.kind === "directory") freshness.noteRights(inode.id, startedAtMs, entry);
       const { mode, uid, gid, mtime } = entry ?? inode;
       const { acls, hasMarker, hasGuessedRights } = entry ?? {};
       const now = inodeOf(reader, inode.id) ?? inode;
+      // Attributes are loaded only once, so this does not replace other rights.
+      if (entry?.kind === "directory" && !showsOtherRights(reader, now, now.link, entry)) {
+        // A later request had only placeholders to compare with.
+        if (now.attributesPending === true) freshness.rights.delete(inode.id);
+        freshness.noteRights(inode.id, startedAtMs, entry);
+      }
       const { version } = now.source?.fingerprint === entry?.fingerprint ? now : inode;
       return { inode: inode.id, version, mode, uid, gid, mtime, acls, hasMarker, hasGuessedRights };
     });
-    await propose([{ kind: "loadAttributes", inodes }], signal);
+    const facts = seen.flatMap((each) => each.facts);
+    await this.#commit({ kind: "loadAttributes", inodes }, facts, signal);
+  }
+
+  /** Proposes a command. It is tracked until it is applied, even if the caller stops waiting. */
+  #commit(command: Command, facts: readonly Fact[], signal: AbortSignal) {
+    const { order, propose, leaderTerm } = this.#options;
+    const proposal = order.track(facts, propose([command], leaderTerm.signal));
+    return signal === leaderTerm.signal ? proposal : abortable(proposal, signal, stoppedWaiting);
   }
 
   async #one(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
     // A UFS would find Weir's hidden files, which its listings omit.
     if (name !== "" && (!isValidName(name) || name.startsWith(temporaryPrefix))) return "known";
+    const { order } = this.#options;
     const request = { only: name, hint: run.hint, withSelf: run.withSelf };
     for (let retries = 0; ; retries++) {
       const listing = await (run.first && retries === 0
         ? this.#findFirst(run, request, signal)
         : this.#options.lister.list(run.directory, request, signal));
       if (listing === undefined) return "unsure";
-      const known = this.#known(run.directory, name);
       const listed = entriesByName(listing);
+      const facts = order.ownStatus(run.directory, listing);
+      if (name !== "") facts.push({ parent: run.directory, name, entry: listed.get(name) });
+      const earlier = order.announce(run, facts);
+      if (earlier !== undefined) await abortable(earlier, signal, stoppedWaiting);
+      const known = this.#known(run.directory, name);
       const difference = await this.#compare(run, known, listed, signal, { isLookup: true });
       difference.entries.push(...listed.values());
       if (run.keepsMissing === true) difference.missing.length = 0;
@@ -447,18 +523,10 @@ export class Reconciler {
   async #propose(
     run: SyncRun,
     listing: Listing,
-    difference: Difference,
+    { entries, missing }: Difference,
     { isLast }: { readonly isLast: boolean },
     signal: AbortSignal,
   ): Promise<boolean> {
-    const overtaken = this.#overtaken(run, difference);
-    if (overtaken.size > 0) {
-      const { directory: parent, counts, addsOnly, keepsMissing } = run;
-      const options = { counts, addsOnly, keepsMissing };
-      await pMap(overtaken, (name) => this.lookUp({ parent, name }, options, signal), lookups);
-    }
-    const entries = difference.entries.filter(({ name }) => !overtaken.has(name));
-    const missing = difference.missing.filter(({ name }) => !overtaken.has(name));
     const max = namesPerCommand;
     for (let at = 0; ; at += max) {
       const part = { entries: entries.slice(at, at + max), missing: missing.slice(at, at + max) };
@@ -471,16 +539,22 @@ export class Reconciler {
   }
 
   /**
-   * Returns the differing names that a later request has compared already. Either request may have
-   * seen the newer state, so they must be looked up again.
+   * Looks up names for which a later request has shown something else. Either request may have seen
+   * the newer state. Returns the other differences.
    */
-  #overtaken({ directory, startedAtMs }: SyncRun, { entries, missing }: Difference): Set<string> {
-    const { freshness } = this.#options;
-    const names = [...entries, ...missing].map(({ name }) => name);
-    if ((freshness.listings.get(directory) ?? -1) > startedAtMs) return new Set(names);
-    return new Set(
-      names.filter((name) => (freshness.checkedAtMs(directory, name) ?? -1) > startedAtMs),
-    );
+  async #lookUpAgain(
+    run: SyncRun,
+    overtaken: readonly Fact[],
+    { entries, missing }: Difference,
+    signal: AbortSignal,
+  ): Promise<Difference> {
+    const { directory: parent, counts, addsOnly, keepsMissing } = run;
+    const options = { counts, addsOnly, keepsMissing };
+    const names = new Set(overtaken.map(({ name }) => name));
+    run.onUnsettled?.();
+    await pMap(names, (name) => this.lookUp({ parent, name }, options, signal), lookups);
+    const isLeft = ({ name }: { name: string }) => !names.has(name);
+    return { entries: entries.filter(isLeft), missing: missing.filter(isLeft) };
   }
 
   /**
@@ -515,7 +589,7 @@ export class Reconciler {
     isLast: boolean,
     signal: AbortSignal,
   ): Promise<boolean> {
-    const { reader, propose } = this.#options;
+    const { reader, order } = this.#options;
     const { directory, startedAtMs, counts } = run;
     const { hasMarker, self } = listing;
     const known = inodeOf(reader, directory);
@@ -524,6 +598,18 @@ export class Reconciler {
       hasSameMarker && !(known && self && showsOtherRights(reader, known, known.link, self));
     const isNews = isLast && this.#needsEndRecorded(directory, listing);
     if (entries.length === 0 && missing.length === 0 && isSame && !isNews) return false;
+    const facts: Fact[] = [
+      ...order.ownStatus(directory, listing),
+      ...entries.map((entry) => ({ parent: directory, name: entry.name, entry })),
+      ...missing.map(({ name }) => ({ parent: directory, name, entry: undefined })),
+    ];
+    const overtaken = facts.filter((fact) => order.isOvertaken(fact, listing.requestedAtMs));
+    if (overtaken.length > 0) {
+      // The entries must not be shown under other rights, and `omitsChanged` outlasts no wait.
+      if (omitsChanged || overtaken.some((fact) => fact.self !== undefined)) return true;
+      const rest = await this.#lookUpAgain(run, overtaken, { entries, missing }, signal);
+      return this.#proposePart(run, listing, rest, isLast, signal);
+    }
     const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;
     const present = entries.filter(({ name }) => exists(name)).length;
     const retimed = entries.filter(
@@ -544,7 +630,7 @@ export class Reconciler {
       self,
       ids: listing.reservedId && [listing.reservedId],
     };
-    const [result] = await propose([command], signal);
+    const [result] = await this.#commit(command, facts, signal);
     if (result?.ok === true) {
       const kept = missing.filter(({ name }) => exists(name)).length;
       counts.added += entries.length - present;

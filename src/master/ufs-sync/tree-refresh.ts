@@ -155,7 +155,7 @@ export class TreeRefresh {
   }
 
   async #listAtOnce(top: Inode, startedAtMs: number): Promise<void> {
-    const { lister, freshness, leaderTerm, flights } = this.#sync;
+    const { lister, freshness, leaderTerm, flights, order } = this.#sync;
     const markers = new Map((await this.#loadedIn(top)).map((id) => [id, this.#knownMarker(id)]));
     const directories = Array.from(markers, ([id, { markerSec }]) => ({ id, markerSec }));
     const request = { directories, maxPages: pagesOf(top) + 1 };
@@ -174,11 +174,21 @@ export class TreeRefresh {
     for (const [id, listed] of tree) {
       const { self = markers.get(id)!.self } = listed;
       if (self?.hasGuessedRights === true) continue;
-      // A running sync may still apply an older listing.
+      // A running sync would have to look up each name in which it differs.
       if (flights.get("listing", id) || flights.get("page", id)) continue;
-      if (!(await this.#isUnchanged(id, listed, self))) continue;
-      freshness.listings.set(id, Math.max(startedAtMs, freshness.listings.get(id) ?? 0));
-      freshness.noteRights(id, Math.max(startedAtMs, freshness.rights.get(id) ?? 0), listed.self);
+      const run = { startedAtMs };
+      try {
+        await order.announce(
+          run,
+          order.ownStatus(id, { ...listed, self }),
+          order.viewOfPage(id, listed),
+        );
+        if (!(await this.#isUnchanged(id, listed, self))) continue;
+        freshness.noteListing(id, startedAtMs);
+        freshness.noteRights(id, startedAtMs, listed.self);
+      } finally {
+        order.end(run);
+      }
     }
   }
 

@@ -46,6 +46,8 @@ export interface Listing {
    */
   readonly upTo: string | undefined;
   readonly listedAtIndex: number;
+  /** When the request began, in cluster time. */
+  readonly requestedAtMs: number;
   /** In the first page from an object store: whether the directory has a marker. */
   readonly hasMarker?: boolean | undefined;
   /** The status of the directory itself, if it was asked for. */
@@ -134,7 +136,7 @@ export class UfsLister {
     request: ListRequest,
     signal: AbortSignal,
   ): Promise<Listing | undefined> {
-    const { appliedIndex, propose, clock, moveOf } = this.#options;
+    const { propose, clock, moveOf } = this.#options;
     let location = this.#locationOf(directory);
     if (location !== undefined) this.#checkWorkers();
     const untilMs = clock.monotonicMs() + moveTimeoutMs;
@@ -148,7 +150,7 @@ export class UfsLister {
     }
     if (location === undefined) return undefined;
     const { mount, path } = location;
-    const listedAtIndex = appliedIndex();
+    const start = this.#now();
     // These are looked up first, so that one that is moved meanwhile is seen at least once.
     const remaining = await this.#remainingIn(location, request, signal);
     const result = await this.#run(
@@ -188,7 +190,7 @@ export class UfsLister {
       return {
         entries: withRemaining(entries, remaining.filter(isInPage)),
         upTo,
-        listedAtIndex,
+        ...start,
         hasMarker,
         self: result.hasSameMarker === true ? { ...request.marker!, name: "" } : result.self,
         digest: result.digest,
@@ -197,13 +199,13 @@ export class UfsLister {
       };
     }
     if (request.hint !== undefined && result.kind === "failed" && result.code === "NameTooLong") {
-      return { entries: [], upTo: undefined, listedAtIndex, isGone: false, isSteady };
+      return { entries: [], upTo: undefined, ...start, isGone: false, isSteady };
     }
     // A shortened name that matches no key fails in the same way, also in the root.
     if ((path !== "" || isEscaped(request.only ?? "")) && isMissing(result)) {
       await this.#checkRoot(mount, signal);
       const isGone = remaining.length === 0;
-      return { entries: remaining, upTo: undefined, listedAtIndex, isGone, isSteady };
+      return { entries: remaining, upTo: undefined, ...start, isGone, isSteady };
     }
     if (path === "" && isMissing(result)) throw noRoot(mount, result);
     throw failureOf(result, `Cannot list "${mount.uri}/${path}"`);
@@ -256,12 +258,12 @@ export class UfsLister {
     const at = this.#steadyLocationOf(top);
     if (at === undefined || this.#options.renamesOf(at.mount.id).length > 0) return new Map();
     this.#checkWorkers();
-    const listedAtIndex = this.#options.appliedIndex();
+    const start = this.#now();
     const task = { kind: "listTree" as const, mount: mountTargetOf(at.mount), path: at.path };
     const result = await this.#run({ ...task, directories: undefined, maxPages }, signal);
     if (result.kind !== "listedTree")
       throw failureOf(result, `Cannot list the tree "${at.mount.uri}/${at.path}"`);
-    const whole = { listedAtIndex, upTo: undefined, isGone: false, isSteady: true };
+    const whole = { ...start, upTo: undefined, isGone: false, isSteady: true };
     return new Map(result.directories?.map((each) => [each.path, { ...each, ...whole }]));
   }
 
@@ -326,6 +328,11 @@ export class UfsLister {
     const found = this.#early.get(inode);
     this.#early.delete(inode);
     return found;
+  }
+
+  #now(): Pick<Listing, "listedAtIndex" | "requestedAtMs"> {
+    const { appliedIndex, clusterTimeMs } = this.#options;
+    return { listedAtIndex: appliedIndex(), requestedAtMs: clusterTimeMs() };
   }
 
   /** Like `#locationOf`, unless a rename or deletion of the directory is pending. */

@@ -13,7 +13,7 @@ import type { Attempt } from "../../../src/worker/tasks/task-table.ts";
 import { eventually } from "../../support/eventually.ts";
 import { shuffled } from "../../support/read-costs/cases.ts";
 import { keyOf, SyntheticBucket } from "../../support/servers/synthetic-bucket.ts";
-import { pageOf } from "../state/machine-fixture.ts";
+import { entryOf, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
 import { syncDefaults } from "../support/sync-options.ts";
 
@@ -154,6 +154,23 @@ describe("Revalidating a directory by ranges", function () {
     Object.assign(set, { fileBytes: 1, generation: 0 });
     await agedEpoch(names.slice(1));
     assert.equal(fixture.machine.at(`/m/${keyOf(set, 0)}`).size, 1);
+  });
+
+  it("does not trust a digest if another version was loaded during its request", async () => {
+    await mount(1100, { isListed: true });
+    await agedEpoch(names.slice(1, 20));
+    const { machine } = fixture;
+    const list = ufs.list.bind(ufs);
+    ufs.list = (at, options) => {
+      ufs.list = list;
+      const earlier = entryOf(names[0]!, { size: 2 });
+      machine.done(
+        pageOf(directory().id, [earlier], { listedAtIndex: machine.index, last: false }),
+      );
+      return list(at, options);
+    };
+    await agedEpoch(names.slice(1, 20));
+    assert.equal(machine.at(`/m/${keyOf(set, 0)}`).size, 1);
   });
 
   it("does not let a slow page undo a later lookup", async () => {

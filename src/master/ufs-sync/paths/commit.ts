@@ -3,7 +3,8 @@
  * directory and its children.
  *
  * Invariants
- * 1. Only names that are still unknown are added, so a result never undoes a later observation.
+ * 1. Only names that are still unknown are added. Those on which concurrent responses disagree are
+ *    left to single lookups (../response-order.ts).
  * 2. Nothing is added below a directory that the caller may not search. The number of inodes would
  *    reveal which names exist there.
  */
@@ -79,11 +80,38 @@ export async function commitTrees(
   for (;;) {
     const pages = nextPages(sync, trees, seen);
     if (pages.length === 0) return;
-    const commands = pages.map((page) => commandOf(page, seen));
-    const results = await sync.propose(commands, sync.leaderTerm.signal);
-    for (const [place, page] of pages.entries())
-      if (results[place]!.ok) noteAdded(sync, page, seen);
+    await commitPages(sync, pages, seen);
   }
+}
+
+/** Proposes pages, and records the times of those that were applied. Returns whether all were. */
+async function commitPages(
+  sync: SyncContext,
+  pages: readonly Page[],
+  seen: Seen,
+): Promise<boolean> {
+  const { order, leaderTerm } = sync;
+  const facts = pages.flatMap(({ directory: parent, self, added }) => [
+    ...order.ownStatus(parent, { self }),
+    ...added.map(({ entry }) => ({ parent, name: entry.name, entry })),
+  ]);
+  const run = { startedAtMs: seen.startedAtMs };
+  try {
+    // No fact is contested, so there is nothing to wait for.
+    void order.announce(run, facts);
+    const commands = pages.map((page) => commandOf(page, seen));
+    const results = await order.track(facts, sync.propose(commands, leaderTerm.signal));
+    for (const [place, page] of pages.entries())
+      if (results[place]!.ok) noteApplied(sync, page, seen);
+    return results.every(({ ok }) => ok);
+  } finally {
+    order.end(run);
+  }
+}
+
+function hasContestedRights({ order }: SyncContext, tree: NameTree, seen: Seen): boolean {
+  const facts = order.ownStatus(tree.directory.id, { self: selfOf(tree) });
+  return facts.some((fact) => order.isContested(fact, seen.startedAtMs));
 }
 
 /** Returns whether the rights of a tree's directory are now recent enough to guard its names. */
@@ -91,18 +119,16 @@ async function refreshRights(sync: SyncContext, tree: NameTree, seen: Seen): Pro
   if (!tree.needsRights) return true;
   const [directory, self] = [unchanged(sync, tree.directory.id, tree, seen), selfOf(tree)];
   if (directory === undefined || self === undefined) return false;
-  if (showsOtherRights(sync.reader, directory, directory.link, self)) {
-    const command = commandOf({ directory: directory.id, self, added: [] }, seen);
-    const [result] = await sync.propose([command], sync.leaderTerm.signal);
-    if (!result!.ok) return false;
-  }
+  if (hasContestedRights(sync, tree, seen)) return false;
+  if (showsOtherRights(sync.reader, directory, directory.link, self))
+    return commitPages(sync, [{ directory: directory.id, self, added: [] }], seen);
   sync.freshness.noteRights(directory.id, seen.startedAtMs, self);
   return true;
 }
 
 /** Returns the next entry's pages, parents first. Records the missing names of known directories. */
 function nextPages(sync: SyncContext, trees: readonly NameTree[], seen: Seen): Page[] {
-  const { reader, freshness, history } = sync;
+  const { reader, freshness, history, order } = sync;
   const pages: Page[] = [];
   let count = 0;
   const visitKnown = (id: InodeId, node: NameNode, self?: UfsEntry) => {
@@ -118,23 +144,29 @@ function nextPages(sync: SyncContext, trees: readonly NameTree[], seen: Seen): P
       if (known && !isUnknown(sync, known.id, name)) {
         const edge = node.children.size > 0 ? edgeOf(reader, known.id, name) : undefined;
         if (edge?.kind === "directory") visitKnown(edge.child, node);
-      } else if (found === "missing") {
+        continue;
+      }
+      if (found === undefined) continue;
+      const entry = found === "missing" ? undefined : { ...found, name };
+      if (known && order.isContested({ parent: known.id, name, entry }, seen.startedAtMs)) continue;
+      if (entry === undefined) {
         if (known === undefined) continue;
         freshness.noteName(known.id, name, seen.startedAtMs);
         history.record(known, name);
-      } else if (found !== undefined && proposals < maxProposals) {
+      } else if (proposals < maxProposals) {
         count++;
         node.proposals = proposals + 1;
-        page.added.push({ node, entry: { ...found, name } });
+        page.added.push({ node, entry });
         // A directory without a marker may inherit other rights, but those have admitted the caller.
         const isOpen =
-          seen.caller === "superuser" || (found.mode & searchableByAll) === searchableByAll;
-        if (found.kind === "directory" && isOpen)
+          seen.caller === "superuser" || (entry.mode & searchableByAll) === searchableByAll;
+        if (entry.kind === "directory" && isOpen)
           visit({ directory: node.id!, self: undefined, added: [] }, node);
       }
     }
   };
-  for (const tree of trees) visitKnown(tree.directory.id, tree, selfOf(tree));
+  for (const tree of trees)
+    if (!hasContestedRights(sync, tree, seen)) visitKnown(tree.directory.id, tree, selfOf(tree));
   return pages.filter(({ added }) => added.length > 0);
 }
 
@@ -157,8 +189,13 @@ function commandOf({ directory, self, added }: Page, { listedAtIndex }: Seen): C
   return { kind: "loadPage", directory, entries, ids, listedAtIndex, last: false, self };
 }
 
-function noteAdded(sync: SyncContext, { directory, added }: Page, { startedAtMs }: Seen): void {
+function noteApplied(
+  sync: SyncContext,
+  { directory, self, added }: Page,
+  { startedAtMs }: Seen,
+): void {
   const { reader, freshness, history } = sync;
+  if (self !== undefined) freshness.noteRights(directory, startedAtMs, self);
   for (const { node, entry } of added) {
     node.proposals = maxProposals;
     if (edgeOf(reader, directory, entry.name)?.child !== node.id) continue;

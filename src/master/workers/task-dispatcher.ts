@@ -341,6 +341,7 @@ export class TaskDispatcher {
         tasks: [],
         slots,
         running: 0,
+        lookups: 0,
         urgent: urgentPerWorker,
         mounts: new Map(),
       });
@@ -349,6 +350,7 @@ export class TaskDispatcher {
       const load = loads.get(worker);
       if (load === undefined) continue;
       countMount(load, queued);
+      if (isLookup(queued.task)) load.lookups++;
       if (queued.placement.urgent) load.urgent -= urgentRequestsOf(queued.task);
       else if (takesSlot(queued))
         load.slots = Math.min(load.slots, tasksPerWorker - ++load.running);
@@ -447,6 +449,8 @@ interface Load {
   slots: number;
   /** Number of tasks already assigned that count against the worker's concurrency limit. */
   running: number;
+  /** Lookups already assigned. They take no slots. */
+  lookups: number;
   urgent: number;
   /** Task counts per mount. */
   readonly mounts: Map<MountId, { urgent: number; others: number }>;
@@ -488,9 +492,10 @@ function concurrencyOf(task: Task): number {
   return Math.min(1 + others, batchConcurrency);
 }
 
-function leastLoaded<L extends { slots: number }>(loads: readonly L[]): L | undefined {
-  let best: L | undefined;
-  for (const load of loads) if (best === undefined || load.slots > best.slots) best = load;
+function leastLoaded(loads: readonly Load[]): Load | undefined {
+  let best: Load | undefined;
+  for (const load of loads)
+    if (best === undefined || load.slots - load.lookups > best.slots - best.lookups) best = load;
   return best;
 }
 

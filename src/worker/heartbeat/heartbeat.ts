@@ -49,7 +49,7 @@ export interface HeartbeatOptions {
   readonly secretFingerprints?: () => readonly string[];
   readonly heartbeatMs: number;
   readonly execute: (task: Task, attempt: Attempt) => Promise<TaskResult>;
-  /** Maximum number of concurrent tasks, excluding jobs. */
+  /** Maximum number of concurrent tasks, excluding jobs and lookups. */
   readonly slots: number;
   /** Maximum number of concurrent jobs; 0 disables jobs. */
   readonly jobSlots: number;
@@ -293,7 +293,7 @@ export class WorkerHeartbeat {
             usedBytes: blockStore.usage.map(({ usedBytes }) => usedBytes),
             dirtyBytes: blockStore.dirtyBytes,
             isFull: blockStore.isFull,
-            freeSlots: Math.max(0, this.#options.slots - this.#tasks.nonJobCount),
+            freeSlots: Math.max(0, this.#options.slots - this.#tasks.usedSlots),
             waitMs,
             complete: report.complete,
             jobs: this.#options.jobSlots > 0,

@@ -51,9 +51,11 @@ export function runLookups(source: LookupSource, tasks: readonly Task[]): void {
 }
 
 function send(source: LookupSource, results: readonly TaskResult[]): void {
-  const { master, term, worker, incarnation, table, logger } = source;
+  const { master, term, worker, incarnation, table, logger, stopping } = source;
   for (const { taskId } of results) table.endLookup(taskId);
-  master.call(masterApi.pollLookups, { worker, incarnation, term, results }, { deadlineMs }).then(
+  // A poll that stayed open would attract lookups that a stopping worker never runs.
+  const limits = { deadlineMs, signal: stopping };
+  master.call(masterApi.pollLookups, { worker, incarnation, term, results }, limits).then(
     ({ tasks }) => runLookups(source, tasks),
     (err: unknown) => logger.debug({ err }, "failed to poll for lookups"),
   );

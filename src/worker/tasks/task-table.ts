@@ -41,6 +41,7 @@ export interface Attempt {
 interface Running {
   readonly term: number;
   readonly abort: AbortController;
+  readonly isLookup?: true;
   /** Set once the task has finished. */
   result: TaskResult | undefined;
 }
@@ -94,9 +95,9 @@ export class WorkerTasks {
     return this.#term;
   }
 
-  /** Number of non-job tasks that are running or have undelivered results. */
-  get nonJobCount(): number {
-    return [...this.#running.values()].filter((running) => !isJob(running)).length;
+  /** Number of tasks that are running or have undelivered results, except jobs and lookups. */
+  get usedSlots(): number {
+    return [...this.#running.values()].filter((each) => !isJob(each) && !each.isLookup).length;
   }
 
   /** Ids of all tasks that are running or have undelivered results. */
@@ -137,7 +138,8 @@ export class WorkerTasks {
   /** Starts a task whose result the caller delivers. Returns undefined if it is running already. */
   startLookup(task: Task): Promise<TaskResult> | undefined {
     if (this.#running.has(task.taskId)) return undefined;
-    const running: Running = { term: this.#term, abort: new AbortController(), result: undefined };
+    const abort = new AbortController();
+    const running: Running = { term: this.#term, abort, result: undefined, isLookup: true };
     this.#running.set(task.taskId, running);
     return this.#run(task, running);
   }

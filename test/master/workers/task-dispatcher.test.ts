@@ -151,6 +151,16 @@ describe("TaskDispatcher", () => {
       assert.deepEqual(await crossing, []);
     });
 
+    it("leave the next lookup to the worker that runs the fewest", async () => {
+      lookUp();
+      await pollLookups(one);
+      const polls = [poll(one), poll(two)];
+      lookUp();
+      await turn();
+      clock.advance(1000);
+      assert.deepEqual((await Promise.all(polls)).map(mountsIn), [[], [1]]);
+    });
+
     it("have a lookup reassigned if their worker is lost", async () => {
       lookUp();
       const sent = await pollLookups(one);

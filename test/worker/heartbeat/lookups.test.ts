@@ -21,16 +21,23 @@ async function start(ids: number[]) {
   const table = new WorkerTasks({ execute, clock, onResult: () => undefined });
   const sent: number[][] = [];
   const replies: ((reply: { tasks: Task[] }) => void)[] = [];
-  const call = (_: unknown, { results }: { results: TaskResult[] }) => {
+  const signals: (AbortSignal | undefined)[] = [];
+  const call = (
+    _: unknown,
+    { results }: { results: TaskResult[] },
+    limits: { signal?: AbortSignal },
+  ) => {
+    signals.push(limits.signal);
     sent.push(results.map(({ taskId }) => taskId));
     return new Promise((resolve) => replies.push(resolve));
   };
   const master = { call } as LookupSource["master"];
   const identity = { term: 0, worker: 1 as WorkerId, incarnation: "a" };
-  const stopping = new AbortController().signal;
+  const worker = new AbortController();
+  const stopping = worker.signal;
   runLookups({ ...identity, master, table, clock, logger, stopping }, ids.map(lookup));
   await turn();
-  return { clock, table, sent, replies };
+  return { clock, table, sent, replies, signals, worker };
 }
 
 describe("runLookups", () => {
@@ -42,6 +49,17 @@ describe("runLookups", () => {
     replies[1]!({ tasks: [lookup(4)] });
     await turn();
     assert.deepEqual([sent, table.ids], [[[1, 2], [3]], []]);
+  });
+
+  it("cancels its poll when the worker stops", async () => {
+    const { signals, worker } = await start([1]);
+    worker.abort();
+    assert.equal(signals[0]?.aborted, true);
+  });
+
+  it("leaves the worker's slots to other tasks", async () => {
+    const { table } = await start([0]);
+    assert.deepEqual([table.ids, table.usedSlots], [[0], 0]);
   });
 
   it("stops waiting for a slow lookup, and then reports only that as running", async () => {

@@ -283,24 +283,31 @@ export class UfsLister {
     );
   }
 
-  /** Returns the entries that exist, named by their paths. @throws WeirError the UFS's error */
+  /**
+   * Returns the entries that exist, named by their paths. With `onRefused`, a path that the UFS
+   * refuses does not fail the others.
+   * @throws WeirError the UFS's error
+   */
   async statPaths(
     mount: Mount | undefined,
     paths: readonly PathRequest[],
     operation: string,
     signal: AbortSignal,
+    onRefused?: (path: string) => void,
   ): Promise<readonly UfsEntry[]> {
     if (mount === undefined || paths.length === 0) return [];
     const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
     const parts = Array.from(new Set(paths.map(({ worker }) => worker)), async (worker) => {
       const own = paths.filter((each) => each.worker === worker);
+      const skipsRefused = onRefused && own.length > 1;
       const limits = { worker, timeoutMs: lookupTimeoutMs };
       const result = await this.#run(
-        { ...task, paths: own, after: undefined, limit: 0 },
+        { ...task, paths: own, skipsRefused, after: undefined, limit: 0 },
         signal,
         limits,
       );
       if (result.kind !== "listed") throw failureOf(result, operation);
+      for (const path of result.refused ?? []) onRefused?.(path);
       return result.entries;
     });
     return (await Promise.all(parts)).flat();

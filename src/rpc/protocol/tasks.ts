@@ -283,6 +283,8 @@ export const task = union({
     earlyRead: appended(earlyRead),
     /** The object that was last seen under `only`. See `copyOf` in the result. */
     known: appended(struct({ fingerprint: text, size: unsigned() })),
+    /** Reports the `paths` that the UFS refuses in `refused`, instead of failing. */
+    skipsRefused: appended(boolean),
   },
   /** See `listTree` of a UFS. */
   listTree: {
@@ -509,6 +511,8 @@ export const taskResult = union({
     self: appended(ufsEntry),
     wrongClock: appended(wrongClock),
     properties: appended(list(earlyProperties)),
+    /** See `skipsRefused`. These paths may or may not exist. */
+    refused: appended(list(name)),
   },
   listedTree: {
     taskId: unsigned(),

@@ -37,7 +37,7 @@ import type { Attempt } from "./task-table.ts";
 import { parseUfsUri } from "../../lib/ufs-uri.ts";
 import { joinPath } from "../../ufs/paths.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
-import { ignoreRefusal } from "../../lib/ufs-failures.ts";
+import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
@@ -296,13 +296,14 @@ async function listIn(
     known,
     mount,
     earlyRead,
+    skipsRefused,
   }: Extract<Task, { kind: "listDirectory" }>,
   { earlyReads }: Pick<TaskOptions, "earlyReads">,
   signal: AbortSignal,
 ): Promise<
   Pick<
     Extract<TaskResult, { kind: "listed" }>,
-    "entries" | "last" | "after" | "hasMarker" | "hasSameMarker" | "properties"
+    "entries" | "last" | "after" | "hasMarker" | "hasSameMarker" | "properties" | "refused"
   >
 > {
   const early: { properties?: EarlyProperties[] } = {};
@@ -314,6 +315,7 @@ async function listIn(
     return earlyReads.stat({ ufs, mountId: mount.id, path: at }, expected, read, keep);
   };
   if (paths !== undefined) {
+    const refused: string[] = [];
     const found = await pMap(
       paths,
       async ({ path: name, isDirectory, ...each }) => {
@@ -321,12 +323,16 @@ async function listIn(
           name,
           each.hint ?? (isDirectory ? "directory" : "file"),
           each.earlyRead,
-        );
+        ).catch((thrown: unknown) => {
+          if (skipsRefused !== true || !isRefusal(thrown)) throw thrown;
+          refused.push(name);
+          return undefined;
+        });
         return stat === undefined ? [] : [{ ...stat, name }];
       },
       requestConcurrency,
     );
-    return { entries: found.flat(), last: true, ...early };
+    return { entries: found.flat(), last: true, ...early, ...(refused.length > 0 && { refused }) };
   }
   if (only === undefined) return ufs.list(path, { after, limit, markerSec, signal });
   if (only === "" && isObjectStoreUri(ufs.uri)) {

@@ -4,6 +4,7 @@ import pMap from "p-map";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { noRead } from "../../../src/master/ufs-sync/first-reads.ts";
 import { comparedAtMs, listedAtMs } from "../../../src/master/ufs-sync/freshness.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -192,6 +193,18 @@ describe("Revalidating a directory by ranges", function () {
     await mount(10, {});
     ufs.list = () => Promise.reject(new WeirError("PermissionDenied", "Cannot list"));
     await agedEpoch();
+  });
+
+  it("loads the other paths of a task if the bucket refuses one", async () => {
+    await mount(4, { every: 4 });
+    const stat = ufs.stat.bind(ufs);
+    const refusal = new WeirError("PermissionDenied", "Cannot look up");
+    ufs.stat = (at, hint) => (at === keyOf(set, 2) ? Promise.reject(refusal) : stat(at, hint));
+    const paths = [1, 2, 3].map((file) => ({ path: `/m/${keyOf(set, file)}`, willRead: noRead }));
+    await observer.loadPaths(paths, { caller: "superuser" }, never);
+    assert.deepEqual([1, 2, 3].map(exists), [true, false, true]);
+    const name = keyOf(set, 2).slice(path.length + 1);
+    await assert.rejects(observer.loadName(directory().id, name, never), { code: refusal.code });
   });
 
   it("makes no reader wait for the division of a large directory", async () => {

@@ -205,9 +205,17 @@ class Round {
 
   async #send(mount: Mount, probes: readonly Probe[]): Promise<void> {
     const operation = `Cannot look up paths in "${mount.uri}"`;
-    const entries = await this.#sync.lister.statPaths(mount, probes, operation, this.#signal);
+    const refused = new Set<string>();
+    const entries = await this.#sync.lister.statPaths(
+      mount,
+      probes,
+      operation,
+      this.#signal,
+      (path) => refused.add(path),
+    );
     const found = new Map(entries.map((entry) => [entry.name, entry]));
-    for (const { node, path } of probes) node.found = found.get(path) ?? "missing";
+    for (const { node, path } of probes)
+      if (!refused.has(path)) node.found = found.get(path) ?? "missing";
   }
 }
 

@@ -54,7 +54,7 @@ export type Consistency = "linearizable" | "stale";
 /** How long a read waits for a follower to catch up before it is redirected to the leader. */
 const maxLagMs = 1000;
 /** Directories in use are refreshed once this share of their sync interval has passed. */
-const refreshAheadShare = 2 / 3;
+export const refreshAheadShare = 2 / 3;
 
 export interface MasterParts {
   /** This master's name in the configuration. */

@@ -38,6 +38,8 @@ export interface Costs extends BucketCounts {
 export class CountedCluster {
   cluster!: LocalCluster;
   bucket!: SyntheticBucket;
+  /** When the readers of the latest `read` ended, by `performance.now`. */
+  lastPassEndedMs = 0;
   /** The FUSE mounts, by the name of their directory. */
   readonly #mounts = new Map<string, ControlledProcess>();
   #passes = 0;
@@ -103,6 +105,7 @@ export class CountedCluster {
       readers,
       reads: shuffled(reads, this.#passes++),
     });
+    this.lastPassEndedMs = performance.now();
     assert.equal(count, reads.length);
     return this.takeCounts();
   }

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { connect } from "../../../src/client/sdk.ts";
 import { sleep } from "../../../src/lib/clock.ts";
+import { refreshAheadShare } from "../../../src/master/handlers/context.ts";
 import {
   bytesOf,
   type ReadCase,
@@ -106,6 +107,44 @@ export function describeTrainingCounts(world: CountedCluster, where: Where): voi
   });
 }
 
+/**
+ * Returns the costs of a pass in which all metadata expires exactly once, or undefined if the machine
+ * was too slow for this sync interval. Shortening the interval later would release the leases.
+ */
+async function costsOfAgedSample(
+  world: CountedCluster,
+  seconds: number,
+): Promise<Costs | undefined> {
+  const name = await world.attach(agedSample.set);
+  await world.command("policy", "set", `/${name}`, "--sync-interval", `${seconds}s`);
+  const read = () => world.read(name, agedSample, { uid });
+  // Names that are used late in their interval are refreshed ahead.
+  const isTooLate = (sinceMs: number) =>
+    world.lastPassEndedMs - sinceMs > refreshAheadShare * 1000 * seconds;
+  const coldMs = performance.now();
+  // The second pass caches the names that were looked up before the lease was granted.
+  await read();
+  await read();
+  if (isTooLate(coldMs)) return undefined;
+  await sleep(1000 * seconds);
+  // A directory's request is answered only after that for its file has arrived.
+  const [arrivals, seen] = [new EventEmitter().setMaxListeners(0), new Set<string>()];
+  world.bucket.gate = (path) => {
+    const [directory, file] = path.split("/");
+    if (!directory || seen.has(directory)) return undefined;
+    if (!file) return once(arrivals, directory);
+    seen.add(directory);
+    arrivals.emit(directory);
+    return undefined;
+  };
+  const agedMs = performance.now();
+  // The top directory is divided into ranges once. Each reader that happens to wait for that, or for
+  // its first pages, costs a further request.
+  const readAged = () => world.read(name, agedSample, { uid, readers: 2 });
+  const costs = await world.costsOf(readAged).finally(() => (world.bucket.gate = undefined));
+  return isTooLate(agedMs) ? undefined : costs;
+}
+
 /** Declares the tests for which not every CI run has time. */
 export function describeFurtherCounts(world: CountedCluster, where: Where): void {
   describePasses(world, where);
@@ -128,24 +167,9 @@ export function describeFurtherCounts(world: CountedCluster, where: Where): void
   });
 
   it("aged sample: one lookup and one round trip to the bucket per file", async () => {
-    const name = await world.attach(agedSample.set);
-    await world.command("policy", "set", `/${name}`, "--sync-interval", "3s");
-    const read = () => world.read(name, agedSample, { uid });
-    // The second pass caches the names that were looked up before the lease was granted.
-    await read();
-    await read();
-    await sleep(3000);
-    // A directory's request is answered only after that for its file has arrived.
-    const [arrivals, seen] = [new EventEmitter().setMaxListeners(0), new Set<string>()];
-    world.bucket.gate = (path) => {
-      const [directory, file] = path.split("/");
-      if (!directory || seen.has(directory)) return undefined;
-      if (!file) return once(arrivals, directory);
-      seen.add(directory);
-      arrivals.emit(directory);
-      return undefined;
-    };
-    const costs = await world.costsOf(read).finally(() => (world.bucket.gate = undefined));
+    let costs: Costs | undefined;
+    for (const seconds of [4, 16, 64]) costs ??= await costsOfAgedSample(world, seconds);
+    assert.ok(costs, "the passes outlasted every sync interval");
     assert.ok(costs.requests > agedSample.reads.length, `not aged: ${JSON.stringify(costs)}`);
     // The directories above the sample expire too.
     assertPerFile(costs, agedSample, { get: 0, requests: 2.25 });

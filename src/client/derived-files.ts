@@ -135,6 +135,10 @@ export abstract class DerivedFiles implements FileSystem {
     return this.opened(await this.below.open(this.inward(inode), options));
   }
 
+  async announce(parent: InodeId, paths: readonly string[]): Promise<void> {
+    await this.below.announce(this.inward(parent), paths);
+  }
+
   async lock(inode: InodeId, lock: RequestedLock, options?: LockOptions): Promise<FileStatus> {
     return this.outward(await this.below.lock(this.inward(inode), lock, options));
   }

@@ -382,6 +382,12 @@ export interface FileSystem {
   keepAbsent(parent: InodeId, name: string, wantedMs: number): number;
   /** Like `keepUnchanged`, for all names of a directory. Undefined unless it is small and cached. */
   keepListing(directory: InodeId, wantedMs: number): KeptListing | undefined;
+  /**
+   * Prefetches files that will be read soon, and their metadata. Paths are relative to `parent`, and
+   * symbolic links are not followed.
+   * @throws WeirError the first error of a path, after trying all; `InvalidArgument` at once for ".."
+   */
+  announce(parent: InodeId, paths: readonly string[]): Promise<void>;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;
 }

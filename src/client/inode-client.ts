@@ -19,6 +19,7 @@ import { InodeCommands } from "./metadata/inode-commands.ts";
 import { OpenFiles } from "./files/open-files.ts";
 import { type InodeClientOptions, makeSharedParts, type SharedParts } from "./shared-parts.ts";
 import type { Workers } from "./workers.ts";
+import { announce } from "./batch/announce.ts";
 import { Transfers } from "./batch/transfers.ts";
 import { Commits } from "./commit/commits.ts";
 
@@ -116,6 +117,10 @@ export class InodeClient extends InodeCommands implements FileSystem {
   async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
     if (options.resumed?.hasLocked === true) await this.#locks.restore(inode);
     return this.#files.open(inode, options);
+  }
+
+  announce(parent: InodeId, paths: readonly string[]): Promise<void> {
+    return announce(this, this.options, { parent, paths });
   }
 
   lock(inode: InodeId, lock: RequestedLock, options?: LockOptions): Promise<FileStatus> {

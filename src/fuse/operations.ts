@@ -75,6 +75,7 @@ type DirectCalls = Pick<
   | "getXattr"
   | "listXattrs"
   | "syncDirectory"
+  | "announce"
   | "lock"
   | "unlock"
   | "testLock"

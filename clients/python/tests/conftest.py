@@ -26,10 +26,14 @@ def sent(monkeypatch):
 
 @pytest.fixture(scope="session")
 def volatile_cluster():
-    """A cluster that takes no optional checkpoints, so wiping its workers always loses outputs."""
+    """A cluster that takes no optional checkpoints, so wiping its workers always loses outputs.
+
+    Its cache has 64 MiB.
+    """
+    worker = {"tiers": [{"medium": "SSD", "quotaBytes": 32 * 2**20}]}
     limits = {"recoveryTimeMaxMs": 3_600_000, "recoveryWaitMs": 3_600_000}
     with EphemeralCluster(
-        settings={"master": {"checkpointBytesPerSecond": 1, **limits}}
+        settings={"master": {"checkpointBytesPerSecond": 1, **limits}, "worker": worker}
     ) as cluster:
         # The first checkpoint uses up a day of the rate limit.
         lineage = Lineage(cluster.client)

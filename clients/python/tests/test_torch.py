@@ -47,9 +47,57 @@ def test_accepts_urls_mount_paths_and_several_files_per_sample(weir_cluster, sen
     def paths(key):
         return f"weir:/{PATHS[key[0]]}", weir_cluster.mount_point / PATHS[key[1]][1:]
 
-    list(PrefetchSampler([(0, 1), (2, 3)], paths))
+    list(PrefetchSampler([(0, 1), (2, 3)], paths, fs=WeirFileSystem()))
     assert prefetched(sent) == PATHS[:4]
     assert len(sent) == 2
+
+
+def mount_files(client, directory, contents):
+    """Mounts a new UFS with these files, and returns their paths in Weir."""
+    for index, data in enumerate(contents):
+        (directory / str(index)).write_bytes(data)
+    top = f"/{directory.name}"
+    client.request("POST", "/mounts", json={"path": top, "uri": directory.as_uri()})
+    return [f"{top}/{index}" for index in range(len(contents))]
+
+
+def test_a_mount_prefetches_without_a_gateway(weir_cluster, tmp_path, sent, caplog):
+    names = mount_files(weir_cluster.client, tmp_path, [b"a", b"b"])
+    first, second = (weir_cluster.mount_point / name[1:] for name in names)
+    link = weir_cluster.mount_point / "samples" / "link"
+    link.symlink_to(second)
+    sent.clear()
+    list(PrefetchSampler(range(3), [link, first.with_name("none"), first]))
+    settle()
+    assert sent == []
+    assert ["FileNotFoundError" in each for each in caplog.messages] == [True]
+    for each in tmp_path.iterdir():
+        each.unlink()
+    assert (first.read_bytes(), second.read_bytes()) == (b"a", b"b")
+
+
+def test_prefetches_more_data_than_the_cache_holds(volatile_cluster, tmp_path, monkeypatch):
+    contents = [bytes([index]) * 2**19 for index in range(192)]
+    paths = mount_files(volatile_cluster.client, tmp_path, contents)
+    fs = WeirFileSystem(token=volatile_cluster.token, config=volatile_cluster.config)
+    ready, prefetch = {path: threading.Event() for path in paths}, fs.prefetch
+
+    def reported(names):
+        errors = prefetch(names := list(names))
+        for name in names:
+            ready[name].set()
+        return errors
+
+    monkeypatch.setattr(fs, "prefetch", reported)
+    dataset = FileDataset(paths, fs=fs)
+    for batch in PrefetchSampler(np.arange(192).reshape(-1, 8), paths, window=32, fs=fs):
+        # Only prefetched bytes can satisfy the read.
+        for index in batch:
+            assert ready[paths[index]].wait(60)
+            (tmp_path / str(index)).unlink()
+        assert dataset.__getitems__(batch) == [contents[index] for index in batch]
+    tiers = fs.client.request("GET", "/cluster")["capacity"]
+    assert sum(map(len, contents)) >= 1.5 * sum(tier["capacityBytes"] for tier in tiers)
 
 
 @pytest.mark.parametrize(("stops_early", "most"), [(True, 3), (False, 3 + 16)])

@@ -6,7 +6,7 @@ import { quoted } from "../../lib/truncate-text.ts";
 import type { Paths } from "../paths.ts";
 import { streamItem } from "./read-files.ts";
 import { type BatchFile, type Item, resolveAll, type Stream } from "./resolver.ts";
-import { type Piece, piecesOf } from "./transfers.ts";
+import { type Piece, piecesToKeep } from "./transfers.ts";
 
 export type Keep = NonNullable<BatchRead["keep"]>;
 
@@ -20,8 +20,6 @@ export interface CachedFile {
 const windowBytes = 64 * 1024 * 1024;
 const windowsAtOnce = 3;
 const readsAtOnce = 8;
-/** A hint covers this much of a file. Read-ahead has reached its full window by then. */
-const maxHintedBytes = 64 * 1024 * 1024;
 
 /** Pieces to cache, and the items whose pieces are all in this window or in earlier ones. */
 interface Window {
@@ -71,13 +69,7 @@ async function* windowsOf(groups: AsyncIterable<Item[]>, keep: Keep): AsyncGener
     let bytes = 0;
     for (const item of group) {
       const { layout } = item.file;
-      const length = Math.min(
-        layout?.status.size ?? 0,
-        keep === "hint" ? maxHintedBytes : Infinity,
-      );
-      for (const piece of layout ? piecesOf(layout, { offset: 0, length }) : []) {
-        // Data that is not in a UFS is on workers already.
-        if (piece.range.ufs === undefined) continue;
+      for (const piece of layout ? piecesToKeep(layout, keep) : []) {
         window.pieces.set(piece, item.file);
         if ((bytes += piece.range.length) < windowBytes) continue;
         yield window;

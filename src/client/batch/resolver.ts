@@ -12,7 +12,8 @@ import {
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileLayout, FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";
-import { objectWindow, readAs } from "../read/layouts.ts";
+import { readAs } from "../read/layouts.ts";
+import { batchLayoutOf } from "./transfers.ts";
 
 /** Bytes [start, end) of a file. As in `Array.slice`, a negative offset counts from the end. */
 export interface FileRange {
@@ -101,7 +102,6 @@ async function resolve(paths: Paths, items: readonly Item[], keep: BatchRead["ke
   const left: Item[] = [];
   const { outcomes, layouts, token, appliedIndex } = response;
   const byInode = new Map(layouts.map((layout) => [layout.status.inode, layout]));
-  const tokens = token && [token];
   for (const [index, outcome] of outcomes.entries()) {
     const { file } = items[index]!;
     if (outcome.kind === "failed") {
@@ -112,10 +112,8 @@ async function resolve(paths: Paths, items: readonly Item[], keep: BatchRead["ke
       continue;
     }
     const found = byInode.get(outcome.inode);
-    const layout = found?.objectHolders ? { ...objectWindow(found, 0), end: undefined } : found;
-    if (!layout || layout.end !== undefined || layout.status.draft !== undefined) continue;
-    file.layout = readAs({ ...layout, tokens }, paths.config.client.readType);
-    file.appliedIndex = appliedIndex;
+    file.layout = found && batchLayoutOf(found, token, paths.config.client.readType);
+    if (file.layout !== undefined) file.appliedIndex = appliedIndex;
   }
   return left;
 }

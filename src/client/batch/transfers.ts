@@ -12,11 +12,15 @@ import { hasCode } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import { objectWindow, segmentAt, segmentEnd } from "../read/layouts.ts";
+import type { ReadType } from "../../rpc/protocol/path-policy.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
+import { objectWindow, readAs, segmentAt, segmentEnd } from "../read/layouts.ts";
 import { blockOffsetOf } from "../read/segment-reader.ts";
 import type { SharedParts } from "../shared-parts.ts";
 
 const localReadsAtOnce = 4;
+/** A hint covers this much of a file. Read-ahead has reached its full window by then. */
+export const maxHintedBytes = 64 * 1024 * 1024;
 
 /** A range within one stripe of a block file. */
 export interface Piece {
@@ -55,6 +59,24 @@ export function* piecesOf(
   }
 }
 
+/** Yields the pieces that a hint or a load covers. Data that is not in a UFS is on workers already. */
+export function* piecesToKeep(layout: FileLayout, keep: BatchRead["keep"]): Generator<Piece> {
+  const length = Math.min(layout.status.size, keep === "hint" ? maxHintedBytes : Infinity);
+  for (const piece of piecesOf(layout, { offset: 0, length }))
+    if (piece.range.ufs !== undefined) yield piece;
+}
+
+/** Completes a layout of `resolveFiles`. Returns undefined if the file needs an ordinary open. */
+export function batchLayoutOf(
+  found: FileLayout,
+  token: BlockToken | undefined,
+  readType: ReadType,
+): FileLayout | undefined {
+  const layout = found.objectHolders ? { ...objectWindow(found, 0), end: undefined } : found;
+  if (layout.end !== undefined || layout.status.draft !== undefined) return undefined;
+  return readAs({ ...layout, tokens: token && [token] }, readType);
+}
+
 export class Transfers {
   readonly #sources: Sources;
   readonly #blocks: BlockClient;
@@ -90,6 +112,25 @@ export class Transfers {
     await owners.ready();
     const routesOf = (piece: Piece) => owners.of(stripeOf(piece)).slice(0, 1).map(toOwner);
     await this.#follow(new Map(pieces.map((piece) => [piece, routesOf(piece)])), keep);
+  }
+
+  /** Learns where co-located owners have kept pieces, so that reading those needs no request. */
+  async locateKept(pieces: readonly Piece[]): Promise<void> {
+    const { owners, pages } = this.#sources;
+    const byOwner = new Map<WorkerId, BatchRange[]>();
+    for (const piece of pieces) {
+      const [owner] = owners.of(stripeOf(piece));
+      // The read's own request is what promotes a file.
+      if (owner === undefined || piece.layout.promote === true) continue;
+      if (!byOwner.has(owner)) byOwner.set(owner, []);
+      byOwner.get(owner)!.push({ ...piece.range, ufs: undefined });
+    }
+    const locate = async ([owner, ranges]: [WorkerId, BatchRange[]]) => {
+      const shared = await owners.shared(owner);
+      if (shared === undefined) return;
+      for (const some of batchesOf(ranges, maxLocatedFiles)) await pages.locate(shared, some);
+    };
+    await Promise.all(Array.from(byOwner, locate));
   }
 
   async #routesOf(piece: Piece, isShared: (id: WorkerId) => Promise<boolean>): Promise<Route[]> {

@@ -17,21 +17,34 @@ type Request = Infer<typeof masterApi.lookup.request>;
 type Response = Infer<typeof masterApi.lookup.response>;
 
 /** Calls `send` once and returns its response. `requestedAtMs` is the current monotonic time. */
-export async function lookUpLeased(
+export function lookUpLeased(
   holder: LeaseHolder,
   place: PathPlace,
   requestedAtMs: number,
   send: (withCover?: Request["withCover"]) => Promise<Response>,
 ): Promise<Response> {
   if (!holder.mayCacheLookups) return send();
+  return cachingLookups(holder, requestedAtMs, async (keepResult) => {
+    const response = await send({ expired: expiredBelow(holder, place, requestedAtMs) });
+    keepResult(place, response);
+    return response;
+  });
+}
+
+/** Runs `call`, which sends a request and passes the result of each lookup in it to `keepResult`. */
+export async function cachingLookups<T>(
+  holder: LeaseHolder,
+  requestedAtMs: number,
+  call: (keepResult: (place: PathPlace, result: Response) => void) => Promise<T>,
+): Promise<T> {
   const { ownChanges } = holder;
   const log: ChangeLog = [];
   ownChanges.logs.add(log);
   try {
-    const response = await send({ expired: expiredBelow(holder, place, requestedAtMs) });
-    keep(holder, place, response, requestedAtMs);
-    ownChanges.replayOnLookups(log, positionOfRead(response.appliedIndex));
-    return response;
+    return await call((place, result) => {
+      keep(holder, place, result, requestedAtMs);
+      ownChanges.replayOnLookups(log, positionOfRead(result.appliedIndex));
+    });
   } finally {
     ownChanges.logs.delete(log);
   }

@@ -24,7 +24,7 @@ const graceMs = 2000;
  */
 const queries: ReadonlySet<Body["kind"]> = new Set([
   ...(["lookup", "getattr", "access", "readlink", "opendir"] as const),
-  ...(["statfs", "listxattr", "getlk", "lseek"] as const),
+  ...(["statfs", "listxattr", "getlk", "lseek", "announce"] as const),
 ]);
 
 /** Returns whether a request has no effect, so that EINTR is true even if it runs to its end. */

@@ -112,7 +112,11 @@ export class KernelServer implements DeviceListener {
     else if (body.kind === "unknown") this.#send(unique, { reply: emptyReply, errno: notServed });
     else if (unique < 0 && !isIdempotent(body)) {
       this.#send(unique, { reply: emptyReply, errno: errnoOf.Unavailable });
-    } else if (body.kind === "setlk" || (body.kind === "read" && isControlFile(header.node))) {
+    } else if (
+      body.kind === "setlk" ||
+      body.kind === "announce" ||
+      (body.kind === "read" && isControlFile(header.node))
+    ) {
       if (this.#parked === undefined) void this.#serve(header, body, message.toString("base64"));
       else this.#parked.push(message.toString("base64"));
     } else if (body.kind === "read") this.#read(header, body);
@@ -168,8 +172,8 @@ export class KernelServer implements DeviceListener {
       device.resume();
       throw error;
     }
-    const logReads = [...this.#inFlight].filter(([unique]) => this.#unanswered.settle(unique));
-    return [...logReads.map(([, { copy }]) => copy!), ...parked];
+    const waits = [...this.#inFlight].filter(([unique]) => this.#unanswered.settle(unique));
+    return [...waits.map(([, { copy }]) => copy!), ...parked];
   }
 
   #interrupt(unique: number, message: Buffer): void {

@@ -62,7 +62,7 @@ import type {
 import { type SavedHandle, SavedHandles } from "./saved-handles.ts";
 import { ShownOwners } from "./shown-owners.ts";
 import { OpenRetries } from "./open-retries.ts";
-import { appends, openFlag, outHeader, syncsData } from "./protocol/structures.ts";
+import { appends, openFlag, outHeader, output, syncsData } from "./protocol/structures.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { timestampAt } from "../../rpc/inode-rules/relatime.ts";
 
@@ -361,6 +361,9 @@ export class Service {
       }
       case "copyFileRange":
         return this.#copy(header, body);
+      case "announce":
+        await this.#asCaller(header).files.announce(node, body.paths);
+        return { reply: bytesReply(new Uint8Array(output.ioctl.bytes)) };
     }
   }
 

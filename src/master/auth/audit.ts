@@ -82,9 +82,10 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     log.record(category, { principal, peer, operation, result, details });
   };
   if (method === "resolveFiles" && error === undefined) {
-    const { paths } = request as Infer<ResolveFiles["request"]>;
+    const { paths, parent } = request as Infer<ResolveFiles["request"]>;
     for (const [place, own] of (response as Infer<ResolveFiles["response"]>).outcomes.entries()) {
-      const [target, result] = own.kind === "found" ? [own, "ok"] : [paths[place], own.code];
+      const asked = parent === undefined ? paths[place] : { parent, name: paths[place]!.path };
+      const [target, result] = own.kind === "found" ? [own, "ok"] : [asked, own.code];
       record(method, { ...target, forReading: true }, rolesOfMethod(method), result);
     }
     return;

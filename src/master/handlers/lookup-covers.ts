@@ -26,12 +26,14 @@ interface Lookup {
   readonly caller: Actor;
   readonly holder?: SessionId | undefined;
   readonly withCover?: { readonly expired: readonly string[] } | undefined;
+  /** The client has not seen the directory, and needs its status to choose a lease. */
+  readonly needsParent?: boolean;
 }
 
 /** Returns what a client needs to cache `inode`, which its lookup has found, under a lease. */
 export function lookupCoverOf(
   parts: MasterParts,
-  { parent, name, caller, holder, withCover }: Lookup,
+  { parent, name, caller, holder, withCover, needsParent = false }: Lookup,
   inode: Inode,
   principal: Principal,
 ): LookupCover | undefined {
@@ -40,7 +42,8 @@ export function lookupCoverOf(
   const { metastore } = parts;
   const own = coverOf(parts, holder, inode);
   const directory = inodeOf(metastore, parent)!;
-  if (own === undefined && leaseFor(metastore, holder, directory) === undefined) return undefined;
+  if (own === undefined && !needsParent && leaseFor(metastore, holder, directory) === undefined)
+    return undefined;
   // Only a caller who may list the directory above learns the parent's name.
   const above = directory.link && inodeOf(metastore, directory.link.parent);
   const isNamed = above && may(metastore, caller, above, permission.read | permission.execute);

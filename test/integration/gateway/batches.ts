@@ -266,6 +266,9 @@ export function describeBatches(parts: Parts): void {
       [denied, denied, denied, inode],
     );
     assert.deepEqual([layouts.length, token!.grants.map((each) => each.inode)], [1, [inode]]);
+    const { inode: parent } = await parts.admin.mkdir(`${at}/private/open`, { mode: 0o755 });
+    const below = clients.remote.masters.call(masterApi.resolveFiles, { paths, parent }, limits);
+    await assert.rejects(below, { code: denied });
   });
 
   it("refuses oversized batches at the gateway, the leader and the worker", async () => {

@@ -1,8 +1,10 @@
 /** A cluster with a FUSE mount in front of a synthetic bucket, for tests that count requests. */
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { chmod, mkdtemp, rm, stat, statfs, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { promisify } from "node:util";
 import { missesPerPage } from "../../../src/client/directory-leases/demand.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
@@ -108,6 +110,15 @@ export class CountedCluster {
     this.lastPassEndedMs = performance.now();
     assert.equal(count, reads.length);
     return this.takeCounts();
+  }
+
+  /** Announces reads below a top-level directory of a FUSE mount. Rejects with Python's error. */
+  async announce(name: string, paths: readonly string[], { uid = 0, at = "mnt" } = {}) {
+    const program = `import fcntl, os, sys
+paths = "\\0".join(sys.argv[2:]).encode().ljust(16383, b"\\0")
+fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x7FFFE701, bytearray(paths))`;
+    const args = ["-c", program, join(this.cluster.directory, at, name), ...paths];
+    await promisify(execFile)("python3", args, { uid, gid: uid, cwd: "/" });
   }
 
   /** Runs `weir fs load --from-list` as a user, and returns the requests that this caused. */

@@ -1,6 +1,8 @@
 /** Limits what an ordinary user's reads of small files cost the bucket and the masters. */
 import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
+import { symlink, writeFile } from "node:fs/promises";
+import { join } from "node:path";
 import { connect } from "../../../src/client/sdk.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { refreshAheadShare } from "../../../src/master/handlers/context.ts";
@@ -83,6 +85,28 @@ export function describeTrainingCounts(world: CountedCluster, where: Where): voi
     const costs = await world.costsOf(() => world.loadList(paths, uid));
     assertCold(costs, epoch, { requests: 1.1, entries: 0.05 });
     assert.equal((await world.read(name, epoch, { uid })).get, 0);
+  });
+
+  it("announced to the mount: 2.1 requests and 0.1 calls of the mount per cold file", async () => {
+    const name = await world.attach(sample.set);
+    const keys = sample.reads.map(({ file }) => keyOf(sample.set, file));
+    const costs = await world.costsOf(async () => {
+      await world.announce(name, keys, mounts[where]);
+      return world.read(name, sample, mounts[where]);
+    });
+    const methods = ["resolveFiles", "lookup", "getStatus", "layout", "list"];
+    const calls = methods.reduce((sum, method) => sum + (costs.byMethod[method] ?? 0), 0);
+    assertCold({ ...costs, calls }, sample, { requests: 2.1, calls: 0.1 });
+  });
+
+  it("announces only files that the caller may read, below the directory", async () => {
+    const root = join(world.cluster.directory, "mnt");
+    await writeFile(join(root, "private"), "", { mode: 0o600 });
+    await symlink("/", join(root, "top"));
+    const announce = (path: string) => world.announce("", [path], mounts[where]);
+    await assert.rejects(announce("private"), /Permission denied/);
+    await assert.rejects(announce("../private"), /Invalid argument/);
+    await assert.rejects(announce("top/private"), /Not a directory/);
   });
 
   it("a reader that stops after 5 %: 4 bytes fetched per byte", async () => {

@@ -257,6 +257,8 @@ export class MemoryFileSystem implements FileSystem {
     return true;
   }
 
+  async announce(): Promise<void> {}
+
   async syncDirectory(): Promise<void> {}
 
   async statFs(): Promise<Capacity> {

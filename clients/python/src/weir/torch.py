@@ -15,6 +15,7 @@ from threading import Thread
 from typing import Any, Generic, TypeVar
 
 from weir.filesystem import WeirFileSystem
+from weir.mount_hints import MountHints
 from weir.paths import NamespacePaths, StrPath
 
 T = TypeVar("T")
@@ -32,9 +33,10 @@ class PrefetchSampler(Generic[T]):
     Args:
         sampler: Any iterable of indices, or of lists or arrays of indices. It may be infinite.
         paths: The file or files of each index, as a sequence, a mapping or a function. A path is
-            "weir://a", "/a" or a path on the cluster's local mount.
+            "weir://a", "/a" or a path on a local mount.
         window: How many samples to run ahead of the loader, rounded up to whole batches.
-        fs: Default: `WeirFileSystem()`.
+        fs: Takes all requests. By default, each mount takes those for its own paths, with this
+            process's rights, and `WeirFileSystem()` the others.
     """
 
     def __init__(
@@ -51,6 +53,8 @@ class PrefetchSampler(Generic[T]):
         self._paths = paths
         self._window = window
         self._fs = fs or WeirFileSystem()
+        uses_mounts = fs is None and isinstance(self._fs, WeirFileSystem)
+        self._mounts = MountHints() if uses_mounts else None
         self._convert = _converter(self._fs)
         self._failures: dict[str, Exception] = {}
 
@@ -122,6 +126,8 @@ class PrefetchSampler(Generic[T]):
 
     def _prefetch(self, files: list[StrPath]) -> None:
         try:
+            if self._mounts:
+                files = self._mounts.send(files, self._warn)
             for failure in self._fs.prefetch(map(self._convert, files)).values():
                 self._warn(failure)
         except Exception as error:

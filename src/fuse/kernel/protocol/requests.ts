@@ -8,6 +8,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { readNode } from "../nodes.ts";
 import {
+  announceCommand,
   appends,
   getattrByHandle,
   inHeader,
@@ -191,7 +192,8 @@ export type Body =
       readonly to: { readonly handle: number; readonly offset: number };
       readonly length: number;
     }
-  /** An unsupported opcode, which gets ENOSYS. */
+  | { readonly kind: "announce"; readonly paths: readonly string[] }
+  /** An unsupported opcode or ioctl, which gets ENOSYS. */
   | { readonly kind: "unknown" };
 
 export function decodeHeader(message: Buffer): Header {
@@ -382,6 +384,11 @@ function bodyOf(message: Buffer): Body {
         offset: u64(input.lseek.offset),
         wanted: u32(input.lseek.whence) === seekHole ? "hole" : "data",
       };
+    case opcode.ioctl: {
+      if (u32(input.ioctl.command) !== announceCommand) return { kind: "unknown" };
+      const paths = message.toString("latin1", at + input.ioctl.bytes).match(/[^\0]+/g);
+      return { kind: "announce", paths: paths ?? [] };
+    }
     case opcode.copyFileRange: {
       const { from, fromOffset, to, toOffset, length } = input.copyFileRange;
       return {

@@ -46,6 +46,7 @@ export const opcode = {
   create: 35,
   interrupt: 36,
   destroy: 38,
+  ioctl: 39,
   batchForget: 42,
   fallocate: 43,
   readdirplus: 44,
@@ -53,6 +54,9 @@ export const opcode = {
   lseek: 46,
   copyFileRange: 47,
 } as const;
+
+/** Weir's only ioctl, `_IOW(0xE7, 1, char[16383])`; see `FileSystem.announce`. */
+export const announceCommand = 0x7fff_e701;
 
 /** struct fuse_in_header, which starts every request. */
 export const inHeader = {
@@ -116,6 +120,7 @@ export const input = {
   init: { major: 0, minor: 4, maxReadahead: 8, flags: 12, flags2: 16, bytes: 64 },
   interrupt: { unique: 0, bytes: 8 },
   fallocate: { handle: 0, offset: 8, length: 16, mode: 24, bytes: 32 },
+  ioctl: { command: 12, bytes: 32 },
   lseek: { handle: 0, offset: 8, whence: 16, bytes: 24 },
   copyFileRange: { from: 0, fromOffset: 8, to: 24, toOffset: 32, length: 40, flags: 48, bytes: 56 },
 } as const;
@@ -155,6 +160,7 @@ export const output = {
   open: { handle: 0, flags: 8, backing: 12, bytes: 16 },
   write: { size: 0, bytes: 8 },
   getxattr: { size: 0, bytes: 8 },
+  ioctl: { bytes: 16 },
   lseek: { offset: 0, bytes: 8 },
   lock: { start: 0, end: 8, type: 16, process: 20, bytes: 24 },
   statfs: {

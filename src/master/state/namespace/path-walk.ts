@@ -2,7 +2,7 @@
  * Path resolution as in path_resolution(7). Absolute symbolic links resolve from the root of the
  * Weir namespace, wherever it is mounted. Pure.
  */
-import { rootInodeId } from "../../../lib/ids.ts";
+import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
 import { type Actor, uidOf } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
@@ -15,6 +15,8 @@ const stickyForAll = 0o1002;
 
 export interface PathOptions {
   readonly caller: Actor;
+  /** The directory in which the path starts. Default: the root. */
+  readonly start?: InodeId | undefined;
   /** Whether to follow a final symbolic link. A trailing slash always follows it. */
   readonly follow?: boolean | undefined;
   /** Treats symbolic links like other special files, and never follows them. */
@@ -34,11 +36,11 @@ export function resolvePath(reader: PointReader, path: string, options: PathOpti
 export function* pathSteps(
   reader: PointReader,
   path: string,
-  { caller, follow = false, noSymlinks = false }: PathOptions,
+  { caller, start = rootInodeId, follow = false, noSymlinks = false }: PathOptions,
 ): Generator<UnloadedName, Found> {
   const followsLast = follow || path.endsWith("/");
   const rest = namesOf(path);
-  let at: Found = lookup(reader, rootInodeId, ".", "superuser");
+  let at: Found = lookup(reader, start, ".", "superuser");
   for (let links = 0; at.found && rest.length > 0; ) {
     const above: Inode = at.inode;
     const name = rest.pop()!;

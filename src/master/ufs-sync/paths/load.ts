@@ -66,7 +66,7 @@ class Round {
   readonly #signal: AbortSignal;
   readonly #trees = new Map<InodeId, NameTree>();
   readonly #pending = new Map<InodeId, WillRead>();
-  /** The Weir paths that end in `#trees`. */
+  /** The keys of the Weir paths that end in `#trees`. */
   readonly #paths = new Set<string>();
   readonly #awaited: Promise<unknown>[] = [];
 
@@ -115,7 +115,8 @@ class Round {
     const names = [name, ...below];
     if (!isUnknown(this.#sync, directory.id, name) || !names.every(isOrdinary)) return undefined;
     // A loader's batch read often overlaps the prefetch of the same files.
-    const same = isList ? flights.ends("path", path) : [];
+    const pathKey = `${this.#options.start} ${path}`;
+    const same = isList ? flights.ends("path", pathKey) : [];
     this.#awaited.push(...same);
     if (same.length > 0) return "unfinished";
     // For a list, repeating the lookup of an ancestor is cheaper than a further round.
@@ -136,7 +137,7 @@ class Round {
     }
     if (names.length > maxUnknownNames) return "unfinished";
     if (!path.endsWith("/")) node.end ??= { willRead, depth: below.length };
-    this.#paths.add(path);
+    this.#paths.add(pathKey);
     return undefined;
   }
 

@@ -115,12 +115,16 @@ export const namespaceMethods = {
       ),
       /** As in `BatchRead`: no reader is waiting yet. `load` needs the role of a data job. */
       keep: appended(word("hint", "load")),
+      /** For a mount: paths start here and follow no symbolic link, and `lookups` is filled. */
+      parent: appended(inode),
       caller: optionalCaller,
       holder,
     }),
     struct({
       appliedIndex,
       outcomes: list(union({ found: { inode }, failed: { code: text, message: text } })),
+      /** The result of `lookup` with `withCover` for each file, if the holder may use leases. */
+      lookups: list(struct({ appliedIndex, name, status: fileStatus, cover: lookupCover })),
       layouts: list(fileLayout),
       token: optional(blockToken),
     }),

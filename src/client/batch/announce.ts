@@ -1,0 +1,83 @@
+/**
+ * Prepares a mount for files that a program will open soon. Workers fetch them, and the mount caches
+ * their names, layouts and places, so that opening and reading one asks no master.
+ */
+import { batchesOf } from "../../lib/collections/batches.ts";
+import { knownCode, WeirError } from "../../lib/errors.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import { quoted } from "../../lib/truncate-text.ts";
+import { maxResolvedFiles } from "../../rpc/protocol/bulk-reads.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { cachingLookups } from "../directory-leases/lookup-loader.ts";
+import type { InodeMetadata } from "../metadata/inode-metadata.ts";
+import type { InodeClientOptions } from "../shared-parts.ts";
+import { batchLayoutOf, maxHintedBytes, piecesToKeep, type Transfers } from "./transfers.ts";
+
+type Client = InodeMetadata & { readonly transfers: Transfers };
+
+interface Files {
+  readonly parent: InodeId;
+  readonly paths: readonly string[];
+}
+
+const willRead = { offset: 0, length: maxHintedBytes };
+
+/** Implements `FileSystem.announce`. */
+export async function announce(
+  client: Client,
+  options: InodeClientOptions,
+  { parent, paths }: Files,
+): Promise<void> {
+  // The directory may be the root of a mount, above which no request may reach.
+  const outside = paths.find((path) => path.startsWith("/") || path.split("/").includes(".."));
+  if (outside !== undefined) {
+    const reason = 'expected a relative path without ".."';
+    throw new WeirError("InvalidArgument", `Cannot prefetch ${quoted(outside)}: ${reason}`);
+  }
+  let failure: { readonly code: string; readonly message: string } | undefined;
+  for (const some of batchesOf(paths, maxResolvedFiles)) {
+    const files = { parent, paths: some };
+    let response = await resolve(client, options, files);
+    if (await gainsLease(client, response)) response = await resolve(client, options, files);
+    const pieces = response.layouts.flatMap((found) => {
+      const layout = batchLayoutOf(found, response.token, options.config.client.readType);
+      return layout ? [...piecesToKeep(layout, "hint")] : [];
+    });
+    await client.transfers.keep(pieces, "hint");
+    await client.transfers.locateKept(pieces);
+    failure ??= response.outcomes.find((outcome) => outcome.kind === "failed");
+  }
+  if (failure !== undefined) throw new WeirError(knownCode(failure.code), failure.message);
+}
+
+/** Resolves the files with one call, and caches those that a lease covers as their lookups would. */
+async function resolve(client: Client, options: InodeClientOptions, { parent, paths }: Files) {
+  const { leaseHolder, cache } = options;
+  const request = { parent, paths: paths.map((path) => ({ path, willRead })) };
+  const send = () => client.read(masterApi.resolveFiles, { ...request, keep: "hint" });
+  if (leaseHolder?.mayCacheLookups !== true || client.identity === "unknown") return send();
+  await options.session.ensure();
+  const { requestedAtMs } = cache.mark();
+  return cachingLookups(leaseHolder, requestedAtMs, async (keep) => {
+    const response = await send();
+    for (const lookup of response.lookups) {
+      const { name, status, cover, appliedIndex: index } = lookup;
+      if (cover.own === undefined) continue;
+      keep({ parent: cover.parentStatus.inode, name }, lookup);
+      cache.putLookup(cover.parentStatus.inode, name, status, { index, requestedAtMs });
+    }
+    for (const layout of response.layouts) leaseHolder.onLayout(layout, response.token);
+    return response;
+  });
+}
+
+/** Requests leases for the uncovered files. Returns whether another call would cover some of them. */
+async function gainsLease({ leases }: Client, { lookups }: Awaited<ReturnType<typeof resolve>>) {
+  if (leases === undefined) return false;
+  const uncovered = lookups.filter(({ cover }) => cover.own === undefined);
+  for (const { cover } of uncovered) leases.paths.onMiss(cover.parentStatus);
+  const grants = uncovered.map(({ cover, appliedIndex }) =>
+    leases.paths.isGrantedAfter(cover.parentStatus, appliedIndex),
+  );
+  return (await Promise.all(grants)).includes(true);
+}

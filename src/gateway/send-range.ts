@@ -96,7 +96,7 @@ function allocate(size: number): Buffer {
  * Writes `chunk` and resolves when its buffer may be reused. Also resolves if the socket closes,
  * because Node then never calls the write callback.
  */
-export function write(response: ServerResponse, chunk: Buffer): Promise<void> {
+export function write(response: ServerResponse, chunk: Uint8Array): Promise<void> {
   const { socket } = response.req;
   return new Promise((resolve) => {
     const done = () => {

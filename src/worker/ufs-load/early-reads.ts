@@ -108,8 +108,9 @@ export class EarlyReads {
     const [{ fetch }, to] = [kept, Math.min(end, kept.length)];
     await fetch.until(() => fetch.end >= to || fetch.state === "over", read.signal);
     if (fetch.end < to) return undefined;
-    const bytes = Buffer.allocUnsafeSlow(to - read.offset);
-    fetch.copy(bytes, read.offset);
+    const isOneChunk = read.offset === 0 && fetch.chunks[0]?.length === to;
+    const bytes = isOneChunk ? fetch.chunks[0]! : Buffer.allocUnsafeSlow(to - read.offset);
+    if (!isOneChunk) fetch.copy(bytes, read.offset);
     kept.unreadBytes -= bytes.length;
     const isDone = kept.unreadBytes <= 0 && fetch.end >= kept.length;
     if (isDone && this.#kept.get(key) === kept) this.#remove(key);

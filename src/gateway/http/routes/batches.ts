@@ -72,13 +72,14 @@ async function sendFrames(reply: FastifyReply, chunks: AsyncGenerator<Chunk>, lo
     const head = { ...(reply.getHeaders() as OutgoingHttpHeaders), "content-type": framesType };
     const response = reply.hijack().raw.writeHead(200, head);
     for (; next.done !== true; next = await chunks.next()) {
-      const frame = frameOf(next.value);
-      (await chunkTurn(response.req, frame.length))();
+      const { header, payload } = frameOf(next.value);
+      (await chunkTurn(response.req, header.length + payload.length))();
       // Watch the socket: a response that is queued behind another never learns that it closed.
       if (response.req.socket.destroyed) return;
-      const hasRoom = response.writableLength + frame.length < response.writableHighWaterMark;
-      if (hasRoom) response.write(frame);
-      else await write(response, frame);
+      response.write(header);
+      const hasRoom = response.writableLength + payload.length < response.writableHighWaterMark;
+      if (hasRoom) response.write(payload);
+      else await write(response, payload);
     }
     response.end();
   } catch (error) {
@@ -89,12 +90,12 @@ async function sendFrames(reply: FastifyReply, chunks: AsyncGenerator<Chunk>, lo
   }
 }
 
-function frameOf(chunk: Chunk): Buffer {
+function frameOf(chunk: Chunk): { header: Buffer; payload: Uint8Array } {
   const [kind, payload] =
     chunk.error === undefined
       ? [chunk.isLast ? frameKind.last : frameKind.more, chunk.bytes]
       : [frameKind.error, Buffer.from(JSON.stringify(problemOf(chunk.error)))];
-  const frame = Buffer.allocUnsafe(5 + payload.length);
-  frame.set(payload, frame.writeUInt32BE(payload.length, frame.writeUInt8(kind)));
-  return frame;
+  const header = Buffer.allocUnsafe(5);
+  header.writeUInt32BE(payload.length, header.writeUInt8(kind));
+  return { header, payload };
 }

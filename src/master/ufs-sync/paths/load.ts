@@ -23,8 +23,8 @@ import type { PathRequest } from "../ufs-lister.ts";
 import { stoppedWaiting } from "../wait-policy.ts";
 import { commitTrees, type NameNode, steadyPathOf, type NameTree } from "./commit.ts";
 
-/** A worker sends this many requests of a task at once. */
-const namesPerTask = 16;
+/** A worker sends 16 requests of a task at once. Where nobody waits, longer tasks save messages. */
+const namesPerTask = { demand: 16, background: 32 };
 /** Limits the requests that one path costs if its first unknown name turns out to be missing. */
 const maxUnknownNames = 8;
 /** Pending attributes, another caller's lookup and a very deep path each take a further round. */
@@ -172,8 +172,9 @@ class Round {
         groups.get(key)!.probes.push(probe);
       }
     }
+    const size = namesPerTask[this.#options.isBackground === true ? "background" : "demand"];
     const tasks = [...groups.values()].flatMap(({ mount, probes }) =>
-      batchesOf(probes, namesPerTask).map((batch) => {
+      batchesOf(probes, size).map((batch) => {
         const slot = { ...this.#options, mount: mount.id, worker: batch[0]!.worker };
         const send = () => this.#send(mount, batch);
         return isList ? sync.listSlots.run(slot, send) : send();

@@ -32,7 +32,7 @@ import { type RunningMount, startFuse } from "./server.ts";
 import { SessionFile } from "./session-file.ts";
 import { awaitTurn, crash, onHandOver, saveLine, notifySupervisor } from "./supervisor/link.ts";
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
-import { postponeOptimization, retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
+import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 
 const operation = "Cannot run the mount";
@@ -52,7 +52,6 @@ async function main(): Promise<void> {
   });
   tuneHeapGrowth();
   retainCompiledCode();
-  postponeOptimization();
   const mount = values.mount === undefined ? undefined : resolve(values.mount);
   const config = await configOfProcess(values.config, {
     ...(values.masters === undefined ? {} : settingsOfMasters(values.masters)),

@@ -2,7 +2,7 @@
 import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
-import { postponeOptimization, retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
+import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { startGateway } from "./server.ts";
 
 const operation = "Cannot run the gateway";
@@ -22,7 +22,6 @@ async function main(): Promise<void> {
   });
   tuneHeapGrowth();
   retainCompiledCode();
-  postponeOptimization();
   const config = await configOfProcess(values.config, {
     "security.insecure": values.insecure,
     "gateway.host": values.host,

@@ -1,7 +1,7 @@
 /** Runs one master as a process: `node … main.js --config weir.yaml --name master-1`. */
 import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
-import { postponeOptimization, retainCompiledCode } from "../lib/os/gc-tuning.ts";
+import { retainCompiledCode } from "../lib/os/gc-tuning.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { lowerHelpers } from "../lib/os/thread-priority.ts";
 import { serveMonitor } from "../metrics/server.ts";
@@ -27,7 +27,6 @@ async function main(): Promise<void> {
   const master = await startMaster(config, name, logger, monitor);
   monitor.warnIfMoved();
   retainCompiledCode();
-  postponeOptimization();
   stopOnSignals({ stop: () => master.stop(), monitor, logger, operation });
   void master.failure.then(dieAsMaster);
   // A master that is waiting to join a cluster is not ready until it has been added.

@@ -8,7 +8,6 @@ import { parseArgs } from "node:util";
 import { exitCodeOf } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import {
-  postponeOptimization,
   postponeWasmOptimization,
   retainCompiledCode,
   tuneHeapGrowth,
@@ -33,7 +32,6 @@ async function main(): Promise<void> {
   });
   tuneHeapGrowth();
   retainCompiledCode();
-  postponeOptimization();
   postponeWasmOptimization();
   const config = await configOfProcess(values.config, { "security.insecure": values.insecure });
   if (values.config !== undefined) {

@@ -29,7 +29,6 @@ describe("private APIs", () => {
     for (const flag of ["heap-growing-percent", "retain-maps-for-n-gc", "flush-bytecode"])
       assert.ok(options.includes(`--${flag} `), flag);
     assert.ok(options.includes("--wasm-tiering-budget "));
-    assert.ok(!process.version.startsWith("v20.") || options.includes("--interrupt-budget "));
     assert.match(options, /default: --gc-memory-reducer-start-delay-ms=(8000|30000)\b/);
   });
 

@@ -31,15 +31,6 @@ export function retainCompiledCode(): void {
 }
 
 /**
- * Makes Node 20 wait about as long as later releases before it optimizes a function. A request passes
- * through hundreds of functions, and by default they are all compiled during the first two thousand
- * requests. That takes a third of the CPU time, and pays off only much later.
- */
-export function postponeOptimization(): void {
-  if (process.versions.node.startsWith("20.")) setFlagsFromString("--interrupt-budget=600000");
-}
-
-/**
  * Keeps WebAssembly in the baseline compiler for as long as possible. Optimizing undici's HTTP parser
  * takes as much CPU as a thousand requests, and would happen during the first hundred.
  */

@@ -29,6 +29,8 @@ const minFileStreak = 8;
  * recursive listing. The whole tree must fit in one message.
  */
 const tree = { minUsed: 8, usedPerPage: 2, maxPages: 16 };
+/** Markers may have to be read, but concurrently and only once. This many count as one page. */
+export const markersPerPage = 64;
 
 export class LookupHistory {
   readonly #reader: PointReader;
@@ -88,6 +90,8 @@ export class LookupHistory {
     if (parent?.loaded !== true || used < tree.minUsed) return undefined;
     const maxPages = Math.min(tree.maxPages, Math.floor(used / tree.usedPerPage));
     const pages = (parent.childCount + (parent.nlink - 2) * directory.childCount) / pageLength;
+    const markers = directory.hasMarker === true ? parent.nlink - 2 : 0;
+    if (used < tree.usedPerPage * (pages + markers / markersPerPage)) return undefined;
     const savesRequests = pages < (parent.usage?.unloadedDirectories ?? 0);
     return pages <= maxPages && savesRequests ? { top: parent.id, maxPages } : undefined;
   }

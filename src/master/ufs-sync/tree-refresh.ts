@@ -27,13 +27,12 @@ import { compareEntry, entriesByName } from "./comparison.ts";
 import { isFresh, isMoving, type SyncContext } from "./context.ts";
 import { listedAtMs } from "./freshness.ts";
 import { listSince } from "./listings.ts";
+import { markersPerPage } from "./lookup-history.ts";
 import { type ListedDirectory, pageLength } from "./ufs-lister.ts";
 
 /** A larger tree is refreshed by its subtrees, or by ranges of names (range-refresh.ts). */
 const maxNames = 16_000;
 const maxDirectories = 2000;
-/** Markers may have to be read, but concurrently and only once. This many count as one page. */
-const markersPerPage = 64;
 /** Any number of objects can be below a directory that is not loaded. */
 const maxUnloadedShare = 0.1;
 /** Without a recursive listing, each due directory pays for listing this many ahead. */

@@ -14,7 +14,8 @@ describe("Lookups in sibling directories of a bucket", () => {
   afterEach(() => fixture.end());
 
   /** Looks up a file in `used` directories, and enough in the first to have it listed. */
-  async function lookUp({ used, files }: { used: number; files: number }) {
+  async function lookUp(shape: { used: number; files: number; hasMarker?: boolean }) {
+    const { used, files, hasMarker } = shape;
     /** The listed directories, with `*` for a tree. */
     const listed: string[] = [];
     const entriesAt = (path: string) =>
@@ -26,7 +27,7 @@ describe("Lookups in sibling directories of a bucket", () => {
       if (task.kind === "listDirectory") {
         if (task.only === undefined) listed.push(task.path);
         const entries = entriesAt(task.path).filter(({ name }) => name === (task.only ?? name));
-        return { kind: "listed", taskId, entries, last: true };
+        return { kind: "listed", taskId, entries, last: true, hasMarker };
       }
       assert(task.kind === "listTree" && task.maxPages * 1000 >= siblings.length * files);
       listed.push("*");
@@ -72,6 +73,7 @@ describe("Lookups in sibling directories of a bucket", () => {
   for (const [reason, shape] of Object.entries({
     "few are in use": { used: 7, files: 40 },
     "they have not paid for its pages": { used: 8, files: 150 },
+    "they have not paid for reading its markers": { used: 8, files: 125, hasMarker: true },
   })) {
     it(`start no recursive listing if ${reason}`, async () => {
       assert.deepEqual(await lookUp(shape), { listed: ["", "d10"], loaded: ["d10"] });

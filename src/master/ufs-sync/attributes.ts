@@ -144,20 +144,27 @@ function drain(sync: SyncContext, mountId: MountId, queue: MountQueue): void {
     const requests = tasks * requestsOfBatch(Math.ceil(batch.length / tasks));
     queue.runningRequests += requests;
     const end = fetchBatch(sync, mountId, new Map(batch.map(({ inode, route }) => [inode, route])));
-    for (const { settle } of batch) settle(end);
-    const next = () => {
+    const ends = batch.map(({ inode, settle }) => {
+      const own = end.then(async (refused) => {
+        // Alone, it fails with the UFS's error.
+        if (refused.has(inode)) await fetchBatch(sync, mountId, new Map([[inode, {}]]));
+      });
+      settle(own);
+      return own;
+    });
+    void Promise.allSettled(ends).then(() => {
       queue.runningRequests -= requests;
       drain(sync, mountId, queue);
-    };
-    end.then(next, next);
+    });
   }
 }
 
+/** Returns the inodes that the UFS has refused. A batch of one inode throws instead. */
 async function fetchBatch(
   sync: SyncContext,
   mountId: MountId,
   routes: ReadonlyMap<InodeId, ReadRoute>,
-): Promise<void> {
+): Promise<ReadonlySet<InodeId>> {
   const { reader, renamesOf, lister, reconciler } = sync;
   const { signal } = sync.leaderTerm;
   const startedAtMs = sync.clusterTimeMs();
@@ -173,10 +180,17 @@ async function fetchBatch(
     })),
   );
   const mount = mountOf(reader, mountId);
-  const entries = await sync.groupCommit.join(lister.statPaths(mount, wanted, operation, signal));
+  const refused = new Set<InodeId>();
+  const onRefused = (path: string) => {
+    for (const { inode, paths } of asked) if (paths.includes(path)) refused.add(inode.id);
+  };
+  const entries = await sync.groupCommit.join(
+    lister.statPaths(mount, wanted, operation, signal, routes.size > 1 ? onRefused : undefined),
+  );
   const found = new Map(entries.map((entry) => [entry.name, entry]));
   const renamesNow = renamesOf(mountId);
   const loaded = asked
+    .filter(({ inode }) => !refused.has(inode.id))
     .filter(({ inode, paths }) => possiblePaths(reader, inode, renamesNow)[0] === paths[0])
     .map(async ({ inode, paths }) => {
       const best = bestEntry(
@@ -191,6 +205,7 @@ async function fetchBatch(
       return { inode, entry: applies ? best : undefined };
     });
   await reconciler.storeAttributes(await Promise.all(loaded), startedAtMs, signal);
+  return refused;
 }
 
 /**

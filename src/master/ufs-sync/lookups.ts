@@ -8,7 +8,7 @@ import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { abortable } from "../runtime/signals.ts";
-import type { Link } from "../state/core/model.ts";
+import type { Inode, Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";
 import { mayHideDirectory } from "../state/mounts/object-stores.ts";
 import {
@@ -120,24 +120,39 @@ export async function freshenName(
   // Wait only if necessary, so that the names of a path start their lookups in order.
   const listing = hasRanges ? ranges.refresh(inode, name, since) : undefined;
   if (listing !== undefined) await listing.catch(ignoreRefusal);
-  const lookupsOf = (each: Link) => sync.flights.ends("name", nameKey(each));
-  // A lookup of the directory also shows its rights, except for those of a mount's root.
-  const lookupsAbove = () =>
-    inode.link && !inode.mountPoint && hasOldRights(sync, directory, since)
-      ? lookupsOf(inode.link)
-      : [];
-  const running = lookupsOf(link);
-  if (running.length > 0 && !isDone()) await Promise.all([...running, ...lookupsAbove()]);
+  const running = sync.flights.ends("name", nameKey(link));
+  if (running.length > 0 && !isDone())
+    await Promise.all([...running, ...lookupsOfRights(sync, ranges, inode, since)]);
   if (isDone()) return undefined;
   if (!hasRanges && shouldList(sync, directory, since)) {
     if (isOnePage) return listSince(sync, directory, since);
     joinListing(sync, directory, inode.loaded);
   }
+  return lookUpKnown(sync, ranges, link, since);
+}
+
+/** Looks up a name. Asks for its directory's expired rights too, unless another lookup shows them. */
+async function lookUpKnown(sync: SyncContext, ranges: RangeRefresh, link: Link, since: number) {
+  const { parent, name } = link;
   const lookUp = (withSelf: boolean) =>
     sync.reconciler.lookUp(link, { hint: "known", withSelf }, sync.leaderTerm.signal);
-  const above = lookupsAbove();
+  const above = lookupsOfRights(sync, ranges, inodeOf(sync.reader, parent)!, since);
   if (above.length > 0) await Promise.all([lookUp(false), ...above]);
-  return isDone() ? undefined : lookUp(hasOldRights(sync, directory, since));
+  if (!isFresh(sync, parent, name, since)) await lookUp(hasOldRights(sync, parent, since));
+}
+
+/**
+ * Returns the ends of the lookups of a directory whose rights have expired. These show the rights,
+ * except for those of a mount's root. Starts one if the directory's name is waiting for its range: a
+ * page shows no rights and may end before the name, while one lookup settles both.
+ */
+function lookupsOfRights(sync: SyncContext, ranges: RangeRefresh, directory: Inode, since: number) {
+  const { id, link, mountPoint } = directory;
+  if (link === undefined || mountPoint || !hasOldRights(sync, id, since)) return [];
+  const isAwaited = ranges.isBusy(link.parent) && !isFresh(sync, link.parent, link.name, since);
+  if (isAwaited && sync.flights.get("name", nameKey(link)) === undefined)
+    lookUpKnown(sync, ranges, link, since).catch(() => undefined);
+  return sync.flights.ends("name", nameKey(link));
 }
 
 /** Counts a lookup, and returns whether the directory is being listed or should be now. */

@@ -71,6 +71,13 @@ export class RangeRefresh {
     return childCount <= fewPages || !mount.uri.startsWith("az:");
   }
 
+  /** Returns whether a directory is being divided, or has ranges and a page in flight. */
+  isBusy(directory: InodeId): boolean {
+    const { flights, freshness } = this.#sync;
+    if (flights.get("ranges", directory)) return true;
+    return freshness.ranges.has(directory) && flights.get("page", directory) !== undefined;
+  }
+
   /**
    * Counts the use of an expired name, and lists its range if that is paid for. The caller must
    * check whether the name is fresh afterwards.

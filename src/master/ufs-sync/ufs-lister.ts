@@ -299,7 +299,7 @@ export class UfsLister {
     const task = { kind: "listDirectory" as const, mount: mountTargetOf(mount), path: "" };
     const parts = Array.from(new Set(paths.map(({ worker }) => worker)), async (worker) => {
       const own = paths.filter((each) => each.worker === worker);
-      const skipsRefused = onRefused && own.length > 1;
+      const skipsRefused = onRefused && paths.length > 1;
       const limits = { worker, timeoutMs: lookupTimeoutMs };
       const result = await this.#run(
         { ...task, paths: own, skipsRefused, after: undefined, limit: 0 },

@@ -162,10 +162,7 @@ async function costsOfAgedSample(
     return undefined;
   };
   const agedMs = performance.now();
-  // The top directory is divided into ranges once. Each reader that happens to wait for that, or for
-  // its first pages, costs a further request.
-  const readAged = () => world.read(name, agedSample, { uid, readers: 2 });
-  const costs = await world.costsOf(readAged).finally(() => (world.bucket.gate = undefined));
+  const costs = await world.costsOf(read).finally(() => (world.bucket.gate = undefined));
   return isTooLate(agedMs) ? undefined : costs;
 }
 

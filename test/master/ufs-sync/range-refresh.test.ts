@@ -207,6 +207,37 @@ describe("Revalidating a directory by ranges", function () {
     await assert.rejects(observer.loadName(directory().id, name, never), { code: refusal.code });
   });
 
+  it("loads the other attributes of a task if the bucket refuses one name", async () => {
+    await mount(3, { isListed: true });
+    const stat = ufs.stat.bind(ufs);
+    const refusal = new WeirError("PermissionDenied", "Cannot look up");
+    ufs.stat = (at, hint) => (at === keyOf(set, 1) ? Promise.reject(refusal) : stat(at, hint));
+    const inode = (file: number) => fixture.machine.at(`/m/${keyOf(set, file)}`);
+    const load = (file: number) => observer.loadAttributes([inode(file).id], never);
+    await Promise.all([load(0), assert.rejects(load(1), { code: refusal.code }), load(2)]);
+    assert.equal(inode(1).attributesPending, true);
+  });
+
+  it("takes one request per name of a path whose directory is beyond the page", async () => {
+    await mount(1, {});
+    Object.assign(set, { files: 1000, perDirectory: 1 });
+    const { machine } = fixture;
+    const keys = Array.from({ length: 8 }, (_, i) => keyOf(set, 900 + i));
+    const paths = keys.map((key) => ({ path: `/m/${key}`, willRead: noRead }));
+    await observer.loadPaths(paths, { caller: "superuser" }, never);
+    fixture.clock.advance(maxAgeMs + 1);
+    bucket.takeCounts();
+    const use = async (parent: string, name: string) => {
+      await observer.freshen(machine.at(parent).id, { name, maxAgeMs }, never);
+      assert.equal(comparedAtMs(machine.at(parent), name, observer.freshness), nowMs());
+    };
+    await pMap(keys, (key) => {
+      const [above, name] = key.split("/");
+      return Promise.all([use("/m", above!), use(`/m/${above}`, name!)]);
+    });
+    assert.equal(bucket.takeCounts().requests, 2 * keys.length + 1);
+  });
+
   it("makes no reader wait for the division of a large directory", async () => {
     await mount(4100, { isListed: true });
     const { state } = fixture.machine;

@@ -135,8 +135,8 @@ export abstract class DerivedFiles implements FileSystem {
     return this.opened(await this.below.open(this.inward(inode), options));
   }
 
-  async announce(parent: InodeId, paths: readonly string[]): Promise<void> {
-    await this.below.announce(this.inward(parent), paths);
+  async announce(parent: InodeId, paths: readonly string[], signal?: AbortSignal): Promise<void> {
+    await this.below.announce(this.inward(parent), paths, signal);
   }
 
   async lock(inode: InodeId, lock: RequestedLock, options?: LockOptions): Promise<FileStatus> {

@@ -385,9 +385,10 @@ export interface FileSystem {
   /**
    * Prefetches files that will be read soon, and their metadata. Paths are relative to `parent`, and
    * symbolic links are not followed.
-   * @throws WeirError the first error of a path, after trying all; `InvalidArgument` at once for ".."
+   * @throws WeirError the first error of a path, after trying all; `InvalidArgument` at once for "..";
+   *   `Cancelled` if `signal` has stopped further requests
    */
-  announce(parent: InodeId, paths: readonly string[]): Promise<void>;
+  announce(parent: InodeId, paths: readonly string[], signal?: AbortSignal): Promise<void>;
   /** Returns capacity and usage, limited by the quotas that apply to `inode` if given. */
   statFs(inode?: InodeId): Promise<Capacity>;
 }

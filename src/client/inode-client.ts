@@ -119,8 +119,8 @@ export class InodeClient extends InodeCommands implements FileSystem {
     return this.#files.open(inode, options);
   }
 
-  announce(parent: InodeId, paths: readonly string[]): Promise<void> {
-    return announce(this, this.options, { parent, paths });
+  announce(parent: InodeId, paths: readonly string[], signal?: AbortSignal): Promise<void> {
+    return announce(this, this.options, { parent, paths }, signal);
   }
 
   lock(inode: InodeId, lock: RequestedLock, options?: LockOptions): Promise<FileStatus> {

@@ -133,16 +133,23 @@ export class MountView extends DerivedFiles {
   readonly #owner: Owner | undefined;
   /** With `all_squash`, the local user who makes the calls. */
   readonly #local: Owner | undefined;
+  /** Whether calls run with a uid or gid that the local user lacks, so only the kernel limits them. */
+  readonly #isElevated: boolean;
 
   constructor(
     below: FileSystem,
     view: View,
-    { owner, local }: { owner?: Owner | undefined; local?: Owner | undefined } = {},
+    {
+      owner,
+      local,
+      isElevated = false,
+    }: { owner?: Owner | undefined; local?: Owner | undefined; isElevated?: boolean } = {},
   ) {
     super(below);
     this.#view = view;
     this.#owner = owner;
     this.#local = local;
+    this.#isElevated = isElevated;
   }
 
   /** The mounted directory. */
@@ -160,7 +167,9 @@ export class MountView extends DerivedFiles {
     if (caller === "superuser") return new MountView(this.below.as(caller), this.#view);
     const mapped = this.#mapCaller(caller);
     const owner = mapped === caller ? undefined : mapped;
-    return new MountView(this.below.as(mapped), this.#view, { owner });
+    const isElevated =
+      caller.uid !== 0 && (mapped.uid !== caller.uid || !isMember(caller, mapped.gid));
+    return new MountView(this.below.as(mapped), this.#view, { owner, isElevated });
   }
 
   /** Returns this view's `status` as a local user sees it under `all_squash`. */
@@ -191,6 +200,20 @@ export class MountView extends DerivedFiles {
     let status = await this.getStatus(rootInodeId);
     for (const name of names) status = await this.lookup(status.inode, name);
     return status;
+  }
+
+  override async announce(
+    parent: InodeId,
+    paths: readonly string[],
+    signal?: AbortSignal,
+  ): Promise<void> {
+    // The kernel does not check these paths, so the result would reveal names in closed directories.
+    if (this.#isElevated)
+      throw new WeirError(
+        "NotSupported",
+        "Cannot prefetch files: the caller lacks the mount's uid or gid",
+      );
+    await super.announce(parent, paths, signal);
   }
 
   override create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {

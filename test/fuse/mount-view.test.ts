@@ -60,6 +60,17 @@ describe("a mount view", () => {
     await assert.rejects(show({ "fuse.subdirectory": "/file" }), /it is a file/);
   });
 
+  it("takes no hints that would run with ids that the caller lacks", async () => {
+    const announce = async (settings: object, caller: Caller) =>
+      (await show(settings)).as(caller).announce(rootInodeId, ["file"]);
+    for (const foreign of [{ "fuse.uid": 1234 }, { "fuse.gid": 55 }]) {
+      await assert.rejects(announce(foreign, ann), { code: "NotSupported" });
+      await announce(foreign, root);
+    }
+    await announce({ "fuse.uid": ann.uid, "fuse.gid": 4 }, ann);
+    await announce({ "fuse.subdirectory": "/above" }, ann);
+  });
+
   it("can map all owners and callers to one user", async () => {
     const shown = (await show({ "fuse.uid": 1234, "fuse.gid": 55 })).as(ann);
     assert.deepEqual(files.callers, [{ uid: 1234, gid: 55, groups: [] }]);

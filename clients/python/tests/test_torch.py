@@ -1,6 +1,7 @@
 """examples/tests/loaders.py tests the same classes with PyTorch."""
 
 import json
+import os
 import pickle
 import threading
 from itertools import count, islice
@@ -74,6 +75,20 @@ def test_a_mount_prefetches_without_a_gateway(weir_cluster, tmp_path, sent, capl
     for each in tmp_path.iterdir():
         each.unlink()
     assert (first.read_bytes(), second.read_bytes()) == (b"a", b"b")
+
+
+def test_a_linked_directory_costs_no_lookup_per_file(weir_cluster, tmp_path, monkeypatch):
+    mount_files(weir_cluster.client, tmp_path, [b"a"])
+    link = weir_cluster.mount_point / "samples" / "latest"
+    link.symlink_to(f"../{tmp_path.name}")
+    seen, lstat = [], os.lstat
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "lstat", lambda path: seen.append(os.path.basename(path)) or lstat(path))
+        list(PrefetchSampler([0], [link / "0"]))
+        settle()
+    assert {"latest", "0"} & set(seen) == {"latest"}
+    (tmp_path / "0").unlink()
+    assert (link / "0").read_bytes() == b"a"
 
 
 def test_prefetches_more_data_than_the_cache_holds(volatile_cluster, tmp_path, monkeypatch):

@@ -2,6 +2,7 @@
  * Prepares a mount for files that a program will open soon. Workers fetch them, and the mount caches
  * their names, layouts and places, so that opening and reading one asks no master.
  */
+import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -11,7 +12,15 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { cachingLookups } from "../directory-leases/lookup-loader.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { InodeClientOptions } from "../shared-parts.ts";
-import { batchLayoutOf, maxHintedBytes, piecesToKeep, type Transfers } from "./transfers.ts";
+import {
+  batchLayoutOf,
+  maxHintedBytes,
+  type Piece,
+  piecesToKeep,
+  type Transfers,
+  windowBytes,
+  windowsAtOnce,
+} from "./transfers.ts";
 
 type Client = InodeMetadata & { readonly transfers: Transfers };
 
@@ -27,6 +36,7 @@ export async function announce(
   client: Client,
   options: InodeClientOptions,
   { parent, paths }: Files,
+  signal?: AbortSignal,
 ): Promise<void> {
   // The directory may be the root of a mount, above which no request may reach.
   const outside = paths.find((path) => path.startsWith("/") || path.split("/").includes(".."));
@@ -34,8 +44,18 @@ export async function announce(
     const reason = 'expected a relative path without ".."';
     throw new WeirError("InvalidArgument", `Cannot prefetch ${quoted(outside)}: ${reason}`);
   }
+  const requireWanted = () => {
+    if (signal?.aborted === true)
+      throw new WeirError("Cancelled", "Cannot prefetch files: the call was cancelled");
+  };
+  const fetch = async (window: readonly Piece[]) => {
+    requireWanted();
+    await client.transfers.keep(window, "hint");
+    await client.transfers.locateKept(window);
+  };
   let failure: { readonly code: string; readonly message: string } | undefined;
   for (const some of batchesOf(paths, maxResolvedFiles)) {
+    requireWanted();
     const files = { parent, paths: some };
     let response = await resolve(client, options, files);
     if (await gainsLease(client, response)) response = await resolve(client, options, files);
@@ -43,11 +63,18 @@ export async function announce(
       const layout = batchLayoutOf(found, response.token, options.config.client.readType);
       return layout ? [...piecesToKeep(layout, "hint")] : [];
     });
-    await client.transfers.keep(pieces, "hint");
-    await client.transfers.locateKept(pieces);
+    await pMap(windowsOf(pieces), fetch, { concurrency: windowsAtOnce });
     failure ??= response.outcomes.find((outcome) => outcome.kind === "failed");
   }
   if (failure !== undefined) throw new WeirError(knownCode(failure.code), failure.message);
+}
+
+function* windowsOf(pieces: readonly Piece[]): Generator<Piece[]> {
+  for (let start = 0, end = 0; start < pieces.length; start = end) {
+    for (let bytes = 0; end < pieces.length && bytes < windowBytes; end++)
+      bytes += pieces[end]!.range.length;
+    yield pieces.slice(start, end);
+  }
 }
 
 /** Resolves the files with one call, and caches those that a lease covers as their lookups would. */

@@ -6,7 +6,7 @@ import { quoted } from "../../lib/truncate-text.ts";
 import type { Paths } from "../paths.ts";
 import { streamItem } from "./read-files.ts";
 import { type BatchFile, type Item, resolveAll, type Stream } from "./resolver.ts";
-import { type Piece, piecesToKeep } from "./transfers.ts";
+import { type Piece, piecesToKeep, windowBytes, windowsAtOnce } from "./transfers.ts";
 
 export type Keep = NonNullable<BatchRead["keep"]>;
 
@@ -17,8 +17,6 @@ export interface CachedFile {
   readonly error: WeirError | undefined;
 }
 
-const windowBytes = 64 * 1024 * 1024;
-const windowsAtOnce = 3;
 const readsAtOnce = 8;
 
 /** Pieces to cache, and the items whose pieces are all in this window or in earlier ones. */

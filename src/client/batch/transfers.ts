@@ -21,6 +21,9 @@ import type { SharedParts } from "../shared-parts.ts";
 const localReadsAtOnce = 4;
 /** A hint covers this much of a file. Read-ahead has reached its full window by then. */
 export const maxHintedBytes = 64 * 1024 * 1024;
+/** Limits what one list has queued at the workers, where its user's reads wait too. */
+export const windowBytes = 64 * 1024 * 1024;
+export const windowsAtOnce = 3;
 
 /** A range within one stripe of a block file. */
 export interface Piece {

@@ -89,7 +89,10 @@ export class KernelServer implements DeviceListener {
     this.#unanswered = new PendingRequests({
       clock: options.clock,
       signalOf: pendingSignalOf,
-      onAbandoned: (unique) => this.#send(unique, { reply: emptyReply, errno: interrupted }),
+      onAbandoned: (unique) => {
+        this.#inFlight.get(unique)?.waiting?.abort();
+        this.#send(unique, { reply: emptyReply, errno: interrupted });
+      },
     });
   }
 
@@ -217,8 +220,9 @@ export class KernelServer implements DeviceListener {
       received.kind === "write" && message !== undefined
         ? { loan: message, ...received }
         : received;
-    const waiting = body.kind === "setlk" && body.waits ? new AbortController() : undefined;
-    this.#unanswered.add(unique, pid, body, waiting && (() => waiting.abort()));
+    const isLockWait = body.kind === "setlk" && body.waits;
+    const waiting = isLockWait || body.kind === "announce" ? new AbortController() : undefined;
+    this.#unanswered.add(unique, pid, body, isLockWait ? () => waiting!.abort() : undefined);
     const request: InFlight = { copy, kind: body.kind, waiting, isInterrupted: false };
     this.#inFlight.set(unique, request);
     const unwatch = body.kind === "flush" ? this.#releaseIfKilled(header) : undefined;
@@ -231,7 +235,7 @@ export class KernelServer implements DeviceListener {
       const isInterrupted = waiting?.signal.aborted === true && hasCode(error, "Cancelled");
       const isAwaited = this.#unanswered.settle(unique);
       if (isInterrupted && isAwaited && !request.isInterrupted) {
-        // This lock wait was cancelled in order to restart the mount's process. Pass the request to
+        // This wait was cancelled in order to restart the mount's process. Pass the request to
         // the new process, or run it again here if the restart was aborted.
         if (this.#parked === undefined) queueMicrotask(() => this.replay([copy!]));
         else this.#parked.push(copy!);

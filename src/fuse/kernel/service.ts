@@ -240,7 +240,7 @@ export class Service {
     this.#cachedListings.wantedMs = this.#leasedNameMs;
   }
 
-  /** `signal` cancels a lock wait. @throws WeirError from the underlying operation */
+  /** `signal` cancels a lock wait or a hint. @throws WeirError from the underlying operation */
   serve(header: Header, body: Served, signal?: AbortSignal): Promise<KernelResponse> {
     return this.saved.during(body, () => this.#serve(header, body, signal));
   }
@@ -362,7 +362,7 @@ export class Service {
       case "copyFileRange":
         return this.#copy(header, body);
       case "announce":
-        await this.#asCaller(header).files.announce(node, body.paths);
+        await this.#asCaller(header).files.announce(node, body.paths, signal);
         return { reply: bytesReply(new Uint8Array(output.ioctl.bytes)) };
     }
   }

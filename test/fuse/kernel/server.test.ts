@@ -1,6 +1,8 @@
 /** Tests the FUSE request server against a fake kernel. */
 import assert from "node:assert/strict";
-import { constants } from "node:fs";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { constants, readFileSync } from "node:fs";
 import { Activity } from "../../../src/fuse/activity.ts";
 import { Buffers } from "../../../src/fuse/kernel/buffers.ts";
 import { type Node, readNode, writeNode } from "../../../src/fuse/kernel/nodes.ts";
@@ -8,7 +10,9 @@ import { PageDropper } from "../../../src/fuse/kernel/caching/page-dropper.ts";
 import { KernelServer } from "../../../src/fuse/kernel/server.ts";
 import { Service, type ServiceOptions } from "../../../src/fuse/kernel/service.ts";
 import {
+  announceCommand,
   inHeader,
+  input,
   opcode,
   openFlag,
   outHeader,
@@ -75,8 +79,8 @@ class ServedFiles {
     });
   }
 
-  /** Sends a request and returns its reply. */
-  async ask(operation: number, node: number | Node, body: Buffer = Buffer.alloc(0), uid = 0) {
+  /** Sends a request and returns its id. */
+  send(operation: number, node: number | Node, body: Buffer = Buffer.alloc(0), uid = 0) {
     const unique = ++this.#unique;
     const message = Buffer.concat([Buffer.alloc(inHeader.bytes), body]);
     message.writeUInt32LE(message.length, inHeader.length);
@@ -87,6 +91,12 @@ class ServedFiles {
     message.writeUInt32LE(uid, inHeader.uid);
     message.writeUInt32LE(this.thread, inHeader.pid);
     this.#server.onRequest(message);
+    return unique;
+  }
+
+  /** Sends a request and returns its reply. */
+  async ask(...request: Parameters<ServedFiles["send"]>) {
+    const unique = this.send(...request);
     return await eventually("an answer", async () => this.answers.get(unique));
   }
 
@@ -125,6 +135,33 @@ describe("The FUSE request server", () => {
     assert.deepEqual(await served.ask(opcode.open, 1), { errno: -71, bytes: 16 });
     const missing = await served.ask(opcode.lookup, 1, Buffer.from("missing\0"));
     assert.deepEqual(missing, { errno: -2, bytes: 16 });
+  });
+
+  it("cancels the hint of a program that is told to stop", async () => {
+    const served = new ServedFiles();
+    let signal: AbortSignal | undefined;
+    served.files.announce = async (...args: unknown[]) => {
+      signal = args[2] as AbortSignal;
+      await once(signal, "abort");
+    };
+    // A signal stays pending while its process is stopped.
+    const child = spawn("sh", ["-c", "kill -STOP $$"]);
+    try {
+      served.thread = child.pid!;
+      const state = () => readFileSync(`/proc/${child.pid}/status`, "utf8");
+      await eventually("a stop", async () => state().includes("(stopped)") || undefined);
+      child.kill("SIGTERM");
+      const [hint, interrupt] = [Buffer.alloc(input.ioctl.bytes), Buffer.alloc(8)];
+      hint.writeUInt32LE(announceCommand, input.ioctl.command);
+      const unique = served.send(opcode.ioctl, rootInodeId, hint);
+      interrupt.writeUInt32LE(unique);
+      served.send(opcode.interrupt, rootInodeId, interrupt);
+      assert.equal(signal?.aborted, false);
+      const { errno } = await eventually("an answer", async () => served.answers.get(unique));
+      assert.deepEqual([errno, signal.aborted], [-4, true]);
+    } finally {
+      child.kill("SIGKILL");
+    }
   });
 
   it("serves a READDIR that is larger than any pooled buffer", async () => {

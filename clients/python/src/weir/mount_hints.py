@@ -4,7 +4,7 @@ import ctypes
 import errno
 import os
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from weir.mount_table import weir_mounts
 from weir.paths import StrPath
@@ -22,10 +22,19 @@ class MountHints:
         directories = (os.path.join(each.directory, "") for each in weir_mounts())
         self._mounts = sorted(directories, reverse=True)
 
-    def send(
-        self, paths: Iterable[StrPath], on_error: Callable[[OSError], None], *, follow: bool = True
-    ) -> list[StrPath]:
+    def send(self, paths: Iterable[StrPath], on_error: Callable[[OSError], None]) -> list[StrPath]:
         """Waits until the files are cached. Returns the paths that no mount takes."""
+        # Resolving a file's own name looks it up in the UFS, one at a time, so that comes last.
+        return self._send(
+            paths, on_error, {errno.ENOTDIR: _in_real_directory, errno.EINVAL: os.path.realpath}
+        )
+
+    def _send(
+        self,
+        paths: Iterable[StrPath],
+        on_error: Callable[[OSError], None],
+        resolvers: Mapping[int, Callable[[str], str]],
+    ) -> list[StrPath]:
         left: list[StrPath] = []
         by_mount = defaultdict(list)
         for path in paths:
@@ -38,15 +47,21 @@ class MountHints:
             error = _announce(mount, [os.fsencode(each.removeprefix(mount)) for each in its])
             if error is None:
                 continue
-            if error.errno in (errno.ENOTTY, errno.ENOSYS):
-                # The mount uses libfuse.
+            if error.errno in (errno.ENOTTY, errno.ENOSYS, errno.ENOTSUP):
+                # The mount uses libfuse, or acts as another user.
                 left += its
-            elif follow and error.errno in (errno.EINVAL, errno.ENOTDIR):
+            elif resolve := resolvers.get(error.errno or 0):
                 # Only the kernel knows where a symbolic link leads. It may well leave Weir.
-                self.send(map(os.path.realpath, its), on_error, follow=False)
+                untried = {code: each for code, each in resolvers.items() if code != error.errno}
+                self._send(map(resolve, its), on_error, untried)
             else:
                 on_error(error)
         return left
+
+
+def _in_real_directory(path: str) -> str:
+    directory, name = os.path.split(path)
+    return os.path.join(os.path.realpath(directory), name)
 
 
 def _announce(directory: str, paths: list[bytes]) -> OSError | None:

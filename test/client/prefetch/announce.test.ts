@@ -1,0 +1,46 @@
+import assert from "node:assert/strict";
+import { setImmediate } from "node:timers/promises";
+import { announce } from "../../../src/client/batch/announce.ts";
+import type { Piece } from "../../../src/client/batch/transfers.ts";
+import { rootInodeId } from "../../../src/lib/ids.ts";
+
+const size = 64 * 1024 * 1024;
+const layout = { status: { size }, blockSizeBytes: size, ufs: { writeId: 1 }, objectHolders: [] };
+
+describe("Announcing many large files to a mount", () => {
+  let files = { sent: 0, done: 0, mostQueued: 0 };
+
+  function run(onDone?: () => void, signal?: AbortSignal) {
+    const counts = (files = { sent: 0, done: 0, mostQueued: 0 });
+    const keep = async (pieces: Piece[]) => {
+      const count = pieces.reduce((sum, { range }) => sum + range.length, 0) / size;
+      counts.sent += count;
+      counts.mostQueued = Math.max(counts.mostQueued, counts.sent - counts.done);
+      await setImmediate();
+      counts.done += count;
+      onDone?.();
+    };
+    const read = async (_: unknown, { paths }: { paths: unknown[] }) => ({
+      outcomes: [],
+      layouts: paths.map(() => layout),
+    });
+    const client = { read, transfers: { keep, locateKept: () => undefined } };
+    const options = { config: { client: { readType: "CACHE" } } };
+    const paths = Array.from({ length: 200 }, (_, index) => `${index}`);
+    return announce(client as never, options as never, { parent: rootInodeId, paths }, signal);
+  }
+
+  it("queues only a few at the workers", async () => {
+    await run();
+    assert.deepEqual(files, { sent: 200, done: 200, mostQueued: 3 });
+  });
+
+  it("requests no more once it is cancelled", async () => {
+    const stop = new AbortController();
+    await assert.rejects(
+      run(() => stop.abort(), stop.signal),
+      { code: "Cancelled" },
+    );
+    assert.equal(files.sent, 3);
+  });
+});

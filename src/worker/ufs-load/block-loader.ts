@@ -75,7 +75,7 @@ export class BlockLoader {
 
   constructor(options: BlockLoaderOptions) {
     this.#options = options;
-    this.#ufs = new UfsReads(options);
+    this.#ufs = new UfsReads(options, options.blockStore.blockSizeBytes);
     setMaxListeners(0, this.#closing.signal);
   }
 

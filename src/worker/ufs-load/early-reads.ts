@@ -52,8 +52,16 @@ interface Kept extends Pick<FileStart, "stat" | "length" | "cancel"> {
   readonly untilMs: number;
 }
 
+interface EarlyReadsOptions {
+  readonly blockSizeBytes: number;
+  readonly onFetch: (mountId: MountId, bytes: number) => void;
+  readonly clock?: Clock;
+}
+
 export class EarlyReads {
-  readonly #onFetch: (mountId: MountId, bytes: number) => void;
+  /** Other workers own the later stripes, and would fetch them again. */
+  readonly #firstStripeBytes: number;
+  readonly #onFetch: EarlyReadsOptions["onFetch"];
   readonly #clock: Clock;
   /** Oldest first. */
   readonly #kept = new Map<string, Kept>();
@@ -64,7 +72,8 @@ export class EarlyReads {
   #lookups = 0;
   readonly #habits = lru<MountId, { credit: number; length: number; untilMs: number }>(1024);
 
-  constructor(onFetch: (mountId: MountId, bytes: number) => void, clock: Clock = systemClock) {
+  constructor({ blockSizeBytes, onFetch, clock = systemClock }: EarlyReadsOptions) {
+    this.#firstStripeBytes = Math.min(stripeBytes, blockSizeBytes);
     this.#onFetch = onFetch;
     this.#clock = clock;
   }
@@ -78,7 +87,7 @@ export class EarlyReads {
   ): Promise<UfsStat | undefined> {
     const habit = this.#habitOf(at);
     const guess = habit !== undefined && habit.credit >= credits.needed ? habit.length : 0;
-    const length = Math.min(stripeBytes, wanted.length ?? guess);
+    const length = Math.min(this.#firstStripeBytes, wanted.length ?? guess);
     const isFetched = length > 0 && this.#keptBytes < maxBytes;
     const take = (start: FileStart) => this.#keep(at, start);
     const stat = await at.ufs.stat(
@@ -99,7 +108,7 @@ export class EarlyReads {
     at: MountedPath,
     read: ReadOptions & { readonly signal: AbortSignal },
   ): Promise<Uint8Array | undefined> {
-    if (read.offset >= stripeBytes) return undefined;
+    if (read.offset >= this.#firstStripeBytes) return undefined;
     const [key, end] = [keyOf(at), read.offset + read.length];
     if (read.offset === 0) this.#learn(at, end);
     const kept = this.#kept.get(key);

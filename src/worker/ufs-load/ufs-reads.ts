@@ -34,19 +34,23 @@ export class UfsReads {
   missBytes = 0;
   /** The fetches that are not reported yet. */
   readonly byMount = new MountCounters();
-  readonly early = new EarlyReads((mountId, bytes) => {
-    this.bytes += bytes;
-    this.byMount.of(mountId).fetchRequests++;
-    this.byMount.of(mountId).fetchedBytes += bytes;
-  });
+  readonly early: EarlyReads;
   readonly #options: UfsReadsOptions;
   readonly #refusals = new LRUCache<string, { ufs: UnderFileSystem; error: WeirError }>({
     max: 1024,
     ttl: refusalMs,
   });
 
-  constructor(options: UfsReadsOptions) {
+  constructor(options: UfsReadsOptions, blockSizeBytes: number) {
     this.#options = options;
+    this.early = new EarlyReads({
+      blockSizeBytes,
+      onFetch: (mountId, bytes) => {
+        this.bytes += bytes;
+        this.byMount.of(mountId).fetchRequests++;
+        this.byMount.of(mountId).fetchedBytes += bytes;
+      },
+    });
   }
 
   /**

@@ -26,7 +26,9 @@ describe("EarlyReads", function () {
       options: bucket.mountOptions,
     });
   });
-  beforeEach(() => (early = new EarlyReads(() => undefined, clock)));
+  beforeEach(() => {
+    early = new EarlyReads({ blockSizeBytes: 2 * mib, onFetch: () => undefined, clock });
+  });
   afterEach(() => early.close());
   after(async () => {
     await ufs.close();
@@ -54,6 +56,11 @@ describe("EarlyReads", function () {
     assert.deepEqual(await read({ offset: 96 }), contentOf(file, 96, 4000));
     assert.deepEqual(await read({ length: 96 }), contentOf(file, 0, 96));
     assert.equal(await read(), undefined);
+  });
+
+  it("fetches only the first stripe, which ends with a small block", async () => {
+    const { read } = await lookUp(8 * mib);
+    assert.equal((await read({ length: 8 * mib }))?.length, 2 * mib);
   });
 
   it("does not report old attributes, which can change without the fingerprint", async () => {

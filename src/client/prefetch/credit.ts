@@ -13,7 +13,7 @@ interface Read {
 export class Credit {
   /** Bytes that were requested from the UFS and have not been read. */
   unreadBytes = 0;
-  /** The number of directories in which files were read. */
+  /** The number of directories in which files were read, except those that were left out. */
   directories = 0;
   /** The number of those whose size is known, and their files. */
   readonly #listed = { directories: 0, files: 0 };
@@ -32,8 +32,8 @@ export class Credit {
   }
 
   /** Counts a file that was not read before. */
-  onRead(directory: symbol, size: number): void {
-    this.#reads++;
+  onRead(directory: symbol, size: number, isLeftOut: boolean): void {
+    if (!isLeftOut) this.#reads++;
     this.#readBytes += size;
     this.#previous = this.#latest;
     this.#latest = { directory };
@@ -44,6 +44,14 @@ export class Credit {
     this.#latest!.place = read.place;
     if (read.countedFiles === 0) this.#listed.directories++;
     this.#listed.files += read.files - read.countedFiles;
+  }
+
+  /** Removes a listed directory from the estimate of the share that was read. Its bytes still count. */
+  leaveOut({ reads, files }: { reads: number; files: number }): void {
+    this.directories--;
+    this.#reads -= reads;
+    this.#listed.directories--;
+    this.#listed.files -= files;
   }
 
   /** Reads in order are dense from the start, so their density does not tell how far they will go. */

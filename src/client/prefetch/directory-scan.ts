@@ -11,6 +11,7 @@ import {
   creditRatio,
   filesPerRead,
   maxBulkLoadFiles,
+  minCreditRatio,
   nearNames,
 } from "../../rpc/protocol/bulk-reads.ts";
 import type { Credit } from "./credit.ts";
@@ -67,6 +68,8 @@ export class DirectoryScan {
   #credit: Credit | undefined;
   /** The size of this directory that `#credit` knows of. */
   #countedFiles = 0;
+  /** Whether `#credit` has stopped taking this directory as evidence for its siblings. */
+  #isLeftOut = false;
   /** The places in `#names` of the latest reads. */
   #places: number[] = [];
   #isInUse = false;
@@ -98,6 +101,7 @@ export class DirectoryScan {
       this.#credit = credit;
       credit.directories++;
       this.#countedFiles = 0;
+      this.#isLeftOut = false;
       this.#charged.clear();
       this.#read.clear();
       this.#parts.clear();
@@ -106,7 +110,7 @@ export class DirectoryScan {
       this.isLocated = false;
     }
     this.#readMs = nowMs;
-    if (!this.#read.has(inode)) credit.onRead(this.#id, size);
+    if (!this.#read.has(inode)) credit.onRead(this.#id, size, this.#isLeftOut);
     this.#read.add(inode);
     this.refund(inode);
   }
@@ -168,8 +172,7 @@ export class DirectoryScan {
     const place = this.#placeOf(name);
     if (place === undefined) return [];
     const files = Math.max(this.#names.length, listing.self.status.size);
-    this.#credit!.onListed({ place, files, countedFiles: this.#countedFiles });
-    this.#countedFiles = files;
+    this.#count(place, files);
     if (!this.#isInUse) {
       const places = [...this.#places.filter((each) => each !== place), place].slice(-leadingReads);
       const isInOrder =
@@ -193,6 +196,16 @@ export class DirectoryScan {
       this.#parts.set(first, part);
       return part;
     });
+  }
+
+  #count(place: number, files: number): void {
+    const [credit, reads] = [this.#credit!, this.#read.size];
+    credit.onListed({ place, files, countedFiles: this.#isLeftOut ? files : this.#countedFiles });
+    this.#countedFiles = files;
+    if (this.#isLeftOut || minCreditRatio * reads < files - reads) return;
+    // The lowest ratio pays for the rest here. These reads would make a sample of siblings look dense.
+    this.#isLeftOut = true;
+    credit.leaveOut({ reads, files });
   }
 
   #partsNear(name: string): Part[] {

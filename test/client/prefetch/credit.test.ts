@@ -39,6 +39,22 @@ describe("The credit for prefetching", () => {
     assert.ok(fetched <= 4 * sample.length, `${fetched} files`);
   });
 
+  for (const [whole, each] of [
+    [5, 5],
+    [10, 3],
+    [15, 5],
+  ] as const) {
+    it(`fetches at most 4 bytes per byte for ${whole} whole directories and ${each} % of others`, () => {
+      const reads = shuffled([...Array(100 * whole).keys()], 1);
+      for (let directory = whole; reads.length < 2000; directory++) {
+        const places = shuffled([...Array(100).keys()], directory).slice(0, each);
+        reads.push(...places.map((place) => 100 * directory + place));
+      }
+      const { fetched } = costsOf(reads, 100);
+      assert.ok(fetched <= 4 * reads.length, `${fetched} files`);
+    });
+  }
+
   for (const [files, perDirectory] of [
     [5000, 100],
     [5000, 5000],

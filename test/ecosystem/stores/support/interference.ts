@@ -54,6 +54,8 @@ export function describeInterference(site: Site, store: () => TestStore): void {
       };
       tap.beforeCall = async (request) => !isChange(request) || denial;
       await sh(script);
+      // An overwrite is queued at FUSE's release, which close(2) does not wait for.
+      await eventually("the change to be queued", async () => (await failures()).size > 0, waitMs);
       await bucket.put(key, content);
       // An attempt that has already compared versions must end, since some stores have no conditions.
       const before = await failures();

@@ -127,7 +127,8 @@ export class UfsLister {
   }
 
   /**
-   * Lists a page or a single name. Returns undefined for a deleted directory.
+   * Lists a page or a single name. Returns undefined for a deleted directory. Only its own retries
+   * pass `failedAtMs`.
    * @throws WeirError the UFS's error; `Unavailable` if no worker is live or a pending rename does
    *   not finish; the reason of `signal`
    */
@@ -135,8 +136,9 @@ export class UfsLister {
     directory: InodeId,
     request: ListRequest,
     signal: AbortSignal,
+    failedAtMs?: number,
   ): Promise<Listing | undefined> {
-    const { propose, clock, moveOf } = this.#options;
+    const { reader, propose, clock, moveOf } = this.#options;
     let location = this.#locationOf(directory);
     if (location !== undefined) this.#checkWorkers();
     const untilMs = clock.monotonicMs() + moveTimeoutMs;
@@ -172,10 +174,12 @@ export class UfsLister {
       signal,
       request,
     );
-    if (this.#awaitsOutage(directory, mount, result) && request.hint !== "known") {
-      await sleepOn(clock, outagePauseMs, signal);
-      signal.throwIfAborted();
-      return this.list(directory, { ...request, worker: undefined, earlyRead: undefined }, signal);
+    const hasFallback = request.hint === "known" || inodeOf(reader, directory)?.loaded !== false;
+    if (this.#awaitsOutage(mount, result, failedAtMs) && !hasFallback) {
+      const firstMs = failedAtMs ?? clock.monotonicMs();
+      await this.#pause(signal);
+      const plain = { ...request, worker: undefined, earlyRead: undefined };
+      return this.list(directory, plain, signal, firstMs);
     }
     const disks = result.kind === "listed" ? result.disks : undefined;
     if (disks !== undefined && disksWith(mount, disks)?.length !== mount.disks?.length) {
@@ -285,7 +289,7 @@ export class UfsLister {
 
   /**
    * Returns the entries that exist, named by their paths. With `onRefused`, a path that the UFS
-   * refuses does not fail the others.
+   * refuses does not fail the others. Waits out a short outage.
    * @throws WeirError the UFS's error
    */
   async statPaths(
@@ -300,12 +304,17 @@ export class UfsLister {
     const parts = Array.from(new Set(paths.map(({ worker }) => worker)), async (worker) => {
       const own = paths.filter((each) => each.worker === worker);
       const skipsRefused = onRefused && paths.length > 1;
-      const limits = { worker, timeoutMs: lookupTimeoutMs };
-      const result = await this.#run(
-        { ...task, paths: own, skipsRefused, after: undefined, limit: 0 },
-        signal,
-        limits,
-      );
+      const run = (asked: readonly PathRequest[], on?: WorkerId) =>
+        this.#run({ ...task, paths: asked, skipsRefused, after: undefined, limit: 0 }, signal, {
+          worker: on,
+          timeoutMs: lookupTimeoutMs,
+        });
+      let result = await run(own, worker);
+      const firstMs = this.#options.clock.monotonicMs();
+      while (this.#awaitsOutage(mount, result, firstMs)) {
+        await this.#pause(signal);
+        result = await run(own.map((each) => ({ ...each, earlyRead: undefined })));
+      }
       if (result.kind !== "listed") throw failureOf(result, operation);
       for (const path of result.refused ?? []) onRefused?.(path);
       return result.entries;
@@ -348,17 +357,18 @@ export class UfsLister {
     return at && this.#options.moveOf(at.mount.id, at.path) === undefined ? at : undefined;
   }
 
-  /**
-   * Returns whether to repeat a failed listing. A loaded directory has metadata to fall back on, and
-   * a long outage must not delay every caller.
-   */
-  #awaitsOutage(directory: InodeId, mount: Mount, result: TaskResult): boolean {
-    const { reader, waits } = this.#options;
-    const isUnavailable = result.kind === "failed" && result.code === "Unavailable";
-    if (!waits.noteListing(mount.id, { isUnavailable })) return false;
-    const isRemote = (mount.layers ?? [mount]).some(({ uri }) => !uri.startsWith("file:"));
-    const isLoaded = inodeOf(reader, directory)?.loaded !== false;
-    return isRemote && !isLoaded;
+  /** Records a result, and returns whether a caller that has nothing cached should ask again. */
+  #awaitsOutage(mount: Mount, result: TaskResult, failedAtMs: number | undefined): boolean {
+    const error = result.kind === "failed" ? knownCode(result.code) : undefined;
+    return (
+      this.#options.waits.noteOutcome(mount.id, error, failedAtMs) &&
+      (mount.layers ?? [mount]).some(({ uri }) => !uri.startsWith("file:"))
+    );
+  }
+
+  async #pause(signal: AbortSignal): Promise<void> {
+    await sleepOn(this.#options.clock, outagePauseMs, signal);
+    signal.throwIfAborted();
   }
 
   /** Looks up the requested entries that a rename of the directory has not been able to move. */

@@ -7,7 +7,7 @@
  */
 import { linkAbort } from "../../lib/abort.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { toWeirError } from "../../lib/errors.ts";
+import { type ErrorCode, toWeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { abortable } from "../runtime/signals.ts";
@@ -20,6 +20,11 @@ const checkBackoffFactor = 4;
 const silentWaitMs = 100;
 /** A caller that has nothing cached waits for this much of an outage. */
 const outageWaitMs = 20_000;
+/**
+ * The part of an outage that has passed when a worker reports a timeout. Counting it lets the UFS's
+ * error reach the client before that gives up.
+ */
+const workerTimeoutMs = 10_000;
 /** A failure that comes this long after the previous one belongs to another outage. */
 const outageGapMs = 60_000;
 const maxPaused = 10_000;
@@ -50,7 +55,7 @@ export class WaitPolicy {
    * this, a path lookup would wait in full for each of its directories.
    */
   readonly #silentMounts = new Set<MountId>();
-  /** The first and the latest failed listing of each unreachable UFS. */
+  /** The start of the outage and the latest failure of each unreachable UFS. */
   readonly #outages = new Map<MountId, { readonly firstMs: number; readonly lastMs: number }>();
 
   constructor(options: WaitPolicyOptions) {
@@ -133,17 +138,22 @@ export class WaitPolicy {
     return this.#silentMounts.has(mountId);
   }
 
-  /** Records a listing's outcome. Returns true during an outage that is still worth waiting out. */
-  noteListing(mountId: MountId, { isUnavailable }: { isUnavailable: boolean }): boolean {
-    if (!isUnavailable) {
+  /**
+   * Records the outcome of a request, which first failed at `failedAtMs`, if at all.
+   * Returns true during an outage that is still worth waiting out.
+   */
+  noteOutcome(mountId: MountId, error: ErrorCode | undefined, failedAtMs = Infinity): boolean {
+    if (error !== "Unavailable" && error !== "DeadlineExceeded") {
       this.#outages.delete(mountId);
       return false;
     }
     const lastMs = this.#options.clock.monotonicMs();
     const known = this.#outages.get(mountId);
-    const firstMs = known && lastMs - known.lastMs < outageGapMs ? known.firstMs : lastMs;
+    const startMs = lastMs - (error === "DeadlineExceeded" ? workerTimeoutMs : 0);
+    const firstMs = known && lastMs - known.lastMs < outageGapMs ? known.firstMs : startMs;
     this.#outages.set(mountId, { firstMs, lastMs });
-    return lastMs - firstMs < outageWaitMs;
+    // Each success ends the outage, so a request that alone keeps failing needs its own limit.
+    return lastMs - Math.min(firstMs, failedAtMs) < outageWaitMs;
   }
 
   /** Makes callers wait in full again for a mount whose UFS responds. */

@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { eventually } from "../../support/eventually.ts";
-import { entryOf } from "../state/machine-fixture.ts";
+import { entryOf, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, ObservedMachine } from "../support/leader-fixture.ts";
 import { syncDefaults } from "../support/sync-options.ts";
 
@@ -82,6 +83,59 @@ describe("UfsObserver", () => {
     asked.length = 0;
     await assert.rejects(observer.load(machine.at("/long").id, never), { code: "Unavailable" });
     assert.equal(asked.length, 1);
+  });
+
+  describe("with an overloaded bucket", () => {
+    /** The errors of the next tasks, except those for the directory `healthy`. */
+    let errors: string[];
+    const idOf = (path: string) => fixture.machine.at(path).id;
+    const calls = {
+      attributes: () => observer.loadAttributes([idOf("/m/f")], never),
+      "a first listing": () => observer.load(idOf("/m/d"), never),
+      "a first lookup": () => observer.loadName(idOf("/m/d"), "f", never),
+    };
+
+    /** Advances the clock, a second at a time, until the call ends. */
+    async function finish(call: Promise<void>, meanwhile?: () => Promise<unknown>) {
+      const ended = Promise.allSettled([call]);
+      while (!(await Promise.race([ended, nextTurn(false)]))) {
+        await meanwhile?.();
+        fixture.clock.advance(1000);
+      }
+      return call;
+    }
+
+    beforeEach(async () => {
+      errors = [];
+      lister(({ taskId, path, paths = [] }) => {
+        const code = path === "healthy" ? undefined : errors.shift();
+        if (code !== undefined) return { kind: "failed", taskId, code, message: "no response" };
+        return { kind: "listed", taskId, entries: paths.map((at) => entryOf(at.path)), last: true };
+      });
+      await observer.load(rootInodeId, never);
+      const bucket = { uri: "s3://m", readOnly: false, options: {} };
+      fixture.machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...bucket });
+      const entries = [
+        entryOf("d", { kind: "directory" }),
+        entryOf("f", { attributesPending: true }),
+        entryOf("healthy", { kind: "directory" }),
+      ];
+      fixture.machine.done(pageOf(idOf("/m"), entries));
+    });
+
+    for (const [what, call] of Object.entries(calls)) {
+      it(`waits out a timeout and the circuit breaker for ${what}`, async () => {
+        errors = ["DeadlineExceeded", "Unavailable"];
+        await finish(call());
+        assert.deepEqual(errors, []);
+      });
+
+      it(`gives up on ${what} although other requests succeed`, async () => {
+        errors = Array<string>(30).fill("Unavailable");
+        const other = () => observer.syncName(idOf("/m/healthy"), "f", never);
+        await assert.rejects(finish(call(), other), { code: "Unavailable" });
+      });
+    }
   });
 
   it("prefetches subdirectories within its budget", async () => {

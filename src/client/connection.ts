@@ -157,9 +157,9 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     logger,
     deadlineMs: attemptTimeoutMs(operationTimeoutMs),
   });
-  const blocks = withTokenRenewal(transport, async (token) => {
+  const blocks = withTokenRenewal(transport, (token) => {
     const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
-    return (await masters.call(masterApi.renewBlockToken, { token }, limits)).token;
+    return masters.call(masterApi.renewBlockToken, { token }, limits);
   });
   const inodes: InodeClient = new InodeClient({
     masters,

@@ -8,7 +8,7 @@ import type { BlockClient } from "../blocks/types.ts";
 import { type Clock, systemClock, waitAtMost } from "../lib/clock.ts";
 import { lru } from "../lib/collections/lru.ts";
 import { hasCode } from "../lib/errors.ts";
-import type { BlockToken } from "../security/block-tokens.ts";
+import { type BlockToken, type TokenRenewal, withExtension } from "../security/block-tokens.ts";
 
 /** Limits the write tokens and the owners of read tokens whose renewals are remembered. */
 const maxRenewals = 10_000;
@@ -18,7 +18,7 @@ const earlyPart = 1 / 10;
 const renewalWaitMs = 3000;
 
 interface Renewals {
-  latest?: BlockToken;
+  latest?: TokenRenewal;
   /** When `latest` expires by the client's wall clock. */
   untilMs: number;
   running?: Promise<void> | undefined;
@@ -27,7 +27,7 @@ interface Renewals {
 /** Returns a client that renews tokens, and repeats a request once if its token is rejected. */
 export function withTokenRenewal(
   client: BlockClient,
-  renew: (token: BlockToken) => Promise<BlockToken>,
+  renew: (token: BlockToken) => Promise<TokenRenewal>,
   clock: Pick<Clock, "wallMs"> = systemClock,
 ): BlockClient {
   const renewals = lru<string, Renewals>(maxRenewals);
@@ -35,7 +35,7 @@ export function withTokenRenewal(
   function latest(token: BlockToken): BlockToken {
     const renewed = renewals.get(keyOf(token))?.latest;
     if (renewed === undefined) return token;
-    return token.mode === "read" ? { ...token, extension: renewed.extension } : renewed;
+    return renewed.extensionKey ? withExtension(token, renewed.extensionKey) : renewed.token;
   }
 
   function startRenewal(token: BlockToken): Promise<void> {
@@ -45,7 +45,7 @@ export function withTokenRenewal(
       const askedMs = clock.wallMs();
       known.latest = await renew(token);
       // Count from the request, or a clock that is ahead would renew the token for every read.
-      known.untilMs = askedMs + lifetimeMsOf(known.latest);
+      known.untilMs = askedMs + lifetimeMsOf(known.latest.token);
     };
     return (known.running ??= run().finally(() => (known.running = undefined)));
   }

@@ -61,10 +61,7 @@ const claimFields = {
 };
 const claims = struct(claimFields);
 
-/**
- * Keeps all read tokens of one owner valid until `expiresAtMs`. Masters would renew any of them
- * without a further check, so one signature per owner grants no more than one per token.
- */
+/** Keeps one read token valid until `expiresAtMs`. See `withExtension`. */
 const extension = struct({ expiresAtMs: unsigned(), signature: text });
 const extensionClaims = struct({ owner: text, expiresAtMs: unsigned() });
 
@@ -74,6 +71,24 @@ export const blockToken = struct({
   extension: appended(extension),
 });
 export type BlockToken = Infer<typeof blockToken>;
+
+/**
+ * Signs extensions until `expiresAtMs` for all read tokens of one owner, which masters would renew
+ * without a further check. It must not be sent to workers: a NATS server could then extend every
+ * token of that owner that it has ever seen.
+ */
+const extensionKey = struct({ expiresAtMs: unsigned(), key: text });
+type ExtensionKey = Infer<typeof extensionKey>;
+
+/** A renewed token. A read token comes with the key of its extension. */
+export const tokenRenewal = struct({ token: blockToken, extensionKey: appended(extensionKey) });
+export type TokenRenewal = Infer<typeof tokenRenewal>;
+
+/** Returns a read token with an extension that is valid for no other token. */
+export function withExtension(token: BlockToken, { expiresAtMs, key }: ExtensionKey) {
+  const signature = createHmac("sha256", key).update(token.signature).digest("base64");
+  return { ...token, extension: { expiresAtMs, signature } };
+}
 
 /** Returns a 132-bit digest of a UFS location, so that long paths do not enlarge tokens. */
 export function locationDigest(location: {
@@ -119,6 +134,11 @@ function signer(secret: ClusterSecret, purpose: string) {
 }
 const tokenSigner = oncePerSecret((secret) => signer(secret, "weir block tokens"));
 const extensionSigner = oncePerSecret((secret) => signer(secret, "weir block token extensions"));
+
+function extensionKeyOf(secret: ClusterSecret, owner: string, expiresAtMs: number): ExtensionKey {
+  const key = extensionSigner(secret)(encode(extensionClaims, { owner, expiresAtMs }));
+  return { expiresAtMs, key };
+}
 
 /** Signs and verifies block tokens. */
 export class BlockTokens {
@@ -182,19 +202,19 @@ export class BlockTokens {
   }
 
   /** Adds an extension of `lifetimeMs` from now. The caller must have authenticated the owner. */
-  extend(token: BlockToken): BlockToken {
+  extend(token: BlockToken): TokenRenewal {
     const expiresAtMs = Math.floor(this.#clock.wallMs()) + this.lifetimeMs;
-    const message = encode(extensionClaims, { owner: token.owner, expiresAtMs });
-    const signature = extensionSigner(this.#keyring.current)(message);
-    return { ...token, extension: { expiresAtMs, signature } };
+    const key = extensionKeyOf(this.#keyring.current, token.owner, expiresAtMs);
+    return { token: withExtension(token, key), extensionKey: key };
   }
 
-  #isExtended({ mode, owner, extension }: BlockToken): boolean {
-    if (mode !== "read" || extension === undefined) return false;
-    const { expiresAtMs, signature } = extension;
+  #isExtended(token: BlockToken): boolean {
+    if (token.mode !== "read" || token.extension === undefined) return false;
+    const { expiresAtMs, signature } = token.extension;
     if (expiresAtMs <= this.#clock.wallMs()) return false;
-    const message = encode(extensionClaims, { owner, expiresAtMs });
-    return this.#secretOf(signature, (secret) => extensionSigner(secret)(message)) !== undefined;
+    const sign = (secret: ClusterSecret) =>
+      withExtension(token, extensionKeyOf(secret, token.owner, expiresAtMs)).extension.signature;
+    return this.#secretOf(signature, sign) !== undefined;
   }
 
   /** Returns whether this cluster signed the token, which may have expired. */

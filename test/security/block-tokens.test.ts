@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createSecretKey, randomBytes } from "node:crypto";
 import { withTokenRenewal } from "../../src/client/token-renewal.ts";
 import { systemClock } from "../../src/lib/clock.ts";
-import { type BlockToken, BlockTokens } from "../../src/security/block-tokens.ts";
+import { type BlockToken, BlockTokens, withExtension } from "../../src/security/block-tokens.ts";
 import { Keyring } from "../../src/security/keyring.ts";
 import { activeEntry, retiredEntry, Revocations } from "../../src/security/revocations.ts";
 import { secretFingerprint } from "../../src/security/tls/credentials.ts";
@@ -15,7 +15,7 @@ describe("A block token that is renewed during a rotation", () => {
     const forged = tokens.issue({ mode: "read", owner: "thief", grants: [] });
     revocations.add([activeEntry(secretFingerprint(secrets[1]))]);
     const renewed = tokens.reissue(forged);
-    const extended = tokens.extend(forged);
+    const extended = tokens.extend(forged).token;
     assert.ok(tokens.isAuthentic(renewed));
     revocations.add([retiredEntry(secretFingerprint(secrets[0]))]);
     assert.ok(!tokens.isAuthentic(renewed));
@@ -38,14 +38,24 @@ describe("The extension of a read token", () => {
     const others = [issue("bob"), issue("ann", "write"), issue("ann", "create")];
     others.push({ ...issue("bob"), owner: "ann" }, { ...own, mayLoad: true });
     nowMs += lifetimeMs;
-    const extension = tokens.extend(issue("ann")).extension!;
+    const key = tokens.extend(issue("ann")).extensionKey!;
     const refuses = (token: BlockToken) =>
       assert.throws(() => tokens.verify(token), { code: "Unauthenticated" });
-    tokens.verify({ ...own, extension });
-    for (const token of others) refuses({ ...token, extension });
+    tokens.verify(withExtension(own, key));
+    for (const token of others) refuses(withExtension(token, key));
     nowMs += lifetimeMs;
-    refuses({ ...own, extension });
-    refuses({ ...own, extension: { ...extension, expiresAtMs: nowMs + 1 } });
+    refuses(withExtension(own, key));
+    refuses(withExtension(own, { ...key, expiresAtMs: nowMs + 1 }));
+  });
+
+  it("does not let an observer keep another token of the owner valid", async () => {
+    const [captured, ...inUse] = [issue("ann"), issue("ann"), issue("ann")];
+    const client = withTokenRenewal({} as never, async (token) => tokens.extend(token), clock);
+    nowMs += lifetimeMs;
+    for (const token of inUse) {
+      const { extension } = tokens.verify(await client.currentToken!(token));
+      assert.throws(() => tokens.verify({ ...captured, extension }), { code: "Unauthenticated" });
+    }
   });
 
   it("is requested once per owner and lifetime, for any number of files", async () => {

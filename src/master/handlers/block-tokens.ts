@@ -74,7 +74,7 @@ export function serveBlockTokens(server: MasterServer, parts: MasterParts): void
     }
     // Renew a read token without checking permissions again: like a file descriptor, it survives
     // chmod and unlink. It covers only immutable bytes that its owner was allowed to read.
-    if (token.mode === "read") return { token: blockTokens.extend(token) };
+    if (token.mode === "read") return blockTokens.extend(token);
     const renewed =
       token.mode === "create" ? undefined : writeToken(parts, token.grants[0]!, token.owner);
     if (renewed === undefined)

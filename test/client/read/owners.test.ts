@@ -119,7 +119,7 @@ describe("an expired block token", () => {
       } as unknown as BlockClient;
       const renew = async () => {
         counts.renewals++;
-        return tokenAt(nowMs);
+        return { token: tokenAt(nowMs) };
       };
       const client = withTokenRenewal(worker, renew, { wallMs: () => nowMs + skewMs });
       for (const id of all) {

@@ -12,7 +12,7 @@ import { withTokenRenewal } from "../../../src/client/token-renewal.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
-import type { BlockToken } from "../../../src/security/block-tokens.ts";
+import { type BlockToken, withExtension } from "../../../src/security/block-tokens.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { firstRead, firstReadOf, openRawBlocks, readText } from "../../support/raw-blocks.ts";
@@ -31,8 +31,8 @@ describe("Block tokens", () => {
   let user: WeirClient;
   let raw: BlockClient;
 
-  const renew = async (token: BlockToken) =>
-    (await user.masters.call(masterApi.renewBlockToken, { token }, limits)).token;
+  const renew = (token: BlockToken) =>
+    user.masters.call(masterApi.renewBlockToken, { token }, limits);
   const anyWorker = async () => (await admin.inodes.workers.live())[0]!.id;
 
   before(async () => {
@@ -68,7 +68,7 @@ describe("Block tokens", () => {
     assert.equal(await readText(withTokenRenewal(raw, renew), await anyWorker(), read), "data");
     await assert.rejects(renew({ ...read.token!, grants: [] }), rejected);
     await assert.rejects(renew(foreign.token!), rejected);
-    const token = { ...foreign.token!, extension: (await renew(read.token!)).extension };
+    const token = withExtension(foreign.token!, (await renew(read.token!)).extensionKey!);
     await assert.rejects(readText(raw, await anyWorker(), { ...foreign, token }), rejected);
   });
 

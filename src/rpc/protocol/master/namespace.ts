@@ -19,7 +19,7 @@ import { blockFileId, inodeId as inode, sessionId as session, writeId } from "..
 import { fileLock } from "../../inode-rules/locks.ts";
 import { method } from "../../tcp/method.ts";
 import { fileLayout, fileStatus } from "../namespace.ts";
-import { blockToken } from "../../../security/block-tokens.ts";
+import { blockToken, tokenRenewal } from "../../../security/block-tokens.ts";
 import { consistency, appliedIndex, optionalCaller, holder } from "./fields.ts";
 import { clientProperties, propertyFaultSchema } from "../../../lib/object-properties.ts";
 
@@ -265,14 +265,10 @@ export const namespaceMethods = {
   ),
   /**
    * Renews a block token that was issued to this client, even if it has expired. A write token is
-   * renewed only while its write lease still exists. A read token gets an `extension`, which the
-   * client can add to all read tokens with the same owner.
+   * renewed only while its write lease still exists. A read token comes with a key, with which the
+   * client can extend all read tokens with the same owner.
    */
-  renewBlockToken: method(
-    "renewBlockToken",
-    struct({ token: blockToken }),
-    struct({ token: blockToken }),
-  ),
+  renewBlockToken: method("renewBlockToken", struct({ token: blockToken }), tokenRenewal),
   /** Tells a worker whether a block file's write lease exists, and how much of it is committed. */
   writeState: method(
     "writeState",

@@ -5,6 +5,7 @@ import os
 import re
 import socket
 import struct
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -35,11 +36,15 @@ def weir_mounts(*, any_owner: bool = False) -> list[Mount]:
 
 def find_mount(cluster_id: str) -> Path | None:
     """Returns a responsive mount of the cluster's whole namespace, if there is one."""
+    return next(find_mounts(cluster_id), None)
+
+
+def find_mounts(cluster_id: str) -> Iterator[Path]:
+    """Yields the responsive mounts of the cluster's whole namespace."""
     for mount in weir_mounts():
         about = _describe(mount) if mount.root == "/" else {}
         if about.get("clusterId") == cluster_id and about.get("rootInode") == _ROOT_INODE:
-            return mount.directory
-    return None
+            yield mount.directory
 
 
 def _describe(mount: Mount) -> dict[str, Any]:

@@ -384,8 +384,8 @@ export interface FileSystem {
   keepListing(directory: InodeId, wantedMs: number): KeptListing | undefined;
   /**
    * Prefetches files that will be read soon, and their metadata. Paths are relative to `parent`, and
-   * symbolic links are not followed.
-   * @throws WeirError the first error of a path, after trying all; `InvalidArgument` at once for "..";
+   * symbolic links are not followed. The result does not depend on the files: failures are ignored.
+   * @throws WeirError `InvalidArgument` for an absolute path or "..";
    *   `Cancelled` if `signal` has stopped further requests
    */
   announce(parent: InodeId, paths: readonly string[], signal?: AbortSignal): Promise<void>;

@@ -207,7 +207,7 @@ export class MountView extends DerivedFiles {
     paths: readonly string[],
     signal?: AbortSignal,
   ): Promise<void> {
-    // The kernel does not check these paths, so the result would reveal names in closed directories.
+    // The kernel does not check these paths, so the caller could load files in closed directories.
     if (this.#isElevated)
       throw new WeirError(
         "NotSupported",

@@ -78,17 +78,33 @@ def test_a_mount_prefetches_without_a_gateway(weir_cluster, tmp_path, sent, capl
 
 
 def test_a_linked_directory_costs_no_lookup_per_file(weir_cluster, tmp_path, monkeypatch):
-    mount_files(weir_cluster.client, tmp_path, [b"a"])
+    mount_files(weir_cluster.client, tmp_path, [b"a"] * 3)
     link = weir_cluster.mount_point / "samples" / "latest"
     link.symlink_to(f"../{tmp_path.name}")
     seen, lstat = [], os.lstat
     with monkeypatch.context() as patch:
         patch.setattr(os, "lstat", lambda path: seen.append(os.path.basename(path)) or lstat(path))
-        list(PrefetchSampler([0], [link / "0"]))
+        list(PrefetchSampler(range(3), [link / name for name in "012"]))
         settle()
-    assert {"latest", "0"} & set(seen) == {"latest"}
-    (tmp_path / "0").unlink()
-    assert (link / "0").read_bytes() == b"a"
+    assert {"latest", *"012"} & set(seen) == {"latest", "0"}
+    (tmp_path / "2").unlink()
+    assert (link / "2").read_bytes() == b"a"
+
+
+@pytest.mark.parametrize("option", ["ro", "transport=native"])
+def test_prefetches_for_other_kinds_of_mount(weir_cluster, tmp_path, option, sent, caplog):
+    names = mount_files(weir_cluster.client, tmp_path, [b"a"])
+    directory = tmp_path.with_suffix(".mnt")
+    directory.mkdir()
+    weir_cluster.cli("fuse", "mount", str(directory), "-o", option)
+    try:
+        path = directory / names[0][1:]
+        list(PrefetchSampler([0], [path]))
+        assert (prefetched(sent), caplog.messages) == ([] if option == "ro" else names, [])
+        (tmp_path / "0").unlink()
+        assert path.read_bytes() == b"a"
+    finally:
+        weir_cluster.cli("fuse", "unmount", str(directory))
 
 
 def test_prefetches_more_data_than_the_cache_holds(volatile_cluster, tmp_path, monkeypatch):

@@ -4,7 +4,7 @@
  */
 import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
-import { knownCode, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { maxResolvedFiles } from "../../rpc/protocol/bulk-reads.ts";
@@ -44,18 +44,33 @@ export async function announce(
     const reason = 'expected a relative path without ".."';
     throw new WeirError("InvalidArgument", `Cannot prefetch ${quoted(outside)}: ${reason}`);
   }
-  const requireWanted = () => {
-    if (signal?.aborted === true)
-      throw new WeirError("Cancelled", "Cannot prefetch files: the call was cancelled");
-  };
+  try {
+    await prefetch(client, options, { parent, paths }, signal);
+  } catch (error) {
+    requireWanted(signal);
+    // The kernel has not checked these paths, and even a worker's failure shows that a file exists.
+    options.logger.debug({ error: String(error) }, "prefetch of announced files failed");
+  }
+}
+
+function requireWanted(signal: AbortSignal | undefined): void {
+  if (signal?.aborted === true)
+    throw new WeirError("Cancelled", "Cannot prefetch files: the call was cancelled");
+}
+
+async function prefetch(
+  client: Client,
+  options: InodeClientOptions,
+  { parent, paths }: Files,
+  signal: AbortSignal | undefined,
+): Promise<void> {
   const fetch = async (window: readonly Piece[]) => {
-    requireWanted();
+    requireWanted(signal);
     await client.transfers.keep(window, "hint");
     await client.transfers.locateKept(window);
   };
-  let failure: { readonly code: string; readonly message: string } | undefined;
   for (const some of batchesOf(paths, maxResolvedFiles)) {
-    requireWanted();
+    requireWanted(signal);
     const files = { parent, paths: some };
     let response = await resolve(client, options, files);
     if (await gainsLease(client, response)) response = await resolve(client, options, files);
@@ -64,9 +79,7 @@ export async function announce(
       return layout ? [...piecesToKeep(layout, "hint")] : [];
     });
     await pMap(windowsOf(pieces), fetch, { concurrency: windowsAtOnce });
-    failure ??= response.outcomes.find((outcome) => outcome.kind === "failed");
   }
-  if (failure !== undefined) throw new WeirError(knownCode(failure.code), failure.message);
 }
 
 function* windowsOf(pieces: readonly Piece[]): Generator<Piece[]> {

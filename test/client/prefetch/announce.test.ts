@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { announce } from "../../../src/client/batch/announce.ts";
 import type { Piece } from "../../../src/client/batch/transfers.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
 
 const size = 64 * 1024 * 1024;
 const layout = { status: { size }, blockSizeBytes: size, ufs: { writeId: 1 }, objectHolders: [] };
@@ -10,7 +12,7 @@ const layout = { status: { size }, blockSizeBytes: size, ufs: { writeId: 1 }, ob
 describe("Announcing many large files to a mount", () => {
   let files = { sent: 0, done: 0, mostQueued: 0 };
 
-  function run(onDone?: () => void, signal?: AbortSignal) {
+  function run(onDone?: () => void, signal?: AbortSignal, outcomes: object[] = []) {
     const counts = (files = { sent: 0, done: 0, mostQueued: 0 });
     const keep = async (pieces: Piece[]) => {
       const count = pieces.reduce((sum, { range }) => sum + range.length, 0) / size;
@@ -21,11 +23,11 @@ describe("Announcing many large files to a mount", () => {
       onDone?.();
     };
     const read = async (_: unknown, { paths }: { paths: unknown[] }) => ({
-      outcomes: [],
+      outcomes,
       layouts: paths.map(() => layout),
     });
     const client = { read, transfers: { keep, locateKept: () => undefined } };
-    const options = { config: { client: { readType: "CACHE" } } };
+    const options = { config: { client: { readType: "CACHE" } }, logger: silentLogger };
     const paths = Array.from({ length: 200 }, (_, index) => `${index}`);
     return announce(client as never, options as never, { parent: rootInodeId, paths }, signal);
   }
@@ -33,6 +35,13 @@ describe("Announcing many large files to a mount", () => {
   it("queues only a few at the workers", async () => {
     await run();
     assert.deepEqual(files, { sent: 200, done: 200, mostQueued: 3 });
+  });
+
+  it("reports no error that depends on the files", async () => {
+    await run(undefined, undefined, [{ kind: "failed", code: "NotFound", message: "" }]);
+    await run(() => {
+      throw new WeirError("Unavailable", "Cannot reach the file's worker");
+    });
   });
 
   it("requests no more once it is cancelled", async () => {

@@ -84,11 +84,11 @@ export class CountedCluster {
     assert.equal(status, 0, stderr);
   }
 
-  /** Mounts a new bucket at the top-level directory of the same name, and returns the name. */
-  async attach(set: DataSet, flag = "--read-only"): Promise<string> {
+  /** Mounts a new bucket under its own name in `parent` or the root, and returns the name. */
+  async attach(set: DataSet, flag = "--read-only", parent = ""): Promise<string> {
     const name = this.bucket.add(set);
     const options = Object.entries(this.bucket.mountOptions).flatMap((o) => ["-o", o.join("=")]);
-    await this.command("fs", "mount", `/${name}`, `s3://${name}`, flag, ...options);
+    await this.command("fs", "mount", `${parent}/${name}`, `s3://${name}`, flag, ...options);
     await this.takeCounts();
     return name;
   }

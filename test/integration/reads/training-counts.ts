@@ -1,7 +1,7 @@
 /** Limits what an ordinary user's reads of small files cost the bucket and the masters. */
 import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
-import { symlink, writeFile } from "node:fs/promises";
+import { chmod, mkdir, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { connect } from "../../../src/client/sdk.ts";
 import { sleep } from "../../../src/lib/clock.ts";
@@ -101,12 +101,21 @@ export function describeTrainingCounts(world: CountedCluster, where: Where): voi
 
   it("announces only files that the caller may read, below the directory", async () => {
     const root = join(world.cluster.directory, "mnt");
-    await writeFile(join(root, "private"), "", { mode: 0o600 });
+    await mkdir(join(root, "closed"), 0o755);
+    const name = await world.attach(sample.set, "--read-only", "/closed");
+    await chmod(join(root, "closed"), 0o700);
+    const path = `closed/${name}/${keyOf(sample.set, 0)}`;
     await symlink("/", join(root, "top"));
-    const announce = (path: string) => world.announce("", [path], mounts[where]);
-    await assert.rejects(announce("private"), /Permission denied/);
+    await writeFile(join(root, "private"), "", { mode: 0o600 });
+    const announce = (...paths: string[]) => world.announce("", paths, mounts[where]);
     await assert.rejects(announce("../private"), /Invalid argument/);
-    await assert.rejects(announce("top/private"), /Not a directory/);
+    // The kernel may hide these names from the caller, so none has an error of its own.
+    await announce("private", "private/below", "missing", "top", path);
+    await chmod(join(root, "closed"), 0o755);
+    await announce(`top/${path}`);
+    assert.equal((await world.takeCounts()).bytes, 0);
+    await announce(path);
+    assert.notEqual((await world.takeCounts()).bytes, 0);
   });
 
   it("a reader that stops after 5 %: 4 bytes fetched per byte", async () => {

@@ -4,7 +4,7 @@ import ctypes
 import errno
 import os
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 
 from weir.mount_table import weir_mounts
 from weir.paths import StrPath
@@ -21,20 +21,34 @@ class MountHints:
         # These end with a slash. Inner mounts come first.
         directories = (os.path.join(each.directory, "") for each in weir_mounts())
         self._mounts = sorted(directories, reverse=True)
+        self._requests = 0
+        # The resolvers that have met a symbolic link, and are therefore applied to every path.
+        self._needed: set[Callable[[str], str]] = set()
 
     def send(self, paths: Iterable[StrPath], on_error: Callable[[OSError], None]) -> list[StrPath]:
         """Waits until the files are cached. Returns the paths that no mount takes."""
-        # Resolving a file's own name looks it up in the UFS, one at a time, so that comes last.
-        return self._send(
-            paths, on_error, {errno.ENOTDIR: _in_real_directory, errno.EINVAL: os.path.realpath}
-        )
+        taken, left = self._send(paths, on_error)
+        # A mount skips symbolic links and missing files in silence. Checking each path would cost
+        # much of the gain, so one is sampled. Its position varies, as the files of a sample differ.
+        position = self._requests
+        self._requests += 1
+        # Resolving a file's own name may look it up in the UFS, one at a time, so that comes last.
+        for resolve in (_in_real_directory, _real_file):
+            if taken and resolve not in self._needed:
+                if not _targets([taken[position % len(taken)]], resolve, on_error):
+                    continue
+                self._needed.add(resolve)
+            targets = _targets(taken, resolve, on_error)
+            # A link may well leave Weir.
+            followed, _ = self._send(targets.values(), on_error)
+            taken = followed + [each for each in taken if each not in targets]
+        return left
 
     def _send(
-        self,
-        paths: Iterable[StrPath],
-        on_error: Callable[[OSError], None],
-        resolvers: Mapping[int, Callable[[str], str]],
-    ) -> list[StrPath]:
+        self, paths: Iterable[StrPath], on_error: Callable[[OSError], None]
+    ) -> tuple[list[str], list[StrPath]]:
+        """Returns the paths that a mount has taken, and those that none takes."""
+        taken: list[str] = []
         left: list[StrPath] = []
         by_mount = defaultdict(list)
         for path in paths:
@@ -46,17 +60,31 @@ class MountHints:
         for mount, its in by_mount.items():
             error = _announce(mount, [os.fsencode(each.removeprefix(mount)) for each in its])
             if error is None:
-                continue
-            if error.errno in (errno.ENOTTY, errno.ENOSYS, errno.ENOTSUP):
+                taken += its
+            elif error.errno in (errno.ENOTTY, errno.ENOSYS, errno.ENOTSUP):
                 # The mount uses libfuse, or acts as another user.
                 left += its
-            elif resolve := resolvers.get(error.errno or 0):
-                # Only the kernel knows where a symbolic link leads. It may well leave Weir.
-                untried = {code: each for code, each in resolvers.items() if code != error.errno}
-                self._send(map(resolve, its), on_error, untried)
             else:
                 on_error(error)
-        return left
+        return taken, left
+
+
+def _targets(
+    paths: list[str], resolve: Callable[[str], str], on_error: Callable[[OSError], None]
+) -> dict[str, str]:
+    """Maps the paths that `resolve` changes to its results."""
+    targets = {}
+    for path in paths:
+        try:
+            if (target := resolve(path)) != path:
+                targets[path] = target
+        except OSError as error:
+            on_error(error)
+    return targets
+
+
+def _real_file(path: str) -> str:
+    return os.path.realpath(path, strict=True)
 
 
 def _in_real_directory(path: str) -> str:

@@ -72,8 +72,11 @@ async function prefetch(
   for (const some of batchesOf(paths, maxResolvedFiles)) {
     requireWanted(signal);
     const files = { parent, paths: some };
-    let response = await resolve(client, options, files);
-    if (await gainsLease(client, response)) response = await resolve(client, options, files);
+    const resolved = resolve(client, options, files).then(async (first) =>
+      (await gainsLease(client, first)) ? resolve(client, options, files) : first,
+    );
+    options.leaseHolder?.announced.add(options.caller, parent, some, resolved);
+    const response = await resolved;
     const pieces = response.layouts.flatMap((found) => {
       const layout = batchLayoutOf(found, response.token, options.config.client.readType);
       return layout ? [...piecesToKeep(layout, "hint")] : [];

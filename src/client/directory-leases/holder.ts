@@ -17,6 +17,7 @@ import { type FileLayout, fileStatus, layoutWindowBytes } from "../../rpc/protoc
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { ChangeListener } from "../metadata/change-feed.ts";
 import type { Mutated, SentRequest, Session, SessionObserver } from "../session/session.ts";
+import { AnnouncedNames } from "./announced-names.ts";
 import { Demand } from "./demand.ts";
 import type { MetadataCache } from "../metadata/cache.ts";
 import { type Listing, type Listings, positionOfRead } from "../metadata/listings.ts";
@@ -69,6 +70,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
   readonly listings: Listings;
   readonly ownChanges: OwnChanges;
   readonly demand: Demand;
+  readonly announced: AnnouncedNames;
   /** The request in flight for the next page of each directory's listing. */
   readonly loading = new Map<InodeId, Promise<boolean>>();
   /** The request in flight for each lease that comes without a listing. */
@@ -91,6 +93,7 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
     this.#options = options;
     this.ownChanges = new OwnChanges(this.listings, capacity);
     this.demand = new Demand(clock);
+    this.announced = new AnnouncedNames(cache, clock);
     this.table = new LeaseTable({
       clock,
       release: (leases) => this.#release(leases),

@@ -61,6 +61,10 @@ export abstract class InodeMetadata {
   async lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus> {
     const hit = options?.fresh === true ? undefined : this.#lookedUp(parent, name);
     if (hit !== undefined) return this.overlaid(hit);
+    const { leaseHolder, caller } = this.options;
+    const mayJoin = options?.fresh !== true && this.cache.name(parent, name) === undefined;
+    const hint = mayJoin ? leaseHolder?.announced.join(caller, { parent, name }) : undefined;
+    if (hint !== undefined) await hint;
     const { leases } = this;
     let leased = leases?.child(parent, name);
     const isMiss = (leased ?? this.cache.name(parent, name)) === undefined;
@@ -85,7 +89,7 @@ export abstract class InodeMetadata {
       this.cache.putLookup(parent, name, status, at);
       if (layout !== undefined) {
         this.shared.layouts.adopt(layout);
-        this.options.leaseHolder?.onLayout(layout);
+        leaseHolder?.onLayout(layout);
       }
       leases?.onFound(parent, status);
       if (known !== undefined && needsNameLease(status))

@@ -34,6 +34,8 @@ export class StubbornStore {
   });
 
   async *#read(args: Parameters<UnderFileSystem["read"]>): AsyncIterable<Uint8Array> {
+    // Refuse before opening the file. Closing it would delay the error past a test's next tick.
+    if (this.mood === "busy") await this.#meet("read");
     for await (const chunk of this.#inner.read(...args)) {
       await this.#meet("read");
       yield chunk;

@@ -12,7 +12,7 @@ const inCall =
 /** A container's command line in YAML. The image's entry point is `weir`. */
 const inContainer = /\b(?:args|command): \[(?:weir, )?(.*)\]/g;
 /** Labels in key derivations and file headers, which only look like commands. */
-const labels = /^ (sealed text|(user|block) tokens|s3 access|verified tables|nats|secret finger)/;
+const labels = /^ (sealed text|(user|block) token|s3 access|verified tables|nats|secret finger)/;
 
 /**
  * Yields a message for each unknown command or option that a file names. In Markdown only code

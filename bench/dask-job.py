@@ -58,6 +58,7 @@ def measure(cluster, server, uri, local):
             ("cached", f"weir://{path}", weir),
             ("cached-rest", f"weir://{path}", {**weir, "mount": False}),
             ("mount", f"{cluster.mount_point}{path}", None),
+            ("mount-again", f"{cluster.mount_point}{path}", None),
         ]
         for name, url, options in peers + ours if number % 2 else ours + peers:
             rates[name].append(rate(url, options))

@@ -17,7 +17,10 @@ interface Result {
   readonly codec: string;
   readonly setup: string;
   /** In MB/s of the decoded array. */
-  readonly rates: Record<"s3fs" | "disk" | "cold" | "cached" | "cached-rest" | "mount", number>;
+  readonly rates: Record<
+    "s3fs" | "disk" | "cold" | "cached" | "cached-rest" | "mount" | "mount-again",
+    number
+  >;
 }
 
 export async function run({ only }: BenchOptions): Promise<Figure[]> {
@@ -62,5 +65,6 @@ function figuresOf({ server, codec, setup, rates }: Result): Figure[] {
     row("cached-rest", "s3fs"),
     row("cached", "disk"),
     row("mount", "disk"),
+    row("mount-again", "disk"),
   ];
 }

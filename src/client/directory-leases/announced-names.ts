@@ -15,6 +15,11 @@ import type { PathPlace } from "../path-names.ts";
 
 /** A call ends with its slowest path, whose UFS may hang. On a busy cluster, a few seconds are normal. */
 export const maxSharedWaitMs = 5000;
+/**
+ * Nobody waits for a directory in which a call has more files than this. Its one lookup costs little
+ * per file, and waiting would hold up the readers of all its other files, even cached ones.
+ */
+const maxFilesInDirectory = 4;
 
 interface Call {
   readonly caller: Actor;
@@ -48,7 +53,7 @@ export class AnnouncedNames {
   join(caller: Actor, place: PathPlace): Promise<void> | undefined {
     for (const call of this.#calls) {
       if (uidOf(call.caller) !== uidOf(caller) || !this.#brings(call, place)) continue;
-      call.cancelTimer ??= this.#clock.after(maxSharedWaitMs, () => this.#end(call));
+      call.cancelTimer ??= this.#clock.after(maxSharedWaitMs, () => this.#giveUp(caller));
       return new Promise((wake) => call.waiters.push(wake));
     }
     return undefined;
@@ -58,7 +63,9 @@ export class AnnouncedNames {
   #brings(call: Call, { parent, name }: PathPlace): boolean {
     const isAt = (names: readonly string[], index: number) =>
       names.at(index) === name && this.#cachedAt(call.parent, names.slice(0, index)) === parent;
-    return call.paths.some((names) => isAt(names, -1) || isAt(names, -2));
+    if (call.paths.some((names) => isAt(names, -1))) return true;
+    const files = call.paths.filter((names) => isAt(names, -2)).length;
+    return files > 0 && files <= maxFilesInDirectory;
   }
 
   #cachedAt(start: InodeId, names: readonly string[]): InodeId | undefined {
@@ -69,6 +76,11 @@ export class AnnouncedNames {
       at = child;
     }
     return at;
+  }
+
+  /** The user's other calls are probably stuck too, and a reader would wait for each in turn. */
+  #giveUp(caller: Actor): void {
+    for (const call of this.#calls) if (uidOf(call.caller) === uidOf(caller)) this.#end(call);
   }
 
   #end(call: Call): void {

@@ -72,6 +72,25 @@ describe("a lookup while a hint resolves top/d/f", () => {
     });
   }
 
+  it("waits only once if several hints hang", async () => {
+    client.announce(top.inode, ["e/f"]).catch(() => undefined);
+    const found = walk().then(() => client.lookup(top.inode, "e"));
+    await turn();
+    clock.advance(maxSharedWaitMs);
+    await turn();
+    assert.deepEqual(asked, ["d", "f", "e"]);
+    await found;
+  });
+
+  it("does not wait for a directory with many announced files", async () => {
+    const paths = Array.from({ length: 16 }, (_, file) => `top/train/${file}`);
+    client.announce(rootInodeId, paths).catch(() => undefined);
+    const found = client.lookup(top.inode, "train");
+    await turn();
+    assert.deepEqual(asked, ["train"]);
+    await found;
+  });
+
   it("does not wait for another name, directory or user", async () => {
     const stranger = { uid: 7, gid: 7, groups: [] };
     assert.equal(leaseHolder.announced.join(stranger, { parent: top.inode, name: "d" }), undefined);

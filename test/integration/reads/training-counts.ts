@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { chmod, mkdir, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { shortEarlyReadBytes } from "../../../src/blocks/pages.ts";
 import { connect } from "../../../src/client/sdk.ts";
 import { sleep } from "../../../src/lib/clock.ts";
 import { refreshAheadShare } from "../../../src/master/handlers/context.ts";
@@ -116,6 +117,15 @@ export function describeTrainingCounts(world: CountedCluster, where: Where): voi
     assert.equal((await world.takeCounts()).bytes, 0);
     await announce(path);
     assert.notEqual((await world.takeCounts()).bytes, 0);
+  });
+
+  it("announces no private file in a directory that the caller may search", async () => {
+    const metadata = { "weir-mode": "600", "weir-uid": "0", "weir-gid": "0" };
+    const set = { files: 1, perDirectory: 1, fileBytes: 4 * shortEarlyReadBytes, metadata };
+    await world.announce("", [`${await world.attach(set)}/${keyOf(set, 0)}`], mounts[where]);
+    // The request that reveals the mode may bring the file's start.
+    const { bytes } = await world.takeCounts();
+    assert.ok(bytes <= shortEarlyReadBytes, `${bytes} bytes were fetched`);
   });
 
   it("a reader that stops after 5 %: 4 bytes fetched per byte", async () => {

@@ -40,7 +40,8 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
     if (wants("memory")) figures.push(...(await largeTransfer(fileMib, shortCircuit)));
     if (wants("s3-memory")) figures.push(await manyStreams(shortCircuit));
   }
-  if (wants("s3")) figures.push(...(await besideMinio()));
+  if (wants("s3") || wants("s3-large"))
+    figures.push(...(await besideMinio(wants("s3") ? "all" : "large")));
   if (wants("metrics")) figures.push(...(await metricsCost(options)));
   return figures;
 }
@@ -96,7 +97,7 @@ function manyStreams(shortCircuit: boolean): Promise<Figure> {
   });
 }
 
-function besideMinio(): Promise<Figure[]> {
+function besideMinio(sizes: "all" | "large"): Promise<Figure[]> {
   return withGateway(s3DataMib, true, async ({ s3Url }, cluster) => {
     const { config } = cluster;
     const server = { endpoint: s3Url, credentials: await s3KeyOf(cluster) };
@@ -110,7 +111,7 @@ function besideMinio(): Promise<Figure[]> {
         );
       while ((await pending()).count > 0) await sleep(100);
     };
-    return s3Rates(server, untilIdle).finally(() => client.close());
+    return s3Rates(server, untilIdle, sizes).finally(() => client.close());
   });
 }
 

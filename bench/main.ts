@@ -37,6 +37,7 @@ const benches: Readonly<Record<string, Bench>> = {
   everyday: { load: () => import("./everyday/everyday.ts"), needs: () => ["fuse", "tools"] },
   workday: { load: () => import("./workday/workday.ts"), needs: () => ["root", "fuse", "tools"] },
   reads: { load: () => import("./reads/reads.ts"), needs: () => ["fuse", "tools"] },
+  throughput: { load: () => import("./throughput/throughput.ts"), needs: () => ["fuse", "tools"] },
   dlio: { load: () => import("./dlio/dlio.ts"), needs: () => ["fuse", "tools"] },
   loader: { load: () => import("./reads/loader.ts"), needs: () => ["fuse", "venv", "torch"] },
   s3: { load: () => import("./s3.ts"), needs: () => ["fuse"] },
@@ -52,7 +53,7 @@ const known = Object.keys(benches).join(", ");
 const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [--files N] [--masters N]
                                 [--filled] [--apart] [--job-kib N] [--file-mib N] [--only LIST]
                                 [--profile DIR] [--systems LIST] [--runs N] [--fresh]
-                                [--clients N] [--proxied] [--users LIST] [--small]
+                                [--clients N] [--proxied] [--users LIST] [--small] [--size N]
   NAME          one of ${known}
   --json        print one JSON object per line instead of a table
   --seconds N   length of one measurement (default: 10)
@@ -64,11 +65,12 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
   --apart       scale: give the leader a dedicated CPU
   --job-kib N   lineage: KiB of text that each job sorts (default: 1024)
   --file-mib N  gateway: MiB to upload and download (default: 5120)
+  --size N      throughput: MiB in the large file, a multiple of 16 (default: 512)
   --only LIST   run only the listed measurements
                 metadata (skips etcd): alone, create, batched, stat, stale, any, stale-any, list,
                   rename, delete
                 lineage: chain, fan, grid, write
-                gateway: get, memory, metrics, s3, s3-memory
+                gateway: get, memory, metrics, s3, s3-large (a part of s3), s3-memory
                 fairness: stat, create, blocks, s3
                 dask: zstd, raw
                 loader: mount-prefetch, batch, batch-prefetch (with --files, default: 2000)
@@ -80,14 +82,16 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 reads: sample, immutable, start, epoch, flat, headers, ranges, scan, duckdb,
                   oversized, leader, scale (with --files, default: 300000)
                 dlio: unet3d, images
+                throughput: remote, threads, local, scan, s3
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
                 loader: local, remote (default: both)
                 workday: weir, deferred (Weir with defer_commits), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself
-  --runs N      reads, loader, workday: report the median of N runs (default: 3)
+  --runs N      reads, loader, workday, throughput: report the median of N runs (default: 3)
   --fresh       reads: start each cached pass at once, instead of a minute after the cold one
+                throughput: skip the local read that follows a pause
   --clients N   scale-out: number of light clients, five per simulated worker (default: 1000)
   --proxied     scale-out: limit links with proxies, as on a kernel without tbf
   --profile DIR metadata: write CPU profiles of the client and masters to DIR (skips etcd)
@@ -104,6 +108,7 @@ const { values, positionals } = readCommandLine("run a bench", usage, {
     files: { type: "string" },
     "job-kib": { type: "string" },
     "file-mib": { type: "string" },
+    size: { type: "string" },
     masters: { type: "string" },
     filled: { type: "boolean", default: false },
     apart: { type: "boolean", default: false },
@@ -146,6 +151,10 @@ const fileMib = Number(values["file-mib"] ?? 5120);
 if (!(Number.isInteger(fileMib) && fileMib >= 1)) {
   refuse(`Cannot move "${values["file-mib"] ?? ""}" MiB: expected a positive integer`, usage);
 }
+const sizeMib = Number(values.size ?? 512);
+if (!(sizeMib > 0 && sizeMib % 16 === 0)) {
+  refuse(`Cannot move "${values.size ?? ""}" MiB: expected a positive multiple of 16`, usage);
+}
 const runs = Number(values.runs ?? 3);
 if (!(Number.isInteger(runs) && runs >= 1)) {
   refuse(`Cannot make "${values.runs ?? ""}" runs: expected a positive integer`, usage);
@@ -161,6 +170,7 @@ try {
     files,
     jobKib,
     fileMib,
+    sizeMib,
     masters: values.filled ? 1 : masters,
     filled: values.filled,
     apart: values.apart,

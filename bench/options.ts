@@ -16,6 +16,8 @@ export interface BenchOptions {
   readonly jobKib: number;
   /** Size of the file that `gateway` uploads and downloads, in MiB. */
   readonly fileMib: number;
+  /** Size of the large file of `throughput`, in MiB. A multiple of 16. */
+  readonly sizeMib: number;
   /** Number of masters in `scale`, `scale-out` and `fuse`. */
   readonly masters: 1 | 3;
   /** `scale`: prefill one master's metastore, then measure startup and adding a member. */
@@ -28,9 +30,9 @@ export interface BenchOptions {
   readonly users: readonly string[];
   /** `workday`: use a tree of a few dozen files, to try the benchmark itself. */
   readonly small: boolean;
-  /** `reads` and `workday`: the number of runs of which the median is reported. */
+  /** `reads`, `workday` and `throughput`: the number of runs of which the median is reported. */
   readonly runs: number;
-  /** `reads`: start the cached passes at once, before the metadata has aged. */
+  /** `reads` and `throughput`: start the cached passes at once, before the metadata has aged. */
   readonly fresh: boolean;
   /** `scale-out`: limit links with proxies even if the kernel could. */
   readonly proxied: boolean;

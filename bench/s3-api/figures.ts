@@ -31,12 +31,16 @@ const many: Load = { prefix: "many/", count: 64, size: 16 * mib, streams: 64 };
 type Workload = Awaited<ReturnType<typeof prepare>>;
 
 /** @param untilIdle Waits for Weir's write-back, which would otherwise slow down MinIO's turn. */
-export function s3Rates(weir: S3Server, untilIdle: () => Promise<unknown>): Promise<Figure[]> {
+export function s3Rates(
+  weir: S3Server,
+  untilIdle: () => Promise<unknown>,
+  sizes: "all" | "large",
+): Promise<Figure[]> {
   return withMinio(async (minio) => {
     const servers = [weir, minio];
     await Promise.all(servers.map(createBucket));
     const figures: Figure[] = [];
-    for (const load of [large, small]) {
+    for (const load of sizes === "all" ? [large, small] : [large]) {
       const { count, size, streams } = load;
       const sides = await Promise.all(servers.map((server) => prepare(server, load)));
       const measure = async (

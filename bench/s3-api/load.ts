@@ -4,10 +4,13 @@
  */
 import { connect, type Socket } from "node:net";
 import { Readable } from "node:stream";
+import { connect as connectTls } from "node:tls";
 import { S3Client } from "@aws-sdk/client-s3";
 
 export interface S3Server {
   readonly endpoint: string;
+  /** The authority of an HTTPS endpoint, in PEM. */
+  readonly ca?: Buffer;
   readonly credentials: { readonly accessKeyId: string; readonly secretAccessKey: string };
 }
 
@@ -39,13 +42,13 @@ export function signerFor(server: S3Server) {
 
 /** Sends the requests over `streams` connections. Returns the total size of the response bodies. */
 export async function sendAll(
-  { endpoint }: S3Server,
+  { endpoint, ca }: S3Server,
   requests: readonly SignedRequest[],
   streams: number,
 ): Promise<number> {
   const queue = requests.values();
   const stream = async () => {
-    const connection = new Connection(new URL(endpoint));
+    const connection = new Connection(new URL(endpoint), ca);
     let bytes = 0;
     try {
       for (const request of queue) bytes += await connection.send(request);
@@ -66,13 +69,14 @@ export class Connection {
   #receive?: (bytes: Buffer) => void;
   #fail?: (error: Error) => void;
 
-  constructor({ hostname: host, port }: URL) {
+  constructor({ hostname: host, port }: URL, ca?: Buffer) {
     const callback = (count: number) => {
       this.#receive?.(buffer.subarray(0, count));
       return true;
     };
-    const onread = { buffer, callback };
-    this.#socket = connect({ host, port: Number(port), noDelay: true, onread })
+    const options = { host, port: Number(port), noDelay: true, onread: { buffer, callback } };
+    this.#socket = ca === undefined ? connect(options) : connectTls({ ...options, ca });
+    this.#socket
       .on("error", (error) => this.#fail?.(error))
       .on("close", () => this.#fail?.(new Error("The server closed the connection")));
   }

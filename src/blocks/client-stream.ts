@@ -43,6 +43,8 @@ export class ClientStream {
   #waitStartMs = startWait();
   #expecting = true;
   #ended = false;
+  /** Set while a chunk waits for the socket. The idle timeout applies then too. */
+  #endSend: (() => void) | undefined;
 
   constructor(options: StreamOptions) {
     this.#options = options;
@@ -85,9 +87,17 @@ export class ClientStream {
     this.#options.connection.send(this.#flow, encodeMessage(header), this.#inbox.subject);
   }
 
-  /** Sends a chunk of data to the worker. @throws WeirError `Unavailable` */
+  /**
+   * Sends a chunk of data to the worker, one at a time. Returns early if the stream ends. The worker
+   * then rejects a payload that was overwritten meanwhile by its checksum.
+   * @throws WeirError `Unavailable`
+   */
   sendChunk(header: Header, payload: Uint8Array): Promise<void> {
-    return this.#options.connection.sendChunk(this.#flow, header, payload, this.#inbox.subject);
+    const { connection } = this.#options;
+    return new Promise<void>((resolve, reject) => {
+      this.#endSend = resolve;
+      connection.sendChunk(this.#flow, header, payload, this.#inbox.subject).then(resolve, reject);
+    }).finally(() => (this.#endSend = undefined));
   }
 
   unavailable(reason: string, cause?: unknown): WeirError {
@@ -114,6 +124,7 @@ export class ClientStream {
     this.#ended = true;
     clearInterval(this.#ticker);
     this.#inbox.close();
+    this.#endSend?.();
     if (options.cancel && this.#options.connection.connected) {
       try {
         this.#options.connection.send(this.#flow, encodeMessage({ kind: "cancel" }));
@@ -154,7 +165,7 @@ export class ClientStream {
     // worker, whose messages may be waiting unread.
     if (lateMs > this.#tickMs) this.#heardAt += lateMs;
     const silentMs = now - this.#heardAt;
-    if (this.#expecting && silentMs >= this.#options.deadlineMs) {
+    if ((this.#expecting || this.#endSend !== undefined) && silentMs >= this.#options.deadlineMs) {
       this.fail(this.unavailable(`it was silent for ${Math.round(silentMs)} ms`));
       return;
     }

@@ -139,11 +139,11 @@ const none = new Uint8Array(0);
 /** Bytes of the server's `max_payload` reserved for a chunk's header. */
 export const headerReserveBytes = 1024;
 
-/** Encodes a message, into `buffer` if given. The payload is copied. */
-export function encodeMessage(value: Header, payload: Uint8Array = none, buffer?: Buffer): Buffer {
+/** Encodes a message. The payload is copied, and can also be sent separately after the result. */
+export function encodeMessage(value: Header, payload: Uint8Array = none): Buffer {
   const head = encode(header, value);
   const length = lengthBytes + head.length + payload.length;
-  const body = buffer?.subarray(0, length) ?? Buffer.allocUnsafe(length);
+  const body = Buffer.allocUnsafe(length);
   body.writeUInt16BE(head.length, 0);
   head.copy(body, lengthBytes);
   body.set(payload, lengthBytes + head.length);

@@ -4,7 +4,7 @@
  *
  * Invariants
  * 1. Nothing is queued while NATS is down: sends fail with `Unavailable`.
- * 2. At most `unsentLimitBytes` of block data are buffered for sending.
+ * 2. Block data is not buffered here: its sender waits until the socket has taken it.
  */
 import { errors, type Msg, type NatsConnection, nuid, type Subscription } from "nats";
 import { backoffMs } from "../../lib/backoff.ts";
@@ -15,7 +15,7 @@ import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
 import { connectTimeoutMs, type NatsAccess, natsOptions } from "./access.ts";
-import { connectInBulk } from "./transport.ts";
+import { connectInBulk, publishPieces } from "./transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
   /** The client name shown in the NATS server's monitoring. */
@@ -51,8 +51,6 @@ export interface Inbox {
 }
 
 const largestChunkBytes = 512 * 1024;
-const largeChunkBytes = largestChunkBytes / 2;
-const unsentLimitBytes = 8 * 1024 * 1024;
 const retryMs = 200;
 /** The timeout doubles up to this, because a starved machine may need longer for a handshake. */
 const longestConnectMs = 8000;
@@ -61,9 +59,6 @@ const longestConnectMs = 8000;
  * not enough, because this process may have been too busy for the handshake.
  */
 const silentAfterAttempts = 2;
-const maxSpareBuffers = 8;
-/** Reusable buffers for encoding messages, shared by all connections. */
-const spareBuffers: Buffer[] = [];
 const isSubject = /^[^ \t\r\n]+$/;
 
 /** Starts connecting when it is created. */
@@ -106,11 +101,6 @@ export class BlockConnection {
   #endPause: (() => void) | undefined;
   /** Each function settles one call of `ready`, and removes itself. */
   readonly #waiting = new Set<() => void>();
-  /** Block data that the server has not yet confirmed. */
-  #unsentBytes = 0;
-  /** The part of `#unsentBytes` for which no confirmation has been requested. */
-  #unflushedBytes = 0;
-  #unsentWaiting: (() => void)[] = [];
 
   constructor(options: ConnectBlocksOptions) {
     this.#options = options;
@@ -205,12 +195,7 @@ export class BlockConnection {
    * @throws WeirError `Unavailable`; `InvalidArgument` if a subject is empty or has white space
    */
   send(subject: string, body: Uint8Array, reply?: string): void {
-    if (!isSubject.test(subject) || !isSubject.test(reply ?? subject)) {
-      const text = `Cannot send over NATS to "${subject}": a subject is empty, or has white space`;
-      throw new WeirError("InvalidArgument", text);
-    }
-    const nats = this.#nats;
-    if (nats === undefined || nats.isClosed()) throw this.unreachable();
+    const nats = this.#connectionFor(subject, reply);
     try {
       nats.publish(subject, body, reply === undefined ? {} : { reply });
     } catch (cause) {
@@ -221,24 +206,18 @@ export class BlockConnection {
     }
   }
 
-  /** Sends block data, waiting while the send buffer is full. @throws WeirError `Unavailable` */
+  /**
+   * Sends block data without copying it. The payload may be reused once the call has ended.
+   * @throws WeirError as `send`
+   */
   async sendChunk(
     subject: string,
     header: Header,
     payload: Uint8Array,
     reply?: string,
   ): Promise<void> {
-    // Reuse large buffers: allocating one costs more than the copy.
-    const buffer = payload.length > largeChunkBytes ? takeBuffer() : undefined;
-    const body = encodeMessage(header, payload, buffer);
-    this.send(subject, body, reply);
-    this.#unsentBytes += body.length;
-    this.#unflushedBytes += body.length;
-    // A confirmation costs a message in each direction, so small chunks share one.
-    if (this.#unflushedBytes > largeChunkBytes) this.#confirm(this.#nats!, buffer);
-    while (this.#unsentBytes > unsentLimitBytes && this.#nats !== undefined) {
-      await new Promise<void>((resolve) => this.#unsentWaiting.push(resolve));
-    }
+    const nats = this.#connectionFor(subject, reply);
+    await publishPieces(nats, { subject, reply }, encodeMessage(header), payload);
   }
 
   /** Subscribes to a subject, across reconnects, until the returned function is called. */
@@ -301,18 +280,13 @@ export class BlockConnection {
     await waitAtMost(connectTimeoutMs, this.#loop);
   }
 
-  /** Stops counting the data sent so far, and recycles `buffer`, once the server has it. */
-  #confirm(nats: NatsConnection, buffer: Buffer | undefined): void {
-    const bytes = this.#unflushedBytes;
-    this.#unflushedBytes = 0;
-    const onConfirmed = () => {
-      if (buffer !== undefined && spareBuffers.length < maxSpareBuffers) spareBuffers.push(buffer);
-      if (this.#nats !== nats) return;
-      this.#unsentBytes -= bytes;
-      if (this.#unsentBytes <= unsentLimitBytes) this.#wakeUnsent();
-    };
-    // A flush fails only together with the connection, which `#lost` handles.
-    nats.flush().then(onConfirmed, () => undefined);
+  #connectionFor(subject: string, reply: string | undefined): NatsConnection {
+    if (!isSubject.test(subject) || !isSubject.test(reply ?? subject)) {
+      const text = `Cannot send over NATS to "${subject}": a subject is empty, or has white space`;
+      throw new WeirError("InvalidArgument", text);
+    }
+    if (this.#nats === undefined || this.#nats.isClosed()) throw this.unreachable();
+    return this.#nats;
   }
 
   async #run(): Promise<void> {
@@ -422,9 +396,6 @@ export class BlockConnection {
   #lost(cause: Error | undefined): void {
     this.#nats = undefined;
     this.#newest = undefined;
-    this.#unsentBytes = 0;
-    this.#unflushedBytes = 0;
-    this.#wakeUnsent();
     const error = this.unreachable(cause);
     for (const handler of [...this.#inboxes.values()]) handler.disconnected(error);
     for (const callback of [...this.#broken]) callback(error);
@@ -433,14 +404,4 @@ export class BlockConnection {
   #wakeReady(waiting = [...this.#waiting]): void {
     for (const wake of waiting) wake();
   }
-
-  #wakeUnsent(): void {
-    const waiting = this.#unsentWaiting;
-    this.#unsentWaiting = [];
-    for (const wake of waiting) wake();
-  }
-}
-
-function takeBuffer(): Buffer {
-  return spareBuffers.pop() ?? Buffer.allocUnsafeSlow(largestChunkBytes + headerReserveBytes);
 }

@@ -1,6 +1,7 @@
 /**
- * A NATS transport that reads each large message into a buffer of its exact size, and insists on
- * TLS. It extends the library's internal transport; see docs/internals/private-apis.md.
+ * A NATS transport that reads each large message into a buffer of its exact size, sends without
+ * copying, and insists on TLS. It extends the library's internal transport; see
+ * docs/internals/private-apis.md.
  */
 import { once } from "node:events";
 import { createConnection, type Socket } from "node:net";
@@ -29,8 +30,38 @@ export function connectInBulk(options: ConnectionOptions): Promise<NatsConnectio
   return NatsConnectionImpl.connect(options);
 }
 
+const lineEnd = Buffer.from("\r\n");
+
+/**
+ * Publishes `head` and `payload` as one message. The library's `publish` would copy both into new
+ * memory. Resolves once the socket has taken the bytes, or has failed.
+ */
+export function publishPieces(
+  nats: NatsConnection,
+  { subject, reply = "" }: { readonly subject: string; readonly reply: string | undefined },
+  head: Uint8Array,
+  payload: Uint8Array,
+): Promise<void> {
+  const { protocol } = nats as NatsConnectionImpl;
+  // Earlier messages may still be in the library's buffer.
+  protocol["flushPending"]();
+  const line = Buffer.from(`PUB ${subject} ${reply} ${head.length + payload.length}\r\n`);
+  const transport = protocol.transport as BulkTransport;
+  return new Promise((resolve) => transport.sendPieces([line, head, payload, lineEnd], resolve));
+}
+
 class BulkTransport extends NodeTransport {
   #dialed: Socket | undefined;
+
+  /** Writes `pieces` with one system call. A failure ends the connection, and is reported that way. */
+  sendPieces(pieces: readonly Uint8Array[], onDone: () => void): void {
+    const socket = this.socket as Socket | undefined;
+    if (this.isClosed || socket?.writable !== true) return onDone();
+    socket.cork();
+    for (const piece of pieces.slice(0, -1)) socket.write(piece);
+    socket.write(pieces.at(-1)!, () => onDone());
+    socket.uncork();
+  }
 
   /**
    * Opens the TCP socket, with `onread` set to receive directly into our buffers. That has no

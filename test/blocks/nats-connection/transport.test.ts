@@ -56,7 +56,7 @@ describe("the NATS transport", () => {
   });
 
   for (const chunkBytes of [10_000, 500_000]) {
-    it(`holds back chunks of ${chunkBytes} bytes while 8 MiB are unconfirmed`, async () => {
+    it(`holds back chunks of ${chunkBytes} bytes while the socket is full`, async () => {
       const options = { server: { url: server.url, name: "test" }, name: "test" };
       const connection = new BlockConnection({ ...options, logger: silentLogger });
       await connection.ready(5000);
@@ -65,13 +65,13 @@ describe("the NATS transport", () => {
       let sentBytes = 0;
       server.pause();
       const sending = (async () => {
-        for (; sentBytes < 20 * 2 ** 20; sentBytes += chunkBytes) {
+        for (; sentBytes < 64 * 2 ** 20; sentBytes += chunkBytes) {
           await connection.sendChunk("a", header, payload);
         }
       })();
       try {
         await setImmediate();
-        assert.equal(Math.round(sentBytes / 2 ** 20), 8);
+        assert.ok(sentBytes < 32 * 2 ** 20, `${sentBytes} bytes`);
         server.resume();
         await sending;
       } finally {

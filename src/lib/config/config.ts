@@ -203,6 +203,11 @@ export const configSchema = z
         /** Host name or IP address at which other processes reach this worker. */
         host: host.default("127.0.0.1"),
         /**
+         * Maximum number of threads that serve large reads and writes. They start on demand; 0 turns
+         * them off. Default: none with up to two cores, and otherwise half of the CPU limit, up to 8.
+         */
+        dataThreads: z.number().int().min(0).max(64).optional(),
+        /**
          * The host that this worker reports, by default the system's host name. Replicas go to
          * different hosts if possible, so in a container, set it to the name of the machine.
          */
@@ -441,6 +446,11 @@ export const configSchema = z
          * caches listings of leased directories, with up to four times this many entries.
          */
         cacheEntries: z.number().int().min(1000).max(5_000_000).default(100_000),
+        /**
+         * Maximum number of threads that transfer large reads and writes. They start on demand; 0 turns
+         * them off. Default: none with up to two cores, and otherwise half of the CPU limit, up to 8.
+         */
+        dataThreads: z.number().int().min(0).max(64).optional(),
         /** Total read-ahead memory for all open files. */
         readAheadBytes: measure(size, 64 * 1024).prefault("128MiB"),
         /**

@@ -140,7 +140,7 @@ function percentOf(share: number): number {
   return share > 0 ? Math.min(100, Math.round(100 * share)) : 0;
 }
 
-function readOrEmpty(path: string): string {
+export function readOrEmpty(path: string): string {
   try {
     return readFileSync(path, "latin1");
   } catch {

@@ -147,11 +147,12 @@ export class Credentials {
     throw new WeirError("Unauthenticated", `Cannot authenticate: ${reason}`);
   }
 
+  get settings(): Settings {
+    return { clusterName: this.clusterName, security: this.#security };
+  }
+
   anonymous(): Credentials {
-    return new Credentials(
-      { clusterName: this.clusterName, security: this.#security },
-      "anonymous",
-    );
+    return new Credentials(this.settings, "anonymous");
   }
 
   /** Returns the current TLS settings. The object is the same until a file changes. */

@@ -145,8 +145,8 @@ export class ClientStream {
       if (this.#expecting) endWait(this.#waitStartMs, { server: "worker", ufsMs });
       this.#waitStartMs = startWait();
       if (header.kind === "error") {
-        const code = knownCode(header.code);
-        this.fail(new WeirError(code, `${operation} at worker ${worker}: ${header.message}`));
+        const text = `${operation} at worker ${worker}: ${header.message}`;
+        this.fail(new WeirError(knownCode(header.code), text, { redirectTo: header.redirectTo }));
       } else {
         this.#options.onMessage(message);
       }

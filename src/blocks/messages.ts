@@ -51,6 +51,7 @@ const range = {
   offset: unsigned(),
   length: unsigned(),
 };
+const redirection = { reader: appended(unsigned()), isRedirected: appended(boolean) };
 
 export const header = union({
   read: {
@@ -63,6 +64,7 @@ export const header = union({
     token: appended(blockToken),
     holders: appended(list(worker)),
     purpose: appended(word("probe", "handover", "forward")),
+    ...redirection,
   },
   /**
    * Starts a write. `chain` lists the workers to forward the data to, in order. A worker that does
@@ -102,13 +104,14 @@ export const header = union({
         cache: boolean,
         ufs: appended(ufsSource),
         holders: appended(list(worker)),
+        ...redirection,
       }),
     ),
     credit: unsigned(),
     token: optional(blockToken),
     keep: appended(word("hint", "load")),
   },
-  error: { code: text, message: text },
+  error: { code: text, message: text, redirectTo: appended(worker) },
   cancel: {},
   alive: {},
   /**

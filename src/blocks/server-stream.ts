@@ -89,7 +89,8 @@ export class ServerStream {
 
   /** Sends the error to the client and aborts the stream. */
   fail(error: WeirError): void {
-    this.send({ kind: "error", code: error.code, message: error.message });
+    const { code, message, redirectTo } = error;
+    this.send({ kind: "error", code, message, redirectTo });
     this.abort(error);
   }
 

@@ -48,9 +48,19 @@ export interface BlockRead {
    * owner. A `forward` is another worker's miss. Only workers may send the last two.
    */
   readonly purpose?: "probe" | "handover" | "forward" | undefined;
+  /**
+   * Identifies the client or worker that reads, over all its connections. If it is set, the owner of
+   * a hot stripe may refuse the read with `WeirError.redirectTo`.
+   */
+  readonly reader?: number | undefined;
+  /** The stripe's owner has sent the reader here, so a miss is copied from the owner. */
+  readonly isRedirected?: boolean | undefined;
   /** Authorizes the read. Required unless the cluster runs without security. */
   readonly token?: BlockToken | undefined;
 }
+
+/** A shorter read costs about as much to redirect as to serve. */
+export const minRedirectedBytes = 32 * 1024;
 
 export type BatchRange = Omit<BlockRead, "promote" | "purpose" | "token">;
 
@@ -64,9 +74,10 @@ export interface BatchRead {
 
 /**
  * The bytes of each range of a batch; undefined if it failed. With `keep`, there is one byte
- * instead: 1 if the worker has the range, and 0 if it has no space.
+ * instead: 1 if the worker has the range, and 0 if it has no space. A redirected range has the id of
+ * the worker to ask.
  */
-export type BatchContents = readonly (Uint8Array | undefined)[];
+export type BatchContents = readonly (Uint8Array | WorkerId | undefined)[];
 
 /**
  * Waits until the reader can accept more data, and returns how many bytes. The previous chunk's

@@ -4,6 +4,7 @@
  *
  * Invariant: errors are identified by `code` and `outcome`, never by their message.
  */
+import type { WorkerId } from "./ids.ts";
 
 /** Error codes: first the state machine's results, then operational failures. */
 export type ErrorCode =
@@ -63,16 +64,19 @@ export type Outcome = "notApplied" | "unknown";
 export class WeirError extends Error {
   readonly code: ErrorCode;
   readonly outcome: Outcome;
+  /** The worker to ask instead, if a block read was refused as `Busy` because its stripe is hot. */
+  declare readonly redirectTo?: WorkerId;
 
   constructor(
     code: ErrorCode,
     message: string,
-    options: { cause?: unknown; outcome?: Outcome } = {},
+    options: { cause?: unknown; outcome?: Outcome; redirectTo?: WorkerId | undefined } = {},
   ) {
     super(message, options.cause === undefined ? undefined : { cause: options.cause });
     this.name = "WeirError";
     this.code = code;
     this.outcome = options.outcome ?? "notApplied";
+    if (options.redirectTo !== undefined) this.redirectTo = options.redirectTo;
   }
 }
 
@@ -120,6 +124,11 @@ export function withOutcomeUnknown(error: WeirError): WeirError {
 /** True when `thrown` is a WeirError of one of `codes`. */
 export function hasCode(thrown: unknown, ...codes: ErrorCode[]): thrown is WeirError {
   return thrown instanceof WeirError && codes.includes(thrown.code);
+}
+
+/** Returns the worker to which a block read was redirected, if that is what `thrown` says. */
+export function redirectOf(thrown: unknown): WorkerId | undefined {
+  return thrown instanceof WeirError ? thrown.redirectTo : undefined;
 }
 
 /** Returns a rejection handler that yields undefined for `codes` and rethrows other errors. */

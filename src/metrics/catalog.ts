@@ -131,6 +131,9 @@ const traffic = {
 
 const worker = {
   weir_worker_streamed_bytes_total: counter("Bytes sent to readers, except by short-circuit I/O."),
+  weir_worker_redirected_bytes_total: counter(
+    "Bytes of hot stripes whose readers were sent to other workers.",
+  ),
   weir_worker_loaded_bytes_total: counter("Bytes loaded from a UFS."),
   weir_worker_written_bytes_total: counter("Bytes written to this worker, including replicas."),
   weir_worker_tier_written_bytes_total: counter(

@@ -16,8 +16,9 @@ import {
   type Demand,
   type BlockPut,
 } from "../blocks/types.ts";
-import { hasCode, WeirError } from "../lib/errors.ts";
+import { hasCode, redirectOf, WeirError } from "../lib/errors.ts";
 import { bulkLoadConcurrency } from "../rpc/protocol/bulk-reads.ts";
+import type { HotStripes } from "./read/hot-stripes.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
@@ -27,7 +28,7 @@ import type { StagedObject } from "../rpc/protocol/namespace.ts";
  * Asks the masters for a block file's staging object: the temporary UFS object to which it was
  * uploaded to free space on the workers.
  */
-type FindStaged = (
+export type FindStaged = (
   blockFile: BlockFileId,
   signal: AbortSignal,
 ) => Promise<StagedObject | undefined>;
@@ -37,6 +38,7 @@ export class WorkerBlockService implements BlockService {
   readonly #loader: BlockLoader;
   readonly #writers: BlockFileWriters;
   readonly #findStaged: FindStaged | undefined;
+  readonly #hot: HotStripes | undefined;
   #streamedBytes = 0;
 
   constructor(
@@ -44,7 +46,9 @@ export class WorkerBlockService implements BlockService {
     loader: BlockLoader,
     writers: BlockFileWriters,
     findStaged?: FindStaged,
+    hot?: HotStripes,
   ) {
+    this.#hot = hot;
     this.#findStaged = findStaged;
     this.#blockStore = blockStore;
     this.#loader = loader;
@@ -61,7 +65,7 @@ export class WorkerBlockService implements BlockService {
     const serve = (range: BatchRange) => {
       signal.throwIfAborted();
       const served = keep ? this.#keep(range, keep, signal) : this.#readAll(range, signal);
-      return served.catch(() => undefined);
+      return served.catch(redirectOf);
     };
     return pMap(reads, serve, { concurrency: bulkLoadConcurrency });
   }
@@ -106,11 +110,18 @@ export class WorkerBlockService implements BlockService {
     options: { demand?: Demand | undefined; mayForward?: boolean },
   ): AsyncIterable<Uint8Array> {
     this.#requireValid(request);
+    if (options.mayForward !== true) await this.#redirectIfHot(request);
     const staged = () => this.#stagedSource(request, signal);
     for await (const piece of this.#loader.read(request, signal, { ...options, staged })) {
       this.#streamedBytes += piece.length;
       yield piece;
     }
+  }
+
+  async #redirectIfHot(request: BlockRead): Promise<void> {
+    const redirectTo = await this.#hot?.route(request);
+    if (redirectTo === undefined) return;
+    throw new WeirError("Busy", `the stripe is hot; ask worker ${redirectTo}`, { redirectTo });
   }
 
   #requireValid(request: BlockRead): void {

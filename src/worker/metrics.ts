@@ -4,6 +4,7 @@ import { toWeirError } from "../lib/errors.ts";
 import type { Metrics } from "../metrics/registry.ts";
 import type { UfsObserver } from "../ufs/timed.ts";
 import type { WorkerBlockService } from "./block-service.ts";
+import type { HotStripes } from "./read/hot-stripes.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
@@ -12,19 +13,21 @@ import type { TaskExecutor } from "./tasks/executor.ts";
 interface WorkerParts {
   readonly blockStore: BlockStore;
   readonly service: WorkerBlockService;
+  readonly hot: HotStripes;
   readonly loader: BlockLoader;
   readonly writers: BlockFileWriters;
   readonly executor: TaskExecutor;
 }
 
 export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
-  const { blockStore, service, loader, writers, executor } = parts;
+  const { blockStore, service, hot, loader, writers, executor } = parts;
   const byMedium = (field: "quotaBytes" | "usedBytes") => () => {
     const sums: Record<string, number> = {};
     for (const tier of blockStore.usage) sums[tier.medium] = (sums[tier.medium] ?? 0) + tier[field];
     return sums;
   };
   metrics.collect("weir_worker_streamed_bytes_total", () => service.streamedBytes);
+  metrics.collect("weir_worker_redirected_bytes_total", () => hot.redirectedBytes);
   metrics.collect("weir_worker_written_bytes_total", () => writers.writtenBytes);
   metrics.collect("weir_worker_tier_written_bytes_total", () => {
     const sums: Record<string, number> = {};

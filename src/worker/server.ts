@@ -24,7 +24,8 @@ import { watchPacks } from "./packs/compaction.ts";
 import { Balancer } from "./eviction/balancer.ts";
 import { BlockLoader } from "./ufs-load/block-loader.ts";
 import { Peers } from "./ufs-load/peers.ts";
-import { WorkerBlockService } from "./block-service.ts";
+import { HotStripes } from "./read/hot-stripes.ts";
+import { type FindStaged, WorkerBlockService } from "./block-service.ts";
 import { BlockStore } from "./storage/block-store.ts";
 import { bindToCluster } from "./cluster-binding.ts";
 import { BlockFileWriters } from "./storage/sink.ts";
@@ -222,28 +223,31 @@ export async function startWorker(
     observe: metrics && ufsObserver(metrics),
   });
   const ufsOwner = (): string => heartbeat.ufsOwner;
+  const cachePeers = new Peers({
+    list: workerList,
+    worker: () => id,
+    client,
+    probeClient: signed(
+      createBlockClient(peers, { clusterName, logger, deadlineMs: probeTimeoutMs }),
+    ),
+    blockSizeBytes: own.blockSizeBytes,
+    clock: systemClock,
+  });
   const loader = new BlockLoader({
     blockStore,
     mounts,
     logger,
     clusterId: ufsOwner,
     keyring,
-    peers: new Peers({
-      list: workerList,
-      worker: () => id,
-      client,
-      probeClient: signed(
-        createBlockClient(peers, { clusterName, logger, deadlineMs: probeTimeoutMs }),
-      ),
-      blockSizeBytes: own.blockSizeBytes,
-      clock: systemClock,
-    }),
+    peers: cachePeers,
   });
   const writers = new BlockFileWriters(blockStore);
-  const service = new WorkerBlockService(blockStore, loader, writers, async (blockFile, signal) => {
+  const hot = new HotStripes(cachePeers, systemClock);
+  const findStaged: FindStaged = async (blockFile, signal) => {
     const options = { deadlineMs: stagedObjectDeadlineMs, idempotent: true, signal };
     return (await masters.call(masterApi.stagedObject, blockFile, options)).staged;
-  });
+  };
+  const service = new WorkerBlockService(blockStore, loader, writers, findStaged, hot);
   const guard =
     tokens &&
     new BlockGuard({
@@ -397,7 +401,7 @@ export async function startWorker(
     onFatal: fail,
   });
 
-  if (metrics) collectWorker(metrics, { blockStore, service, loader, writers, executor });
+  if (metrics) collectWorker(metrics, { blockStore, service, hot, loader, writers, executor });
   if (monitor !== undefined) {
     monitor.whyNotReady = () => {
       if (id === undefined) return "waiting for a leader to register with";

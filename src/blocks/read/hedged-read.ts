@@ -7,11 +7,11 @@
  * 2. The slower worker does not count as failed. It is tried again if all others fail.
  * 3. A hedged request never names the UFS, so it cannot fetch the same bytes a second time.
  */
-import { hasCode, WeirError } from "../../lib/errors.ts";
+import { hasCode, redirectOf, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { BlockRead } from "../types.ts";
 
-export interface ReadSource {
+export interface ReadSource extends Pick<BlockRead, "reader" | "isRedirected"> {
   readonly worker: WorkerId;
   /** If set, the worker reads the UFS on a miss. */
   readonly ufs: BlockRead["ufs"];
@@ -166,5 +166,6 @@ export async function* hedgedRead(
 }
 
 function endBy(error: unknown): End {
+  if (redirectOf(error) !== undefined) return "done";
   return hasCode(error, "Unavailable", "DeadlineExceeded", "Busy") ? "failed" : "done";
 }

@@ -54,6 +54,8 @@ export interface LayoutSources {
   anyWorker(): readonly WorkerId[];
   /** Returns whether a worker is on the reader's machine. Default: none is. */
   readonly isNear?: (worker: WorkerId) => boolean;
+  /** See `BlockRead.reader`. Default: reads are not redirected. */
+  readonly reader?: number;
   readonly signal: AbortSignal;
   /** Whether the worker caches data that it reads from the UFS. Default: true. */
   readonly cache?: boolean;
@@ -127,7 +129,7 @@ function placesOf(
   holders: readonly WorkerId[],
   [owner, ...standIns]: readonly WorkerId[],
   ufs: UfsSource | undefined,
-  { replicas, isNear }: LayoutSources,
+  { replicas, isNear, reader }: LayoutSources,
 ): ReadSource[] {
   if (owner === undefined) return holders.map((worker) => ({ worker, ufs: undefined }));
   const spares = holders.length > 0 || replicas === undefined ? holders : standIns.slice(0, 1);
@@ -139,10 +141,24 @@ function placesOf(
     replicas?.avoids(owner) === true || (isLocalHolder(worker) && !isLocalHolder(owner));
   return [
     ...probes.filter(precedesOwner),
-    { worker: owner, ufs },
+    { worker: owner, ufs, reader },
     ...probes.filter((probe) => !precedesOwner(probe)),
     ...standIns.map((worker) => ({ worker, ufs })),
   ];
+}
+
+/**
+ * Returns the sources that replace an owner that has redirected a read. A probe of the owner hedges
+ * a slow relay. The owner serves the read after all if the relay fails.
+ */
+function redirected(
+  { worker, ufs }: ReadSource,
+  relay: WorkerId,
+  { replicas }: LayoutSources,
+): ReadSource[] {
+  const owner = { worker, ufs };
+  if (replicas?.avoids(relay) === true) return [owner];
+  return [{ worker: relay, ufs, isRedirected: true }, { worker, ufs: undefined }, owner];
 }
 
 async function* readSegment(
@@ -186,6 +202,8 @@ async function* readSegment(
       length: range.to - at,
       ufs: stale ? undefined : place.ufs,
       cache: sources.cache ?? true,
+      reader: place.reader,
+      isRedirected: place.isRedirected,
       ...(place.ufs !== undefined && holders.length > 0 && { holders }),
       ...(place.ufs === undefined && source !== undefined && { purpose: "probe" as const }),
       ...(sources.promote === true ? { promote: true } : {}),
@@ -200,6 +218,12 @@ async function* readSegment(
     failures = [];
     const onFailure = (place: ReadSource, error: unknown): void => {
       if (!(error instanceof WeirError) || sources.signal.aborted) throw error;
+      if (error.redirectTo !== undefined && place.reader !== undefined) {
+        left.unshift(...redirected(place, error.redirectTo, sources));
+        return;
+      }
+      // The owner is asked next, and its answer counts.
+      if (place.isRedirected === true) return;
       if (hasCode(error, "Stale")) stale ??= error;
       if (stale && !left.some(({ ufs }) => ufs === undefined)) throw stale;
       // A probe was only a guess, so its failure says nothing about the data.

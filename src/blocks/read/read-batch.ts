@@ -1,10 +1,12 @@
 /**
  * Reads or caches ranges of many block files with one request. The response is sent like a block,
- * with its checksums and flow control: one byte per range that says whether it succeeded, and then
- * the contents of those that did. The client repeats a failed range alone, and so learns the error.
+ * with its checksums and flow control: one byte per range with its outcome, and then the contents of
+ * those that succeeded. A redirected range has a worker id (u32, big-endian) in place of its content.
+ * The client repeats a failed range alone, and so learns the error.
  */
 import { WeirError } from "../../lib/errors.ts";
 import { Overloaded } from "../../lib/fair-queue.ts";
+import type { WorkerId } from "../../lib/ids.ts";
 import type { ReadBatchHeader } from "../messages.ts";
 import { recycle } from "../nats-connection/message-buffers.ts";
 import { stripeBytes } from "../pages.ts";
@@ -29,6 +31,8 @@ const maxKeptBytes = 4 * stripeBytes;
 const maxHeaderBytes = 24 * 1024;
 /** A worker's memory for the batches that it serves, and an ordinary user's part of that. */
 const maxRunningBytes = { all: 256 * MiB, user: 128 * MiB };
+const outcomes = { failed: 0, served: 1, redirected: 2 };
+const workerIdBytes = 4;
 const operation = "Cannot read a batch of block files";
 
 /** Divides items into batches within the limits. No single range may exceed them. */
@@ -70,10 +74,12 @@ export async function readBatch(
     recycle(chunk);
   }
   let end = reads.length;
-  // Copy, so that one retained file does not keep the whole response in memory.
-  const contents = sizes.map((size, index) =>
-    body[index] === 1 ? Buffer.from(body.subarray(end, (end += size))) : undefined,
-  );
+  const take = (size: number) => body.subarray(end, (end += size));
+  const contents = sizes.map((size, index) => {
+    if (body[index] === outcomes.redirected) return take(workerIdBytes).readUInt32BE() as WorkerId;
+    // Copy, so that one retained file does not keep the whole response in memory.
+    return body[index] === outcomes.served ? Buffer.from(take(size)) : undefined;
+  });
   if (end === received) return contents;
   throw new WeirError("ProtocolError", `${operation}: got ${received} bytes, expected ${end}`);
 }
@@ -116,8 +122,16 @@ export function batchReadServer(service: BlockService) {
 }
 
 function bodyOf(contents: BatchContents): Buffer {
-  const flags = Uint8Array.from(contents, (each) => Number(each !== undefined));
-  return Buffer.concat([flags, ...contents.filter((each) => each !== undefined)]);
+  const flags = Buffer.alloc(contents.length, outcomes.failed);
+  const parts = contents.flatMap((content, index) => {
+    if (content === undefined) return [];
+    flags[index] = typeof content === "number" ? outcomes.redirected : outcomes.served;
+    if (typeof content !== "number") return [content];
+    const id = Buffer.alloc(workerIdBytes);
+    id.writeUInt32BE(content);
+    return [id];
+  });
+  return Buffer.concat([flags, ...parts]);
 }
 
 function requireValid({ reads, keep }: BatchRead): void {

@@ -38,7 +38,10 @@ interface Route {
   readonly worker: WorkerId;
   readonly isLocal: boolean;
   readonly loads: boolean;
+  readonly isRedirected?: boolean;
 }
+
+type Redirect = (piece: Piece, relay: WorkerId) => void;
 
 type Sources = Pick<SharedParts, "owners" | "replicas" | "pages" | "readBytes" | "byMount">;
 
@@ -156,6 +159,8 @@ export class Transfers {
 
   /** Tries each piece's routes in turn. Pieces with the same route and token travel together. */
   async #follow(routes: ReadonlyMap<Piece, Route[]>, keep?: BatchRead["keep"]): Promise<void> {
+    const redirect: Redirect = (piece, worker) =>
+      routes.get(piece)!.unshift({ ...toOwner(worker), isRedirected: true });
     for (;;) {
       const groups = new Map<string, { route: Route; pieces: Piece[] }>();
       for (const [piece, left] of routes) {
@@ -165,6 +170,7 @@ export class Transfers {
           route.worker,
           route.isLocal,
           route.loads,
+          route.isRedirected,
           piece.layout.tokens?.[0]?.signature,
         ].join();
         if (!groups.has(key)) groups.set(key, { route, pieces: [] });
@@ -174,7 +180,7 @@ export class Transfers {
       const requests = [...groups.values()].flatMap(({ route, pieces }) =>
         route.isLocal
           ? batchesOf(pieces, maxLocatedFiles).map((some) => this.#locate(route, some))
-          : splitBatch(pieces, keep).map((some) => this.#request(route, some, keep)),
+          : splitBatch(pieces, keep).map((some) => this.#request(route, some, keep, redirect)),
       );
       await Promise.all(requests);
     }
@@ -202,15 +208,28 @@ export class Transfers {
     await pMap(located, read, { concurrency: localReadsAtOnce });
   }
 
-  async #request(route: Route, pieces: readonly Piece[], keep: BatchRead["keep"]): Promise<void> {
-    const { replicas, readBytes } = this.#sources;
+  async #request(
+    route: Route,
+    pieces: readonly Piece[],
+    keep: BatchRead["keep"],
+    redirect: Redirect,
+  ): Promise<void> {
+    const { owners, replicas, readBytes } = this.#sources;
     if (replicas.isDown(route.worker)) return;
-    const request = { reads: rangesOf(route, pieces), token: pieces[0]!.layout.tokens?.[0], keep };
+    const { isRedirected } = route;
+    const reads = rangesOf(route, pieces).map((range) => ({
+      ...range,
+      reader: owners.reader,
+      isRedirected,
+    }));
+    const request = { reads, token: pieces[0]!.layout.tokens?.[0], keep };
     const read = replicas.begin(route.worker);
     try {
       const contents = await this.#blocks.readBatch?.(route.worker, request);
       for (const [index, piece] of pieces.entries()) {
-        piece.content = contents?.[index];
+        const content = contents?.[index];
+        if (typeof content === "number") redirect(piece, content);
+        else piece.content = content;
         if (keep === undefined) readBytes.remote += piece.content?.length ?? 0;
       }
       read.ended("done");

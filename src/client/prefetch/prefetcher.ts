@@ -272,7 +272,10 @@ export class Prefetcher {
     const request = { reads, token: batch[0]!.token };
     try {
       const found = await this.#options.blocks.readBatch?.(worker, request);
-      for (const [index, content] of contents.entries()) content.bytes = found?.[index];
+      for (const [index, content] of contents.entries()) {
+        const bytes = found?.[index];
+        if (typeof bytes !== "number") content.bytes = bytes;
+      }
     } finally {
       for (const { file, bytes } of contents) if (bytes === undefined) unread.delete(file.inode);
     }

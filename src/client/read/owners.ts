@@ -7,6 +7,7 @@
  * 2. A worker is tested for co-location only if it has the name or an address of this machine, or if
  *    the read concerns it anyway. A read waits for that test only in the first case.
  */
+import { randomInt } from "node:crypto";
 import { hostname } from "node:os";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
@@ -29,6 +30,8 @@ export interface OwnersOptions {
 }
 
 export class Owners {
+  /** Identifies this client to the owners; see `BlockRead.reader`. */
+  readonly reader = randomInt(2 ** 32);
   readonly #options: OwnersOptions;
   readonly #machine: string;
   #near: { readonly of: object; readonly ids: WorkerId[] } | undefined;

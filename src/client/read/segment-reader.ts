@@ -124,7 +124,8 @@ export class SegmentReader {
     const anyWorker = () => owners.of(stripeOf(cursor));
     const isNear = (id: WorkerId) => owners.isNear(id);
     const { cache = true, promote } = layout;
-    const sources = { client, replicas, anyWorker, isNear, signal, cache, promote };
+    const { reader } = owners;
+    const sources = { client, replicas, anyWorker, isNear, reader, signal, cache, promote };
     yield* readLayout({ ...layout, segments: [segment] }, { offset, length }, sources);
   }
 

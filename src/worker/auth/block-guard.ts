@@ -223,12 +223,12 @@ export class BlockGuard implements BlockService {
   }
 
   readonly #rethrow = (thrown: unknown): never => {
-    const { code, message } = toWeirError(thrown, "Cannot access the block file");
+    const { code, message, redirectTo } = toWeirError(thrown, "Cannot access the block file");
     const hidden = this.#options.tierPaths.reduce(
       (text, path) => text.replaceAll(path, "TIER"),
       message,
     );
-    throw new WeirError(code, hidden, { cause: thrown });
+    throw new WeirError(code, hidden, { cause: thrown, redirectTo });
   };
 }
 

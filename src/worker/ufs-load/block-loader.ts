@@ -10,8 +10,8 @@
  * 3. A disk that is full, failing or hung never fails a read of data that is in the UFS.
  * 4. A worker's read, which names no UFS object, never waits for a fetch that is queued or reading
  *    from other workers. Two workers that miss the same page would wait for each other.
- * 5. For the same reason, no remote read waits for a fetch that was forwarded to the stripe's owner,
- *    or queues behind one. Two workers may each take the other for the owner.
+ * 5. For the same reason, a forwarded fetch waits only for fetches with fewer `Hops`, and each number
+ *    has its own queue. Two workers may each take the other for the owner or for a relay.
  */
 import { setMaxListeners } from "node:events";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
@@ -25,7 +25,8 @@ import type { MissReason } from "../eviction/cache-uses.ts";
 import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { BlockFile } from "../storage/block-file.ts";
-import { Fetch, FetchQueue, follow } from "./fetch.ts";
+import { Fetch, FetchQueue, follow, type Hops } from "./fetch.ts";
+import { FetchTable } from "./fetch-table.ts";
 import { HintedRanges } from "./hinted-ranges.ts";
 import type { Peers } from "./peers.ts";
 import { type Source, UfsReads, type UfsReadsOptions } from "./ufs-reads.ts";
@@ -33,7 +34,7 @@ import { type Source, UfsReads, type UfsReadsOptions } from "./ufs-reads.ts";
 export interface BlockLoaderOptions extends UfsReadsOptions {
   readonly blockStore: BlockStore;
   /** Without peers, this worker owns every stripe. */
-  readonly peers?: Pick<Peers, "refresh" | "owns" | "read">;
+  readonly peers?: Pick<Peers, "refresh" | "owns" | "isLikelyRelay" | "read">;
   readonly logger: Logger;
 }
 
@@ -47,7 +48,7 @@ type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength">;
 /** Reads a range of a block from other workers. The stream may end early. */
 export type Others = (range: Range, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 
-interface Miss extends Pick<BlockRead, "holders"> {
+interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
   readonly reason: Exclude<MissReason, "secondCopy">;
   /** Nobody waits for the bytes yet, so other fetches go first. */
   readonly isBackground?: boolean;
@@ -62,13 +63,15 @@ interface Miss extends Pick<BlockRead, "holders"> {
 
 export class BlockLoader {
   readonly #options: BlockLoaderOptions;
-  /** The fetches in flight, by stripe. */
-  readonly #fetches = new Map<string, Set<Fetch>>();
+  readonly #fetches = new FetchTable();
   readonly #running = new Set<Promise<void>>();
   /** Refused misses of short-circuit readers, who then stream them. That is no second use. */
   readonly #refused = lru<string, true>(4096);
   readonly #queue = new FetchQueue(maxBytes.own);
-  readonly #forwardQueue = new FetchQueue(maxBytes.forwarded);
+  readonly #forwardQueues = {
+    1: new FetchQueue(maxBytes.forwarded),
+    2: new FetchQueue(maxBytes.forwarded),
+  };
   readonly #hinted = new HintedRanges();
   readonly #ufs: UfsReads;
   readonly #closing = new AbortController();
@@ -111,9 +114,16 @@ export class BlockLoader {
     } = {},
   ): AsyncIterable<Uint8Array> {
     const { blockStore, peers } = this.#options;
-    const { ufs, holders, purpose } = request;
+    const { ufs, holders, purpose, isRedirected } = request;
     const { mayForward } = options;
-    const miss: Miss = { reason: "read", signal, isStreamed: true, holders, mayForward };
+    const miss: Miss = {
+      reason: "read",
+      signal,
+      isStreamed: true,
+      holders,
+      mayForward,
+      isRedirected,
+    };
     const end = request.offset + request.length;
     let at = request.offset;
     let source = ufs;
@@ -137,7 +147,7 @@ export class BlockLoader {
       }
       const cached = failedAt === at ? undefined : blockStore.stripes.find(request, at, end);
       const fetch = this.#fetchAt(request, at);
-      const mayWait = ufs !== undefined && (mayForward === true || fetch?.isForwarded !== true);
+      const mayWait = ufs !== undefined && (fetch?.hops ?? 0) <= maxHopsOf(miss);
       let pieces: AsyncIterable<Uint8Array>;
       if (cached !== undefined) {
         const range = { offset: cached.offset, length: cached.end - at };
@@ -156,7 +166,8 @@ export class BlockLoader {
         if (source === undefined) throw failure ?? notHere(request);
         const to =
           failedAt === at || fetch !== undefined ? stop : this.#missingUpTo(request, at, stop);
-        const others = ufs && this.#othersFor(request, ufs, miss, { cache: request.cache });
+        const hops = this.#hopsFor(request, at, miss);
+        const others = ufs && this.#othersFor(request, ufs, miss, { cache: request.cache, hops });
         pieces = this.#uncached(
           request,
           { offset: at, length: to - at },
@@ -197,6 +208,7 @@ export class BlockLoader {
       await this.#lookUp(block, from);
       const { blockStore, peers } = this.#options;
       if (this.#needsPeers(block, from, to)) await peers!.refresh();
+      if (reason !== "read") this.#fetches.release(this.#stripeKey(block, from));
       const known = blockStore.stripes.find(block, from, from + 1)?.blockFile;
       if (known !== undefined && reason === "load") markSecondCopy(known, false);
       else if (known !== undefined) this.#claim(known, block, from);
@@ -233,7 +245,7 @@ export class BlockLoader {
     const hasRoom = cache && blockStore.uses.hasRoomFor(length);
     if (hasRoom && (await store().catch(undefinedOn("NoSpace")))) return;
     const request = { mountId: ufs.mountId, inode: blockFile.inode, length, isBackground: true };
-    const others = this.#othersFor(range, ufs, miss, {});
+    const others = this.#othersFor(range, ufs, miss, { hops: 0 });
     const isKept = await this.#hinted.add(key, range, {
       enqueue: (work) => this.#queue.run(request, work),
       fetch: async () => {
@@ -252,6 +264,7 @@ export class BlockLoader {
     this.#closing.abort(new WeirError("Unavailable", "The worker is stopping"));
     this.#ufs.early.close();
     await this.settle();
+    this.#fetches.close();
   }
 
   /** Waits until the fetches in flight have ended and their pages are stored. */
@@ -291,8 +304,22 @@ export class BlockLoader {
     });
   }
 
+  /** Decides how far a miss is forwarded. Redirected reads must be able to join a relay's fetch. */
+  #hopsFor(block: Block, offset: number, miss: Miss): Hops {
+    const hops = maxHopsOf(miss);
+    if (hops === 0 || this.#owns(block, offset)) return 0;
+    return this.#options.peers!.isLikelyRelay({ ...block, offset, holders: miss.holders })
+      ? 1
+      : hops;
+  }
+
   /** `isKept` means that this worker stores the bytes, and `cache` that the stripe's owner may. */
-  #othersFor(block: Block, source: UfsSource, miss: Miss, { cache = true, isKept = false }) {
+  #othersFor(
+    block: Block,
+    source: UfsSource,
+    miss: Miss,
+    { cache = true, isKept = false, hops }: { cache?: boolean; isKept?: boolean; hops: Hops },
+  ) {
     const { peers } = this.#options;
     if (miss.others !== undefined || peers === undefined) return miss.others;
     const { blockFile, blockIndex, blockLength } = block;
@@ -301,7 +328,7 @@ export class BlockLoader {
     const read = { blockFile, blockIndex, blockLength, holders: miss.holders };
     return (range: Range, signal: AbortSignal) => {
       const isOwner = this.#owns(block, range.offset);
-      const route = miss.mayForward === true && !isOwner && { forward };
+      const route = hops > 0 && !isOwner && { forward, mayBeRedirected: hops === 2 };
       return peers.read({ ...read, ...range, ...route, isHandover: isOwner && isKept }, signal);
     };
   }
@@ -321,11 +348,8 @@ export class BlockLoader {
   }
 
   #fetchAt(block: Block, offset: number): Fetch | undefined {
-    if (this.#fetches.size === 0) return undefined;
-    for (const fetch of this.#fetches.get(this.#stripeKey(block, offset)) ?? []) {
-      if (fetch.from <= offset && offset < fetch.to) return fetch;
-    }
-    return undefined;
+    if (this.#fetches.isEmpty) return undefined;
+    return this.#fetches.at(this.#stripeKey(block, offset), offset);
   }
 
   /** Returns where the run of pages ends that starts at `from` and is neither cached nor coming. */
@@ -356,7 +380,7 @@ export class BlockLoader {
         const known = this.#fetchAt(block, at);
         const fetch = known ?? new Fetch(at, this.#missingUpTo(block, at, end));
         (known === undefined ? missing : joined).push(fetch);
-        fetch.signals.add(miss.signal);
+        fetch.join(miss.signal);
         at = Math.ceil(fetch.to / pageBytes) * pageBytes;
       }
     }
@@ -366,15 +390,17 @@ export class BlockLoader {
     const isSecondCopy = miss.reason !== "load" && !this.#owns(block, range.from);
     const reason = isSecondCopy ? "secondCopy" : miss.reason;
     const isAdmitted = this.#admits(block, missing, reason, miss);
-    // Readers of a small block share one request even if the block is not stored.
-    if (!isAdmitted && !(miss.isStreamed === true && block.blockLength <= pageBytes))
+    const isHot = isSecondCopy && miss.isRedirected === true;
+    // Readers of a hot stripe or a small block share one request even if it is not stored.
+    if (!isAdmitted && !isHot && !(miss.isStreamed === true && block.blockLength <= pageBytes))
       return undefined;
     // The decision to forward must match the queue, even if the owner changes meanwhile.
-    const mayForward = isSecondCopy && miss.mayForward === true;
-    const others = this.#othersFor(block, source, { ...miss, mayForward }, { isKept: isAdmitted });
+    const hops = isSecondCopy ? this.#hopsFor(block, range.from, miss) : 0;
+    const others = this.#othersFor(block, source, miss, { isKept: isAdmitted, hops });
     for (const fetch of missing) {
       if (isAdmitted) fetch.reason = reason;
-      fetch.isForwarded = mayForward;
+      fetch.hops = hops;
+      fetch.isHot = isHot;
       fetch.isBackground = miss.isBackground === true;
       const running = this.#run(fetch, block, source, others);
       this.#running.add(running);
@@ -429,10 +455,9 @@ export class BlockLoader {
     const { blockStore, logger } = this.#options;
     const { blockFile } = block;
     const key = blockFileName(blockStore.stripes.idOf(block, fetch.from));
-    const fetches = this.#fetches.get(key) ?? new Set();
-    this.#fetches.set(key, fetches.add(fetch));
+    this.#fetches.add(key, fetch);
     const length = fetch.to - fetch.from;
-    const queue = fetch.isForwarded ? this.#forwardQueue : this.#queue;
+    const queue = fetch.hops === 0 ? this.#queue : this.#forwardQueues[fetch.hops];
     const { isBackground } = fetch;
     const request = { mountId: source.mountId, inode: blockFile.inode, length, isBackground };
     await queue.run(request, async () => {
@@ -450,10 +475,8 @@ export class BlockLoader {
         else fetch.refusal = err;
       }
       if (fetch.state === "running") blockStore.uses.cancel(this.#targetOf(block, fetch), length);
-      fetches.delete(fetch);
-      if (fetches.size === 0) this.#fetches.delete(key);
-      // Slow readers continue from the disk, so that they tie up no more than a page.
-      if (length > pageBytes) fetch.chunks = [];
+      if (fetch.isHot && fetch.refusal !== undefined) this.#fetches.retain(key, fetch);
+      else this.#fetches.remove(key, fetch);
       fetch.state = "over";
       fetch.wake();
     });
@@ -515,6 +538,10 @@ export class BlockLoader {
     const operation = `Cannot cache "${blockFileName(block.blockFile)}"`;
     throw new WeirError("Unavailable", `${operation}: the write to the tier failed`);
   }
+}
+
+function maxHopsOf({ mayForward, isRedirected }: Miss): Hops {
+  return mayForward === true ? 2 : isRedirected === true ? 1 : 0;
 }
 
 function notHere({ blockFile, blockIndex }: Block): WeirError {

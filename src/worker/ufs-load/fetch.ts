@@ -12,6 +12,12 @@ const minBytes = MiB;
 /** The largest chunk that is copied out of a fetch. */
 const pieceBytes = 512 * 1024;
 
+/**
+ * The longest chain of other workers' fetches that a miss may wait for: none, the owner's, or a
+ * relay's and the owner's.
+ */
+export type Hops = 0 | 1 | 2;
+
 /** Bytes [from, to) of a block. Readers follow them in memory until the fetch releases them. */
 export class Fetch {
   readonly from: number;
@@ -20,8 +26,10 @@ export class Fetch {
   readonly signals = new Set<AbortSignal>();
   /** Why the pages are stored. Undefined if they are not admitted. */
   reason: MissReason | undefined;
-  /** The bytes are requested from the stripe's owner, until `isPastPeers`. */
-  isForwarded = false;
+  /** Applies until `isPastPeers`. */
+  hops: Hops = 0;
+  /** A redirected read has started the fetch, so more readers will follow. */
+  isHot = false;
   isPastPeers = false;
   /** Nobody waits for the bytes yet. */
   isBackground = false;
@@ -39,6 +47,10 @@ export class Fetch {
     this.from = from;
     this.to = to;
     this.end = from;
+  }
+
+  join(signal: AbortSignal): void {
+    if (this.state === "running") this.signals.add(signal);
   }
 
   add(chunk: Uint8Array): void {
@@ -91,7 +103,7 @@ export async function* follow(
   signal: AbortSignal,
   demand?: Demand,
 ): AsyncIterable<Uint8Array> {
-  fetch.signals.add(signal);
+  fetch.join(signal);
   let buffer = Buffer.alloc(0);
   for (let at = from; at < to; ) {
     // A UFS sends small chunks, and each piece costs a message.

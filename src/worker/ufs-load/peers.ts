@@ -4,12 +4,14 @@
  * file's last holders and to the workers that may have owned the stripe before.
  *
  * Invariants
- * 1. Only a read from this machine is forwarded, so a forwarded read is never forwarded again.
+ * 1. A read from another machine is forwarded only by a relay (read/hot-stripes.ts), and that forward
+ *    is neither redirected nor forwarded again.
  * 2. No failure of a peer fails a read, and a peer that is down delays few.
  */
+import { stripeBytes } from "../../blocks/pages.ts";
 import type { BlockClient, BlockRead, UfsSource } from "../../blocks/types.ts";
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
-import { hasCode } from "../../lib/errors.ts";
+import { hasCode, redirectOf } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
 import { neverHeardMs } from "../../rpc/protocol/namespace.ts";
@@ -35,10 +37,13 @@ const sampledOneIn = 32;
 type Range = Pick<BlockRead, "offset" | "length">;
 /** A byte of a block. */
 type BlockByte = Pick<BlockRead, "blockFile" | "blockIndex" | "offset">;
+type HeldByte = BlockByte & Pick<BlockRead, "blockLength" | "holders">;
 
-export interface PeerRead extends BlockByte, Range, Pick<BlockRead, "blockLength" | "holders"> {
+export interface PeerRead extends HeldByte, Range {
   /** If set, the read is forwarded first, for the owner to serve from this source. */
   readonly forward?: Pick<BlockRead, "cache"> & { readonly ufs: UfsSource };
+  /** Whether the owner may answer the forward with a relay. */
+  readonly mayBeRedirected?: boolean;
   /** This worker will cache the bytes as their owner. */
   readonly isHandover: boolean;
 }
@@ -85,20 +90,37 @@ export class Peers {
     return owner === undefined || owner === own?.id;
   }
 
+  /** Returns the relays of a stripe, best first. There are none unless this worker serves it. */
+  relays(at: HeldByte): WorkerId[] {
+    const [first, ...others] = this.#sourcesOf(at);
+    return first === this.#options.worker() ? others : [];
+  }
+
+  /** Returns whether this worker would be a relay of a stripe that every worker reads once. */
+  isLikelyRelay(at: HeldByte): boolean {
+    const sources = this.#sourcesOf(at);
+    return sources.slice(0, Math.ceil(Math.sqrt(sources.length))).includes(this.#options.worker()!);
+  }
+
   /** Yields as much of the start of a range within one stripe as the peers supply. */
   async *read(read: PeerRead, signal: AbortSignal): AsyncIterable<Uint8Array> {
-    const { client, probeClient, clock } = this.#options;
+    const { probeClient } = this.#options;
     const { blockFile, blockIndex, blockLength, forward, isHandover } = read;
     const end = read.offset + read.length;
     let { offset } = read;
     const holders = this.#usable(read.holders ?? []).slice(0, maxAsked.holders);
+    const reader = read.mayBeRedirected === true ? this.#options.worker() : undefined;
     let isDeclined = false;
     for (const [worker, kind] of this.#candidates(read, holders)) {
       if (kind === "owner" && isDeclined) continue;
       const range = { blockFile, blockIndex, blockLength, offset, length: end - offset };
       const chunks =
         kind === "owner"
-          ? client.read(worker, { ...range, ...forward!, holders, purpose: "forward" }, { signal })
+          ? this.#forward(
+              worker,
+              { ...range, ...forward!, holders, reader, purpose: "forward" },
+              signal,
+            )
           : probeClient.read(
               worker,
               { ...range, cache: false, purpose: isHandover ? "handover" : "probe" },
@@ -113,12 +135,63 @@ export class Peers {
         return;
       } catch (error) {
         signal.throwIfAborted();
-        if (hasCode(error, "Unavailable", "DeadlineExceeded", "Busy")) {
-          this.#avoidedUntilMs.set(worker, clock.monotonicMs() + avoidMs);
-        } else isDeclined = true;
+        if (!this.#avoidIfDown(worker, error)) isDeclined = true;
         if (offset === end) return;
       }
     }
+  }
+
+  /** Reads from the owner or the relay that it names. The owner supplies what the relay does not. */
+  async *#forward(
+    owner: WorkerId,
+    request: BlockRead,
+    signal: AbortSignal,
+  ): AsyncIterable<Uint8Array> {
+    const { client } = this.#options;
+    let relay: WorkerId | undefined;
+    try {
+      return yield* client.read(owner, request, { signal });
+    } catch (error) {
+      relay = redirectOf(error);
+      if (relay === undefined) throw error;
+    }
+    const rest = { ...request, reader: undefined };
+    if (this.#usable([relay]).length > 0) {
+      try {
+        for await (const chunk of client.read(relay, { ...rest, isRedirected: true }, { signal })) {
+          rest.offset += chunk.length;
+          rest.length -= chunk.length;
+          yield chunk;
+        }
+      } catch (error) {
+        signal.throwIfAborted();
+        this.#avoidIfDown(relay, error);
+      }
+    }
+    if (rest.length > 0) yield* client.read(owner, rest, { signal });
+  }
+
+  /** Returns whether the error means that the worker is unreachable or overloaded. */
+  #avoidIfDown(worker: WorkerId, error: unknown): boolean {
+    if (!hasCode(error, "Unavailable", "DeadlineExceeded", "Busy")) return false;
+    this.#avoidedUntilMs.set(worker, this.#options.clock.monotonicMs() + avoidMs);
+    return true;
+  }
+
+  /**
+   * Returns the owner or its stand-in, and then the relays. Replica policies follow the same rank, so
+   * existing replicas come first. Last holders do only for a file of one stripe: they would otherwise
+   * relay all stripes of a large one.
+   */
+  #sourcesOf(at: HeldByte): WorkerId[] {
+    const { list, blockSizeBytes, worker } = this.#options;
+    const rank = list.placement.rankLive(this.#stripeOf(at), this.#own?.cacheZone);
+    const usable = new Set([worker(), ...this.#usable(rank)]);
+    const up = rank.filter((id) => usable.has(id));
+    const isOnlyStripe =
+      at.blockIndex === 0 && at.blockLength <= Math.min(stripeBytes, blockSizeBytes - 1);
+    const holders = new Set(isOnlyStripe ? at.holders : []);
+    return [...new Set([...up.slice(0, 1), ...up.filter((id) => holders.has(id)), ...up])];
   }
 
   get #own() {

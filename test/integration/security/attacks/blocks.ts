@@ -110,11 +110,21 @@ export const attacks: Attack[] = [
       const written = await firstReadOf(admin, `/${name}-own`);
       const cached = [open, closed, written].map((read) => ({ ...read, ufs: undefined }));
       const beyond = { ...cached[0]!, blockLength: 4096, length: 4096 };
-      for (const reads of [[beyond], cached, [open, closed], [{ ...open, ufs: closed.ufs }]]) {
+      const redirected = [{ ...closed, isRedirected: true }];
+      for (const reads of [
+        [beyond],
+        cached,
+        redirected,
+        [open, closed],
+        [{ ...open, ufs: closed.ufs }],
+      ]) {
         const contents = await overNats(scene, (blocks, worker) =>
           blocks.readBatch!(worker, { reads, token: open.token }),
         );
-        if (contents?.some((each) => each && Buffer.from(each).includes(secret))) return true;
+        if (
+          contents?.some((each) => typeof each === "object" && Buffer.from(each).includes(secret))
+        )
+          return true;
       }
       return false;
     },

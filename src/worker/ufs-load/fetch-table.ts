@@ -1,0 +1,60 @@
+/**
+ * The fetches that reads can join, by stripe: those in flight, and a relay's finished ones that the
+ * tiers had no space for. A full cache thus relays hot stripes without evicting anything.
+ */
+import { LRUCache } from "lru-cache";
+import { pageBytes } from "../../blocks/pages.ts";
+import type { Fetch } from "./fetch.ts";
+
+const maxRetainedBytes = 64 * 1024 * 1024;
+const retainMs = 30_000;
+
+export class FetchTable {
+  readonly #byStripe = new Map<string, Set<Fetch>>();
+  /** The stripe of each finished fetch. */
+  readonly #retained = new LRUCache<Fetch, string>({
+    maxSize: maxRetainedBytes,
+    sizeCalculation: (_, { from, to }) => Math.max(pageBytes, to - from),
+    ttl: retainMs,
+    ttlAutopurge: true,
+    dispose: (stripe, fetch) => this.remove(stripe, fetch),
+  });
+
+  get isEmpty(): boolean {
+    return this.#byStripe.size === 0;
+  }
+
+  /** Returns the fetch that covers byte `offset` of the stripe's block. */
+  at(stripe: string, offset: number): Fetch | undefined {
+    for (const fetch of this.#byStripe.get(stripe) ?? []) {
+      if (fetch.from <= offset && offset < fetch.to) return fetch;
+    }
+    return undefined;
+  }
+
+  add(stripe: string, fetch: Fetch): void {
+    this.#byStripe.set(stripe, (this.#byStripe.get(stripe) ?? new Set<Fetch>()).add(fetch));
+  }
+
+  remove(stripe: string, fetch: Fetch): void {
+    const fetches = this.#byStripe.get(stripe)!;
+    fetches.delete(fetch);
+    if (fetches.size === 0) this.#byStripe.delete(stripe);
+    // Slow readers continue from the disk, so that they tie up no more than a page.
+    if (fetch.to - fetch.from > pageBytes) fetch.chunks = [];
+  }
+
+  /** Postpones the removal of a fetch that has all its bytes. */
+  retain(stripe: string, fetch: Fetch): void {
+    this.#retained.set(fetch, stripe);
+  }
+
+  /** Removes the finished fetches of a stripe, so that their pages count as missing again. */
+  release(stripe: string): void {
+    for (const fetch of this.#byStripe.get(stripe) ?? []) this.#retained.delete(fetch);
+  }
+
+  close(): void {
+    this.#retained.clear();
+  }
+}

@@ -12,6 +12,7 @@
  * check reply subjects, so a worker derives the inbox from the subject of the request.
  *
  * Read: `read`, then the worker sends `chunk`s as credit allows (`grant`), until one has `last`.
+ * After a failure of its own, a worker may send bytes again, which uses no further credit.
  * Write: `open` → `opened`, `chunk`s as credit allows, then `flush` or `close` → `done`. `error`
  * and `cancel` end any stream. Both sides send `alive` to distinguish a slow peer from a dead one.
  * Messages to a worker carry a reply subject, so a dead worker causes an immediate "no responders".
@@ -61,6 +62,7 @@ export const header = union({
     /** Number of bytes that the worker may send before it must wait for a `grant` message. */
     credit: unsigned(),
     promote: appended(boolean),
+    verify: appended(boolean),
     token: appended(blockToken),
     holders: appended(list(worker)),
     purpose: appended(word("probe", "handover", "forward")),

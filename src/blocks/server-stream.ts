@@ -2,6 +2,17 @@
 import { WeirError } from "../lib/errors.ts";
 import type { BlockConnection } from "./nats-connection/connection.ts";
 import { encodeMessage, type Header, type Message } from "./messages.ts";
+import { type Destination, sendStored } from "./read/send-stored.ts";
+import { minThreadBytes, type StoredRange } from "./types.ts";
+
+export interface SendingThreads {
+  readonly maxThreads: number;
+  /**
+   * Runs `sendStored` on a data thread, and waits until the NATS server has routed the chunks.
+   * Returns false if no thread is ready.
+   */
+  send(range: StoredRange, destination: Destination): Promise<boolean>;
+}
 
 /** Idle timeout for clients, which send a keep-alive every second. */
 const clientSilenceMs = 30_000;
@@ -28,6 +39,8 @@ export class ServerStream {
   /** Deadline of the running I/O operation; infinite if there is none. */
   #dueAt = Number.POSITIVE_INFINITY;
   #ended = false;
+  /** Whether a data thread's chunks could overtake some that were sent on this connection. */
+  #needsFlush = false;
 
   constructor(
     connection: BlockConnection,
@@ -84,7 +97,26 @@ export class ServerStream {
   async sendChunk(header: Header, payload: Uint8Array): Promise<void> {
     this.signal.throwIfAborted();
     this.#sentAt = performance.now();
+    this.#needsFlush = true;
     await this.#connection.sendChunk(this.#inbox, header, payload);
+  }
+
+  /** Sends a stored range, on a data thread if it is large. @throws as `sendStored` */
+  async sendStored(
+    range: StoredRange,
+    place: Omit<Destination, "inbox">,
+    threads: SendingThreads | undefined,
+  ): Promise<void> {
+    this.signal.throwIfAborted();
+    this.#sentAt = performance.now();
+    const destination = { inbox: this.#inbox, ...place };
+    if (threads !== undefined && threads.maxThreads > 0 && range.length >= minThreadBytes) {
+      if (this.#needsFlush) await this.#connection.flush();
+      this.#needsFlush = false;
+      if (await threads.send(range, destination)) return;
+    }
+    this.#needsFlush = true;
+    await sendStored(this.#connection, range, destination);
   }
 
   /** Sends the error to the client and aborts the stream. */

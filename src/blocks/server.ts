@@ -26,10 +26,16 @@ import {
 import { batchReadServer } from "./read/read-batch.ts";
 import { serveRead } from "./read/serve-read.ts";
 import { serveWrite } from "./write/serve-write.ts";
-import { ServerStream } from "./server-stream.ts";
+import { type SendingThreads, ServerStream } from "./server-stream.ts";
 import type { BlockService, BlockUser, Turn } from "./types.ts";
 import { UserStreams } from "./flow-control/user-streams.ts";
 import { PutServer } from "./write/put.ts";
+
+/** A worker's data threads. */
+export interface ServerThreads extends SendingThreads {
+  /** The total time for which at least one of them has been moving data. */
+  readonly busyMs: number;
+}
 
 export interface ServeBlocksOptions {
   readonly clusterName: string;
@@ -37,6 +43,7 @@ export interface ServeBlocksOptions {
   readonly service: BlockService;
   /** Connects to the next worker of a replication chain. */
   readonly peers: ConnectionPool;
+  readonly threads?: ServerThreads | undefined;
   readonly logger: Logger;
   /** Returns the user of a request, or undefined if it never waits and no limits apply. */
   readonly userOf?: (token: BlockToken | undefined) => BlockUser | undefined;
@@ -64,11 +71,15 @@ export function serveBlocks(
   connection: BlockConnection,
   options: ServeBlocksOptions,
 ): { close(): Promise<void> } {
-  const { worker, service, deadlineMs, attemptTimeoutMs } = options;
+  const { worker, service, threads, deadlineMs, attemptTimeoutMs } = options;
   const logger = rateLimited(options.logger);
   const users = new UserStreams();
   // The NATS server, which all users share too, works longer on each chunk than the worker does.
-  const queue = new FairQueue({ pauseFactor: 4 });
+  const queue = new FairQueue({
+    pauseFactor: 4,
+    busyMs: () => performance.eventLoopUtilization().active + (threads?.busyMs ?? 0),
+  });
+  const isShared = () => queue.isShared;
   const puts = new PutServer(service, options.onRefused);
   const serveBatch = batchReadServer(service);
   const root = workerSubject(options.clusterName, worker);
@@ -115,7 +126,8 @@ export function serveBlocks(
     const entry = { stream, done: Promise.resolve() };
     streams.set(key, entry);
     const run = (slots?: CreditPool) => {
-      if (header.kind === "read") return serveRead(service, header, stream, { fairBytes, turn });
+      if (header.kind === "read")
+        return serveRead(service, header, stream, { fairBytes, turn, isShared, threads });
       if (header.kind === "readBatch") return serveBatch(header, stream, turn, limitedName(user));
       return write(header, stream, turn, slots);
     };

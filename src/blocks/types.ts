@@ -55,6 +55,8 @@ export interface BlockRead {
   readonly reader?: number | undefined;
   /** The stripe's owner has sent the reader here, so a miss is copied from the owner. */
   readonly isRedirected?: boolean | undefined;
+  /** Has the worker verify its stored bytes, and deal with damage, before it sends them. */
+  readonly verify?: boolean | undefined;
   /** Authorizes the read. Required unless the cluster runs without security. */
   readonly token?: BlockToken | undefined;
 }
@@ -62,7 +64,7 @@ export interface BlockRead {
 /** A shorter read costs about as much to redirect as to serve. */
 export const minRedirectedBytes = 32 * 1024;
 
-export type BatchRange = Omit<BlockRead, "promote" | "purpose" | "token">;
+export type BatchRange = Omit<BlockRead, "promote" | "purpose" | "verify" | "token">;
 
 /** Asks for ranges of several block files. One token covers them all. */
 export interface BatchRead {
@@ -83,7 +85,42 @@ export type BatchContents = readonly (Uint8Array | WorkerId | undefined)[];
  * Waits until the reader can accept more data, and returns how many bytes. The previous chunk's
  * buffer may be reused once the reader asks for the next chunk.
  */
-export type Demand = () => Promise<number>;
+export interface Demand<S extends Sent = never> {
+  (): Promise<number>;
+  /** Present if the reader verifies stored checksums itself. */
+  readonly stored?: StoredSender<S> | undefined;
+}
+
+/** Stands for bytes of a read that have already been sent. */
+export interface Sent {
+  readonly length: number;
+}
+
+/** Sends stored data directly to a remote reader. */
+export interface StoredSender<S extends Sent> {
+  /** The number of data threads that may send at once. */
+  readonly maxThreads: number;
+  /** Like `Demand`, for the next range. */
+  demand(): Promise<number>;
+  /**
+   * Sends the next bytes of the read, which must then yield the result. After a failure, it must
+   * supply the same bytes again. The source is in use until the call ends.
+   */
+  send(range: StoredRange): Promise<S>;
+}
+
+/** Whole checksum units that have not been verified, of which bytes [from, to) are to be sent. */
+export interface StoredRange {
+  /** The units, in shared memory from `minThreadBytes` on, or their place in a file in memory. */
+  readonly source: Uint8Array | { readonly fd: number; readonly position: number };
+  readonly length: number;
+  readonly crcs: readonly number[];
+  readonly from: number;
+  readonly to: number;
+}
+
+/** Sending less than this costs no more than calling another thread. */
+export const minThreadBytes = 256 * 1024;
 
 export interface WholeBlockFile {
   readonly blockFile: BlockFileId;
@@ -122,7 +159,11 @@ export interface BlockService {
    * chunks.
    * @throws WeirError `NotFound` if the block is not cached and the request has no `ufs`
    */
-  read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array>;
+  read<S extends Sent = never>(
+    request: BlockRead,
+    signal: AbortSignal,
+    demand?: Demand<S>,
+  ): AsyncIterable<Uint8Array | S>;
   /**
    * Opens a block file for appending, displacing any earlier writer. `resumeAt` must equal the
    * block file's current length.

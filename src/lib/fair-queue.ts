@@ -117,6 +117,11 @@ export class FairQueue {
     this.#forgotAtMs = this.#clock.monotonicMs();
   }
 
+  /** Whether more than one user has had work in the last second or two. */
+  get isShared(): boolean {
+    return this.#users.size > 1;
+  }
+
   /**
    * Waits until the user may start work of the estimated cost. Returns no promise if that is now.
    * @throws Overloaded if too much of this user's work is waiting

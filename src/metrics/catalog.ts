@@ -140,6 +140,8 @@ const worker = {
     "Bytes written to the cache tiers, including cached reads and moves between tiers.",
     "medium",
   ),
+  weir_worker_data_threads: gauge("Data threads that are running."),
+  weir_worker_data_thread_bytes_total: counter("Bytes that data threads have moved."),
   weir_worker_checksummed_bytes_total: counter("Bytes whose checksum this worker has computed."),
   weir_worker_tier_capacity_bytes: gauge("Capacity of the cache tiers.", "medium"),
   weir_worker_tier_used_bytes: gauge("Space in use in the cache tiers.", "medium"),

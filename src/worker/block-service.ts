@@ -1,6 +1,6 @@
 /**
  * Serves block reads and writes. Reads use the local replica if it is intact, fall back to the UFS,
- * and otherwise fail. Corrupt data is never returned.
+ * and otherwise fail. Data is either verified here, or sent with its stored checksums.
  */
 import { setMaxListeners } from "node:events";
 import pMap from "p-map";
@@ -14,6 +14,7 @@ import {
   type BlockFileSink,
   blockFileName,
   type Demand,
+  type Sent,
   type BlockPut,
 } from "../blocks/types.ts";
 import { hasCode, redirectOf, WeirError } from "../lib/errors.ts";
@@ -95,7 +96,11 @@ export class WorkerBlockService implements BlockService {
     }
   }
 
-  read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
+  read<S extends Sent = never>(
+    request: BlockRead,
+    signal: AbortSignal,
+    demand?: Demand<S>,
+  ): AsyncIterable<Uint8Array | S> {
     return this.#read(request, signal, { demand });
   }
 
@@ -104,11 +109,11 @@ export class WorkerBlockService implements BlockService {
     return this.#read(request, signal, { mayForward: true });
   }
 
-  async *#read(
+  async *#read<S extends Sent = never>(
     request: BlockRead,
     signal: AbortSignal,
-    options: { demand?: Demand | undefined; mayForward?: boolean },
-  ): AsyncIterable<Uint8Array> {
+    options: { demand?: Demand<S> | undefined; mayForward?: boolean },
+  ): AsyncIterable<Uint8Array | S> {
     this.#requireValid(request);
     if (options.mayForward !== true) await this.#redirectIfHot(request);
     const staged = () => this.#stagedSource(request, signal);

@@ -9,6 +9,7 @@ import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import type { TaskExecutor } from "./tasks/executor.ts";
+import type { DataThreads } from "./threads/data-threads.ts";
 
 interface WorkerParts {
   readonly blockStore: BlockStore;
@@ -17,10 +18,11 @@ interface WorkerParts {
   readonly loader: BlockLoader;
   readonly writers: BlockFileWriters;
   readonly executor: TaskExecutor;
+  readonly dataThreads: DataThreads;
 }
 
 export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
-  const { blockStore, service, hot, loader, writers, executor } = parts;
+  const { blockStore, service, hot, loader, writers, executor, dataThreads: threads } = parts;
   const byMedium = (field: "quotaBytes" | "usedBytes") => () => {
     const sums: Record<string, number> = {};
     for (const tier of blockStore.usage) sums[tier.medium] = (sums[tier.medium] ?? 0) + tier[field];
@@ -35,7 +37,12 @@ export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
       sums[medium] = (sums[medium] ?? 0) + writtenBytes;
     return sums;
   });
-  metrics.collect("weir_worker_checksummed_bytes_total", checksummedBytes);
+  metrics.collect(
+    "weir_worker_checksummed_bytes_total",
+    () => checksummedBytes() + threads.checksummedBytes,
+  );
+  metrics.collect("weir_worker_data_threads", () => threads.pool.threads.size);
+  metrics.collect("weir_worker_data_thread_bytes_total", () => threads.movedBytes);
   metrics.collect("weir_worker_loaded_bytes_total", () => loader.storeBytes);
   metrics.collect("weir_worker_tier_capacity_bytes", byMedium("quotaBytes"));
   metrics.collect("weir_worker_tier_used_bytes", byMedium("usedBytes"));

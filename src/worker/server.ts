@@ -189,7 +189,7 @@ export async function startWorker(
     throw error;
   }
   const { runner, jobUser, isolationProblem, limitsJobs } = ownRunner;
-  const { connection, peers } = nats;
+  const { connection, peers, dataThreads } = nats;
   const sweeper = new ScratchSweeper(logger);
   const jobMountPoint = runner.showsMount ? config.fuse.mountPoint : undefined;
   const masters: MasterConnection = new MasterConnection({
@@ -401,7 +401,8 @@ export async function startWorker(
     onFatal: fail,
   });
 
-  if (metrics) collectWorker(metrics, { blockStore, service, hot, loader, writers, executor });
+  if (metrics)
+    collectWorker(metrics, { blockStore, service, hot, loader, writers, executor, dataThreads });
   if (monitor !== undefined) {
     monitor.whyNotReady = () => {
       if (id === undefined) return "waiting for a leader to register with";
@@ -431,6 +432,7 @@ export async function startWorker(
       worker,
       service: guard ?? service,
       peers,
+      threads: dataThreads,
       userOf: (token) => guard?.userOf(token),
       onRefused: () => blockRefusals++,
       logger,

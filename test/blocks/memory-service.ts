@@ -7,6 +7,7 @@ import {
   type BlockFileSink,
   blockFileName,
   type Demand,
+  type Sent,
 } from "../../src/blocks/types.ts";
 
 export class MemoryBlockService implements BlockService {
@@ -26,7 +27,11 @@ export class MemoryBlockService implements BlockService {
     this.blockFiles.set(blockFileName(blockFile), { bytes, flushed: bytes.length });
   }
 
-  async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
+  async *read(
+    request: BlockRead,
+    signal: AbortSignal,
+    demand?: Demand<Sent>,
+  ): AsyncIterable<Uint8Array> {
     const found = this.blockFiles.get(blockFileName(request.blockFile));
     if (found === undefined) {
       throw new WeirError("NotFound", `Cannot read "${blockFileName(request.blockFile)}"`);

@@ -220,6 +220,25 @@ export class BlockConnection {
     await publishPieces(nats, { subject, reply }, encodeMessage(header), payload);
   }
 
+  /**
+   * Waits until the server has routed all earlier messages. NATS keeps the order of one connection
+   * only, so a stream needs this before it continues on another.
+   * @throws WeirError `Unavailable`
+   */
+  flush(): Promise<void> {
+    return new Promise((resolve, reject) => {
+      if (this.#nats === undefined) throw this.unreachable();
+      // The library's promise never settles if the connection closes.
+      const end = (error?: unknown): void => {
+        this.#broken.delete(end);
+        if (error === undefined) resolve();
+        else reject(this.unreachable(error));
+      };
+      this.#broken.add(end);
+      this.#nats.flush().then(() => end(), end);
+    });
+  }
+
   /** Subscribes to a subject, across reconnects, until the returned function is called. */
   subscribe(subject: string, callback: (message: Msg) => void): () => void {
     const subscription: { subject: string; callback: typeof callback; live?: Subscription } = {

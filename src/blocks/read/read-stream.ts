@@ -1,8 +1,11 @@
 /**
  * The client side of a block read. Verifies the order and CRC of each chunk. For flow control, it
  * grants the worker credit (permission to send more bytes) as the caller consumes data.
+ *
+ * A worker sends stored data unverified. After a mismatch, the reader therefore asks for the rest
+ * with `verify`, which makes the worker find the damage, and use the UFS if it can.
  */
-import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.ts";
+import { bufferChecksumOf, checksummed, partOf } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { ClientStream } from "../client-stream.ts";
@@ -45,6 +48,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   const endOffset = request.offset + request.length;
   let nextOffset = request.offset;
   let finished = false;
+  let hasMismatch = false;
   let failure: Error | undefined;
   let wake: (() => void) | undefined;
 
@@ -52,23 +56,26 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     if (header.kind !== "chunk" || finished) {
       throw new WeirError("ProtocolError", `${operation}: unexpected "${header.kind}" message`);
     }
-    if (header.offset !== nextOffset) {
+    if (header.offset > nextOffset) {
       throw stream.unavailable(`byte ${nextOffset} was lost in transit`);
     }
     if (bufferChecksumOf(checksummed(payload, header.offset)) !== header.crc) {
+      hasMismatch = true;
       throw new WeirError(
         "Corrupt",
         `${operation}: ${payload.length} bytes at ${header.offset} from worker ${options.worker} do not match their checksum`,
       );
     }
-    nextOffset += payload.length;
+    // A worker repeats a range if its data thread fails.
+    const fresh = partOf(payload, nextOffset - header.offset, payload.length);
+    nextOffset += fresh.length;
     if (nextOffset > endOffset || (header.last && nextOffset !== endOffset && !options.batch)) {
       throw new WeirError(
         "ProtocolError",
         `${operation}: received data up to offset ${nextOffset}, expected ${endOffset}`,
       );
     }
-    if (payload.length > 0) received.push(payload);
+    if (fresh.length > 0) received.push(fresh);
     finished = header.last;
     stream.expecting = nextOffset < grantedTo && !finished;
     if (finished) stream.end({ cancel: false });
@@ -128,6 +135,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
           } else share.give(more);
         }
       } else if (failure !== undefined) {
+        if (hasMismatch && request.verify !== true && !options.batch) break;
         throw failure;
       } else if (finished) {
         return;
@@ -143,4 +151,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     stream.end({ cancel: !finished });
     share.close();
   }
+  const rest = { offset: nextOffset, length: endOffset - nextOffset, verify: true };
+  // Without a reader's id, the request is not redirected away from the damage.
+  yield* readBlock({ ...options, request: { ...request, ...rest, reader: undefined } });
 }

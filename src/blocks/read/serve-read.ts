@@ -2,14 +2,30 @@
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { takeUfsWaitMs } from "../../lib/waits.ts";
 import type { Leave } from "../../lib/fair-queue.ts";
-import { partOf, bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
+import { partOf, bufferChecksumOf, unitBytes } from "../../lib/codec/chunk-checksums.ts";
 import { SendWindow, smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message, ReadHeader } from "../messages.ts";
-import type { ServerStream } from "../server-stream.ts";
-import { type BlockService, blockFileName, type Turn } from "../types.ts";
+import type { SendingThreads, ServerStream } from "../server-stream.ts";
+import {
+  type BlockService,
+  blockFileName,
+  type Sent,
+  type StoredSender,
+  type Turn,
+} from "../types.ts";
 
 /** The largest piece that is read from storage in one turn. */
 const maxTurnBytes = 512 * 1024;
+/** The same for stored ranges, while no other user would wait behind them. */
+const maxLoneTurnBytes = 4 * 1024 * 1024;
+
+interface ReadServer {
+  readonly fairBytes: () => number;
+  readonly turn: Turn;
+  /** Returns whether the worker has several users at present. */
+  readonly isShared?: () => boolean;
+  readonly threads?: SendingThreads | undefined;
+}
 
 /**
  * Streams the requested range until it is sent, fails or is cancelled. Never rejects. `fairBytes`
@@ -19,7 +35,7 @@ export async function serveRead(
   service: Pick<BlockService, "read">,
   request: ReadHeader,
   stream: ServerStream,
-  { fairBytes, turn }: { readonly fairBytes: () => number; readonly turn: Turn },
+  { fairBytes, turn, isShared, threads }: ReadServer,
 ): Promise<void> {
   const operation = `Cannot send block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
   const window = new SendWindow(request.credit);
@@ -40,22 +56,37 @@ export async function serveRead(
       return;
     }
     // Read only as much as can be sent, so that a stalled reader ties up no memory.
-    const demand = async (): Promise<number> => {
+    const demand = async (maxBytes = maxTurnBytes): Promise<number> => {
       stream.stopIoTimeout();
       await window.has(Math.min(endOffset - offset, smallestChunkBytes));
       const fair = Math.max(smallestChunkBytes, fairBytes());
-      const bytes = Math.min(window.available, fair, maxTurnBytes);
+      const bytes = Math.min(window.available, fair, maxBytes);
       leave ??= await turn(Math.min(bytes, endOffset - offset));
       stream.startIoTimeout();
       return bytes;
     };
+    const stored: StoredSender<Sent> = {
+      maxThreads: threads?.maxThreads ?? 0,
+      demand: () => demand(isShared?.() === true ? maxTurnBytes : maxLoneTurnBytes),
+      send: async (range) => {
+        const length = range.to - range.from;
+        const isLast = offset + length === endOffset;
+        const ufsMs = takeUfsWaitMs(stream.signal);
+        await stream.sendStored(range, { offset, isLast, ufsMs }, threads);
+        await window.take(length, length);
+        offset += length;
+        return { length };
+      },
+    };
+    // A part of a unit has no stored checksum.
+    demand.stored = request.verify === true || request.length < unitBytes ? undefined : stored;
     stream.startIoTimeout();
     for await (const piece of service.read(request, stream.signal, demand)) {
       stream.stopIoTimeout();
       // A read that bypasses the cache does not call `demand`.
       leave ??= await turn(piece.length);
       let at = 0;
-      while (at < piece.length) {
+      while (piece instanceof Uint8Array && at < piece.length) {
         const max = Math.min(piece.length - at, stream.maxChunkBytes);
         const taken = await window.take(Math.min(max, smallestChunkBytes), max);
         const chunk = partOf(piece, at, at + taken);

@@ -20,6 +20,7 @@ import {
   type BlockService,
   type BlockUser,
   type Demand,
+  type Sent,
   type BlockPut,
 } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
@@ -99,7 +100,11 @@ export class BlockGuard implements BlockService {
     return (await service.readBatch?.(request, signal)) ?? [];
   }
 
-  async *read(request: BlockRead, signal: AbortSignal, demand?: Demand): AsyncIterable<Uint8Array> {
+  async *read<S extends Sent = never>(
+    request: BlockRead,
+    signal: AbortSignal,
+    demand?: Demand<S>,
+  ): AsyncIterable<Uint8Array | S> {
     const { service, tokens, blockSizeBytes } = this.#options;
     try {
       const token = tokens.verify(request.token);

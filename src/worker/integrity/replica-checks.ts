@@ -17,6 +17,7 @@ import { writeAll } from "../../lib/os/file-io.ts";
 /** An open file and the path at which it was opened. The block file may have moved since. */
 export interface Opened<F> {
   readonly file: F;
+  readonly directory: BlockFile["directory"];
   readonly path: string;
   /** Position of the block file in `file`. */
   readonly offset: number;

@@ -17,6 +17,8 @@ import {
   type Credentials,
   secretFingerprint,
 } from "../../security/tls/credentials.ts";
+import { defaultDataThreads } from "../../lib/os/cpu-limit.ts";
+import { DataThreads } from "../threads/data-threads.ts";
 import { ChildServer } from "./child-server.ts";
 import type { Keyring } from "../../security/keyring.ts";
 import { peerId } from "../../security/tls/certificates.ts";
@@ -30,6 +32,8 @@ export interface WorkerNats {
   readonly connection: BlockConnection;
   /** Sends this worker's requests to others. */
   readonly peers: ConnectionPool;
+  /** They have connections of their own. */
+  readonly dataThreads: DataThreads;
   /** Finds out which credentials the server really uses and accepts. Undefined if insecure. */
   probe(): Promise<NatsCredentials | undefined>;
   close(): Promise<void>;
@@ -70,12 +74,12 @@ export async function openNats(options: Options): Promise<WorkerNats> {
           new NatsAccount(keyring!.current, { clusterName, server }, credentials.certificateId),
         ),
     };
-  const connection: BlockConnection = new BlockConnection({
+  const own = {
     ...client,
     server: { url, name },
     security: securityOf((account) => account.workerLogin(client.name)),
-    staysConnected: true,
-  });
+  };
+  const connection: BlockConnection = new BlockConnection({ ...own, staysConnected: true });
   const peers = new ConnectionPool({
     ...client,
     workers: {
@@ -85,13 +89,16 @@ export async function openNats(options: Options): Promise<WorkerNats> {
     security: securityOf((account) => account.clientLogin(client.name, Date.now() + peerLoginMs)),
     credit: connection.credit,
   });
+  const maxThreads = worker.dataThreads ?? defaultDataThreads();
+  const dataThreads = new DataThreads({ maxThreads, own, logger });
   return {
     advertised: { url: worker.nats.url ?? url, name },
     connection,
     peers,
+    dataThreads,
     probe: async () => credentials && probe({ url, name }, credentials, keyring!),
     close: async () => {
-      await Promise.all([peers.close(), connection.close()]);
+      await Promise.all([dataThreads.close(), peers.close(), connection.close()]);
       await child?.stop();
     },
   };

@@ -1,6 +1,6 @@
 /** Reads blocks from a data file and verifies the checksum of every 64 KiB unit. */
 import { readSync } from "node:fs";
-import type { Demand } from "../../blocks/types.ts";
+import type { Demand, Sent } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { rememberChunkChecksums, partOf } from "../../lib/codec/chunk-checksums.ts";
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
@@ -37,7 +37,7 @@ export async function* readBlockFile(
   blockPosition: number,
   block: BlockInfo,
   range: { readonly offset: number; readonly length: number },
-  demand?: Demand,
+  demand?: Demand<Sent>,
 ): AsyncIterable<Uint8Array> {
   const end = range.offset + range.length;
   let at = range.offset;

@@ -12,7 +12,7 @@
  *    one is tracked, and stays so until the leader has confirmed that its data is in the UFS.
  */
 import { pageBytes } from "../../blocks/pages.ts";
-import { type BlockFileId, blockFileName, type Demand } from "../../blocks/types.ts";
+import { type BlockFileId, blockFileName, type Demand, type Sent } from "../../blocks/types.ts";
 import { assert } from "../../lib/assert.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -25,6 +25,7 @@ import { BlockFile, maxPackedBytes, type NewBlockFile, type Tier } from "./block
 import { readBlockFile } from "./block-reader.ts";
 import { blockOf, discard, syncData, writeSidecar, writeWhole } from "./data-files.ts";
 import { BlockFileMoves } from "./moves.ts";
+import { joinPages, sendRanges } from "./stored-ranges.ts";
 import { Stripes } from "./stripes.ts";
 import { BlockFileScan } from "./startup-scan.ts";
 import { ReplicaChecks, type Opened, type ReadOthers } from "../integrity/replica-checks.ts";
@@ -248,14 +249,15 @@ export class BlockStore {
   /**
    * Reads a range of a block and verifies its checksums. `demand` returns how many bytes the reader
    * can accept, which caps each chunk. In a stripe, the range may continue into later pages.
+   * With `demand.stored`, a replica that is not suspect is sent unverified instead.
    * @throws WeirError `NotFound` if the range is missing; `Corrupt` if it is corrupt or unreadable
    */
-  async *read(
+  async *read<S extends Sent = never>(
     id: BlockFileId,
     blockIndex: number,
     range: { readonly offset: number; readonly length: number },
-    demand?: Demand,
-  ): AsyncIterable<Uint8Array> {
+    demand?: Demand<S>,
+  ): AsyncIterable<Uint8Array | S> {
     const blockFile = await this.lookUp(id);
     const end = range.offset + range.length;
     const step = id.stripe === undefined ? end : pageBytes;
@@ -264,10 +266,19 @@ export class BlockStore {
     let opened: Opened<ReadableFile> | undefined;
     try {
       opened = await this.#open(blockFile, (directory, path) => directory.openForPieces(path, "r"));
-      const source = { file: opened.file, inMemory: !blockFile.directory.persistent };
-      for (let offset = range.offset, left = end; ; offset = 0) {
+      const { file, directory } = opened;
+      let from = range.offset;
+      if (demand?.stored && blockFile.damaged.size === 0 && !blockFile.isUnverified) {
         const position = opened.offset + blockIndex * blockFile.blockSizeBytes;
-        const length = Math.min(left, step) - offset;
+        const all = id.stripe === undefined ? block : joinPages(blockFile, blockIndex, end);
+        const place = { file, directory, position };
+        from = yield* sendRanges(demand.stored, place, all, { from, to: end });
+        if (from === end) return;
+      }
+      const source = { file, inMemory: !directory.persistent };
+      for (let offset = from, left = end; ; offset = Math.max(0, offset - step)) {
+        const position = opened.offset + blockIndex * blockFile.blockSizeBytes;
+        const length = Math.max(0, Math.min(left, step) - offset);
         yield* readBlockFile(source, position, block, { offset, length }, demand);
         left -= step;
         if (left <= 0) return;
@@ -291,9 +302,9 @@ export class BlockStore {
     blockFile: BlockFile,
     open: (directory: TierDirectory, path: string) => Promise<F>,
   ): Promise<Opened<F>> {
-    const { path, offset } = blockFile;
+    const { directory, path, offset } = blockFile;
     try {
-      return { file: await open(blockFile.directory, path), path, offset };
+      return { file: await open(directory, path), directory, path, offset };
     } catch (cause) {
       // The block file was moved during the open, so try its new path.
       if (blockFile.path !== path) return this.#open(blockFile, open);

@@ -15,7 +15,13 @@
  */
 import { setMaxListeners } from "node:events";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
-import { type BlockRead, blockFileName, type Demand, type UfsSource } from "../../blocks/types.ts";
+import {
+  type BlockRead,
+  blockFileName,
+  type Demand,
+  type Sent,
+  type UfsSource,
+} from "../../blocks/types.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { noteUfsWait, waitForUfs } from "../../lib/waits.ts";
 import { lru } from "../../lib/collections/lru.ts";
@@ -105,14 +111,14 @@ export class BlockLoader {
    * @throws WeirError UFS errors; `Stale` if the object changed; without a source, `NotFound` or the
    *   error of the local replica
    */
-  async *read(
+  async *read<S extends Sent = never>(
     request: BlockRead,
     signal: AbortSignal,
     options: Pick<Miss, "mayForward"> & {
-      demand?: Demand | undefined;
+      demand?: Demand<S> | undefined;
       staged?: () => Promise<UfsSource | undefined>;
     } = {},
-  ): AsyncIterable<Uint8Array> {
+  ): AsyncIterable<Uint8Array | S> {
     const { blockStore, peers } = this.#options;
     const { ufs, holders, purpose, isRedirected } = request;
     const { mayForward } = options;
@@ -148,7 +154,7 @@ export class BlockLoader {
       const cached = failedAt === at ? undefined : blockStore.stripes.find(request, at, end);
       const fetch = this.#fetchAt(request, at);
       const mayWait = ufs !== undefined && (fetch?.hops ?? 0) <= maxHopsOf(miss);
-      let pieces: AsyncIterable<Uint8Array>;
+      let pieces: AsyncIterable<Uint8Array | S>;
       if (cached !== undefined) {
         const range = { offset: cached.offset, length: cached.end - at };
         pieces = blockStore.read(cached.blockFile.id, cached.index, range, options.demand);

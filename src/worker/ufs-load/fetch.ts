@@ -1,7 +1,7 @@
 /** Fetches of adjacent pages, and the queue that bounds their memory. */
 import { setMaxListeners } from "node:events";
 import { pageBytes } from "../../blocks/pages.ts";
-import type { Demand } from "../../blocks/types.ts";
+import type { Demand, Sent } from "../../blocks/types.ts";
 import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
@@ -101,7 +101,7 @@ export async function* follow(
   fetch: Fetch,
   { from, to }: { readonly from: number; readonly to: number },
   signal: AbortSignal,
-  demand?: Demand,
+  demand?: Demand<Sent>,
 ): AsyncIterable<Uint8Array> {
   fetch.join(signal);
   let buffer = Buffer.alloc(0);

@@ -254,6 +254,8 @@ export interface BlockClient {
       signal: AbortSignal;
       degrade?: boolean | undefined;
       silenceMs?: number | undefined;
+      /** Whether enough data will follow to be worth a data thread. */
+      isLarge?: boolean | undefined;
     },
   ): Promise<BlockFileWriter>;
   /**

@@ -1,4 +1,6 @@
 /** Sets up a client's master connection, session, change feed and block transport. */
+import { ThreadedBlockClient } from "../blocks/threads/threaded-client.ts";
+import { defaultDataThreads } from "../lib/os/cpu-limit.ts";
 import { createBlockClient } from "../blocks/client.ts";
 import { ConnectionPool } from "../blocks/nats-connection/pool.ts";
 import { systemClock } from "../lib/clock.ts";
@@ -152,11 +154,16 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     name,
     logger,
   });
-  const transport = createBlockClient(pool, {
-    clusterName: config.clusterName,
-    logger,
-    deadlineMs: attemptTimeoutMs(operationTimeoutMs),
-  });
+  const { clusterName } = config;
+  const streams = { clusterName, logger, deadlineMs: attemptTimeoutMs(operationTimeoutMs) };
+  const own = createBlockClient(pool, streams);
+  const { dataThreads: maxThreads = defaultDataThreads(), readAheadBytes } = config.client;
+  // Parts do not fill their last buffer, and writers need some too.
+  const limits = { maxThreads, sharedBytes: 1.5 * readAheadBytes };
+  const transport =
+    maxThreads === 0
+      ? own
+      : new ThreadedBlockClient({ ...streams, ...limits, own, pool, security, name });
   const blocks = withTokenRenewal(transport, (token) => {
     const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
     return masters.call(masterApi.renewBlockToken, { token }, limits);

@@ -15,6 +15,7 @@ import type {
   WriteType,
 } from "../rpc/protocol/namespace.ts";
 import type { InodeUpdate } from "./metadata/inode-updates.ts";
+import type { Gather } from "./read/gather.ts";
 import type { PathPlace } from "./path-names.ts";
 import type { ClientProperties, PropertyFault } from "../lib/object-properties.ts";
 
@@ -246,8 +247,11 @@ export interface FileHandle {
    * concurrently, and nothing beyond it. A handle that lacks this method reads ahead as usual.
    */
   expect?(range: ReadRange): void;
-  /** Like `read`, but fills `target` and returns the byte count, short only at end of file. */
-  readInto(target: Uint8Array, offset: number): Promise<number>;
+  /**
+   * Like `read`, but fills `target` and returns the byte count, short only at end of file. Given an
+   * empty `gather`, it may leave some bytes there instead. The caller must clear it in any case.
+   */
+  readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number>;
   /**
    * Synchronous read: if the range is contiguous in an open file of a local memory tier, passes its
    * location to `take`, or the bytes of a small file. They are short only at end of file. Returns

@@ -279,7 +279,7 @@ export class MountView extends DerivedFiles {
         return handle.draft;
       },
       read: (offset, length) => handle.read(offset, length),
-      readInto: (target, offset) => handle.readInto(target, offset),
+      readInto: (target, offset, gather) => handle.readInto(target, offset, gather),
       readInPlace: (range, take) => handle.readInPlace(range, take),
       write: (offset, data, loan) => handle.write(offset, data, loan),
       truncate: (size) => handle.truncate(size),

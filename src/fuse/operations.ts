@@ -18,6 +18,7 @@ import type {
   OpenOptions,
   ReadRange,
 } from "../client/file-system.ts";
+import type { Gather } from "../client/read/gather.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
@@ -292,8 +293,8 @@ export class PosixOperations {
   }
 
   /** Fills `target` and returns the byte count, which is short only at the end of the file. */
-  read(handle: number, target: Uint8Array, offset: number): Promise<number> {
-    return this.#handle(handle).readInto(target, offset);
+  read(handle: number, target: Uint8Array, offset: number, gather?: Gather): Promise<number> {
+    return this.#handle(handle).readInto(target, offset, gather);
   }
 
   /** Tries a zero-copy read, and returns whether it succeeded. See `FileHandle.readInPlace`. */

@@ -206,6 +206,7 @@ async function mount(
         ...options,
         ...start,
         squashed,
+        client: config.client,
         activity,
         clock: systemClock,
         logger,

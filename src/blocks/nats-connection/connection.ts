@@ -113,6 +113,10 @@ export class BlockConnection {
     this.#loop = this.#run();
   }
 
+  get server(): NatsAccess["server"] {
+    return this.#options.server;
+  }
+
   get connected(): boolean {
     return this.#nats !== undefined;
   }

@@ -1,6 +1,8 @@
 /**
- * Reuses the buffers of large received messages. New ones would outlive the young generation in a
- * read-ahead window, and the full garbage collections that free them cost more than receiving them.
+ * Reuses the buffers of received data. New ones would outlive the young generation in a read-ahead
+ * window, and the full garbage collections that free them cost more than receiving them.
+ *
+ * Invariant: a buffer is reused only after one `recycle` for its receiver and one for each `retain`.
  */
 
 /** Sizes are rounded up to this, because the headers of equal chunks differ in length. */
@@ -10,11 +12,17 @@ const minBytes = 64 * 1024;
 const maxBytes = 1024 * 1024;
 const maxIdleBytes = 32 * 1024 * 1024;
 
-/** The buffers that were handed out and not recycled since. */
-const inUse = new WeakSet<ArrayBufferLike>();
+/** The number of references to each buffer that was handed out. */
+const references = new WeakMap<ArrayBufferLike, number>();
 /** Oldest first. */
 const idle: ArrayBufferLike[] = [];
 let idleBytes = 0;
+
+export const sharedBufferBytes = 1024 * 1024;
+const idleShared: SharedArrayBuffer[] = [];
+/** Shared memory does not trigger garbage collection, so it counts until it has been collected. */
+let sharedCount = 0;
+const collected = new FinalizationRegistry(() => sharedCount--);
 
 /** Returns an uninitialized buffer for one message. */
 export function messageBuffer(length: number): Buffer {
@@ -23,17 +31,50 @@ export function messageBuffer(length: number): Buffer {
   const at = idle.findLastIndex(({ byteLength }) => byteLength === size);
   const memory = at < 0 ? Buffer.allocUnsafeSlow(size).buffer : idle.splice(at, 1)[0]!;
   if (at >= 0) idleBytes -= size;
-  inUse.add(memory);
+  references.set(memory, 1);
   return Buffer.from(memory, 0, length);
 }
 
 /**
- * Lets a later message overwrite the one that `chunk` is part of. The caller must hold the only
- * reference to that message, and drop it. Does nothing for any other memory.
+ * Returns `count` buffers of `sharedBufferBytes` that other threads can access, or undefined if the
+ * process would then have more than `limitBytes` of them.
+ */
+export function sharedBuffers(count: number, limitBytes: number): Uint8Array[] | undefined {
+  for (; idleShared.length < count; sharedCount++) {
+    if (sharedCount * sharedBufferBytes >= limitBytes) return undefined;
+    idleShared.push(new SharedArrayBuffer(sharedBufferBytes));
+    collected.register(idleShared.at(-1)!, undefined);
+  }
+  return idleShared.splice(idleShared.length - count).map((memory) => {
+    references.set(memory, 1);
+    return new Uint8Array(memory);
+  });
+}
+
+/** Adds a reference to the buffer that `chunk` is part of, and returns `chunk`. */
+export function retain(chunk: Uint8Array): Uint8Array {
+  const count = references.get(chunk.buffer) ?? 0;
+  if (count > 0) references.set(chunk.buffer, count + 1);
+  return chunk;
+}
+
+/**
+ * Drops a reference to the buffer that `chunk` is part of. After the last one, later data may
+ * overwrite it. Does nothing for any other memory.
  */
 export function recycle({ buffer }: Uint8Array): void {
-  if (!inUse.delete(buffer)) return;
+  const count = references.get(buffer) ?? 0;
+  if (count > 0) references.set(buffer, count - 1);
+  if (count !== 1) return;
+  if (buffer instanceof SharedArrayBuffer) return void idleShared.push(buffer);
   idle.push(buffer);
   idleBytes += buffer.byteLength;
   while (idleBytes > maxIdleBytes) idleBytes -= idle.shift()!.byteLength;
+}
+
+/** Like `target.set`, which copies shared memory in words or single bytes. `fill` uses memcpy. */
+export function copyBytes(source: Uint8Array, target: Uint8Array, offset = 0): void {
+  if (offset + source.length > target.length) throw new RangeError("Cannot copy past the end");
+  if (source.length > 0)
+    Buffer.from(target.buffer, target.byteOffset + offset, source.length).fill(source);
 }

@@ -5,6 +5,7 @@
  *
  * Invariant: calls that wait for a commit are forwarded in the order in which they arrived.
  */
+import type { Gather } from "../read/gather.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -65,9 +66,9 @@ export class DeferredHandle implements FileHandle {
     return part ? Uint8Array.from(part) : (await this.#committed()).read(offset, length);
   }
 
-  async readInto(target: Uint8Array, offset: number): Promise<number> {
+  async readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number> {
     const part = this.#buffered(offset, target.length);
-    if (part === undefined) return (await this.#committed()).readInto(target, offset);
+    if (part === undefined) return (await this.#committed()).readInto(target, offset, gather);
     target.set(part);
     return part.length;
   }

@@ -17,6 +17,7 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../rpc/inode-rules/relatime.ts";
 import type { DraftKind, DraftOutcome } from "../write/draft.ts";
+import type { Gather } from "../read/gather.ts";
 import { FileReader, type ReadSources } from "../read/file-reader.ts";
 import type {
   BytesTaker,
@@ -275,20 +276,22 @@ export class OpenFile implements FileHandle {
     this.#reader.expect(range);
   }
 
-  async readInto(target: Uint8Array, offset: number): Promise<number> {
+  async readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number> {
     this.#check(this.#options.read, "read");
     this.#noteRead();
-    if (this.#snapshot !== undefined) return this.#readSnapshot(this.#snapshot, target, offset);
+    if (this.#snapshot !== undefined) return this.#readSnapshot(target, offset, gather);
     const { writer } = this.#file;
     if (writer !== undefined && writer.dirty) return this.#readThrough(writer, target, offset);
     if (this.#options.followsTruncation === true) this.#followTruncation();
     if (target.length > 0) await this.#followAtEnd(offset);
-    const got = await this.#reader.readInto(target, offset);
-    return got > 0 && got < target.length ? this.#readAppended(target, offset, got) : got;
+    const got = await this.#reader.readInto(target, offset, gather);
+    if (gather !== undefined) gather.isStable = this.#file.writer === undefined;
+    return got > 0 && got < target.length ? this.#readAppended(target, offset, got, gather) : got;
   }
 
-  async #readSnapshot({ inode, version }: FileStatus, target: Uint8Array, offset: number) {
-    const count = await this.#reader.readInto(target, offset);
+  async #readSnapshot(target: Uint8Array, offset: number, gather?: Gather) {
+    const { inode, version } = this.#snapshot!;
+    const count = await this.#reader.readInto(target, offset, gather);
     if (this.#reader.status.version === version) return count;
     throw new WeirError(
       "Stale",
@@ -489,11 +492,17 @@ export class OpenFile implements FileHandle {
    * If the same bytes differ in the new version, the file was rewritten, not appended to, and the
    * handle stays on its old version.
    */
-  async #readAppended(target: Uint8Array, offset: number, got: number): Promise<number> {
+  async #readAppended(
+    target: Uint8Array,
+    offset: number,
+    got: number,
+    gather?: Gather,
+  ): Promise<number> {
     const { reported } = this.#file;
     const { version, size } = this.#reader.status;
     const isLonger = reported !== undefined && reported.version > version && reported.size > size;
     if (!isLonger || reported.version === this.#foreignVersion) return got;
+    gather?.fill();
     const next = new FileReader(this.#host.reads, reported);
     const again = Buffer.allocUnsafeSlow(got);
     try {

@@ -24,6 +24,7 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import type { MountCounters } from "../../rpc/mount-counters.ts";
 import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
+import type { Gather } from "./gather.ts";
 import { firstIn, isMoved, type Layouts, objectWindow } from "./layouts.ts";
 import { samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
@@ -191,18 +192,19 @@ export class FileReader {
     this.#readAhead.expect(range);
   }
 
-  /** Fills `target` from `offset`. Returns the byte count, which is short only at end of file. */
-  async readInto(target: Uint8Array, offset: number): Promise<number> {
+  /** Implements `FileHandle.readInto` for this version. */
+  async readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number> {
     const { clock, operationTimeoutMs, recoveryWaitMs } = this.#sources;
     const startMs = clock.monotonicMs();
     let endMs = startMs + operationTimeoutMs;
     const wait = new OutageWait(this.#sources.outages);
     for (let attempt = 0; ; attempt++) {
+      gather?.clear();
       const { version, size } = this.#status;
       const length = Math.max(0, Math.min(target.length, size - offset));
       if (length === 0) return 0;
       try {
-        await this.#readOnce(target.subarray(0, length), offset);
+        await this.#readOnce(target.subarray(0, length), offset, gather);
         this.#hasRead = true;
         if (this.#status.version !== version) continue;
         this.#countRead(length);
@@ -301,7 +303,7 @@ export class FileReader {
     stream.isCounted = true;
   }
 
-  async #readOnce(target: Uint8Array, offset: number): Promise<void> {
+  async #readOnce(target: Uint8Array, offset: number, gather?: Gather): Promise<void> {
     const read = this.#readAhead.begin(offset, target.length);
     for (let done = 0; done < target.length; ) {
       const position = offset + done;
@@ -313,7 +315,7 @@ export class FileReader {
       if (segment?.block === undefined) done += part.fill(0).length;
       else {
         const cursor = { layout, segment, position };
-        const count = await this.#readSegment(read, cursor, part);
+        const count = await this.#readSegment(read, cursor, part, gather);
         this.#countForMount(read, cursor, count);
         done += count;
       }
@@ -321,7 +323,12 @@ export class FileReader {
   }
 
   /** Reads at least one byte into the start of `target`, and returns the byte count. */
-  async #readSegment(read: Read, cursor: Cursor, target: Uint8Array): Promise<number> {
+  async #readSegment(
+    read: Read,
+    cursor: Cursor,
+    target: Uint8Array,
+    gather?: Gather,
+  ): Promise<number> {
     const { prefetcher, readBytes } = this.#sources;
     const { layout, position } = cursor;
     // Parallel reads of a large file must reach the read-ahead in order.
@@ -334,7 +341,7 @@ export class FileReader {
     let count = await this.#segments.readLocally(cursor, target);
     if (count > 0) this.#readAhead.advance(read, position + count);
     else {
-      const { length, isCopied } = await this.#readAhead.read(read, target, position);
+      const { length, isCopied } = await this.#readAhead.read(read, target, position, gather);
       const part = target.subarray(0, length);
       if (!isCopied) count = await this.#segments.readLocally(cursor, part);
       if (count === 0) {

@@ -8,10 +8,11 @@
  * 2. Nothing is fetched beyond the range given to `expect`.
  * 3. Parts never overlap. Only the pages that a read has asked for may exceed the memory budget.
  */
-import { recycle } from "../../blocks/nats-connection/message-buffers.ts";
+import { copyBytes, recycle } from "../../blocks/nats-connection/message-buffers.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { ReadRange } from "../file-system.ts";
+import type { Gather } from "./gather.ts";
 
 const MiB = 1024 * 1024;
 /** A small read is extended to a multiple of this. */
@@ -24,6 +25,8 @@ const minParts = 8;
 const maxPartBytes = 4 * MiB;
 /** Limits the parts of one stream if the file is fragmented. */
 const maxParts = 64;
+/** Smaller pieces are copied, because a vectored write takes a limited number. */
+const minGatheredBytes = 16 * 1024;
 const maxStreams = 32;
 /**
  * The kernel may deliver sequential reads out of order. A read still continues a stream if its
@@ -79,6 +82,7 @@ class Part {
   copiedBytes = 0;
   readonly #chunks: Uint8Array[] = [];
   #filled = 0;
+  #isReleased = false;
   #outcome: "done" | WeirError | undefined;
   readonly #waiters: (() => void)[] = [];
 
@@ -96,6 +100,7 @@ class Part {
       for await (const chunk of source.fetch({ offset: this.start, length }, signal)) {
         this.#chunks.push(chunk);
         this.#filled += chunk.length;
+        if (this.#isReleased) this.release();
         this.#wake();
       }
       this.#outcome = "done";
@@ -107,7 +112,7 @@ class Part {
   }
 
   /** Fills `target` from file offset `position`. Returns false if the source yielded no bytes. */
-  async copy(target: Uint8Array, position: number): Promise<boolean> {
+  async copy(target: Uint8Array, position: number, gather?: Gather): Promise<boolean> {
     const from = position - this.start;
     const to = from + target.length;
     this.readers++;
@@ -115,21 +120,26 @@ class Part {
       await new Promise<void>((resolve) => this.#waiters.push(resolve));
     }
     this.readers--;
-    if (this.#filled < to && this.#outcome instanceof WeirError) throw this.#outcome;
-    if (this.#filled < to) return false;
+    const isFilled = this.#filled >= to;
     let at = 0;
-    for (const chunk of this.#chunks) {
+    for (const chunk of isFilled ? this.#chunks : []) {
       if (at < to && at + chunk.length > from) {
-        target.set(chunk.subarray(Math.max(0, from - at), to - at), Math.max(0, at - from));
+        const source = chunk.subarray(Math.max(0, from - at), to - at);
+        const place = target.subarray(Math.max(0, at - from));
+        if (gather !== undefined && source.length >= minGatheredBytes) gather.add(source, place);
+        else copyBytes(source, place);
+        this.copiedBytes += source.length;
       }
       at += chunk.length;
     }
-    this.copiedBytes += target.length;
-    return true;
+    if (this.#isReleased) this.release();
+    if (!isFilled && this.#outcome instanceof WeirError) throw this.#outcome;
+    return isFilled;
   }
 
-  /** Gives up the bytes, unless a read is waiting for them. */
+  /** Gives up the bytes, as soon as no read is waiting for them. */
   release(): void {
+    this.#isReleased = true;
     if (this.readers > 0) return;
     for (const chunk of this.#chunks.splice(0)) recycle(chunk);
     this.#filled = Number.NEGATIVE_INFINITY;
@@ -257,6 +267,7 @@ export class ReadAhead {
     read: Read,
     target: Uint8Array,
     position: number,
+    gather?: Gather,
   ): Promise<{ length: number; isCopied: boolean }> {
     const isMiss = (this.#partFrom(position)?.start ?? Infinity) > position;
     if (isMiss) this.advance(read, position, target.length);
@@ -264,7 +275,7 @@ export class ReadAhead {
     if (part === undefined || part.start > position) throw switched();
     const length = Math.min(target.length, part.end - position);
     // Start the copy first. That marks the part as awaited, so that making space cannot cancel it.
-    const copying = part.copy(target.subarray(0, length), position);
+    const copying = part.copy(target.subarray(0, length), position, gather);
     this.advance(read, position);
     const isCopied = await copying;
     if (part.copiedBytes >= part.end - part.start) part.stream.drop(part, false);

@@ -3,8 +3,8 @@
  * is in the UFS is read in place from the pages of a co-located worker, and dirty data from its
  * leased block file. Everything else is streamed.
  */
-import { buffer } from "node:stream/consumers";
 import { allowsRead } from "../../blocks/access.ts";
+import { copyBytes, recycle } from "../../blocks/nats-connection/message-buffers.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -130,7 +130,12 @@ export class SegmentReader {
   }
 
   async readRemotely(cursor: Cursor, target: Uint8Array): Promise<void> {
-    target.set(await buffer(this.stream(cursor, target.length, new AbortController().signal)));
+    let at = 0;
+    for await (const chunk of this.stream(cursor, target.length, new AbortController().signal)) {
+      copyBytes(chunk, target, at);
+      at += chunk.length;
+      recycle(chunk);
+    }
   }
 }
 

@@ -41,6 +41,8 @@ export interface OpeningOptions {
    * the writer's `length` includes it. Workers may have stored it even if the open fails.
    */
   readonly whole?: WholeContent | undefined;
+  /** See `BlockClient.openBlockFile`. */
+  readonly isLarge?: boolean | undefined;
 }
 
 export interface BlockFileOpenerParts {

@@ -32,6 +32,8 @@ import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 const othersPauseMs = 200;
 /** A complete block file up to this size is sent with the open request. */
 const wholeBytes = 64 * 1024;
+/** A writer that has this much when it opens a block file is likely to write much more. */
+const largeBytes = 512 * 1024;
 /** Maximum bytes per write batch. */
 const batchBytes = 4 * 1024 * 1024;
 /**
@@ -474,7 +476,7 @@ export class BlockFileUpload {
       return await blockFiles.openBlockFile(
         chain,
         { inode: this.#blockFileInode, writeId },
-        { resumeAt, token, signal: abort.signal, whole },
+        { resumeAt, token, signal: abort.signal, whole, isLarge: this.#log.end >= largeBytes },
       );
     } catch (error) {
       // An aborted call reports only `Cancelled`, so check the signal to tell whether it timed out.

@@ -10,15 +10,18 @@
  *
  * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */
-import { closeSync, constants, openSync, write, writeSync, writevSync } from "node:fs";
+import { closeSync, constants, openSync, write, writeSync, writev, writevSync } from "node:fs";
 import { Socket } from "node:net";
 import type { FileBytes } from "../../client/file-system.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasSparePoolThreads } from "../../lib/os/disk-calls.ts";
 import type { Buffers } from "./buffers.ts";
 import type { Splicer } from "./splicer.ts";
 
 /** Maximum payload of one request or reply. */
 export const maxBytes = 1024 * 1024;
+/** Copying a smaller reply costs about as much as handing it to another thread. */
+const minThreadBytes = 128 * 1024;
 
 /** A libuv stream on a descriptor. Node's public API only offers it for pipes and sockets. */
 interface StreamHandle {
@@ -41,6 +44,8 @@ export interface DeviceListener {
 export class Device {
   /** The open descriptor of /dev/fuse. mount(8) inherits it and passes it to the kernel. */
   readonly descriptor: number;
+  /** Whether other threads send large replies. */
+  usesThreads = false;
   readonly #buffers: Buffers;
   readonly #splicer: Splicer | undefined;
   #stream: DeviceStream | undefined;
@@ -48,6 +53,8 @@ export class Device {
   #isOpen = true;
   /** The end of the last notification. */
   #notified = Promise.resolve();
+  /** The replies that other threads are sending. */
+  readonly #sending = new Set<Promise<boolean>>();
 
   /** @throws WeirError `NotFound`, `PermissionDenied`, or another error from open(2) */
   constructor(buffers: Buffers, splicer: Splicer | undefined, inherited?: number) {
@@ -75,7 +82,7 @@ export class Device {
     const handle = openStream(this.descriptor);
     const onClosing = () => {
       this.#isOpen = false;
-      return this.#notified;
+      return Promise.all([this.#notified, ...this.#sending]).then(() => undefined);
     };
     const stream = new DeviceStream(handle, onClosing, {
       buffer: () => this.#message,
@@ -112,18 +119,36 @@ export class Device {
   }
 
   /**
-   * Sends the first `length` bytes of a reply. Returns false if the request is no longer pending.
+   * Sends a reply, or else its `pieces`. Returns false if the request is no longer pending.
    * @throws WeirError `InvalidArgument` if the kernel rejects the reply
    */
-  send(reply: Buffer, length = reply.length): boolean {
+  send(reply: Buffer, pieces?: readonly Uint8Array[]): boolean {
     if (!this.#isOpen) return false;
     try {
-      writeSync(this.descriptor, reply, 0, length);
+      if (pieces === undefined || pieces.length === 1) writeSync(this.descriptor, reply);
+      else writevSync(this.descriptor, pieces);
       return true;
     } catch (thrown) {
       if ((thrown as NodeJS.ErrnoException).code !== "EINVAL") return false;
       throw toWeirError(thrown, "Cannot reply to the kernel");
     }
+  }
+
+  /**
+   * Has a thread of libuv's pool send a reply, because the kernel copies it during that call. Returns
+   * undefined or resolves to false if the caller must use `send`.
+   */
+  sendOnThread(length: number, pieces: readonly Uint8Array[]): Promise<boolean> | undefined {
+    if (!this.usesThreads || length < minThreadBytes) return undefined;
+    if (!this.#isOpen || !hasSparePoolThreads()) return undefined;
+    const sending = new Promise<boolean>((resolve) => {
+      writev(this.descriptor, pieces, (error) => {
+        this.#sending.delete(sending);
+        resolve(error === null);
+      });
+    });
+    this.#sending.add(sending);
+    return sending;
   }
 
   /**

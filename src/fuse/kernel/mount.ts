@@ -2,6 +2,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { defaultDataThreads } from "../../lib/os/cpu-limit.ts";
 import type { Activity } from "../activity.ts";
 import type { PosixOperations } from "../operations.ts";
 import type { SavedState } from "../saved-state.ts";
@@ -53,6 +54,7 @@ export interface KernelConnection {
 
 export interface KernelMountOptions extends Supervision, Omit<Config["fuse"], "transport"> {
   readonly squashed?: ServiceOptions["squashed"];
+  readonly client: Pick<Config["client"], "dataThreads" | "shortCircuit">;
   readonly activity: Activity;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -86,7 +88,10 @@ export async function mountKernel(
   const areLocksShared = inherited?.areLocksShared ?? options.locks === "cluster";
   const buffers = new Buffers();
   const library = await cLibrary(logger);
-  const device = new Device(buffers, library && new Splicer(library, logger), options.descriptor);
+  const { dataThreads = defaultDataThreads(), shortCircuit } = options.client;
+  const splicer = library && shortCircuit ? new Splicer(library, logger) : undefined;
+  const device = new Device(buffers, splicer, options.descriptor);
+  device.usesThreads = dataThreads > 0;
   let attachment: Attachment | undefined;
   try {
     if (inherited === undefined) attachment = await attach(device, options);

@@ -52,7 +52,8 @@ interface InFlight {
 
 export interface KernelServerOptions {
   readonly state?: SavedState;
-  readonly device: Pick<Device, "keep" | "send" | "sendFrom">;
+  readonly device: Pick<Device, "keep" | "send" | "sendFrom"> &
+    Partial<Pick<Device, "sendOnThread">>;
   readonly service: Pick<Service, "serve" | "readInPlace" | "allowDirectFiles">;
   readonly activity: Activity;
   readonly clock: Clock;
@@ -227,8 +228,15 @@ export class KernelServer implements DeviceListener {
     this.#inFlight.set(unique, request);
     const unwatch = body.kind === "flush" ? this.#releaseIfKilled(header) : undefined;
     let response: KernelResponse;
+    let isDelivered = false;
     try {
       response = await service.serve(header, body, waiting?.signal);
+      if (response.mayBeLate === true) {
+        // The request counts as in flight until then, for restarts and crashes.
+        seal(response.reply, unique);
+        const sending = device.sendOnThread?.(response.reply.length, response.pieces!);
+        if (sending !== undefined) isDelivered = await sending;
+      }
     } catch (error) {
       // A failed write may still be using its request buffer, so this path does not return the
       // buffer to the pool.
@@ -251,7 +259,7 @@ export class KernelServer implements DeviceListener {
     }
     ended(response.errno ?? 0, sizeOf(body, response), response.reply);
     message?.release();
-    const isSent = this.#unanswered.settle(unique) && this.#send(unique, response);
+    const isSent = this.#unanswered.settle(unique) && (isDelivered || this.#send(unique, response));
     if (!isSent) response.onLost?.();
     response.onDone?.();
   }
@@ -301,11 +309,11 @@ export class KernelServer implements DeviceListener {
   }
 
   /** Returns whether the reply was delivered. */
-  #send(unique: number, { reply, errno = 0 }: KernelResponse): boolean {
+  #send(unique: number, { reply, pieces, errno = 0 }: KernelResponse): boolean {
     const { device, logger } = this.#options;
     seal(reply, unique, errno);
     try {
-      return device.send(reply);
+      return device.send(reply, pieces);
     } catch (error) {
       if (!hasCode(error, "InvalidArgument")) throw error;
       // The kernel rejected the reply as malformed. Send an error reply instead, so that the

@@ -7,6 +7,7 @@
 import { needsNameLease } from "../../client/directory-leases/path-leases.ts";
 import { maxPromiseMs, promiseSlackMs } from "../../client/directory-leases/table.ts";
 import type { AttributeChanges, BytesTaker, OpenOptions } from "../../client/file-system.ts";
+import { Gather } from "../../client/read/gather.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
@@ -406,12 +407,23 @@ export class Service {
     // A failed read may still write to the buffer, so it is only reused after success.
     const buffer = this.#buffers.take(size);
     const target = buffer.subarray(outHeader.bytes, outHeader.bytes + size);
-    const read = () => this.#own.read(handle, target, offset);
-    const count = await this.#order.read({ file: node, from: offset, to: offset + size }, read);
-    return {
-      reply: buffer.subarray(0, outHeader.bytes + count),
-      onDone: () => this.#buffers.give(buffer),
+    const gather = new Gather();
+    const read = () => {
+      gather.clear();
+      return this.#own.read(handle, target, offset, gather);
     };
+    try {
+      const count = await this.#order.read({ file: node, from: offset, to: offset + size }, read);
+      const reply = buffer.subarray(0, outHeader.bytes + count);
+      const onDone = () => {
+        gather.clear();
+        this.#buffers.give(buffer);
+      };
+      return { reply, pieces: gather.piecesOf(reply), mayBeLate: gather.isStable, onDone };
+    } catch (error) {
+      gather.clear();
+      throw error;
+    }
   }
 
   async #write(node: InodeId, body: WriteBody): Promise<KernelResponse> {

@@ -105,6 +105,8 @@ export class Supervisor {
     if (this.#successor !== undefined || this.#isStopping) return;
     const child = spawn(process.execPath, [...nodeArguments("fuse/serve"), ...this.#options.args], {
       stdio: ["ignore", "inherit", "inherit", "ipc", "pipe", this.#device?.descriptor ?? "ignore"],
+      // These threads read local disks, and copy large replies to the kernel.
+      env: { UV_THREADPOOL_SIZE: "16", ...process.env },
     });
     const server: Server = { process: child, phase: "starting" };
     this.#successor = server;

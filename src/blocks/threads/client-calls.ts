@@ -1,0 +1,57 @@
+/** The calls between a client's main thread and its data threads. Each transfer has an `id`. */
+import type { WorkerId } from "../../lib/ids.ts";
+import type { NatsLogin } from "../../security/nats-logins/account.ts";
+import type { NatsServer } from "../nats-connection/access.ts";
+import type { BlockClient, BlockFileId, BlockRead, FlushOptions } from "../types.ts";
+import type { RevocationFunctions, ThreadTrust } from "./security.ts";
+
+export interface ClientThreadSettings {
+  readonly clusterName: string;
+  readonly name: string;
+  readonly deadlineMs: number;
+  /** Absent for a cluster that runs without security. */
+  readonly trust: ThreadTrust | undefined;
+}
+
+export interface Transfer {
+  readonly id: number;
+  readonly worker: WorkerId;
+  readonly server: NatsServer;
+  /** Whether the access log wants to know of waits. */
+  readonly isTraced: boolean;
+}
+
+export type OpenOptions = Parameters<BlockClient["openBlockFile"]>[2];
+
+/** The calls of a `BlockFileWriter`. Those that can change its `workers` return them. */
+interface WriterFunctions {
+  /** Returns undefined if the thread has no connection, and has sent nothing. */
+  open(
+    transfer: Transfer,
+    chain: readonly WorkerId[],
+    blockFile: BlockFileId,
+    options: Omit<OpenOptions, "signal">,
+  ): Promise<readonly WorkerId[] | undefined>;
+  /** `crcs` are those of a chunk's units. */
+  write(id: number, chunks: { bytes: Uint8Array; crcs: Uint32Array }[]): Promise<void>;
+  preferDisk(id: number): void;
+  flush(id: number, options: FlushOptions): Promise<readonly WorkerId[]>;
+  close(id: number, options: { keep: boolean }): Promise<readonly WorkerId[]>;
+}
+
+export interface ClientThreadFunctions extends WriterFunctions, RevocationFunctions {
+  /**
+   * Fills shared buffers with verified bytes, and returns their number. That is the whole length,
+   * or 0 if the thread has no connection.
+   */
+  read(transfer: Transfer, request: BlockRead, buffers: readonly Uint8Array[]): Promise<number>;
+  /** Cancels a read or aborts a write. */
+  cancel(id: number): void;
+}
+
+export interface ClientMainFunctions {
+  login(server: string): Promise<NatsLogin>;
+  /** Reports the bytes of a read so far: after the first chunk, and before a failure. */
+  filled(id: number, bytes: number): void;
+  waited(totalMs: number, ufsMs: number): void;
+}

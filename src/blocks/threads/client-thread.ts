@@ -1,0 +1,118 @@
+/** Entry point of a client's data thread: an ordinary block client with connections of its own. */
+import { rememberChunkChecksums } from "../../lib/codec/chunk-checksums.ts";
+import { WeirError } from "../../lib/errors.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import { serveThread } from "../../lib/threads/pool.ts";
+import { type Wait, waitChannel } from "../../lib/waits.ts";
+import { createBlockClient } from "../client.ts";
+import type { NatsServer } from "../nats-connection/access.ts";
+import { copyBytes, recycle, sharedBufferBytes } from "../nats-connection/message-buffers.ts";
+import { ConnectionPool } from "../nats-connection/pool.ts";
+import { type BlockFileWriter, writeChunks } from "../types.ts";
+import type {
+  ClientMainFunctions,
+  ClientThreadFunctions,
+  ClientThreadSettings,
+  Transfer,
+} from "./client-calls.ts";
+import { threadCredentials } from "./security.ts";
+
+/** The main thread is connected already, and takes over if no master issues a login in time. */
+const connectWaitMs = 1000;
+const cancelled = new WeirError("Cancelled", "The transfer was cancelled");
+
+serveThread<ClientThreadSettings, ClientMainFunctions>(({ settings, main, logger }) => {
+  const credentials = settings.trust && threadCredentials(settings.trust);
+  const workers = new Map<WorkerId, { nats: NatsServer }>();
+  const pool = new ConnectionPool({
+    workers: { get: (id) => workers.get(id), refresh: () => Promise.resolve() },
+    security: credentials && { credentials, login: (server) => main.call("login", server) },
+    name: settings.name,
+    logger,
+  });
+  const client = createBlockClient(pool, { ...settings, logger });
+  const running = new Map<number, AbortController>();
+  const writers = new Map<number, BlockFileWriter>();
+
+  function onWait(wait: unknown): void {
+    const { startMs, ufsMs } = wait as Wait;
+    main.notify("waited", performance.now() - startMs, ufsMs);
+  }
+
+  async function ifConnected<T>(transfer: Transfer, work: (signal: AbortSignal) => Promise<T>) {
+    const { id, worker, server, isTraced } = transfer;
+    if (!isTraced) waitChannel.unsubscribe(onWait);
+    else if (!waitChannel.hasSubscribers) waitChannel.subscribe(onWait);
+    const abort = new AbortController();
+    running.set(id, abort);
+    workers.set(worker, { nats: server });
+    try {
+      const connecting = pool.connect(worker, connectWaitMs, abort.signal);
+      return (await connecting.catch(() => undefined)) && (await work(abort.signal));
+    } finally {
+      running.delete(id);
+    }
+  }
+
+  return {
+    async read(transfer, request, buffers) {
+      let filled = 0;
+      await ifConnected(transfer, async (signal) => {
+        for await (const chunk of client.read(transfer.worker, request, { signal })) {
+          scatter(chunk, buffers, filled);
+          recycle(chunk);
+          if (filled === 0 && chunk.length < request.length)
+            main.notify("filled", transfer.id, chunk.length);
+          filled += chunk.length;
+        }
+      }).catch((error: unknown) => {
+        main.notify("filled", transfer.id, filled);
+        throw error;
+      });
+      return filled;
+    },
+    open: (transfer, chain, blockFile, options) =>
+      ifConnected(transfer, async (signal) => {
+        const writer = await client.openBlockFile(chain, blockFile, { ...options, signal });
+        writers.set(transfer.id, writer);
+        return writer.workers;
+      }),
+    write(id, chunks) {
+      const writer = writers.get(id)!;
+      let position = writer.length;
+      const checksummed = chunks.map(({ bytes, crcs }) => {
+        rememberChunkChecksums(bytes, crcs, position);
+        position += bytes.length;
+        return bytes;
+      });
+      return writeChunks(writer, checksummed);
+    },
+    preferDisk: (id) => writers.get(id)?.preferDisk?.(),
+    async flush(id, options) {
+      const writer = writers.get(id)!;
+      await writer.flush(options);
+      return writer.workers;
+    },
+    async close(id, options) {
+      const writer = writers.get(id)!;
+      await writer.close(options);
+      return writer.workers;
+    },
+    cancel(id) {
+      running.get(id)?.abort(cancelled);
+      void writers.get(id)?.abort();
+      writers.delete(id);
+    },
+    revoke: (ids) => credentials?.revocations.add(ids),
+  } satisfies ClientThreadFunctions;
+});
+
+/** Copies `chunk` to byte `position` of consecutive shared buffers. */
+function scatter(chunk: Uint8Array, buffers: readonly Uint8Array[], position: number): void {
+  for (let at = 0; at < chunk.length; ) {
+    const offset = (position + at) % sharedBufferBytes;
+    const piece = chunk.subarray(at, at + sharedBufferBytes - offset);
+    copyBytes(piece, buffers[Math.floor((position + at) / sharedBufferBytes)]!, offset);
+    at += piece.length;
+  }
+}

@@ -1,0 +1,160 @@
+/**
+ * Runs a client's large reads and writes on data threads, which own their connections, TLS and
+ * checksums. The bytes are in shared memory, so the main thread need not touch what it reads.
+ *
+ * Invariants
+ * 1. A shared buffer is reused only after the thread's call has ended, even if it was cancelled.
+ * 2. The main thread connects first, and so reports every failure to connect. It also takes over
+ *    a read whose thread cannot connect or has ended.
+ */
+import type { WorkerId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
+import { ThreadPool } from "../../lib/threads/pool.ts";
+import { endWait, waitChannel } from "../../lib/waits.ts";
+import type { NatsSecurity } from "../nats-connection/access.ts";
+import {
+  recycle,
+  retain,
+  sharedBufferBytes,
+  sharedBuffers,
+} from "../nats-connection/message-buffers.ts";
+import type { ConnectionPool } from "../nats-connection/pool.ts";
+import type { BlockClient, BlockFileId, BlockFileWriter, BlockRead } from "../types.ts";
+import type {
+  ClientMainFunctions,
+  ClientThreadFunctions,
+  ClientThreadSettings,
+  OpenOptions,
+  Transfer,
+} from "./client-calls.ts";
+import { forwardRevocations, trustOf } from "./security.ts";
+import { ThreadedWriter } from "./threaded-writer.ts";
+
+/** Handing over a smaller read saves the main thread too little. */
+const minReadBytes = 512 * 1024;
+
+export interface ThreadedClientOptions extends Omit<ClientThreadSettings, "trust"> {
+  /** The main thread's client and its connections. */
+  readonly own: BlockClient;
+  readonly pool: ConnectionPool;
+  readonly security: NatsSecurity | undefined;
+  readonly maxThreads: number;
+  /** Limits the shared memory of the process. */
+  readonly sharedBytes: number;
+  readonly logger: Logger;
+}
+
+export class ThreadedBlockClient implements BlockClient {
+  readonly threads: ThreadPool<ClientThreadFunctions>;
+  readonly readBatch: NonNullable<BlockClient["readBatch"]>;
+  readonly putWhole: BlockClient["putWhole"];
+  readonly #options: ThreadedClientOptions;
+  readonly #onFilled = new Map<number, (bytes: number) => void>();
+  readonly #closing = new AbortController();
+  readonly #stopForwarding: (() => void) | undefined;
+  #lastId = 0;
+
+  constructor(options: ThreadedClientOptions) {
+    const { own, security, clusterName, name, deadlineMs, maxThreads, logger } = options;
+    this.#options = options;
+    this.readBatch = (worker, request) => own.readBatch!(worker, request);
+    this.putWhole = own.putWhole;
+    const functions: ClientMainFunctions = {
+      login: (server) => security!.login(server, this.#closing.signal),
+      filled: (id, bytes) => this.#onFilled.get(id)?.(bytes),
+      waited: (ms, ufsMs) => endWait(performance.now() - ms, { server: "worker", ufsMs }),
+    };
+    const settings = (): ClientThreadSettings => {
+      return { clusterName, name, deadlineMs, trust: security && trustOf(security.credentials) };
+    };
+    const module = "blocks/threads/client-thread";
+    this.threads = new ThreadPool({ module, maxThreads, settings, functions, logger });
+    this.#stopForwarding = security && forwardRevocations(security.credentials, this.threads);
+  }
+
+  /** The caller should `recycle` each chunk. Otherwise reads soon stay on the main thread. */
+  read(worker: WorkerId, request: BlockRead, options: { signal: AbortSignal }) {
+    return request.length < minReadBytes
+      ? this.#options.own.read(worker, request, options)
+      : this.#readLarge(worker, request, options.signal);
+  }
+
+  async openBlockFile(
+    chain: readonly WorkerId[],
+    blockFile: BlockFileId,
+    options: OpenOptions,
+  ): Promise<BlockFileWriter> {
+    const { own, sharedBytes } = this.#options;
+    if (options.isLarge === true && chain[0] !== undefined) {
+      const transfer = await this.#transfer(chain[0], options.signal);
+      const thread = await this.threads.acquireForLong();
+      const writer = thread && new ThreadedWriter(thread, transfer, sharedBytes);
+      if (await writer?.open(chain, blockFile, options)) return writer!;
+    }
+    return own.openBlockFile(chain, blockFile, options);
+  }
+
+  async close(): Promise<void> {
+    this.#closing.abort();
+    this.#stopForwarding?.();
+    await Promise.all([this.#options.own.close(), this.threads.close()]);
+  }
+
+  async #transfer(worker: WorkerId, signal: AbortSignal): Promise<Transfer> {
+    const { server } = await this.#options.pool.connect(worker, this.#options.deadlineMs, signal);
+    return { id: ++this.#lastId, worker, server, isTraced: waitChannel.hasSubscribers };
+  }
+
+  async *#readLarge(worker: WorkerId, request: BlockRead, signal: AbortSignal) {
+    const { own, sharedBytes } = this.#options;
+    const transfer = await this.#transfer(worker, signal);
+    signal.throwIfAborted();
+    const thread = this.threads.acquire();
+    const count = Math.ceil(request.length / sharedBufferBytes);
+    const buffers = thread && sharedBuffers(count, sharedBytes);
+    if (thread === undefined || buffers === undefined) {
+      thread?.release();
+      return yield* own.read(worker, request, { signal });
+    }
+    const state = { filled: 0, isOver: false, failure: undefined as Error | undefined };
+    let wake: (() => void) | undefined;
+    const update = (change: Partial<typeof state>) => {
+      Object.assign(state, change);
+      wake?.();
+    };
+    const cancel = () => thread.notify("cancel", transfer.id);
+    signal.addEventListener("abort", cancel);
+    this.#onFilled.set(transfer.id, (filled) => update({ filled }));
+    const call = thread.call("read", transfer, request, buffers).then(
+      (filled) => update({ filled, isOver: true }),
+      (failure: Error) => update({ failure, isOver: true }),
+    );
+    let done = 0;
+    try {
+      while (done < state.filled || !state.isOver) {
+        if (done === state.filled) await new Promise<void>((resolve) => (wake = resolve));
+        else {
+          const offset = done % sharedBufferBytes;
+          const buffer = buffers[Math.floor(done / sharedBufferBytes)]!;
+          const chunk = buffer.subarray(offset, offset + state.filled - done);
+          done += chunk.length;
+          yield retain(chunk);
+        }
+        signal.throwIfAborted();
+      }
+    } finally {
+      signal.removeEventListener("abort", cancel);
+      this.#onFilled.delete(transfer.id);
+      if (!state.isOver) cancel();
+      void call.then(() => {
+        buffers.forEach(recycle);
+        thread.release();
+      });
+    }
+    if (done === request.length) return;
+    this.#closing.signal.throwIfAborted();
+    if (state.failure !== undefined && this.threads.threads.has(thread)) throw state.failure;
+    const rest = { ...request, offset: request.offset + done, length: request.length - done };
+    yield* own.read(worker, rest, { signal });
+  }
+}

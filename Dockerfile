@@ -5,7 +5,7 @@ ARG BASE=node:26-bookworm-slim
 
 FROM ${BASE} AS system
 RUN apt-get update -qq \
-  && packages="ca-certificates curl fuse3 keyutils nats-server strace tini" \
+  && packages="ca-certificates curl fuse3 keyutils strace tini" \
   && (apt-get install -y -qq --no-install-recommends $packages libfuse2 \
     || apt-get install -y -qq --no-install-recommends $packages libfuse2t64) \
   && rm -rf /var/lib/apt/lists/*
@@ -19,6 +19,18 @@ RUN command -v helm || (cd /tmp \
   && sha256sum --check "$archive.sha256sum" \
   && tar -xzf "$archive" -C /usr/local/bin --no-same-owner --strip-components 1 "$platform/helm" \
   && rm "$archive" "$archive.sha256sum")
+# Debian's nats-server is older, and uses more CPU time per byte. A base image may provide this one.
+ARG NATS_VERSION=2.15.3
+ARG NATS_MIRROR=https://github.com/nats-io/nats-server/releases/download
+RUN [ "$(nats-server --version 2>/dev/null)" = "nats-server: v$NATS_VERSION" ] || (cd /tmp \
+  && arch=$(dpkg --print-architecture | sed 's/armhf/arm7/; s/i386/386/; s/64el/64le/') \
+  && name=nats-server-v$NATS_VERSION-linux-$arch release=$NATS_MIRROR/v$NATS_VERSION \
+  && curl -fsSL --remote-name-all "$release/$name.tar.gz" "$release/SHA256SUMS" \
+  && sha256sum --check --ignore-missing SHA256SUMS \
+  && tar -xzf "$name.tar.gz" --no-same-owner \
+  && install "$name/nats-server" /usr/local/bin \
+  && install -D -m 644 -t /usr/local/share/doc/nats-server "$name/LICENSE" \
+  && rm -r "$name" "$name.tar.gz" SHA256SUMS)
 # A named volume inherits the owner of the directory that it is mounted on. OpenShift runs
 # containers with an arbitrary uid in group 0.
 RUN groupadd --gid 10001 weir \

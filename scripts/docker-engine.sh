@@ -5,7 +5,8 @@
 #   docker-engine.sh run COMMAND...   Run a command with DOCKER_HOST and WEIR_BASE set. Unless an
 #                                     engine responds, start one, and remove it afterwards.
 #   docker-engine.sh base NAME:TAG    Import a substitute for the Dockerfile's base image: minimal
-#                                     Debian with Node and Helm from conda-forge.
+#                                     Debian with Node and Helm from conda-forge, and nats-server
+#                                     built from its Go module.
 #
 # WEIR_BASE=NAME:TAG selects another base image, such as the Dockerfile's default. Build images
 # with `--network host`, because the private engine has no default bridge.
@@ -14,6 +15,7 @@ repository=$(cd "$(dirname "$0")/.." && pwd)
 PATH=$PATH:/usr/sbin:/sbin
 node_major=$(sed -n 's/^ARG BASE=node:\([0-9]*\).*/\1/p' "$repository/Dockerfile")
 helm_version=$(sed -n 's/^ARG HELM_VERSION=//p' "$repository/Dockerfile")
+nats_version=$(sed -n 's/^ARG NATS_VERSION=//p' "$repository/Dockerfile")
 
 start() {
   sh "$repository/scripts/setup.sh" --no-fuse --docker
@@ -51,6 +53,7 @@ base() (
   certificates=/etc/ssl/certs/ca-certificates.crt
   tools=$(sh "$repository/scripts/conda.sh" image \
     "nodejs=$node_major" "kubernetes-helm=$helm_version")
+  nats=$(sh "$repository/scripts/go-install.sh" github.com/nats-io/nats-server/v2 "v$nats_version")
   root=$(mktemp -d -t weir-base-XXXXXX)
   trap 'rm -rf --one-file-system "$root"' EXIT
   chmod 755 "$root"
@@ -69,6 +72,7 @@ base() (
   # conda-meta identifies the packages for the SBOM.
   cp -a "$tools"/{bin,lib,conda-meta} "$root/opt/tools"
   ln -s /opt/tools/bin/{node,npm,npx,helm} "$root/usr/local/bin"
+  install "$nats" "$root/usr/local/bin"
   # The build downloads packages as this machine does, possibly through a TLS proxy.
   install -m 644 "$certificates" "$root/opt/tools/ca.crt"
   tar -C "$root" --numeric-owner -c . | docker import \
@@ -81,7 +85,7 @@ run() {
   trap 'exit 143' INT TERM
   docker info >/dev/null 2>&1 || start >&2
   if [ -z "${WEIR_BASE:-}" ]; then
-    export WEIR_BASE=weir-base:$node_major
+    export WEIR_BASE=weir-base:$node_major-nats$nats_version
     docker image inspect "$WEIR_BASE" >/dev/null 2>&1 || base "$WEIR_BASE" >&2
   fi
   "$@"

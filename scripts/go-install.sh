@@ -3,7 +3,9 @@
 # Prints the path of a static Go program, and builds it on first use.
 set -eu
 cd "$(dirname "$0")/.."
-package=$1 version=$2 name=${1##*/}
+package=$1 version=$2 name=${1%/v[0-9]}
+# Go leaves a module's major version out of the program's name.
+name=${name##*/}
 shift 2
 mkdir -p "node_modules/.cache/$name-$version"
 directory=$(realpath "node_modules/.cache/$name-$version")

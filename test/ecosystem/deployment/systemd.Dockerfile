@@ -3,7 +3,6 @@ ARG IMAGE
 FROM ${IMAGE}
 USER root
 RUN apt-get update -qq && apt-get install -y -qq --no-install-recommends systemd dbus \
-  && systemctl disable nats-server \
   && userdel weir && rm -r /var/lib/weir /var/tmp/weir /mnt/weir
 ENV container=docker
 STOPSIGNAL SIGRTMIN+4

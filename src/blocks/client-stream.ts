@@ -27,6 +27,8 @@ export interface StreamOptions {
   readonly deadlineMs: number;
   /** Receives all messages except errors and keep-alives. */
   onMessage(message: Message): void;
+  /** Called with each keep-alive, about once a second. It may send. */
+  onTick?(): void;
   /** Called once, when the stream fails. */
   onFailure(error: WeirError): void;
 }
@@ -92,7 +94,7 @@ export class ClientStream {
    * then rejects a payload that was overwritten meanwhile by its checksum.
    * @throws WeirError `Unavailable`
    */
-  sendChunk(header: Header, payload: Uint8Array): Promise<void> {
+  sendChunk(header: Header, payload: readonly Uint8Array[]): Promise<void> {
     const { connection } = this.#options;
     return new Promise<void>((resolve, reject) => {
       this.#endSend = resolve;
@@ -171,6 +173,7 @@ export class ClientStream {
     }
     try {
       this.send({ kind: "alive" });
+      this.#options.onTick?.();
     } catch (error) {
       this.fail(this.unavailable("NATS is unreachable", error));
     }

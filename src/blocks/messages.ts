@@ -89,8 +89,8 @@ export const header = union({
    * `ufsMs` is the time that the worker has waited for the UFS since the previous chunk.
    */
   chunk: { offset: unsigned(), crc: unsigned(), last: boolean, ufsMs: appended(unsigned()) },
-  /** Flow control: allows the peer to send `bytes` more bytes. */
-  grant: { bytes: unsigned() },
+  /** Flow control: allows the peer to send `bytes` more bytes. Writers also learn their `window`. */
+  grant: { bytes: unsigned(), window: appended(unsigned()) },
   /** Tells every worker of the chain that the write is large. It has no response. */
   preferDisk: {},
   /** Asks every worker of the chain to store all earlier chunks; with `sync`, to fsync them. */
@@ -126,6 +126,8 @@ export const header = union({
     token: optional(blockToken),
   },
   stored: {},
+  /** Returns the credit of an idle writer. It is answered by a `grant`. */
+  release: { bytes: unsigned() },
 });
 export type Header = Infer<typeof header>;
 export type ReadBatchHeader = Extract<Header, { kind: "readBatch" }>;

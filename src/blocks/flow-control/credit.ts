@@ -33,7 +33,8 @@ export interface CreditOptions {
 }
 
 const defaults: CreditOptions = {
-  totalBytes: 24 * 1024 * 1024,
+  // Well below the 64 MiB that nats-server buffers for a connection (`max_pending`).
+  totalBytes: 40 * 1024 * 1024,
   floorBytes: smallestChunkBytes,
   streams: 512,
 };
@@ -90,10 +91,11 @@ export class CreditPool {
       get held() {
         return held;
       },
-      take: (requested) => {
+      take: (requested, mode) => {
         if (closed || requested <= 0) return 0;
         const floor = Math.min(requested, Math.max(0, floorBytes - (held - shared)));
-        const fair = Math.floor(this.#sharedTotal / this.#openFrom(0)) - shared;
+        const sharers = mode === "unfair" ? 1 : this.#openFrom(0);
+        const fair = Math.floor(this.#sharedTotal / sharers) - shared;
         const more = Math.max(0, Math.min(requested - floor, fair, this.#sharedFree));
         this.#sharedFree -= more;
         shared += more;
@@ -190,8 +192,11 @@ export class CreditPool {
 export interface CreditShare {
   /** Bytes of credit that the stream has taken from the pool and not yet returned. */
   readonly held: number;
-  /** Takes up to `requested` bytes and returns the amount that may be granted to the sender. */
-  take(requested: number): number;
+  /**
+   * Takes up to `requested` bytes and returns the amount that may be granted to the sender. That is
+   * at most an even share of the pool, unless the mode is `unfair`.
+   */
+  take(requested: number, mode?: "unfair"): number;
   /** Gives credit back to the pool, for bytes that were received and consumed. */
   give(bytes: number): void;
   close(): void;
@@ -200,6 +205,7 @@ export interface CreditShare {
 /** Tracks how many more bytes the receiver has allowed a sender to send. */
 export class SendWindow {
   #available: number;
+  #windowBytes = Number.POSITIVE_INFINITY;
   #wake: (() => void) | undefined;
   #error: Error | undefined;
 
@@ -211,9 +217,18 @@ export class SendWindow {
     return this.#available;
   }
 
-  grant(bytes: number): void {
+  /** If the receiver announces its `windowBytes`, no call waits for more than half of them. */
+  grant(bytes: number, windowBytes = this.#windowBytes): void {
+    this.#windowBytes = windowBytes;
     this.#available += bytes;
     this.#wake?.();
+  }
+
+  /** Gives up the credit beyond a stream's guaranteed minimum, and returns its amount. */
+  release(): number {
+    const bytes = Math.max(0, this.#available - smallestChunkBytes);
+    this.#available -= bytes;
+    return bytes;
   }
 
   /** Fails current and future waits. */
@@ -229,7 +244,7 @@ export class SendWindow {
 
   /** Waits for at least `min` bytes of credit and takes up to `max`. One caller at a time. */
   async take(min: number, max: number): Promise<number> {
-    while (this.#error === undefined && this.#available < min) {
+    while (this.#error === undefined && this.#available < Math.min(min, this.#windowBytes / 2)) {
       await new Promise<void>((resolve) => (this.#wake = resolve));
     }
     if (this.#error !== undefined) throw this.#error;

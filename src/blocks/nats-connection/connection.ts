@@ -217,11 +217,11 @@ export class BlockConnection {
   async sendChunk(
     subject: string,
     header: Header,
-    payload: Uint8Array,
+    payload: Uint8Array | readonly Uint8Array[],
     reply?: string,
   ): Promise<void> {
     const nats = this.#connectionFor(subject, reply);
-    await publishPieces(nats, { subject, reply }, encodeMessage(header), payload);
+    await publishPieces(nats, { subject, reply }, [encodeMessage(header), payload].flat());
   }
 
   /**

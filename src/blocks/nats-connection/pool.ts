@@ -10,6 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { CreditPool } from "../flow-control/credit.ts";
+import { ReadWindow } from "../flow-control/read-window.ts";
 import type { NatsSecurity, NatsServer } from "./access.ts";
 import { BlockConnection, type Resumption } from "./connection.ts";
 
@@ -27,6 +28,7 @@ export interface PoolOptions {
   readonly name: string;
   readonly logger: Logger;
   readonly credit?: CreditPool | undefined;
+  readonly reads?: ReadWindow | undefined;
   /** A connection is closed after one to two times this long without streams. Default: 1 min. */
   readonly idleMs?: number | undefined;
   /** How long a worker's failure may take to show in the list. Default: 10 s. */
@@ -49,6 +51,7 @@ interface Entry {
 
 export class ConnectionPool {
   readonly credit: CreditPool;
+  readonly reads: ReadWindow;
   readonly #options: PoolOptions;
   readonly #entries = new Map<string, Entry>();
   /** The logins of closed connections, by the server's name. */
@@ -63,6 +66,7 @@ export class ConnectionPool {
   constructor(options: PoolOptions) {
     this.#options = options;
     this.credit = options.credit ?? new CreditPool();
+    this.reads = options.reads ?? new ReadWindow();
     this.#sweeper = setInterval(() => this.#closeIdle(), options.idleMs ?? 60_000).unref();
   }
 

@@ -33,21 +33,21 @@ export function connectInBulk(options: ConnectionOptions): Promise<NatsConnectio
 const lineEnd = Buffer.from("\r\n");
 
 /**
- * Publishes `head` and `payload` as one message. The library's `publish` would copy both into new
+ * Publishes `pieces` as one message. The library's `publish` would copy them into new
  * memory. Resolves once the socket has taken the bytes, or has failed.
  */
 export function publishPieces(
   nats: NatsConnection,
   { subject, reply = "" }: { readonly subject: string; readonly reply: string | undefined },
-  head: Uint8Array,
-  payload: Uint8Array,
+  pieces: readonly Uint8Array[],
 ): Promise<void> {
   const { protocol } = nats as NatsConnectionImpl;
   // Earlier messages may still be in the library's buffer.
   protocol["flushPending"]();
-  const line = Buffer.from(`PUB ${subject} ${reply} ${head.length + payload.length}\r\n`);
+  const length = pieces.reduce((sum, each) => sum + each.length, 0);
+  const line = Buffer.from(`PUB ${subject} ${reply} ${length}\r\n`);
   const transport = protocol.transport as BulkTransport;
-  return new Promise((resolve) => transport.sendPieces([line, head, payload, lineEnd], resolve));
+  return new Promise((resolve) => transport.sendPieces([line, ...pieces, lineEnd], resolve));
 }
 
 class BulkTransport extends NodeTransport {

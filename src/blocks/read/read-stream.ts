@@ -43,7 +43,17 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   const { pool, request, signal, deadlineMs } = options;
   const operation = `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
   const connection = await pool.connect(options.worker, deadlineMs, signal);
-  const share = await connection.credit.open({ waitMs: deadlineMs, signal });
+  const slot = await connection.credit.open({ waitMs: deadlineMs, signal });
+  const mayMiss = (options.batch?.reads ?? [request]).some(({ ufs }) => ufs !== undefined);
+  const share = pool.reads.open(connection, slot, { length: request.length, mayMiss });
+  const signals = [signal, options.closing];
+  if (share.turn !== undefined) await share.turn;
+  const aborted = signals.find((each) => each.aborted);
+  if (aborted !== undefined || !connection.connected) {
+    share.close();
+    aborted?.throwIfAborted();
+    return yield* readBlock(options);
+  }
   const received: Uint8Array[] = [];
   const endOffset = request.offset + request.length;
   let nextOffset = request.offset;
@@ -76,6 +86,7 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
       );
     }
     if (fresh.length > 0) received.push(fresh);
+    share.arrived(fresh.length, { isMiss: header.ufsMs !== undefined });
     finished = header.last;
     stream.expecting = nextOffset < grantedTo && !finished;
     if (finished) stream.end({ cancel: false });
@@ -83,15 +94,15 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   };
   /**
    * Reserves flow-control credit for up to `remaining` bytes. Rounds down to whole chunks, because
-   * a partial chunk would cost an extra message. Less than a chunk is rounded to pages.
+   * a partial chunk would cost an extra message. Less than a chunk is rounded to pages. Takes
+   * nothing if that is less than `min`.
    */
-  const takeCredit = (remaining: number): number => {
-    const taken = share.take(remaining);
-    const step = taken > connection.maxChunkBytes ? connection.maxChunkBytes : pageBytes;
-    const rest = taken < remaining && taken > step ? taken % step : 0;
-    share.give(rest);
-    return taken - rest;
-  };
+  const takeCredit = (remaining: number, min = 0): number =>
+    share.take(remaining, (offered) => {
+      const step = offered > connection.maxChunkBytes ? connection.maxChunkBytes : pageBytes;
+      const rest = offered < remaining && offered > step ? offered % step : 0;
+      return offered - rest >= min ? offered - rest : 0;
+    });
   let grantedTo = request.offset + takeCredit(request.length);
   const stream = new ClientStream({
     ...options,
@@ -108,7 +119,6 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
     stream.end({ cancel: true });
     wake?.();
   };
-  const signals = [signal, options.closing];
   for (const each of signals) each.addEventListener("abort", onAbort, { once: true });
   try {
     const credit = grantedTo - request.offset;
@@ -124,15 +134,13 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
           // If the sender has too little credit left for one chunk, send even a small grant now.
           // Otherwise both sides would wait forever.
           const isShort = received.length === 0 && grantedTo - nextOffset < smallestChunkBytes;
-          const more = takeCredit(remaining);
-          if (
-            more >= Math.min(Math.max(share.held * smallGrant, pageBytes), remaining) ||
-            isShort
-          ) {
+          const min = Math.min(Math.max(share.held * smallGrant, pageBytes), remaining);
+          const more = takeCredit(remaining, isShort ? 0 : min);
+          if (more > 0) {
             grantedTo += more;
             stream.expecting = true;
             stream.send({ kind: "grant", bytes: more });
-          } else share.give(more);
+          }
         }
       } else if (failure !== undefined) {
         if (hasMismatch && request.verify !== true && !options.batch) break;

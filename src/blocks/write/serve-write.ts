@@ -8,6 +8,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { chunkCost, type CreditShare, smallestChunkBytes } from "../flow-control/credit.ts";
+import { WriteWindow } from "../flow-control/write-window.ts";
 import type { Message, OpenHeader } from "../messages.ts";
 import type { ServerStream } from "../server-stream.ts";
 import {
@@ -27,8 +28,6 @@ export interface WriteServer {
   readonly turn: Turn;
 }
 
-/** Maximum bytes that one writer may have in flight. A larger window is no faster. */
-const windowBytes = 4 * 1024 * 1024;
 /** Maximum number of queued messages other than chunks, which flow control does not limit. */
 const maxQueuedCalls = 1024;
 /** Limit on the idle timeout that a writer may request for the next worker. */
@@ -48,12 +47,14 @@ export async function serveWrite(
   const count = ({ header, payload }: Message, sign: 1 | -1): void => {
     if (header.kind === "chunk") queued.cost += sign * chunkCost(payload.length);
     else queued.calls += sign;
+    if (header.kind === "release") queued.cost += sign * header.bytes;
   };
   const refuse = (reason: string) =>
     stream.fail(new WeirError("ProtocolError", `${write.operation}: ${reason}`));
   stream.onMessage = (message) => {
     const { header, payload } = message;
-    const isCall = ["flush", "close", "preferDisk"].includes(header.kind) && payload.length === 0;
+    const isCall =
+      ["flush", "close", "preferDisk", "release"].includes(header.kind) && payload.length === 0;
     if (header.kind !== "chunk" && !isCall) {
       refuse(`got a "${header.kind}" message`);
       return;
@@ -115,7 +116,7 @@ class ServedWrite {
   readonly #server: WriteServer;
   readonly #request: OpenHeader;
   readonly #stream: ServerStream;
-  readonly #share: CreditShare;
+  readonly #window: WriteWindow;
   #sink: BlockFileSink | undefined;
   #next: BlockFileWriter | undefined;
   /** The error that made this worker stop forwarding to the rest of the replication chain. */
@@ -125,7 +126,7 @@ class ServedWrite {
     this.#server = server;
     this.#request = request;
     this.#stream = stream;
-    this.#share = share;
+    this.#window = new WriteWindow(share);
     this.operation = `Cannot write block file "${blockFileName(request.blockFile)}"`;
   }
 
@@ -149,13 +150,17 @@ class ServedWrite {
         });
       });
     }
-    const credit = this.#share.take(windowBytes);
+    const credit = this.#window.open();
     this.#stream.send({ kind: "opened", credit, ...this.#chainStatus() });
   }
 
   async handle({ header, payload }: Message): Promise<void> {
     if (header.kind === "chunk") {
       await this.#append(header, payload);
+      return;
+    }
+    if (header.kind === "release") {
+      this.#stream.send({ kind: "grant", ...this.#window.released(header.bytes) });
       return;
     }
     const sink = this.#sink!;
@@ -216,8 +221,8 @@ class ServedWrite {
       () => sink.append(chunk),
       (next) => next.write(chunk),
     );
-    this.#share.give(chunkCost(chunk.length));
-    this.#stream.send({ kind: "grant", bytes: this.#share.take(windowBytes - this.#share.held) });
+    const grant = this.#window.consumed(chunkCost(chunk.length));
+    if (grant !== undefined) this.#stream.send({ kind: "grant", ...grant });
   }
 
   /**

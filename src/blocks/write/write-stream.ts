@@ -4,11 +4,16 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import { bufferChecksumOf, partOf, unitBytes } from "../../lib/codec/chunk-checksums.ts";
+import {
+  bufferChecksumOf,
+  combineChecksums,
+  partOf,
+  unitBytes,
+} from "../../lib/codec/chunk-checksums.ts";
 import { ClientStream } from "../client-stream.ts";
 import type { BlockConnection } from "../nats-connection/connection.ts";
 import type { ConnectionPool } from "../nats-connection/pool.ts";
-import { chunkCost, SendWindow, smallestChunkBytes } from "../flow-control/credit.ts";
+import { chunkCost, SendWindow } from "../flow-control/credit.ts";
 import type { Message } from "../messages.ts";
 import {
   type BlockFileId,
@@ -75,6 +80,8 @@ class StreamWriter implements BlockFileWriter {
   #failure: Error | undefined;
   #closed = false;
   #prefersDisk = false;
+  /** The keep-alives since the last write ended. Undefined during a write. */
+  #idleTicks: number | undefined = 0;
 
   constructor(options: WriterOptions) {
     this.#options = options;
@@ -86,6 +93,7 @@ class StreamWriter implements BlockFileWriter {
       worker: options.chain[0]!,
       operation: this.#operation,
       onMessage: (message) => this.#receive(message),
+      onTick: () => this.#releaseIfIdle(),
       onFailure: (error) => {
         // The worker refuses a keep-alive that crossed its confirmation of `close`.
         if (!this.#closed || this.#waiting.size > 0) this.stop(error);
@@ -120,35 +128,35 @@ class StreamWriter implements BlockFileWriter {
     }
   }
 
-  async write(chunk: Uint8Array): Promise<void> {
-    let at = 0;
-    while (at < chunk.length) {
-      const max = Math.min(chunk.length - at, this.#options.connection.maxChunkBytes);
-      this.#check();
-      const min = chunkCost(Math.min(max, smallestChunkBytes));
-      if (this.#window.available < min) this.#stream.expecting = true;
-      let taken = Math.min(max, await this.#window.take(min, chunkCost(max)));
-      // Split a chunk between checksum units if possible, so that its checksums can be reused.
-      const excess = at + taken < chunk.length ? (this.#length + taken) % unitBytes : 0;
-      if (taken - excess >= chunkCost(0)) {
-        taken -= excess;
-        this.#window.grant(excess);
+  write(chunk: Uint8Array): Promise<void> {
+    return this.writeAll([chunk]);
+  }
+
+  /** Fills messages across chunks: the kernel splits a write from unaligned memory unevenly. */
+  async writeAll(chunks: readonly Uint8Array[]): Promise<void> {
+    this.#idleTicks = undefined;
+    const end = chunks.reduce((sum, each) => sum + each.length, this.#length);
+    let [index, at] = [0, 0];
+    while (this.#length < end) {
+      const offset = this.#length;
+      const to = offset + (await this.#takeCredit(end - offset));
+      const pieces: Uint8Array[] = [];
+      let crc = 0;
+      while (this.#length < to) {
+        const piece = partOf(chunks[index]!, at, at + to - this.#length);
+        pieces.push(piece);
+        crc = combineChecksums(crc, bufferChecksumOf(piece), piece.length);
+        this.#length += piece.length;
+        at += piece.length;
+        if (at === chunks[index]!.length) [index, at] = [index + 1, 0];
       }
-      this.#expectIfDue();
-      const piece = partOf(chunk, at, at + taken);
-      const header = {
-        kind: "chunk",
-        offset: this.#length,
-        crc: bufferChecksumOf(piece),
-        last: false,
-      } as const;
-      this.#length += taken;
-      at += taken;
-      await this.#stream.sendChunk(header, piece).catch((error: unknown) => {
+      const header = { kind: "chunk", offset, crc, last: false } as const;
+      await this.#stream.sendChunk(header, pieces).catch((error: unknown) => {
         this.stop(error as Error);
         throw error;
       });
     }
+    this.#idleTicks = 0;
     this.#check();
   }
 
@@ -188,6 +196,30 @@ class StreamWriter implements BlockFileWriter {
     this.#waiting.clear();
   }
 
+  /** Waits for the credit of a full message, if the window allows one. Returns its length. */
+  async #takeCredit(remaining: number): Promise<number> {
+    this.#check();
+    const max = Math.min(remaining, this.#options.connection.maxChunkBytes);
+    const cost = chunkCost(max);
+    if (this.#window.available < cost) this.#stream.expecting = true;
+    const taken = Math.min(max, await this.#window.take(cost, cost));
+    this.#expectIfDue();
+    // Split between checksum units, whose checksums can be reused, unless that costs a message.
+    const excess = (this.#length + taken) % unitBytes;
+    const messagesAfter = (length: number) => Math.ceil((remaining - length) / max);
+    const aligned = taken - excess;
+    if (aligned < chunkCost(0) || messagesAfter(aligned) > messagesAfter(taken)) return taken;
+    this.#window.grant(excess);
+    return aligned;
+  }
+
+  /** Returns unused credit, or a few files that are merely open would hold all of a worker's. */
+  #releaseIfIdle(): void {
+    if (this.#idleTicks === undefined || this.#waiting.size > 0 || ++this.#idleTicks < 2) return;
+    const bytes = this.#window.release();
+    if (bytes > 0) this.#stream.send({ kind: "release", bytes });
+  }
+
   #check(): void {
     if (this.#failure !== undefined) throw this.#failure;
   }
@@ -223,12 +255,12 @@ class StreamWriter implements BlockFileWriter {
 
   #receive({ header }: Message): void {
     if (header.kind === "opened") {
-      this.#window.grant(header.credit);
+      this.#window.grant(header.credit, header.credit);
       this.#answer(0, header);
     } else if (header.kind === "done") {
       this.#answer(header.id, header);
     } else if (header.kind === "grant") {
-      this.#window.grant(header.bytes);
+      this.#window.grant(header.bytes, header.window);
     } else {
       throw new WeirError(
         "ProtocolError",

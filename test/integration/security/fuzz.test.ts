@@ -409,7 +409,7 @@ describe(`Fuzzing with seed ${seed}`, () => {
     }
     const read = await validRead();
     const extreme = (kind: string) => extremeValues(header, () => [], kind);
-    const flow = fc.array(fc.oneof(...["chunk", "grant", "flush", "close", "error"].map(extreme)), {
+    const flow = fc.array(fc.oneof(...["chunk", "grant", "release", "flush", "close", "error"].map(extreme)), {
       maxLength: 3,
     });
     const fields = {

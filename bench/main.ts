@@ -82,10 +82,10 @@ const usage = `Usage: npm run bench -- NAME [--json] [--seconds N] [--kills N] [
                 reads: sample, immutable, start, epoch, flat, headers, ranges, scan, duckdb,
                   oversized, leader, scale (with --files, default: 300000)
                 dlio: unet3d, images
-                throughput: remote, threads, local, scan, s3
+                throughput: remote, threads, local, safetensors, scan, s3
   --systems LIST reads: local, remote (Weir without short-circuit I/O), plain, rclone (default: all)
                 dlio: local, remote, rclone, disk (default: all)
-                loader: local, remote (default: both)
+                loader, and safetensors of throughput: local, remote (default: both)
                 workday: weir, deferred (Weir with defer_commits), seaweedfs, rclone (default: all)
   --users LIST  workday: root, user (default: both)
   --small       workday: use a few dozen files in place of pandas, to try the benchmark itself

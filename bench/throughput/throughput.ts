@@ -11,12 +11,14 @@ import { run as runReads } from "../reads/reads.ts";
 import { localReads } from "./local.ts";
 import type { Part } from "./part.ts";
 import { manyStreams, oneStream } from "./remote.ts";
+import { modelLoads } from "./safetensors.ts";
 import { mib } from "./workload.ts";
 
 const parts: Readonly<Record<string, (part: Part) => Promise<Figure[]>>> = {
   remote: oneStream,
   threads: manyStreams,
   local: localReads,
+  safetensors: modelLoads,
   async scan(part) {
     const systems = ["local", "remote", "rclone"];
     const figures = await runReads({ ...part, only: ["scan"], systems, fresh: true });

@@ -28,6 +28,7 @@ import type {
   OpenOptions,
   ReadRange,
 } from "../file-system.ts";
+import type { LoadAhead } from "../read/load-ahead.ts";
 import { type FlushOptions, InodeWriter } from "../write/inode-writer.ts";
 import type { WriteTargets } from "../write/targets.ts";
 
@@ -68,6 +69,7 @@ export class SharedFile {
    */
   pins = 0;
   writer: InodeWriter | undefined;
+  loadAhead: LoadAhead | undefined;
   /** The last link is gone. The masters retain the inode until this client releases it. */
   unlinked = false;
   /** Resolves when the close that ends a draft has reached the masters, or has failed. */
@@ -179,7 +181,7 @@ export class OpenFile implements FileHandle {
     const reads = mayBePrevious
       ? { ...host.reads, layouts: host.reads.layouts.ofPrevious(status.version) }
       : host.reads;
-    this.#reader = new FileReader(reads, status);
+    this.#reader = new FileReader(reads, status, file);
     this.#snapshot = options.snapshot === true ? status : undefined;
     file.handles.add(this);
     const session = options.draft && host.writes.session.current;

@@ -27,6 +27,7 @@ import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
 import type { Gather } from "./gather.ts";
 import { firstIn, isMoved, type Layouts, objectWindow } from "./layouts.ts";
 import { samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
+import { LoadAhead, type LoadSource, regionBytes } from "./load-ahead.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
 import { type Read, ReadAhead, type ReadBudget } from "./read-ahead.ts";
@@ -61,10 +62,16 @@ export interface ReadSources extends SegmentSources {
   readonly outages?: Outages | undefined;
 }
 
+/** The state that all readers of one inode share. */
+interface SharedReads {
+  loadAhead?: LoadAhead | undefined;
+}
+
 export class FileReader {
   readonly #sources: ReadSources;
   readonly #segments: SegmentReader;
   readonly #readAhead: ReadAhead;
+  readonly #shared: SharedReads;
   #status: FileStatus;
   /**
    * The block locations of this version, keyed by window (a fixed-size range of the file). They are
@@ -83,8 +90,9 @@ export class FileReader {
    */
   #hasRead = false;
 
-  constructor(sources: ReadSources, status: FileStatus) {
+  constructor(sources: ReadSources, status: FileStatus, shared: SharedReads = {}) {
     this.#sources = sources;
+    this.#shared = shared;
     this.#status = status;
     this.#segments = new SegmentReader(sources);
     this.#readAhead = new ReadAhead(
@@ -246,7 +254,7 @@ export class FileReader {
     this.#hasRead = true;
     this.#countRead(length);
     this.#sources.readBytes.local += length;
-    const read = this.#readAhead.begin(offset, length);
+    const read = this.#begin(offset, length);
     this.#countForMount(read, cursor, length);
     this.#readAhead.advance(read, end);
     return true;
@@ -303,8 +311,36 @@ export class FileReader {
     stream.isCounted = true;
   }
 
+  #begin(offset: number, length: number): Read {
+    const read = this.#readAhead.begin(offset, length);
+    const { version, size } = this.#status;
+    if (read.isExpected || size <= regionBytes) return read;
+    if ((this.#shared.loadAhead?.version ?? -1) < version)
+      this.#shared.loadAhead = new LoadAhead(this.#status);
+    const source: LoadSource = {
+      partEnd: (at, maxBytes) =>
+        this.#closed || this.#status.version !== version ? undefined : this.#partEnd(at, maxBytes),
+      load: (range) => this.#load(range),
+    };
+    this.#loadAhead?.onRead({ offset, length }, read.stream.bytes, source);
+    return read;
+  }
+
+  get #loadAhead(): LoadAhead | undefined {
+    const { loadAhead } = this.#shared;
+    return loadAhead?.version === this.#status.version ? loadAhead : undefined;
+  }
+
+  async #load({ offset: position, length }: ReadRange): Promise<boolean> {
+    const layout = this.#known(position)!;
+    const segment = segmentAt(layout, position);
+    return (
+      segment?.block === undefined || this.#segments.load({ layout, segment, position }, length)
+    );
+  }
+
   async #readOnce(target: Uint8Array, offset: number, gather?: Gather): Promise<void> {
-    const read = this.#readAhead.begin(offset, target.length);
+    const read = this.#begin(offset, target.length);
     for (let done = 0; done < target.length; ) {
       const position = offset + done;
       const layout = this.#known(position) ?? (await this.#locate(position));
@@ -374,6 +410,7 @@ export class FileReader {
     const segment = segmentAt(layout, offset);
     if (segment?.block === undefined) return;
     const cursor = { layout, segment, position: offset };
+    this.#loadAhead?.onFetch({ offset, length });
     if (await this.#segments.makeLocal(cursor, length)) return;
     yield* this.#segments.stream(cursor, length, signal);
   }

@@ -218,6 +218,8 @@ export interface Read {
   readonly wantedEnd: number;
   /** The end of the bytes that may be fetched. */
   readonly limit: number;
+  /** Whether the read is within the range given to `expect`. */
+  readonly isExpected?: true;
 }
 
 export class ReadAhead {
@@ -246,7 +248,7 @@ export class ReadAhead {
     const wantedEnd = offset + length;
     const expectedEnd = this.#expected.offset + this.#expected.length;
     if (offset >= this.#expected.offset && wantedEnd <= expectedEnd) {
-      return { stream, wantedEnd: expectedEnd, limit: expectedEnd };
+      return { stream, wantedEnd: expectedEnd, limit: expectedEnd, isExpected: true };
     }
     // The kernel's own read-ahead arrives as reads that no program has made, and it is further
     // ahead when they are large. Without this discount, the two windows would multiply.

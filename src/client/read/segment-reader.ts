@@ -109,6 +109,25 @@ export class SegmentReader {
     return false;
   }
 
+  /**
+   * Has the worker that will serve a range within one stripe fetch it from the UFS. Returns false if
+   * there is nothing to fetch, or no worker keeps it.
+   */
+  async load(cursor: Cursor, length: number): Promise<boolean> {
+    const { blocks, owners } = this.#sources;
+    const { layout, segment } = cursor;
+    const [ufs, holders] = [sourceOf(layout, segment.block!), segment.locations];
+    if (ufs === undefined || layout.cache === false) return false;
+    if (await this.makeLocal(cursor, length)) return true;
+    const [owner] = owners.of(stripeOf(cursor));
+    if (owner === undefined || holders.some((id) => owners.isNear(id))) return false;
+    const blockLength = segment.block!.length;
+    const range = { ...blockOffsetOf(cursor), blockLength, length, ufs, holders, cache: true };
+    const token = layout.tokens?.find((each) => allowsRead(each, range, layout.blockSizeBytes));
+    const [kept] = (await blocks.readBatch?.(owner, { reads: [range], token, keep: "hint" })) ?? [];
+    return typeof kept === "object" && kept[0] === 1;
+  }
+
   async #tokensFor({ tokens, blockSizeBytes }: FileLayout, range: PageRange) {
     const token = tokens?.find((each) =>
       allowsRead(each, { ...range, cache: true }, blockSizeBytes),

@@ -1,6 +1,8 @@
 /** Limits the requests and bytes that typical reads cost a bucket. The tests need FUSE and root. */
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { join } from "node:path";
+import { promisify } from "node:util";
 import { GetObjectCommand, type S3Client } from "@aws-sdk/client-s3";
 import pMap from "p-map";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
@@ -130,6 +132,25 @@ function describeLargeFiles(world: CountedCluster): void {
     const reads = ranges.reads.slice(0, 8).map((read) => ({ ...read, length: 4 * 2 ** 20 }));
     const pieces = { ...ranges, reads };
     assertBytes(await world.read(await world.attach(pieces.set), pieces), pieces, 2.5);
+  });
+
+  it("mappings that take turns: loads ahead of them, at most 2.5 bytes per byte", async () => {
+    // Like the processes of a model loader, each handle gets only some of the page faults.
+    const program = `import mmap, os, sys
+maps = [mmap.mmap(os.open(sys.argv[1], os.O_RDONLY), 0, prot=mmap.PROT_READ) for _ in range(4)]
+for page in range(14336):
+    stamp = maps[page // 1024 % 4][page * 4096 + 4 : page * 4096 + 8]
+    assert int.from_bytes(stamp, "little") == page`;
+    const path = join(
+      world.cluster.directory,
+      "mnt",
+      await world.attach(scan.set),
+      keyOf(scan.set, 0),
+    );
+    await promisify(execFile)("python3", ["-c", program, path]);
+    const counts = await world.takeCounts();
+    const ratio = counts.bytes / (14_336 * 4096);
+    assert.ok(ratio >= 1.75 && ratio <= 2.5, JSON.stringify(counts));
   });
 
   describe("through the S3 API", () => {

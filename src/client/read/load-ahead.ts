@@ -1,0 +1,150 @@
+/**
+ * Has the workers load a file that is read densely, but not in order. A model loader jumps between
+ * tensors, and its processes share the page cache, so each handle gets pieces that are too short to
+ * open a read-ahead window. This therefore looks at the reads of all handles together. The bytes
+ * stay on the workers, because it is unknown which handle will want them.
+ *
+ * Invariants
+ * 1. Nothing is loaded unless more than half of the regions' bytes were read, counting the regions
+ *    that reads have touched.
+ * 2. Loading stops once twice as many pages were requested as read, including those of read-ahead.
+ */
+import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
+import type { ReadRange } from "../file-system.ts";
+
+const MiB = 1024 * 1024;
+export const regionBytes = 64 * MiB;
+/** How far to load after a read; and on both sides, once `wideShare` of the file was read. */
+const reachBytes = { near: 64 * MiB, wide: 256 * MiB };
+const wideShare = 1 / 8;
+const maxLoads = 16;
+/** Shorter reads say little about their pages, and are not recorded. */
+const minReadBytes = 32 * 1024;
+/** Limits the memory for one file. The records start again beyond this. */
+const maxRegions = 1024;
+const pagesPerStripe = stripeBytes / pageBytes;
+
+export interface LoadSource {
+  /** See `PartSource.partEnd`. */
+  partEnd(offset: number, maxBytes: number): number | undefined;
+  /** Resolves when a worker has the range, with true, or when it is clear that none will. */
+  load(range: ReadRange): Promise<boolean>;
+}
+
+/** A sparse bitmap with one word per stripe. */
+class PageSet {
+  bytes = 0;
+  readonly #words = new Map<number, number>();
+
+  has(page: number): boolean {
+    return (this.#wordOf(page) & (1 << (page % pagesPerStripe))) !== 0;
+  }
+
+  /** Adds pages [from, to). */
+  add(from: number, to: number): void {
+    for (let page = from; page < to; page++) {
+      if (this.has(page)) continue;
+      const word = this.#wordOf(page) | (1 << (page % pagesPerStripe));
+      this.#words.set(Math.floor(page / pagesPerStripe), word);
+      this.bytes += pageBytes;
+    }
+  }
+
+  /** Returns the first run of absent pages that starts in [from, to), of at most a stripe. */
+  gapIn(from: number, to: number): ReadRange | undefined {
+    let first = from;
+    while (first < to && this.has(first))
+      first += this.#wordOf(first) === -1 ? pagesPerStripe - (first % pagesPerStripe) : 1;
+    if (first >= to) return undefined;
+    let end = first + 1;
+    while (end % pagesPerStripe !== 0 && !this.has(end)) end++;
+    return { offset: first * pageBytes, length: (end - first) * pageBytes };
+  }
+
+  #wordOf(page: number): number {
+    return this.#words.get(Math.floor(page / pagesPerStripe)) ?? 0;
+  }
+}
+
+/** The state of one version of a file, which its open handles share. */
+export class LoadAhead {
+  readonly version: number;
+  readonly #size: number;
+  readonly #regions = new Set<number>();
+  #read = new PageSet();
+  /** The pages that were read, fetched or loaded. */
+  #requested = new PageSet();
+  #loads = 0;
+  /** After a load has failed or was declined, none starts until this many bytes were read. */
+  #pausedUntilBytes = 0;
+  #latest: { readonly end: number; readonly source: LoadSource } | undefined;
+
+  constructor({ version, size }: { readonly version: number; readonly size: number }) {
+    this.version = version;
+    this.#size = size;
+  }
+
+  /** Records a part that a handle fetches for itself. */
+  onFetch(range: ReadRange): void {
+    if (range.length >= minReadBytes) this.#request(range);
+  }
+
+  /** Records a read, and starts loads. `streamBytes` is how much its stream has read so far. */
+  onRead(range: ReadRange, streamBytes: number, source: LoadSource): void {
+    if (range.length < minReadBytes) return;
+    if (this.#regions.size === maxRegions) {
+      this.#regions.clear();
+      [this.#read, this.#requested, this.#pausedUntilBytes] = [new PageSet(), new PageSet(), 0];
+    }
+    const end = range.offset + range.length;
+    this.#regions.add(Math.floor(range.offset / regionBytes));
+    this.#read.add(Math.round(range.offset / pageBytes), Math.round(end / pageBytes));
+    this.#request(range);
+    // A scan has its own window.
+    const isScan = streamBytes > (3 / 4) * this.#read.bytes;
+    this.#latest = isScan ? undefined : { end, source };
+    this.#advance();
+  }
+
+  #advance(): void {
+    const { bytes } = this.#read;
+    if (2 * bytes <= this.#regions.size * regionBytes || bytes < this.#pausedUntilBytes) return;
+    while (
+      this.#latest &&
+      this.#loads < maxLoads &&
+      this.#requested.bytes + stripeBytes <= 2 * bytes
+    ) {
+      const { source } = this.#latest;
+      const gap = this.#gapNear(this.#latest.end);
+      const end = gap && source.partEnd(gap.offset, gap.length);
+      if (gap === undefined || end === undefined) return;
+      void this.#load({ offset: gap.offset, length: end - gap.offset }, source);
+    }
+  }
+
+  #gapNear(position: number): ReadRange | undefined {
+    const gapIn = (from: number, to: number) =>
+      this.#requested.gapIn(
+        Math.floor(Math.max(0, from) / pageBytes),
+        Math.min(to, this.#size) / pageBytes,
+      );
+    const near = gapIn(position, position + reachBytes.near);
+    if (near !== undefined || this.#read.bytes < wideShare * this.#size) return near;
+    const stripe = position - (position % stripeBytes);
+    return gapIn(stripe - reachBytes.wide, stripe + reachBytes.wide);
+  }
+
+  async #load(range: ReadRange, source: LoadSource): Promise<void> {
+    this.#request(range);
+    this.#loads++;
+    // A read of the range finds the error again.
+    const isLoaded = await source.load(range).catch(() => false);
+    this.#loads--;
+    if (isLoaded) this.#advance();
+    else this.#pausedUntilBytes = this.#read.bytes + regionBytes;
+  }
+
+  #request({ offset, length }: ReadRange): void {
+    this.#requested.add(Math.floor(offset / pageBytes), Math.ceil((offset + length) / pageBytes));
+  }
+}

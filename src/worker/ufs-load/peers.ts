@@ -148,27 +148,29 @@ export class Peers {
     signal: AbortSignal,
   ): AsyncIterable<Uint8Array> {
     const { client } = this.#options;
+    let { offset, length } = request;
+    const restFrom = async function* (worker: WorkerId, fields: Partial<BlockRead>) {
+      const rest = { ...request, offset, length, ...fields };
+      for await (const chunk of client.read(worker, rest, { signal })) {
+        offset += chunk.length;
+        length -= chunk.length;
+        yield chunk;
+      }
+    };
     let relay: WorkerId | undefined;
     try {
-      return yield* client.read(owner, request, { signal });
+      return yield* restFrom(owner, {});
     } catch (error) {
       relay = redirectOf(error);
       if (relay === undefined) throw error;
     }
-    const rest = { ...request, reader: undefined };
-    if (this.#usable([relay]).length > 0) {
-      try {
-        for await (const chunk of client.read(relay, { ...rest, isRedirected: true }, { signal })) {
-          rest.offset += chunk.length;
-          rest.length -= chunk.length;
-          yield chunk;
-        }
-      } catch (error) {
-        signal.throwIfAborted();
-        this.#avoidIfDown(relay, error);
-      }
+    try {
+      if (this.#usable([relay]).length > 0) yield* restFrom(relay, { isRedirected: true });
+    } catch (error) {
+      signal.throwIfAborted();
+      this.#avoidIfDown(relay, error);
     }
-    if (rest.length > 0) yield* client.read(owner, rest, { signal });
+    if (length > 0) yield* restFrom(owner, { reader: undefined });
   }
 
   /** Returns whether the error means that the worker is unreachable or overloaded. */

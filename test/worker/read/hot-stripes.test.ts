@@ -11,7 +11,7 @@ import { serveBlocks } from "../../../src/blocks/server.ts";
 import type { BlockClient } from "../../../src/blocks/types.ts";
 import { piecesOf, Transfers } from "../../../src/client/batch/transfers.ts";
 import { LocatedPages } from "../../../src/client/read/located-pages.ts";
-import { Owners, type OwnersOptions } from "../../../src/client/read/owners.ts";
+import { Owners } from "../../../src/client/read/owners.ts";
 import { ReplicaChoice } from "../../../src/client/read/replica-choice.ts";
 import { SegmentReader, type SegmentSources } from "../../../src/client/read/segment-reader.ts";
 import { systemClock, systemRandom } from "../../../src/lib/clock.ts";
@@ -119,7 +119,7 @@ describe("hot stripes", function () {
       replicas,
       workers: { ...list, live: async () => [], liveNow: () => [], get: () => undefined },
       sharing: { prove: async () => undefined, isProven: () => false, proven: [] },
-    } as unknown as OwnersOptions);
+    });
     const sources = { owners, replicas, blocks, pages: new LocatedPages(clock) };
     return {
       async read(layout = layoutOf(), position = 0, length = layout.status.size) {
@@ -170,7 +170,7 @@ describe("hot stripes", function () {
   it("leave none of 8 workers more than 40 % of the bytes if 16 clients reread one", async () => {
     await start();
     await atOnce(16, async (client) => {
-      for (const _ of upTo(4))
+      for (let round = 0; round < 4; round++)
         await Promise.all([0, pageBytes].map((at) => client.read(layoutOf(), at, pageBytes)));
     });
     assertShare(0.4);
@@ -192,7 +192,7 @@ describe("hot stripes", function () {
 
   it("are relayed from memory by workers without space", async () => {
     await start({ othersBytes: 1000 });
-    for (const _ of upTo(30)) await atOnce(1, (client) => client.read());
+    for (let round = 0; round < 30; round++) await atOnce(1, (client) => client.read());
     assertShare(0.4);
     assert.equal(sum(sent()), 34 * content.length);
     assert.equal(sum(workers.map(({ blockStore }) => blockStore.count)), 1);
@@ -250,7 +250,7 @@ describe("hot stripes", function () {
   it("do not include data that few clients reread, or that many read at different times", async () => {
     await start({ count: 2 });
     await atOnce(4, (client) => Promise.all(upTo(8).map(() => client.read())));
-    for (const _ of upTo(4)) {
+    for (let round = 0; round < 4; round++) {
       nowMs += 5000;
       await atOnce(4, (client) => client.read());
     }
@@ -260,7 +260,7 @@ describe("hot stripes", function () {
   it("do not include a data set that hashing has spread", async () => {
     await start({ count: 2 });
     const layouts = upTo(30).map((file) => layoutOf({ file, length: pageBytes }));
-    for (const _ of upTo(6)) await atOnce(1, (client) => client.readBatch(layouts));
+    for (let round = 0; round < 6; round++) await atOnce(1, (client) => client.readBatch(layouts));
     assert.equal(redirectedBytes(), 0);
   });
 });

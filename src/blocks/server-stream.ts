@@ -4,6 +4,7 @@ import type { BlockConnection } from "./nats-connection/connection.ts";
 import { encodeMessage, type Header, type Message } from "./messages.ts";
 import { type Destination, sendStored } from "./read/send-stored.ts";
 import { minThreadBytes, type StoredRange } from "./types.ts";
+import { waitsForRateLimit } from "../lib/waits.ts";
 
 export interface SendingThreads {
   readonly maxThreads: number;
@@ -142,7 +143,7 @@ export class ServerStream {
     const now = performance.now();
     if (++this.#silentTicks * (aliveMs / 2) > clientSilenceMs) {
       this.abort(new WeirError("Unavailable", "The client stopped responding"));
-    } else if (now > this.#dueAt) {
+    } else if (now > this.#dueAt && !waitsForRateLimit(this.signal)) {
       this.fail(new WeirError("Unavailable", "its disk or UFS does not respond"));
     } else if (now - this.#sentAt >= aliveMs / 2) {
       this.send({ kind: "alive" });

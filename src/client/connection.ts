@@ -102,6 +102,11 @@ export async function openConnection(options: ClientOptions): Promise<Connection
         () => [...outageWorkers.known.values()],
         () => [],
       ),
+    isThrottled: () =>
+      masters.leader.call(masterApi.status, { exact: false }, quickly).then(
+        ({ isThrottling }) => isThrottling === true,
+        () => false,
+      ),
   };
   const masters: MasterConnection = new MasterConnection({
     masters: config.masters.map(({ host, rpcPort }) => ({ host, port: rpcPort })),

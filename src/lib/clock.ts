@@ -57,6 +57,21 @@ export function timeoutSignal(delayMs: number): AbortSignal {
   return controller.signal;
 }
 
+/** Like `clock.after`, but starts over each time that `isExcused` returns true at the deadline. */
+export function afterUnless(
+  clock: Clock,
+  delayMs: number,
+  isExcused: (() => boolean | undefined) | undefined,
+  callback: () => void,
+): () => void {
+  const expire = () => {
+    if (isExcused?.() === true) cancel = clock.after(delayMs, expire);
+    else callback();
+  };
+  let cancel = clock.after(delayMs, expire);
+  return () => cancel();
+}
+
 /** Sleeps on the given clock. Unlike `sleep`, it resolves when `signal` is aborted. */
 export function sleepOn(clock: Clock, delayMs: number, signal: AbortSignal): Promise<void> {
   return new Promise((resolve) => {

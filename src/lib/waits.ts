@@ -44,6 +44,17 @@ export function waitForUfs<T>(request: AbortSignal, work: Promise<T>): Promise<T
   return work.finally(() => noteUfsWait(request, startMs));
 }
 
+const rateLimited = new WeakSet<AbortSignal>();
+
+/** Exempts a request from its server's I/O timeout. Its UFS and disk calls keep their own. */
+export function noteRateLimit(request: AbortSignal): void {
+  rateLimited.add(request);
+}
+
+export function waitsForRateLimit(request: AbortSignal): boolean {
+  return rateLimited.has(request);
+}
+
 /** Returns and resets a request's UFS time in whole milliseconds, or undefined if that is 0. */
 export function takeUfsWaitMs(request: AbortSignal): number | undefined {
   const totalMs = ufsWaits.get(request)?.totalMs ?? 0;

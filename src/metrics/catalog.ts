@@ -161,6 +161,14 @@ const worker = {
     "operation",
   ),
   weir_ufs_errors_total: counter("UFS calls that failed, by Weir error code.", "code"),
+  weir_ufs_limit_wait_seconds_total: counter(
+    "Time that UFS calls waited for a mount's rate limit: demand, load or writeback.",
+    "priority",
+  ),
+  weir_ufs_limit_waiting_calls: gauge(
+    "UFS calls that are waiting for a mount's limit on bytes or requests.",
+    "resource",
+  ),
 };
 
 const mount = {

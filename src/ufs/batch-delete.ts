@@ -16,11 +16,13 @@ export async function deleteEach(
 ): Promise<readonly FileDeleteResult[]> {
   const results = await pMap(
     files,
-    ({ path, ...what }) =>
-      deleteResultOf(
+    async ({ path, ...what }) => {
+      await control.pace?.();
+      return deleteResultOf(
         ufs.delete(path, { of: "file", ...what, ...control }),
         cannot(ufs, "delete", path),
-      ),
+      );
+    },
     requestConcurrency,
   );
   return requireNoBatchError(results);

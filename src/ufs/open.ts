@@ -17,6 +17,7 @@ import { parseUfsUri, type UfsAddress } from "../lib/ufs-uri.ts";
 import { openWebHdfs } from "./webhdfs/webhdfs.ts";
 import { mountRefusal } from "./errors.ts";
 import type { HostBoundary } from "./local/boundary.ts";
+import { rateLimitOptions, validateRateLimits } from "../lib/ufs-rate-limits.ts";
 
 /** Valid mount options for each scheme. Any other option is rejected. */
 export const knownOptions = {
@@ -80,6 +81,8 @@ interface OpenOptions {
   readonly hiddenKey?: HiddenKey | undefined;
   /** Receives the dates of an object store's responses. */
   readonly storeClock?: StoreClock | undefined;
+  /** Called for each request to a server, including retries. */
+  readonly onRequest?: (() => void) | undefined;
   /** Restricts which host directories a `file://` UFS may use. Default: no restriction. */
   readonly boundary?: HostBoundary | undefined;
   /** The disks on which a `file://` UFS must be. Those of other URIs are ignored. */
@@ -111,7 +114,13 @@ export function preloadLibraries(schemes: readonly string[]): void {
 export async function openUfs(target: OpenOptions): Promise<UnderFileSystem> {
   const refuse = mountRefusal(target.uri);
   const address = parseUfsUri(target.uri);
-  const known: readonly string[] = [...knownOptions[address.scheme], syncIntervalOption];
+  const known: readonly string[] = [
+    ...knownOptions[address.scheme],
+    syncIntervalOption,
+    ...rateLimitOptions,
+  ];
+  const limitError = validateRateLimits(target.options);
+  if (limitError !== undefined) throw refuse(limitError);
   const intervalText = target.options[syncIntervalOption];
   if (intervalText !== undefined && parseIntervalMs(intervalText) === undefined) {
     throw refuse(`"${syncIntervalOption}" is "${intervalText}", expected ${interval.expected}`);
@@ -147,6 +156,7 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
         target.warn,
         target.hiddenKey,
         target.storeClock,
+        target.onRequest,
       );
     case "gs":
       return openGcs(
@@ -155,10 +165,11 @@ function openAt(address: UfsAddress, target: OpenOptions): Promise<UnderFileSyst
         target.warn,
         target.hiddenKey,
         target.storeClock,
+        target.onRequest,
       );
     case "http":
     case "https":
-      return openHttp(uri, new URL(checked(uri.replace(/\/*$/, "/"))), options);
+      return openHttp(uri, new URL(checked(uri.replace(/\/*$/, "/"))), options, target.onRequest);
     case "webhdfs":
     case "swebhdfs": {
       const origin = checked(`${scheme === "webhdfs" ? "http" : "https"}://${authority}`);

@@ -10,6 +10,7 @@ import type { ObjectTimes } from "../rpc/inode-rules/object-versions.ts";
 import type { EncodedAcls } from "../rpc/inode-rules/acl.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
+import type { Priority } from "../lib/ufs-rate-limits.ts";
 
 type Head = Omit<HeadObjectCommandOutput, "$metadata">;
 
@@ -121,7 +122,14 @@ export interface UfsPage {
   readonly hasSameMarker?: true;
 }
 
+/**
+ * Waits until the mount's rate limits allow one more request, with `bytes` of content. A call that
+ * sends many requests awaits this before each step, and before that step checks a version or permit.
+ */
+export type Pace = (bytes?: number) => Promise<void> | undefined;
+
 export interface ListOptions {
+  readonly pace?: Pace | undefined;
   /** See `hasSameMarker` in the result. */
   readonly markerSec?: number | undefined;
   /** List only names that sort after this one. */
@@ -139,7 +147,7 @@ export interface WantedDirectory {
   readonly markerSec?: number | undefined;
 }
 
-export interface TreeOptions extends Pick<ListOptions, "signal" | "onProgress"> {
+export interface TreeOptions extends Pick<ListOptions, "signal" | "onProgress" | "pace"> {
   /** The directories to report, or undefined for all. */
   readonly directories: readonly WantedDirectory[] | undefined;
   /** Maximum number of list requests. */
@@ -180,6 +188,7 @@ export interface DirectoryAttributes extends UfsAttributes {
 
 /** Lets the caller cancel a UFS operation, or veto it just before it changes anything. */
 export interface OperationControl {
+  readonly pace?: Pace | undefined;
   readonly signal?: AbortSignal | undefined;
   /** Called right before each externally visible change. Throws to forbid the change. */
   readonly permit?: (() => void) | undefined;
@@ -317,6 +326,8 @@ export interface ReadOptions {
    * range, that is cheaper than streaming.
    */
   readonly buffered?: boolean | undefined;
+  /** Returns the read's current priority under a rate limit. Default: that of the UFS view. */
+  readonly priority?: (() => Priority) | undefined;
   /** Receives the file's attributes if the UFS sends them with the content, as S3 does. */
   readonly onAttributes?: ((attributes: ReadAttributes) => void) | undefined;
 }

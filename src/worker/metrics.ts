@@ -10,6 +10,7 @@ import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import type { TaskExecutor } from "./tasks/executor.ts";
 import type { DataThreads } from "./threads/data-threads.ts";
+import type { Throttles } from "./tasks/throttles.ts";
 
 interface WorkerParts {
   readonly blockStore: BlockStore;
@@ -18,11 +19,21 @@ interface WorkerParts {
   readonly loader: BlockLoader;
   readonly writers: BlockFileWriters;
   readonly executor: TaskExecutor;
+  readonly throttles: Throttles;
   readonly dataThreads: DataThreads;
 }
 
 export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
-  const { blockStore, service, hot, loader, writers, executor, dataThreads: threads } = parts;
+  const {
+    blockStore,
+    service,
+    hot,
+    loader,
+    writers,
+    executor,
+    throttles,
+    dataThreads: threads,
+  } = parts;
   const byMedium = (field: "quotaBytes" | "usedBytes") => () => {
     const sums: Record<string, number> = {};
     for (const tier of blockStore.usage) sums[tier.medium] = (sums[tier.medium] ?? 0) + tier[field];
@@ -57,6 +68,8 @@ export function collectWorker(metrics: Metrics, parts: WorkerParts): void {
   metrics.collect("weir_worker_evictions_total", () => blockStore.space.evictions);
   metrics.collect("weir_worker_refused_bytes_total", () => blockStore.uses.refusedBytes);
   metrics.collect("weir_worker_jobs_total", () => executor.jobsRun);
+  metrics.collect("weir_ufs_limit_wait_seconds_total", () => throttles.waitedSeconds);
+  metrics.collect("weir_ufs_limit_waiting_calls", () => throttles.waitingCounts());
 }
 
 export function ufsObserver(metrics: Metrics): UfsObserver {

@@ -1,4 +1,5 @@
 /** Assembles, starts and stops a worker: tiers, NATS block service, control RPC and heartbeats. */
+import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
 import { join, resolve as resolvePath } from "node:path";
 import type { BlockClient } from "../blocks/types.ts";
@@ -64,6 +65,7 @@ import type { Monitor } from "../metrics/monitor.ts";
 import { rpcObserver } from "../metrics/requests.ts";
 import { collectWorker, ufsObserver } from "./metrics.ts";
 import { Keyring } from "../security/keyring.ts";
+import { Throttles } from "./tasks/throttles.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -99,6 +101,8 @@ const ufsTaskSlots = 32;
 const natsWaitMs = 2000;
 const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
+/** A call that is repeated loses its place in the queue. Pings detect a leader that is gone. */
+const ufsTokensDeadlineMs = 600_000;
 const writeStateDeadlineMs = 10_000;
 const layoutDeadlineMs = 30_000;
 const minHolderTimeoutMs = 10_000;
@@ -204,16 +208,22 @@ export async function startWorker(
     tokens ? withOwnTokens(each, tokens, own.blockSizeBytes) : each;
   const client = signed(transport);
   const suspectMs = Math.min(config.master.workerSuspectMs, config.master.workerTimeoutMs);
+  const throttles = new Throttles(systemClock, (limit) => (request) => {
+    const options = { deadlineMs: ufsTokensDeadlineMs, idempotent: true, signal: stopping.signal };
+    return masters.call(masterApi.takeUfsTokens, { ...limit, ...request }, options);
+  });
   const mounts = new UfsMounts({
+    throttles,
     targets: () => {
       const options = { deadlineMs: mountTargetsDeadlineMs, idempotent: true };
       return masters.call(masterApi.mountTargets, {}, options);
     },
-    open: async (target, hiddenKey, storeClock) =>
+    open: async (target, hiddenKey, storeClock, onRequest) =>
       openUfs({
         ...target,
         hiddenKey,
         storeClock,
+        onRequest,
         boundary: hostBoundaryOf(config),
         options: decryptedOptions(target, keyring?.known ?? []),
         warn: (message) => logger.warn({ uri: target.uri }, message),
@@ -238,6 +248,7 @@ export async function startWorker(
     mounts,
     logger,
     clusterId: ufsOwner,
+    throttles,
     keyring,
     peers: cachePeers,
   });
@@ -394,6 +405,7 @@ export async function startWorker(
     metricsUrl: monitor?.url,
     unhealthy: () => mounts.unhealthy(),
     onSchemes: preloadLibraries,
+    throttles,
     natsProblem: () => connection.problem,
     misplaced: () => pins.misplaced,
     blockSizeBytes: own.blockSizeBytes,
@@ -402,7 +414,16 @@ export async function startWorker(
   });
 
   if (metrics)
-    collectWorker(metrics, { blockStore, service, hot, loader, writers, executor, dataThreads });
+    collectWorker(metrics, {
+      blockStore,
+      service,
+      hot,
+      loader,
+      writers,
+      executor,
+      throttles,
+      dataThreads,
+    });
   if (monitor !== undefined) {
     monitor.whyNotReady = () => {
       if (id === undefined) return "waiting for a leader to register with";
@@ -416,6 +437,8 @@ export async function startWorker(
   let served: { close(): Promise<void> } | undefined;
   let stopped = false;
   const stopping = new AbortController();
+  setMaxListeners(0, stopping.signal);
+  stopping.signal.addEventListener("abort", () => throttles.close());
   const begin = async (): Promise<WorkerId> => {
     const { worker, clusterId, blockSizeBytes } = await heartbeat.register();
     if (blockSizeBytes !== undefined && blockSizeBytes !== own.blockSizeBytes) {

@@ -55,7 +55,11 @@ export type CacheSavings = z.infer<typeof cacheSavings>;
 
 const givenUfs = {
   readOnly: z.boolean().default(false),
-  options: textMap.default({}).describe("UFS options, such as endpoint, accessKey and secretKey"),
+  options: textMap
+    .default({})
+    .describe(
+      "UFS options, such as endpoint, accessKey, secretKey, maxBytesPerSecond and maxRequestsPerSecond",
+    ),
 };
 const overlap = z.boolean().describe("Allow storage that another mount also covers");
 

@@ -146,7 +146,7 @@ export class CommitQueue {
         const [oldest] = this.#changes;
         await waitAtMost(this.#options.operationTimeoutMs, last.ended);
         if (this.#changes[0] !== oldest) continue;
-        if (!(await wait.isOver())) continue;
+        if (!(await wait.isUfsWaitOver())) continue;
         const text =
           "Cannot commit the mount's queued changes: the cluster has not accepted them yet";
         throw new WeirError("DeadlineExceeded", text, { outcome: "unknown" });

@@ -125,7 +125,7 @@ export async function untilTagged(
     if (tagging === undefined || !waits(tagging.writeType ?? defaultWriteType)) return;
     if (tagging.failure !== undefined)
       throw new WeirError("NotSupported", tagging.failure, unknown);
-    if (clock.monotonicMs() >= endMs && (await wait.isOver())) {
+    if (clock.monotonicMs() >= endMs && (await wait.isUfsWaitOver())) {
       const message = `Cannot persist the tags of inode ${inode}: they are still queued`;
       throw new WeirError("DeadlineExceeded", message, unknown);
     }
@@ -161,7 +161,7 @@ export async function untilApplied(
       throw new WeirError("Conflict", `${operation}: it was changed in the UFS`);
     if (state === "failed") throw new WeirError("Unavailable", `${operation}: ${error}`, unknown);
     const limitMs = operationTimeoutMs + progress.status.size / slowestBytesPerMs;
-    if (clock.monotonicMs() - beganMs >= limitMs && (await wait.isOver())) {
+    if (clock.monotonicMs() - beganMs >= limitMs && (await wait.isUfsWaitOver())) {
       throw new WeirError("DeadlineExceeded", `${operation}: the UFS has not responded`, unknown);
     }
   }

@@ -34,7 +34,7 @@ export async function untilStaged(
     const nowMs = clock.monotonicMs();
     if (error === undefined) healthyAtMs = nowMs;
     const isLate = nowMs >= Math.min(endMs, healthyAtMs + timeoutMs);
-    if (isLate && (await wait.isOver())) {
+    if (isLate && (await (error === undefined ? wait.isUfsWaitOver() : wait.isOver()))) {
       const reason = `neither a disk tier nor the UFS accepted the data (${error ?? "timed out"})`;
       throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
     }

@@ -152,6 +152,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   pollLookups: workers,
   stageOutput: workers,
   checkCached: workers,
+  takeUfsTokens: workers,
   stagedObject: workers,
   jobInputs: workers,
   sourceFiles: workers,

@@ -41,6 +41,7 @@ export function serveCluster(server: MasterServer, parts: MasterParts): void {
       longestPauseMs: withPauses ? parts.pauses.longestMs : undefined,
       longestTurnMs: withPauses ? parts.pauses.longestTurnMs : undefined,
       elections: leadership.elections,
+      isThrottling: parts.leading()?.rateLimits.isThrottled("any"),
     };
   });
 

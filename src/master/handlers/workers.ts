@@ -6,7 +6,7 @@ import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
-import { writebackLeaseMsOf } from "../../rpc/protocol/tasks.ts";
+import { type HeartbeatReply, writebackLeaseMsOf } from "../../rpc/protocol/tasks.ts";
 import { secretFingerprint } from "../../security/tls/credentials.ts";
 import { blockFileKey, inodeKey } from "../state/core/keys.ts";
 import {
@@ -33,6 +33,7 @@ import type { WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { VersionedList } from "../workers/versioned-list.ts";
 import { requireOwnAccount } from "../workers/worker-account.ts";
 import { execute } from "../runtime/leader-loop.ts";
+import { rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a silent one. */
 const maxWaitMs = silentAfterMs - 1000;
@@ -51,7 +52,7 @@ const readAheadMs = 1000;
 /** Limits for workers' sweeps of their caches. All workers sweep at once after a failover. */
 const maxCheckedAtOnce = 1000;
 const checkedPerSecond = 10_000;
-const schemesReuseMs = 200;
+const summaryReuseMs = 200;
 
 export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const { metastore, registry, leadership, proposer, raft, config } = parts;
@@ -92,7 +93,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     return { worker, clusterId, blockSizeBytes, term };
   });
 
-  const schemes = mountedSchemes(parts);
+  const mounts = mountSummary(parts);
   server.handle(masterApi.heartbeat, async (beat, { signal, connection }) => {
     registry.watch(beat.worker, connection);
     const resync = !registry.report(beat);
@@ -153,7 +154,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       writebackLeaseMs: grantedMs,
       cancelled: parts.leading()?.dispatcher.cancelledOf(beat.worker) ?? [],
       restoredId: clusterOf(metastore)?.restoredId,
-      schemes: leaderTerm && schemes(),
+      ...(leaderTerm && mounts()),
       ...mastersOf(raft),
     };
   });
@@ -175,6 +176,13 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       isAborted: () => call.aborted,
     };
     return { tasks: await dispatcher.pollLookups(from, results) };
+  });
+
+  server.handle(masterApi.takeUfsTokens, async (request, { signal }) => {
+    const grant = await (await parts.leader(signal)).rateLimits.take(request, signal);
+    // A deposed leader must not hand out tokens beside its successor.
+    await readBarrier(parts, "linearizable", { signal });
+    return grant;
   });
 
   const sweeps = new RateLimiter(parts.clock);
@@ -326,16 +334,16 @@ function isReleased(
   );
 }
 
-/** Returns a function that lists the URI schemes of all mounts, without a scan for each heartbeat. */
-function mountedSchemes({ metastore, clock }: MasterParts): () => readonly string[] {
-  let schemes: readonly string[] = [];
+/** Returns a function that describes the mounts, without a scan for each heartbeat. */
+function mountSummary({ metastore, clock }: MasterParts) {
+  let summary: Pick<HeartbeatReply, "schemes" | "rateLimits"> = {};
   let untilMs = Number.NEGATIVE_INFINITY;
   return () => {
-    if (clock.monotonicMs() < untilMs) return schemes;
-    untilMs = clock.monotonicMs() + schemesReuseMs;
-    const uris = mountsOf(metastore).flatMap(
-      ({ uri, layers }) => layers?.map((each) => each.uri) ?? uri,
-    );
-    return (schemes = [...new Set(uris.map((uri) => uri.split(":")[0]!))]);
+    if (clock.monotonicMs() < untilMs) return summary;
+    untilMs = clock.monotonicMs() + summaryReuseMs;
+    const mounts = mountsOf(metastore);
+    const uris = mounts.flatMap(({ uri, layers }) => layers?.map((each) => each.uri) ?? uri);
+    const schemes = [...new Set(uris.map((uri) => uri.split(":")[0]!))];
+    return (summary = { schemes, rateLimits: mounts.flatMap(rateLimitsOf) });
   };
 }

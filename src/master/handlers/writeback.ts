@@ -104,6 +104,7 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
     if (op !== undefined) queue.expedite(op);
     const progress = op && queue.progressOf(mountId, op.id);
     const ageMs = Math.max(0, leadership.clusterTimeMs() - (op?.queuedMs ?? 0));
+    const isThrottled = parts.leading()?.rateLimits.isThrottled(mountId) === true;
     const tagging = node.properties?.op && writebackOpOf(metastore, node.properties.op);
     return {
       appliedIndex: metastore.appliedIndex,
@@ -111,7 +112,7 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
       storedVersion,
       error: op?.failed?.error ?? (progress?.isInFlight === true ? undefined : progress?.error),
       refusal: op?.failed?.code ?? (progress?.isInFlight === true ? undefined : progress?.refusal),
-      quietMs: op === undefined ? 0 : Math.min(ageMs, queue.quietMs(mountId)),
+      quietMs: op === undefined || isThrottled ? 0 : Math.min(ageMs, queue.quietMs(mountId)),
       policyWriteType:
         node.kind === "directory" ? nearestValue(metastore, inode, "writeType") : undefined,
       tagging: tagging && {

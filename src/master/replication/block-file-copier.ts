@@ -36,8 +36,13 @@ import { diskNeed } from "./disk-replicas.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Repetition } from "../runtime/repetition.ts";
+import { afterUnless, waitAtMost } from "../../lib/clock.ts";
+import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
 const maxConcurrent = 8;
+/** Loads that may wait for rate limits, which should keep them busy until the next pass. */
+const maxThrottled = 256;
+const throttleCheckMs = 1000;
 const initialBackoffMs = 1000;
 const maxBackoffMs = 60_000;
 /** Stop trying to repair a damaged replica once the retry delay has grown to this value. */
@@ -61,7 +66,7 @@ export interface CopyTarget {
   readonly media: readonly Medium[];
 }
 
-export interface CopierOptions extends LeaderContext {
+export interface CopierOptions extends LeaderContext, RateLimited {
   readonly locations: Locations;
   readonly plan: () => CachePlan;
   /** Returns the file's UFS object. */
@@ -124,6 +129,8 @@ export class BlockFileCopier {
   readonly #joinedAtMs = lru<string, number>(maxFailures);
   /** Number of background copies in flight. */
   #count = 0;
+  /** Loads from mounts with rate limits are counted apart, so that they delay no other copy. */
+  #limitedCount = 0;
 
   constructor(options: CopierOptions) {
     this.#options = options;
@@ -204,8 +211,12 @@ export class BlockFileCopier {
     if (shortfall.pieces.length === 0) return reason;
     if (failure !== undefined && clock.monotonicMs() < failure.untilMs) return failure.reason;
     await this.#recordHolders(object, shortfall);
+    const mount = inodeOf(this.#options.reader, inode)?.mountId;
+    const isLimited = mount !== undefined && this.#options.rateLimits?.isLimited(mount) === true;
     for (const target of new Set(shortfall.pieces.flatMap((piece) => piece.targets))) {
-      while (this.#count >= maxConcurrent) await Promise.race(this.#all());
+      if (isLimited) {
+        if (!(await this.#hasRoomUnderLimit())) return "it waits for a mount's rate limit";
+      } else while (this.#count >= maxConcurrent) await Promise.race(this.#all());
       if (leaderTerm.signal.aborted) return undefined;
       if (this.#isExcluded(target) || this.isBeingCopied(target, inode, writeId)) continue;
       const pieces = shortfall.pieces.filter((piece) => piece.targets.includes(target));
@@ -216,9 +227,18 @@ export class BlockFileCopier {
           leftBytes -= piece.bytes;
         }
       };
-      this.#start(object, target, work, () => -leftBytes);
+      this.#start(object, target, work, () => -leftBytes, isLimited);
     }
     return reason ?? failure?.reason;
+  }
+
+  /** Waits for running loads, but not for a rate limit, which would hold up the caller's other files. */
+  async #hasRoomUnderLimit(): Promise<boolean> {
+    while (this.#limitedCount >= maxConcurrent) {
+      if (this.#options.rateLimits!.isThrottled("any")) return this.#limitedCount < maxThrottled;
+      await waitAtMost(throttleCheckMs, Promise.race(this.#all()));
+    }
+    return true;
   }
 
   /**
@@ -444,13 +464,20 @@ export class BlockFileCopier {
   }
 
   /** Starts a copy in the background. A failure is recorded, so that retries back off. */
-  #start(id: BlockFileName, target: WorkerId, work: () => Promise<void>, measure: () => number) {
+  #start(
+    id: BlockFileName,
+    target: WorkerId,
+    work: () => Promise<void>,
+    measure: () => number,
+    isLimited = false,
+  ) {
     const { clock, leaderTerm, logger } = this.#options;
     const { inode } = id;
     const name = nameOf(inode, id.writeId);
-    this.#count++;
+    if (isLimited) this.#limitedCount++;
+    else this.#count++;
     this.#begin(id, target, work)
-      .finally(() => this.#count--)
+      .finally(() => (isLimited ? this.#limitedCount-- : this.#count--))
       .then(() => this.#failures.delete(name))
       .catch((thrown: unknown) => {
         if (leaderTerm.signal.aborted) return;
@@ -551,7 +578,8 @@ export class BlockFileCopier {
     const bytesPerMs = Math.min(slowBytesPerMs, bytesPerSecond / 2000);
     const limitMs = minTimeoutMs + Math.ceil(bytes / bytesPerMs);
     const limit = new AbortController();
-    const cancel = clock.after(limitMs, () => {
+    const isThrottled = () => task.ufs && this.#options.rateLimits?.isThrottled(task.ufs.mountId);
+    const cancel = afterUnless(clock, limitMs, isThrottled, () => {
       this.#excludedUntil.set(worker, clock.monotonicMs() + exclusionMs);
       const reason = `it took longer than ${Math.ceil(limitMs / 1000)} s`;
       limit.abort(new WeirError("DeadlineExceeded", `${operation}: ${reason}`));

@@ -27,6 +27,8 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 import { allOf, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
+import { withTimeout } from "../../lib/abort.ts";
+import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
 const tasksAtOnce = 2;
 const taskTimeoutMs = 60_000;
@@ -34,7 +36,7 @@ const taskTimeoutMs = 60_000;
 const promotionTimeoutMs = 5000;
 const refreshTimeoutMs = 2000;
 
-export interface BulkLoaderOptions extends Caches {
+export interface BulkLoaderOptions extends Caches, RateLimited {
   readonly reader: StateReader;
   readonly layouts: Pick<Layouts, "objectOf">;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
@@ -214,10 +216,16 @@ export class BulkLoader {
       return ufs === undefined ? [] : [{ inode: file.id, size: file.size, ufs }];
     });
     if (objects.length === 0) return [];
-    const task = dispatcher.run(
-      { kind: "loadObjects", objects, isPrefetch, isPromotion },
-      { only: worker, urgent: isPromotion, cancel: signal },
-      timeoutSignal(isPromotion ? promotionTimeoutMs : taskTimeoutMs),
+    const task = withTimeout(
+      isPromotion ? promotionTimeoutMs : taskTimeoutMs,
+      undefined,
+      (limit) =>
+        dispatcher.run(
+          { kind: "loadObjects", objects, isPrefetch, isPromotion },
+          { only: worker, urgent: isPromotion, cancel: signal },
+          limit,
+        ),
+      () => !isPromotion && this.#options.rateLimits?.isThrottled(objects[0]!.ufs.mountId),
     );
     const result = await (group?.join(task) ?? task);
     if (result.kind !== "objectsLoaded") return [];

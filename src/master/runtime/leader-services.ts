@@ -5,7 +5,7 @@ import type { Config } from "../../lib/config/config.ts";
 import type { InodeId, MountId, TreeOpId, WorkerId, WritebackOpId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Worker } from "../state/core/model.ts";
-import { acceptsNewReplicas, workerOf, workersOf } from "../state/core/queries.ts";
+import { acceptsNewReplicas, mountOf, workerOf, workersOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
@@ -66,6 +66,8 @@ import { isAbsent } from "../workers/process-probe.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { startTrashExpiry } from "../gc/trash-expiry.ts";
+import { rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
+import { UfsRateLimits } from "../rate-limits/ufs-rate-limits.ts";
 
 /** Polling interval while waiting for a suspect worker to return or be lost. */
 const suspectPollMs = 1000;
@@ -102,6 +104,7 @@ export interface LeaderServicesOptions {
 export class LeaderServices {
   readonly leaderTerm: LeaderTerm;
   readonly dispatcher: TaskDispatcher;
+  readonly rateLimits: UfsRateLimits;
   readonly bulkLoader: BulkLoader;
   readonly observer: UfsObserver;
   readonly hints: ChangeHints;
@@ -140,7 +143,24 @@ export class LeaderServices {
     this.leaderTerm = leaderTerm;
     const isLive = (worker: WorkerId) => workerOf(reader, worker)?.state === "live";
     const isSuspect = (worker: WorkerId) => workerOf(reader, worker)?.isSuspect === true;
-    const dispatcher = new TaskDispatcher({ clock, registry, isLive, isSuspect, leaderTerm });
+    const rateLimits = new UfsRateLimits({
+      clock,
+      leaderTerm,
+      limitsOf: (id) => {
+        const mount = mountOf(reader, id);
+        return mount === undefined ? [] : rateLimitsOf(mount);
+      },
+      workerCount: () => registry.connectedCount,
+    });
+    this.rateLimits = rateLimits;
+    const dispatcher = new TaskDispatcher({
+      clock,
+      registry,
+      isLive,
+      isSuspect,
+      leaderTerm,
+      rateLimits,
+    });
     this.dispatcher = dispatcher;
     const responds = (worker: WorkerId) => registry.silentMs(worker) <= silentAfterMs;
     const lookup = new CacheLookup({ reader, dispatcher, clock, responds });
@@ -157,6 +177,7 @@ export class LeaderServices {
       ...options,
       propose,
       dispatcher,
+      rateLimits,
       run: dispatcher.run.bind(dispatcher),
       clusterTimeMs: () => leadership.clusterTimeMs(),
       ...workerTimeoutsOf(config.master),

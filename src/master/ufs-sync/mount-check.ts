@@ -23,6 +23,7 @@ import { failureOf } from "./ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { storedRightsOf } from "../state/mounts/ufs-rights.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
+import { withoutRateLimits } from "../../lib/ufs-rate-limits.ts";
 
 /** Timeout of the whole check. Without it, the S3 client would keep retrying a dead endpoint. */
 const checkTimeoutMs = 8000;
@@ -44,7 +45,11 @@ export function ufsToCheck(reader: StateReader, command: Command): CheckedUfs | 
   const mount = mountOf(reader, command.mount);
   if (mount === undefined) return undefined;
   const after = ufsSpecAfter(mount, command);
-  const isSame = isDeepStrictEqual({ ...after, readOnly: mount.readOnly }, ufsSpecOf(mount));
+  // A UFS that needs a rate limit may be too overloaded to pass the check.
+  const isSame = isDeepStrictEqual(
+    withoutRateLimits({ ...after, readOnly: mount.readOnly }),
+    withoutRateLimits(ufsSpecOf(mount)),
+  );
   const becomesWritable = mount.readOnly && !after.readOnly;
   if (validateLayers(after) !== undefined) return undefined;
   if (command.acceptDisks === true) return after;

@@ -21,6 +21,7 @@ import { runListing } from "./disk-workers.ts";
 import type { ReadRoute } from "./first-reads.ts";
 import { remainingNames, withRemaining } from "./remaining-entries.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
+import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
 /** Names per page. */
 export const pageLength = 1000;
@@ -95,7 +96,7 @@ export interface PathRequest extends ReadRoute {
   readonly hint?: LookupHint | undefined;
 }
 
-export interface UfsListerOptions {
+export interface UfsListerOptions extends RateLimited {
   readonly reader: StateReader;
   readonly appliedIndex: () => number;
   readonly dispatcher: TaskDispatcher;
@@ -453,14 +454,18 @@ export class UfsLister {
     }: { timeoutMs?: number; worker?: WorkerId | undefined } = {},
   ) {
     const atMs = this.#options.clusterTimeMs();
-    const result = await withTimeout(timeoutMs, signal, (limit) =>
-      task.kind === "listDirectory" && worker === undefined
-        ? runListing(this.#options, task, limit)
-        : this.#options.dispatcher.run(
-            task,
-            { urgent: true, prefer: worker ? [worker] : [] },
-            limit,
-          ),
+    const result = await withTimeout(
+      timeoutMs,
+      signal,
+      (limit) =>
+        task.kind === "listDirectory" && worker === undefined
+          ? runListing(this.#options, task, limit)
+          : this.#options.dispatcher.run(
+              task,
+              { urgent: true, prefer: worker ? [worker] : [] },
+              limit,
+            ),
+      () => "mount" in task && this.#options.rateLimits?.delaysLookups(task.mount.id),
     );
     if (result.kind === "listed")
       for (const found of result.properties ?? []) this.#early.set(found.inode, { ...found, atMs });

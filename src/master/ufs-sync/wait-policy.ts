@@ -3,6 +3,7 @@
  *
  * Invariants
  * 1. A caller that can go on with cached metadata waits at most `syncWaitMs`, and gets no error.
+ *    It waits longer while the mount's rate limit delays lookups, because that UFS is not failing.
  * 2. After a failure or a timeout, further such callers skip the same work for a while.
  */
 import { linkAbort } from "../../lib/abort.ts";
@@ -11,6 +12,8 @@ import { type ErrorCode, toWeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { abortable } from "../runtime/signals.ts";
+import { afterUnless } from "../../lib/clock.ts";
+import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
 /** Backoff after a failed refresh. */
 const refreshBackoffMs = 2000;
@@ -31,7 +34,7 @@ const maxPaused = 10_000;
 
 export const stoppedWaiting = "Stopped waiting for metadata from the UFS";
 
-interface WaitPolicyOptions extends Pick<LeaderContext, "clock" | "logger"> {
+interface WaitPolicyOptions extends Pick<LeaderContext, "clock" | "logger">, RateLimited {
   readonly syncWaitMs: number;
 }
 
@@ -105,6 +108,7 @@ export class WaitPolicy {
       Math.min(syncWaitMs, isBrief ? silentWaitMs : Infinity),
       run,
       signal,
+      () => !isBrief && syncWaitMs > 0 && this.#options.rateLimits?.delaysLookups(mountId),
     );
     if (isEnded) return result;
     if (isRefresh) {
@@ -119,9 +123,10 @@ export class WaitPolicy {
     waitMs: number,
     work: (signal: AbortSignal) => Promise<T>,
     signal: AbortSignal,
+    isExcused?: () => boolean | undefined,
   ): Promise<T | undefined> {
     const limit = new AbortController();
-    const cancel = this.#options.clock.after(waitMs, () => limit.abort());
+    const cancel = afterUnless(this.#options.clock, waitMs, isExcused, () => limit.abort());
     const unlink = linkAbort(signal, limit);
     try {
       return await abortable(work(limit.signal), limit.signal, stoppedWaiting);

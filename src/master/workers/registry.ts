@@ -313,6 +313,10 @@ export class WorkerRegistry {
     });
   }
 
+  get connectedCount(): number {
+    return this.#connections.size;
+  }
+
   /** Returns false if the worker has closed its connection to this master, or never had one. */
   mayBeRunning(worker: WorkerId): boolean {
     return this.#connections.has(worker);

@@ -9,7 +9,8 @@
  * 2. An unfinished task that its worker does not report is sent again, because the task or its
  *    result was lost. Workers either deduplicate a task or execute it idempotently.
  * 3. One mount's tasks never use all of a worker's slots. Jobs have their own slots, which the job
- *    scheduler manages.
+ *    scheduler manages. The tasks of a mount with rate limits may wait for long, so they take no
+ *    slots, and only that mount's own bounds apply.
  * 4. A write-back task is never reassigned. A retry is a new task that starts after the previous
  *    task has ended. A write-back task ends only with a result, or when its worker is restarted or
  *    suspect. By then its lease to write to the UFS has expired, which a lost worker's need not
@@ -21,6 +22,7 @@ import type { MountId, WorkerId } from "../../lib/ids.ts";
 import {
   batchConcurrency,
   isLookup,
+  mountUsedBy,
   opsOf,
   type Task,
   type TaskResult,
@@ -31,6 +33,7 @@ import type { LeaderTerm } from "../runtime/leadership.ts";
 import { abortError } from "../runtime/signals.ts";
 import { type LookupCall, LookupPolls } from "./lookup-polls.ts";
 import type { Poll, WorkerRegistry } from "./registry.ts";
+import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
 /** Maximum tasks per heartbeat response. */
 const tasksPerReply = 64;
@@ -39,11 +42,11 @@ const tasksPerWorker = 48;
 /** UFS requests of urgent tasks that a worker may run on top of its normal concurrency limit. */
 const urgentPerWorker = 128;
 /** Limits for UFS requests per worker and mount, so that a hung UFS cannot starve other mounts. */
-const perMount = { urgent: 64, others: 16 };
+const perMount = { urgent: 64, others: 16, loads: 16 };
 /** The concurrent UFS requests of a listing or a batch of lookups on a worker. */
 const requestsPerListing = 16;
 /** Lower task limits that apply while a worker reports the mount's UFS as unreachable. */
-const perUnreachableMount = { urgent: 1, others: 1 };
+const perUnreachableMount = { urgent: 1, others: 1, loads: 1 };
 /** A task id combines the leader term, modulo `termsInIds`, with a per-term counter. */
 const tasksPerTerm = 2 ** 32;
 const termsInIds = 2 ** 20;
@@ -70,6 +73,8 @@ interface Queued {
   readonly task: Task;
   readonly placement: Placement;
   readonly queuedMs: number;
+  /** The task's mount, if that has rate limits. */
+  limitedMount?: MountId | undefined;
   /** True if the task was sent before, so a worker may already be running it. */
   readonly mayBeRunning?: boolean;
   resolve(result: TaskResult): void;
@@ -102,23 +107,27 @@ export class TaskDispatcher {
   readonly #withheld = new Set<WorkerId>();
   readonly #leaderTerm: LeaderTerm;
   readonly #lookupPolls: LookupPolls;
+  readonly #rateLimits: RateLimited["rateLimits"];
   #nextTaskId: number;
   #queue: Queued[] = [];
   readonly #assigned = new Map<number, Assigned>();
   #roundPlanned = false;
   #cancelRetry: (() => void) | undefined;
 
-  constructor(options: {
-    clock: Clock;
-    registry: WorkerRegistry;
-    /** Returns whether the worker is live according to the replicated state. */
-    isLive: (worker: WorkerId) => boolean;
-    /** Returns whether its write-back lease has expired. Default: whether it is not live. */
-    isSuspect?: (worker: WorkerId) => boolean;
-    leaderTerm: LeaderTerm;
-  }) {
+  constructor(
+    options: RateLimited & {
+      clock: Clock;
+      registry: WorkerRegistry;
+      /** Returns whether the worker is live according to the replicated state. */
+      isLive: (worker: WorkerId) => boolean;
+      /** Returns whether its write-back lease has expired. Default: whether it is not live. */
+      isSuspect?: (worker: WorkerId) => boolean;
+      leaderTerm: LeaderTerm;
+    },
+  ) {
     this.#clock = options.clock;
     this.#registry = options.registry;
+    this.#rateLimits = options.rateLimits;
     this.#isLive = options.isLive;
     this.#isSuspect = options.isSuspect ?? ((worker) => !options.isLive(worker));
     this.#leaderTerm = options.leaderTerm;
@@ -330,6 +339,7 @@ export class TaskDispatcher {
 
   #round(): void {
     const loads = new Map<WorkerId, Load>();
+    this.#markLimited();
     const lookupPolls = this.#lookupPolls.oldest();
     // A heartbeat replaces a lookup poll in `loads`, but keeps its place in the order.
     for (const poll of [...lookupPolls.values(), ...this.#registry.openPolls()]) {
@@ -342,6 +352,7 @@ export class TaskDispatcher {
         slots,
         running: 0,
         lookups: 0,
+        limited: 0,
         urgent: urgentPerWorker,
         mounts: new Map(),
       });
@@ -351,7 +362,7 @@ export class TaskDispatcher {
       if (load === undefined) continue;
       countMount(load, queued);
       if (isLookup(queued.task)) load.lookups++;
-      if (queued.placement.urgent) load.urgent -= urgentRequestsOf(queued.task);
+      if (queued.placement.urgent) load.urgent -= sharedRequestsOf(queued);
       else if (takesSlot(queued))
         load.slots = Math.min(load.slots, tasksPerWorker - ++load.running);
     }
@@ -376,7 +387,7 @@ export class TaskDispatcher {
         (load) =>
           load.tasks.length < tasksPerReply &&
           (urgent
-            ? load.urgent > 0 || urgentRequestsOf(queued.task) === 0
+            ? load.urgent > 0 || sharedRequestsOf(queued) === 0
             : load.slots > 0 || !takesSlot(queued)) &&
           (only === undefined || load.poll.worker === only) &&
           this.#hasSlotForMount(load, queued),
@@ -394,7 +405,7 @@ export class TaskDispatcher {
         left.push(queued);
         continue;
       }
-      if (urgent) chosen.urgent -= urgentRequestsOf(queued.task);
+      if (urgent) chosen.urgent -= sharedRequestsOf(queued);
       else if (takesSlot(queued)) chosen.slots--;
       countMount(chosen, queued);
       chosen.tasks.push(queued);
@@ -405,6 +416,19 @@ export class TaskDispatcher {
     this.#cancelRetry?.();
     this.#cancelRetry =
       left.length === 0 ? undefined : this.#clock.after(preferenceMs, () => this.#planRound());
+  }
+
+  /** Runs in every round, because a limit can be set while tasks are queued or running. */
+  #markLimited(): void {
+    const known = new Map<MountId, boolean>();
+    const mark = (queued: Queued) => {
+      const mount = mountUsedBy(queued.task);
+      if (mount === undefined) return;
+      if (!known.has(mount)) known.set(mount, this.#rateLimits?.isLimited(mount) === true);
+      queued.limitedMount = known.get(mount) === true ? mount : undefined;
+    };
+    for (const queued of this.#queue) mark(queued);
+    for (const { queued } of this.#assigned.values()) mark(queued);
   }
 
   #send({ poll: general, lookupPoll, tasks }: Load): void {
@@ -423,12 +447,12 @@ export class TaskDispatcher {
     poll.answer(tasks.map(({ task }) => task));
   }
 
-  #hasSlotForMount({ poll, mounts }: Load, { task, placement }: Queued): boolean {
-    const mount = mountOfTask(task);
+  #hasSlotForMount({ poll, mounts }: Load, queued: Queued): boolean {
+    const { task, placement, limitedMount: mount = mountOfTask(task) } = queued;
     if (mount === undefined || placement.isExpedited === true) return true;
     const bound = this.#registry.reaches(poll.worker, mount) ? perMount : perUnreachableMount;
-    const taken = mounts.get(mount) ?? { urgent: 0, others: 0 };
-    return placement.urgent ? taken.urgent < bound.urgent : taken.others < bound.others;
+    const kind = kindOf(queued);
+    return (mounts.get(mount)?.[kind] ?? 0) < bound[kind];
   }
 
   /** Returns the workers that can reach the task's UFS, or all workers if none can. */
@@ -451,27 +475,41 @@ interface Load {
   running: number;
   /** Lookups already assigned. They take no slots. */
   lookups: number;
+  /** Other tasks of mounts with rate limits, which take no slots either. */
+  limited: number;
   urgent: number;
   /** Task counts per mount. */
-  readonly mounts: Map<MountId, { urgent: number; others: number }>;
+  readonly mounts: Map<MountId, typeof perMount>;
 }
 
 /** Returns whether the task counts against a worker's normal concurrency limit. */
-function takesSlot({ task, placement }: Queued): boolean {
-  return !placement.urgent && task.kind !== "runJob";
+function takesSlot({ task, placement, limitedMount }: Queued): boolean {
+  return !placement.urgent && task.kind !== "runJob" && limitedMount === undefined;
+}
+
+/** Returns how much an urgent task counts against `urgentPerWorker`. */
+function sharedRequestsOf({ task, limitedMount }: Queued): number {
+  return limitedMount === undefined ? urgentRequestsOf(task) : 0;
+}
+
+/** Loads have a bound of their own, so that they cannot keep write-back from its share of a limit. */
+function kindOf({ task, placement }: Queued): keyof typeof perMount {
+  if (placement.urgent) return "urgent";
+  return "mount" in task ? "others" : "loads";
 }
 
 function mountOfTask(task: Task): MountId | undefined {
   return "mount" in task ? task.mount.id : undefined;
 }
 
-function countMount({ mounts }: Load, { task, placement }: Queued): void {
-  const mount = mountOfTask(task);
+function countMount(load: Load, queued: Queued): void {
+  const { mounts } = load;
+  if (queued.limitedMount !== undefined && !queued.placement.urgent) load.limited++;
+  const { task, placement, limitedMount: mount = mountOfTask(task) } = queued;
   if (mount === undefined || placement.isExpedited === true) return;
-  const taken = mounts.get(mount) ?? { urgent: 0, others: 0 };
+  const taken = mounts.get(mount) ?? { urgent: 0, others: 0, loads: 0 };
   mounts.set(mount, taken);
-  if (placement.urgent) taken.urgent += urgentRequestsOf(task);
-  else taken.others += concurrencyOf(task);
+  taken[kindOf(queued)] += placement.urgent ? urgentRequestsOf(task) : concurrencyOf(task);
 }
 
 /** Returns how many UFS requests a task that looks up `count` paths has in flight. */
@@ -493,9 +531,9 @@ function concurrencyOf(task: Task): number {
 }
 
 function leastLoaded(loads: readonly Load[]): Load | undefined {
+  const roomOf = ({ slots, lookups, limited }: Load) => slots - lookups - limited;
   let best: Load | undefined;
-  for (const load of loads)
-    if (best === undefined || load.slots - load.lookups > best.slots - best.lookups) best = load;
+  for (const load of loads) if (best === undefined || roomOf(load) > roomOf(best)) best = load;
   return best;
 }
 

@@ -330,7 +330,8 @@ export class MasterConnection {
     }
     // The leader reads the UFS through a worker. It may still be waiting for a silent one, but it
     // gives up only if no other responds; any other `Unavailable` comes from the UFS itself.
-    if (code === "DeadlineExceeded") return wait.extendIfSilent("any");
+    if (code === "DeadlineExceeded")
+      return (await wait.extendIfSilent("any")) || wait.extendIfThrottled();
     return code === "Unavailable" && wait.extendIfSilent("all");
   }
 

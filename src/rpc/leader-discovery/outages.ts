@@ -1,7 +1,7 @@
 /**
  * Lets a client's calls wait out an outage, like a hard NFS mount with a limit. An outage is a time
  * in which no leader responds promptly, or a worker that is not declared lost is silent or cut off
- * from NATS.
+ * from NATS. A call that may be waiting for a mount's rate limit is treated in the same way.
  *
  * Invariants
  * 1. Only evidence of an outage extends a wait, each time by one operation timeout. Other failures,
@@ -36,6 +36,8 @@ export interface Outages {
   readonly lapse?: TokenLapse | undefined;
   /** Asks the masters for the workers. Returns none if they do not respond. */
   workers(): Promise<readonly WorkerInfo[]>;
+  /** Asks the leader whether work is waiting for a mount's rate limit. Never rejects. */
+  isThrottled?(): Promise<boolean>;
 }
 
 /** The time that outages add to one operation. Without `outages`, they add none. */
@@ -75,6 +77,18 @@ export class OutageWait {
   /** Returns whether an operation that any worker can hold up has no reason to wait longer. */
   async isOver(): Promise<boolean> {
     return this.leftMs === 0 && !(await this.extendIfSilent("any"));
+  }
+
+  /** Like `isOver`, for an operation that waits for a UFS and has seen no error. */
+  async isUfsWaitOver(): Promise<boolean> {
+    return (await this.isOver()) && !(await this.extendIfThrottled());
+  }
+
+  /** Extends the wait if a rate limit may explain it, and returns whether it did. */
+  async extendIfThrottled(): Promise<boolean> {
+    const isThrottled = this.isExtensible && (await this.#outages!.isThrottled?.()) === true;
+    if (isThrottled) this.extend();
+    return isThrottled;
   }
 
   /** Records that this operation has just run into an outage. */

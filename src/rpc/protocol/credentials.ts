@@ -10,6 +10,7 @@ import { queueOption } from "../../lib/s3-limits.ts";
 import { type MountLayer, syncIntervalOption } from "./namespace.ts";
 import { encryptHiddenOption } from "../../lib/reserved-names.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
+import { rateLimitOptions } from "../../lib/ufs-rate-limits.ts";
 
 type Options = Readonly<Record<string, string>>;
 
@@ -35,6 +36,7 @@ const shownOptions: ReadonlySet<string> = new Set([
   "gid",
   encryptHiddenOption,
   syncIntervalOption,
+  ...rateLimitOptions,
 ]);
 
 export function withoutCredentials(options: Options): Record<string, string> {

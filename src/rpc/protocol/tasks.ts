@@ -40,6 +40,7 @@ import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 import { logPageFields } from "./lineage/job-logs.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
+import { resources } from "../../lib/ufs-rate-limits.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
@@ -718,6 +719,9 @@ export const heartbeat = struct({
   natsProblem: appended(text),
 });
 
+/** The fields that name a rate limit. */
+export const limitId = { mount: mountId, layer: optional(text), resource: word(...resources) };
+
 export const heartbeatReply = struct({
   term: unsigned(),
   /** Whether this master is the leader. Workers accept tasks only from the leader. */
@@ -763,8 +767,17 @@ export const heartbeatReply = struct({
   restoredId: appended(text),
   /** The URI schemes of the mounts, so that the worker loads their libraries before the first read. */
   schemes: appended(list(text)),
+  /** The limits of all mounts, so that a new one also applies to work that is already running. */
+  rateLimits: appended(list(struct({ ...limitId, perSecond: unsigned() }))),
 });
 export type HeartbeatReply = Infer<typeof heartbeatReply>;
+
+/** Returns the mount whose UFS a task uses, if that is its main work. */
+export function mountUsedBy(each: Task): MountId | undefined {
+  if (each.kind === "loadObjects") return each.objects[0]?.ufs.mountId;
+  if (each.kind === "copyBlockFile") return each.ufs?.mountId;
+  return "mount" in each ? each.mount.id : undefined;
+}
 
 /** Returns whether a task looks up a single name or file. It is idempotent, with a small result. */
 export function isLookup(each: Task): boolean {

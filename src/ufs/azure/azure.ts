@@ -23,6 +23,7 @@ export async function openAzure(
   warn: Warn = () => undefined,
   hiddenKey?: HiddenKey,
   storeClock?: StoreClock,
+  onRequest?: () => void,
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `az://${container}` : `az://${container}/${prefix}`;
   const refuse = mountRefusal(uri);
@@ -40,6 +41,7 @@ export async function openAzure(
   const agent = url.protocol === "http:" ? new Agent(pool) : new SecureAgent({ ...pool, ca });
   withProxy(agent, ca);
   onEachRequest(agent, (request) => {
+    onRequest?.();
     const onResponse = storeClock?.measure();
     request.once("response", ({ headers }) => request.destroyed || onResponse?.(headers));
   });

@@ -20,6 +20,7 @@ export async function openGcs(
   warn: Warn = () => undefined,
   hiddenKey?: HiddenKey,
   storeClock?: StoreClock,
+  onRequest?: () => void,
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `gs://${bucket}` : `gs://${bucket}/${prefix}`;
   const refuse = mountRefusal(uri);
@@ -33,6 +34,7 @@ export async function openGcs(
   const authorize = await authorizerFor(origin, options, refuse);
   const ca = await loadCaCertificates(options["caFile"], refuse);
   const http = await HttpClient.create(ca, undefined, maxSockets);
+  http.onRequest = onRequest;
   const api = new JsonApi({ http, origin, bucket, authorize, storeClock });
   const objects = new GcsBucket(api, prefix, { attributes, owner, updatesInPlace: true }, warn);
   const store = withEncryption(objects, hiddenKey, options, refuse);

@@ -44,6 +44,8 @@ const maxRedirects = 5;
 const sliceBytes = 128 * 1024;
 
 export class HttpClient {
+  /** Called for each request, including retries and redirects. */
+  onRequest: (() => void) | undefined;
   readonly #agent: Dispatcher;
   readonly #credentials: Credentials | undefined;
   readonly #ca: string[] | undefined;
@@ -85,6 +87,7 @@ export class HttpClient {
     const size = request.body?.reduce((sum, piece) => sum + piece.length, 0);
     try {
       signal?.throwIfAborted();
+      this.onRequest?.();
       const { statusCode, headers, body } = await this.#agent.request({
         method,
         signal,
@@ -122,6 +125,7 @@ export class HttpClient {
     source: AsyncIterable<Uint8Array>,
     operation: string,
   ): Promise<HttpResponse> {
+    this.onRequest?.();
     const send = url.protocol === "https:" ? secureRequest : plainRequest;
     const request = send(url, { method: "PUT", headers, signal, agent: agentFor(url, this.#ca) });
     const expire = () =>

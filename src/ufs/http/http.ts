@@ -55,6 +55,7 @@ export async function openHttp(
   uri: string,
   url: URL,
   options: Readonly<Record<string, string>>,
+  onRequest?: () => void,
 ): Promise<UnderFileSystem> {
   const { user, password, token, index, caFile } = options;
   const refuse = mountRefusal(uri);
@@ -70,6 +71,7 @@ export async function openHttp(
   const credentials =
     (user ?? token) === undefined ? undefined : { origin: url.origin, authorization };
   const client = await HttpClient.create(await loadCaCertificates(caFile, refuse), credentials);
+  client.onRequest = onRequest;
   const files = new HttpFiles(uri, url, client, { index, isConfined });
   return readOnlyView(files, "HTTP mounts are read-only");
 }
@@ -116,6 +118,7 @@ class HttpFiles {
       async (name): Promise<UfsListEntry | undefined> => {
         refuseIfAborted(signal, operation);
         const below = joinPath(path, name);
+        if (names.get(name) !== true) await options.pace?.();
         const stat = names.get(name) === true ? directory : await this.#head(below, operation);
         onProgress?.();
         return stat && { name, ...stat };

@@ -44,8 +44,9 @@ export async function removeObjects(
   const removed = await removeListed(store, plain, control, operation);
   const results = await pMap(
     objects,
-    (object): Promise<FileDeleteResult> => {
-      if (removed.has(object)) return Promise.resolve({ aside: false });
+    async (object): Promise<FileDeleteResult> => {
+      if (removed.has(object)) return { aside: false };
+      await control.pace?.();
       const removal = removeObject(store, object.key, { ...object, ...control }, object.operation);
       return deleteResultOf(removal, object.operation);
     },
@@ -153,6 +154,7 @@ export async function removeDirectories(
     for (const { key } of await store.deleteMany(markers, control, operation))
       gone.delete(key.slice(0, -1));
     left = left.slice(1).filter((each) => !isCovered(each));
+    if (left.length > 0) await control.pace?.();
   }
   return gone;
 }
@@ -161,7 +163,7 @@ export async function removeDirectories(
 async function* findKeys(
   store: ObjectStore,
   keys: readonly string[],
-  { signal }: OperationControl,
+  { signal, pace }: OperationControl,
   operation: string,
 ): AsyncIterable<readonly ListedObject[]> {
   if (keys.length === 0) return;
@@ -169,6 +171,7 @@ async function* findKeys(
   const prefix = commonPrefix(sorted[0]!, sorted.at(-1)!);
   const wanted = new Set(keys);
   for (let next = 0; next < sorted.length; ) {
+    if (next > 0) await pace?.();
     const range = rangeFrom(sorted[next]!, prefix, 2 * (sorted.length - next));
     const page = await store.list(range, operation, signal).catch(ignoreRefusal);
     if (page === undefined) return;

@@ -127,7 +127,9 @@ class EncryptingStore extends ObjectStore {
       onProgress,
       operation,
     );
-    const upload = { signal, permit, expected, onWritten, size, properties, contentId };
+    // Each part is downloaded first.
+    const pace = (bytes = 0) => options.pace?.(2 * bytes);
+    const upload = { signal, permit, pace, expected, onWritten, size, properties, contentId };
     return this.put(target, content, upload, operation);
   }
 

@@ -42,7 +42,7 @@ export async function listBelow(
   const page = parts.slice(0, limit + (parts[0] === "" ? 1 : 0));
   const entries = await pMap(
     entriesOf(page, found, store),
-    ({ entry, object }) => asListed(store, entry, object, operation),
+    ({ entry, object }) => asListed(store, entry, object, operation, options.pace),
     requestConcurrency,
   );
   const isLast = found.last && page.length === parts.length;
@@ -61,7 +61,7 @@ export async function listBelow(
 async function partsBelow(
   store: ObjectStore,
   prefix: string,
-  { after, limit, signal, onProgress }: ListOptions & { readonly after: string },
+  { after, limit, signal, onProgress, pace }: ListOptions & { readonly after: string },
   operation: string,
 ): Promise<(Parts & { last: boolean; marker: ListedObject | undefined }) | undefined> {
   const objects = new Map<string, ListedObject>();
@@ -79,9 +79,10 @@ async function partsBelow(
   let sawAnything = false;
   let marker: ListedObject | undefined;
   while (!last && seen() < limit) {
+    if (token !== undefined) await pace?.();
     const range = { prefix, delimiter: "/", startAfter, token, limit: limit - seen() + 1 };
     const page = await store.list(range, operation, signal);
-    const prefixes = await nonEmpty(store, page.prefixes, { signal, onProgress }, operation);
+    const prefixes = await nonEmpty(store, page.prefixes, { signal, onProgress, pace }, operation);
     sawAnything ||= page.keys.length + prefixes.length > 0;
     for (const object of page.keys) {
       const part = latin1Of(object.key.slice(prefix.length));
@@ -124,11 +125,12 @@ async function partsBelow(
 async function nonEmpty(
   store: ObjectStore,
   prefixes: readonly string[],
-  { signal, onProgress }: Pick<ListOptions, "signal" | "onProgress">,
+  { signal, onProgress, pace }: Pick<ListOptions, "signal" | "onProgress" | "pace">,
   operation: string,
 ): Promise<readonly string[]> {
   if (prefixes.length === 0 || !(await store.listsEmptyPrefixes?.(operation))) return prefixes;
   const check = async (prefix: string) => {
+    await pace?.();
     const isPresent = await store.hasPrefix(prefix, operation, signal).catch(ignoreRefusal);
     onProgress?.();
     return isPresent === false ? [] : [prefix];
@@ -187,8 +189,10 @@ export async function asListed(
   entry: UfsListEntry,
   object: ListedObject | undefined,
   operation: string,
+  pace?: ListOptions["pace"],
 ): Promise<UfsListEntry> {
   const needsHead = object !== undefined && (object.size === linkBytes || object.etag === '""');
+  if (needsHead) await pace?.();
   const head = needsHead ? await store.head(object.key, operation) : undefined;
   if (head !== undefined) return { name: entry.name, ...statOf(head, store.options) };
   // A final time must be the one that a HEAD shows, which has no fraction of a second.

@@ -48,7 +48,7 @@ export function untimed<T>(
   return aside?.(waiting) ?? waiting;
 }
 
-export interface PartOptions extends Pick<WriteOptions, "size" | "signal" | "aside"> {
+export interface PartOptions extends Pick<WriteOptions, "size" | "signal" | "aside" | "pace"> {
   /** Memory budget shared with other uploads. */
   readonly memory: UploadMemory;
   /** Prefix of error messages. */
@@ -69,7 +69,9 @@ class PartBuffers {
 
   async next(bytes: number): Promise<Buffer> {
     if (bytes === 0) return Buffer.alloc(0);
-    const { memory, signal } = this.#options;
+    const { memory, signal, pace } = this.#options;
+    const waiting = pace?.(bytes);
+    if (waiting !== undefined) await untimed(this.#options, waiting);
     if (!memory.tryTake(bytes)) {
       // Wait until the previous part is sent and its memory released. Uploads that held memory
       // while waiting for more could deadlock each other.

@@ -217,8 +217,8 @@ export async function retainHiddenCopy(
   const metadata = { ...hiddenCopyMetadata(head), [formerName]: textOf(former) };
   requirePermit(control, operation);
   const properties = { ...encryptionOf(head), Metadata: metadata };
-  const { signal, permit } = control;
-  await store.copy(key, target, head, operation, properties, { signal, permit });
+  const { signal, permit, pace } = control;
+  await store.copy(key, target, head, operation, properties, { signal, permit, pace });
 }
 
 /** Records that the object with fingerprint `now` previously had the fingerprints in `former`. */

@@ -261,6 +261,7 @@ class DirectoryRename {
         if (isProgress) await checkpoint?.write(last, control);
       }
       startAfter = this.#targetOf(listed.at(-1)!.key);
+      await control.pace?.();
     }
     return hasObjects;
   }
@@ -291,6 +292,7 @@ class DirectoryRename {
     const { key } = listed;
     const [store, control, operation] = [this.#store, this.#control, this.#operation];
     const target = this.#targetOf(key);
+    await control.pace?.();
     const [head, present] = await Promise.all([
       store.head(key, operation),
       mayBeThere ? store.head(target, operation) : undefined,

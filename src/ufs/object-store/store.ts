@@ -143,6 +143,7 @@ export abstract class ObjectStore {
     for await (const page of this.pagesBelow(key, operation)) {
       const [failure] = await this.deleteMany(page, control, operation);
       if (failure !== undefined) throw failure.error;
+      await control.pace?.();
     }
   }
 
@@ -154,7 +155,9 @@ export abstract class ObjectStore {
   ): Promise<readonly { readonly key: string; readonly error: WeirError }[]> {
     const failures = await pMap(
       objects,
-      ({ key, fingerprint }) => {
+      async ({ key, fingerprint }) => {
+        // S3 servers may ignore the condition, so their listing must not get older.
+        if (!this.hasBatchDelete) await control.pace?.();
         requirePermit(control, operation);
         return this.delete(key, operation, fingerprint).then(
           () => [],

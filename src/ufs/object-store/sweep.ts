@@ -40,6 +40,7 @@ export async function sweepPrefix(
   const cursor = lastKey.endsWith("/") && !isOwn ? `${lastKey.slice(0, -1)}0` : lastKey;
   const after = token === undefined ? undefined : nameOf(cursor);
   const remove = async (name: string) => {
+    await options.pace?.();
     // An upload may have written the key again since it was listed.
     const head = await store.describe(base + textOf(name), operation);
     if (!isAbandoned(head?.LastModified?.getTime(), options)) return;
@@ -50,6 +51,7 @@ export async function sweepPrefix(
     const sweepRecord = async (record: ListedObject) => {
       const { key, size, modified } = record;
       if (size > 0 || !isAbandoned(modified?.getTime(), options)) return;
+      await options.pace?.();
       const object = below(store.root) + key.slice(base.length);
       if (directory === notesDirectory && (await isNoted(store, object, operation))) return;
       await remove(nameOf(key));

@@ -26,7 +26,7 @@ interface Prefix extends Parts {
 export async function listTreeBelow(
   store: ObjectStore,
   top: { readonly key: string; readonly path: string },
-  { directories, maxPages, signal, onProgress }: TreeOptions,
+  { directories, maxPages, signal, onProgress, pace }: TreeOptions,
   operation: string,
 ): Promise<TreeDirectory[] | undefined> {
   const prefixes = new Map<string, Prefix>();
@@ -40,6 +40,7 @@ export async function listTreeBelow(
     if (++pageCount >= maxPages && token !== undefined) return undefined;
     for (const object of keys) addObject(prefixes, top, object, store.unsafeNames());
     onProgress?.();
+    if (token !== undefined) await pace?.();
   }
   const describe = async ({ path, markerSec }: WantedDirectory) => {
     const prefix = prefixes.get(path);
@@ -49,10 +50,12 @@ export async function listTreeBelow(
     const entries: UfsListEntry[] = [];
     for (const { entry, object } of entriesOf(parts, prefix, store)) {
       signal?.throwIfAborted();
-      entries.push(await asListed(store, entry, object, operation));
+      entries.push(await asListed(store, entry, object, operation, pace));
       if (entries.at(-1)!.kind === "symlink") onProgress?.();
     }
-    const stat = isSameMarker(store, marker, markerSec)
+    const isSame = isSameMarker(store, marker, markerSec);
+    if (marker !== undefined && !isSame) await pace?.();
+    const stat = isSame
       ? undefined
       : await statKey(store, { key, isObject: false }, marker ? "marked" : "unmarked", operation);
     onProgress?.();

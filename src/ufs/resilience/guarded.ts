@@ -79,6 +79,9 @@ type Change<T> = (ufs: UnderFileSystem, signal: AbortSignal) => Promise<T>;
 /** Aborts a call. Creating a signal is costly, so it exists only once it has been accessed. */
 type LazySignal = Pick<AbortController, "signal">;
 
+/** Stops a call's timeout during a wait for the rate limit, and then restarts it. */
+type Untimed = (waiting: Promise<void> | undefined) => Promise<void> | undefined;
+
 export class GuardedUfs implements UnderFileSystem {
   readonly uri: string;
   readonly readOnly: boolean;
@@ -121,14 +124,22 @@ export class GuardedUfs implements UnderFileSystem {
     return this.#lookup(
       cannot(this, "list", path),
       options.signal,
-      async (ufs, { signal }, onProgress) =>
-        ufs.listTree?.(path, { ...options, signal, onProgress }),
+      async (ufs, { signal }, onProgress, untimed) =>
+        ufs.listTree?.(path, {
+          ...options,
+          signal,
+          onProgress,
+          pace: () => untimed(options.pace?.()),
+        }),
     );
   }
 
   list(path: string, options: ListOptions): Promise<UfsPage> {
-    return this.#lookup(cannot(this, "list", path), options.signal, (ufs, { signal }, onProgress) =>
-      ufs.list(path, { ...options, signal, onProgress }),
+    return this.#lookup(
+      cannot(this, "list", path),
+      options.signal,
+      (ufs, { signal }, onProgress, untimed) =>
+        ufs.list(path, { ...options, signal, onProgress, pace: () => untimed(options.pace?.()) }),
     );
   }
 
@@ -433,11 +444,16 @@ export class GuardedUfs implements UnderFileSystem {
   #lookup<T>(
     operation: string,
     signal: AbortSignal | undefined,
-    run: (ufs: UnderFileSystem, own: LazySignal, onProgress: () => void) => Promise<T>,
+    run: (
+      ufs: UnderFileSystem,
+      own: LazySignal,
+      onProgress: () => void,
+      untimed: Untimed,
+    ) => Promise<T>,
   ): Promise<T> {
     return this.#whileThrottled(operation, signal, () =>
-      this.#step(operation, this.#limits.callMs, signal, async (own, onProgress) =>
-        run(await this.#opened(), own, onProgress),
+      this.#step(operation, this.#limits.callMs, signal, async (own, onProgress, untimed) =>
+        run(await this.#opened(), own, onProgress, untimed),
       ),
     );
   }
@@ -519,10 +535,10 @@ export class GuardedUfs implements UnderFileSystem {
     operation: string,
     limitMs: number,
     signal: AbortSignal | undefined,
-    run: (own: LazySignal, onProgress: () => void) => Promise<T>,
+    run: (own: LazySignal, onProgress: () => void, untimed: Untimed) => Promise<T>,
   ): { promise: Promise<T>; settled: Promise<unknown> } {
     this.health.refuseIfUnhealthy(operation);
-    const startMs = this.#clock.monotonicMs();
+    let startMs = this.#clock.monotonicMs();
     const controller = new AbortController();
     let interrupt: ((reason: unknown) => void) | undefined;
     const abort = (reason: unknown) => {
@@ -535,12 +551,23 @@ export class GuardedUfs implements UnderFileSystem {
     const onProgress = () => {
       if (isOver) return;
       cancel();
-      cancel = this.#clock.after(limitMs, late);
+      if (waits === 0) cancel = this.#clock.after(limitMs, late);
+    };
+    let waits = 0;
+    const untimed: Untimed = (waiting) => {
+      if (waiting === undefined) return undefined;
+      waits++;
+      cancel();
+      return waiting.finally(() => {
+        waits--;
+        startMs = this.#clock.monotonicMs();
+        onProgress();
+      });
     };
     let isOver = false;
     const unsubscribe = this.health.onUnhealthy(abort);
     this.#calls++;
-    const running = run(controller, onProgress);
+    const running = run(controller, onProgress, untimed);
     const ended = () => this.#ended();
     const settled = running.then(ended, ended);
     const guard = async () => {
@@ -560,7 +587,7 @@ export class GuardedUfs implements UnderFileSystem {
           this.health.recordFailure(error);
           throw error;
         }
-        if (this.#clock.monotonicMs() - startMs >= slowCancelMs) {
+        if (waits === 0 && this.#clock.monotonicMs() - startMs >= slowCancelMs) {
           this.health.recordFailure(this.#timeoutError(operation, slowCancelMs));
         }
         throw cancellation(signal, operation);

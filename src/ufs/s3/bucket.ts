@@ -90,7 +90,8 @@ export class Bucket extends ObjectStore {
   readonly #direct: DirectSender;
 
   constructor(
-    options: MultipartUploadsOptions & PropertiesOptions,
+    options: MultipartUploadsOptions &
+      PropertiesOptions & { readonly onRequest?: (() => void) | undefined },
     bucketOptions: BucketOptions,
     clock?: StoreClock,
   ) {
@@ -105,7 +106,7 @@ export class Bucket extends ObjectStore {
     this.#copyProbe = new ConditionProbe(options, "copy");
     this.#sdk = options.sdk;
     this.#client = options.client;
-    this.#direct = new DirectSender(options.client, clock);
+    this.#direct = new DirectSender(options.client, clock, options.onRequest);
     this.#name = options.bucket;
     this.#nowMs = options.nowMs;
     this.#uploads = new MultipartUploads(options, bucketOptions);
@@ -235,7 +236,7 @@ export class Bucket extends ObjectStore {
     options: PutOptions,
     operation: string,
   ): Promise<string> {
-    const { size, properties, signal, permit, aside, contentId } = options;
+    const { size, properties, signal, permit, aside, pace, contentId } = options;
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
     const look = () => this.#checkedEtag(key, { signal }, operation);
     const check = async () => {
@@ -256,6 +257,7 @@ export class Bucket extends ObjectStore {
       signal,
       permit,
       aside,
+      pace,
       look,
       operation,
       check,

@@ -53,10 +53,14 @@ const clockStepMs = 60_000;
 export class DirectSender {
   readonly #client: S3Client;
   readonly #clock: StoreClock | undefined;
+  readonly #onRequest: (() => void) | undefined;
   #template: Template | undefined;
   #dispatcher: Promise<Dispatcher> | undefined;
 
-  constructor(client: S3Client, clock?: StoreClock) {
+  /** `onRequest` is called for each request of the client, direct or not, including retries. */
+  constructor(client: S3Client, clock?: StoreClock, onRequest?: () => void) {
+    this.#onRequest = onRequest;
+    if (onRequest !== undefined) countRequests(client, onRequest);
     this.#client = client;
     this.#clock = clock;
     client.middlewareStack.add(
@@ -108,6 +112,7 @@ export class DirectSender {
         const dispatcher = await (this.#dispatcher ??= dispatcherLike(this.#client));
         const { protocol, method, path, query, headers } = plain;
         const target = { origin: `${protocol}//${headers["host"]}`, path: path + searchOf(query) };
+        this.#onRequest?.();
         response = await sendShortRead(
           dispatcher,
           { method, headers: signed.headers, ...target },
@@ -152,6 +157,15 @@ export class DirectSender {
     }
     return this.#client.send(command as never, options) as Promise<Output>;
   }
+}
+
+/** Middleware would miss direct requests, and count the attempts that only replay their outcome. */
+function countRequests({ config: { requestHandler } }: S3Client, onRequest: () => void): void {
+  const handle = requestHandler.handle.bind(requestHandler);
+  requestHandler.handle = (...args: Parameters<typeof handle>) => {
+    onRequest();
+    return handle(...args);
+  };
 }
 
 /** Returns undefined for another signing scheme, such as that of S3 Express. */

@@ -20,10 +20,12 @@ export async function openS3(
     readOnly,
     hiddenKey,
     storeClock,
+    onRequest,
   }: {
     readOnly?: boolean;
     hiddenKey?: HiddenKey | undefined;
     storeClock?: StoreClock | undefined;
+    onRequest?: (() => void) | undefined;
   } = {},
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;
@@ -32,7 +34,7 @@ export async function openS3(
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
   const client = await clientOf(sdk, options, uri, bucketOptions);
   const s3Bucket = new SeaweedAwareBucket(
-    { sdk, client, bucket, root: prefix, nowMs, warn },
+    { sdk, client, bucket, root: prefix, nowMs, warn, onRequest },
     bucketOptions,
     storeClock,
   );

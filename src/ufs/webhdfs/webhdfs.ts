@@ -79,7 +79,10 @@ const readAttempts = 4;
 export async function openWebHdfs(
   uri: string,
   { origin, path }: { readonly origin: string; readonly path: string },
-  { options }: { options: Readonly<Record<string, string>> },
+  {
+    options,
+    onRequest,
+  }: { options: Readonly<Record<string, string>>; onRequest?: (() => void) | undefined },
 ): Promise<UnderFileSystem> {
   const { user, delegation, caFile } = options;
   const refuse = mountRefusal(uri);
@@ -89,6 +92,7 @@ export async function openWebHdfs(
     );
   }
   const http = await HttpClient.create(await loadCaCertificates(caFile, refuse));
+  http.onRequest = onRequest;
   const caller =
     delegation === undefined ? { "user.name": user ?? ownUserName(refuse) } : { delegation };
   const hdfs = new WebHdfs(http, origin, caller);
@@ -127,7 +131,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
 
   async list(
     path: string,
-    { after = "", limit, signal, onProgress }: ListOptions,
+    { after = "", limit, signal, onProgress, pace }: ListOptions,
   ): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
     const place = this.#hdfsPathOf(path, operation);
@@ -137,6 +141,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       return { entries: [], last: false };
     }
     const listBatch = async (from: string) => {
+      if (from !== "") await pace?.();
       const batch = await this.#hdfs.list(place, from, operation, signal);
       // An empty name means that the path is a file: WebHDFS then lists the file itself.
       if (batch.statuses[0]?.pathSuffix === "") throw missing();

@@ -33,6 +33,7 @@ import { runLookups } from "./lookups.ts";
 import { OrphanedData } from "./orphaned-data.ts";
 import { Reporter } from "./reporter.ts";
 import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
+import type { Throttles } from "../tasks/throttles.ts";
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
@@ -64,6 +65,7 @@ export interface HeartbeatOptions {
   readonly unhealthy: () => readonly UnhealthyMount[];
   /** Receives the URI schemes of the mounts, with every response of the leader. */
   readonly onSchemes?: (schemes: readonly string[]) => void;
+  readonly throttles?: Pick<Throttles, "apply" | "isLimited">;
   /** Returns the data that is pinned to one storage medium but stored on another. */
   readonly misplaced: () => readonly MisplacedPins[];
   /** Returns why the worker cannot reach its NATS server. */
@@ -112,7 +114,12 @@ export class WorkerHeartbeat {
     this.#options = options;
     const { execute } = options;
     const onResult = () => this.#wakeResults?.();
-    this.#tasks = new WorkerTasks({ execute, onResult, clock: systemClock });
+    this.#tasks = new WorkerTasks({
+      execute,
+      onResult,
+      clock: systemClock,
+      isLimited: (mount) => options.throttles?.isLimited(mount) === true,
+    });
     this.#orphans = new OrphanedData(options);
     setMaxListeners(0, this.#stopping.signal);
   }
@@ -354,6 +361,7 @@ export class WorkerHeartbeat {
     }
     this.#restoredId = reply.restoredId ?? this.#restoredId;
     if (reply.schemes !== undefined) this.#options.onSchemes?.(reply.schemes);
+    this.#options.throttles?.apply(reply.rateLimits ?? []);
     const tasks = reply.tasks.filter((task) => !isLookup(task));
     if (!reply.leader || !this.#tasks.take({ ...reply, tasks }, sentMs)) return;
     const source = {

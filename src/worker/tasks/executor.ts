@@ -138,7 +138,7 @@ export class TaskExecutor {
         return { kind: "listedTree", taskId, directories };
       }
       case "writebackOp": {
-        const ufs = this.#options.mounts.use(task.mount);
+        const ufs = this.#options.mounts.use(task.mount, "writeback");
         return this.#writeBack(task, ufs, attempt).catch(async (thrown: unknown) => {
           if (hasCode(thrown, "PermissionDenied", "UfsRejected"))
             await requireMountAccess(ufs, thrown, signal);
@@ -158,7 +158,7 @@ export class TaskExecutor {
       case "sweep": {
         const { mount, path, ageMs, after, unused, busy } = task;
         const options = { ageMs, after, unused, busy, ...attempt };
-        const page = await this.#options.mounts.use(mount).sweep?.(path, options);
+        const page = await this.#options.mounts.use(mount, "writeback").sweep?.(path, options);
         return { kind: "swept", taskId, candidates: page?.candidates ?? [], after: page?.after };
       }
       case "pollQueues":

@@ -63,8 +63,8 @@ export class ObjectLoads {
     { isPrefetch, isPromotion = false }: LoadTask,
     signal: AbortSignal,
   ) {
-    const isBackground = isPrefetch === true && !isPromotion;
-    if (isBackground) await this.#takeTurn();
+    const isBackground = isPromotion ? false : isPrefetch === true || undefined;
+    if (isBackground === true) await this.#takeTurn();
     signal.throwIfAborted();
     const { blockStore, loader } = this.#options;
     const blockFile = { inode, writeId: ufs.writeId };

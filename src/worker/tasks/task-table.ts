@@ -13,9 +13,10 @@
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
-import type { WritebackOpId } from "../../lib/ids.ts";
+import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import {
   type HeartbeatReply,
+  mountUsedBy,
   opsOf,
   type RunJobTask,
   type Task,
@@ -42,6 +43,7 @@ interface Running {
   readonly term: number;
   readonly abort: AbortController;
   readonly isLookup?: true;
+  readonly mount?: MountId | undefined;
   /** Set once the task has finished. */
   result: TaskResult | undefined;
 }
@@ -73,6 +75,7 @@ export class WorkerTasks {
    */
   readonly #answered = lru<number, TaskResult>(maxCachedResults);
   readonly #lease: WritebackLease;
+  readonly #isLimited: ((mount: MountId) => boolean) | undefined;
   #term = 0;
 
   constructor(options: {
@@ -80,7 +83,10 @@ export class WorkerTasks {
     /** Called when a result is ready for delivery. */
     onResult: () => void;
     clock: Clock;
+    /** Returns whether a mount has rate limits. Its tasks then take no slots. */
+    isLimited?: ((mount: MountId) => boolean) | undefined;
   }) {
+    this.#isLimited = options.isLimited;
     this.#execute = options.execute;
     this.#onResult = options.onResult;
     this.retries = new RetryHistory(options.clock);
@@ -97,7 +103,9 @@ export class WorkerTasks {
 
   /** Number of tasks that are running or have undelivered results, except jobs and lookups. */
   get usedSlots(): number {
-    return [...this.#running.values()].filter((each) => !isJob(each) && !each.isLookup).length;
+    const takesSlot = ({ isLookup, mount }: Running) =>
+      !isLookup && (mount === undefined || this.#isLimited?.(mount) !== true);
+    return [...this.#running.values()].filter((each) => !isJob(each) && takesSlot(each)).length;
   }
 
   /** Ids of all tasks that are running or have undelivered results. */
@@ -202,7 +210,12 @@ export class WorkerTasks {
       this.#startJob(task);
       return;
     }
-    const running: Running = { term: this.#term, abort: new AbortController(), result: undefined };
+    const running: Running = {
+      term: this.#term,
+      abort: new AbortController(),
+      result: undefined,
+      mount: mountUsedBy(task),
+    };
     this.#running.set(task.taskId, running);
     const writesUfs = task.kind === "writebackOp" || task.kind === "stage";
     const answered = writesUfs ? this.#answered.get(task.taskId) : undefined;

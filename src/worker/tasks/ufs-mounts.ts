@@ -12,6 +12,10 @@ import type { HiddenKey } from "../../ufs/object-store/encrypting-store.ts";
 import { TimedUfs, type UfsObserver } from "../../ufs/timed.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
+import { type Priority, rateLimitOptions, rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
+import type { Throttle } from "../../ufs/rate-limits/throttle.ts";
+import { throttledView } from "../../ufs/rate-limits/throttled.ts";
+import type { Throttles } from "./throttles.ts";
 
 /** The settings needed to open one UFS. */
 export type UfsTarget = Pick<MountTarget, "uri" | "readOnly" | "options" | "disks">;
@@ -26,8 +30,10 @@ export interface UfsMountsOptions {
     target: UfsTarget,
     hiddenKey: HiddenKey,
     storeClock: StoreClock,
+    onRequest: () => void,
   ) => Promise<UnderFileSystem>;
   readonly clock: Clock;
+  readonly throttles: Throttles;
   /** Concurrent reads and stats per local UFS. Each can block an I/O thread. */
   readonly localInFlight: number;
   readonly observe?: UfsObserver | undefined;
@@ -42,10 +48,14 @@ const freshMs = 2000;
 /** Call timeout for a UFS that is being checked before it is mounted. */
 const onceLimitMs = 7000;
 
+/** Loads only read, and each read can name its own priority. */
+type View = Exclude<Priority, "load">;
+
 interface Mounted {
   /** The serialized settings, to detect mount updates. */
   readonly key: string;
-  readonly ufs: UnderFileSystem;
+  /** The same UFS, by the priority that its calls have under a rate limit. */
+  readonly views: Readonly<Record<View, UnderFileSystem>>;
   /**
    * The timeout and circuit breaker wrappers: one for a plain mount, or one per layer of a union.
    */
@@ -74,24 +84,25 @@ export class UfsMounts {
     if (this.#mounted.has(id)) this.#refreshIfOld();
     else await this.#refresh();
     const mounted = this.#mounted.get(id);
-    if (mounted !== undefined) return mounted.ufs;
+    if (mounted !== undefined) return mounted.views.demand;
     throw new WeirError("NotFound", `Cannot read from mount ${id}: it is not mounted any more`);
   }
 
   /** Returns the UFS for a task's mount, reopening it if the settings have changed. */
-  use(target: MountTarget): UnderFileSystem {
+  use(target: MountTarget, view: View = "demand"): UnderFileSystem {
+    this.#options.throttles.apply(rateLimitsOf(target));
     const key = keyOf(target);
     const known = this.#mounted.get(target.id);
-    if (known?.key === key) return known.ufs;
+    if (known?.key === key) return known.views[view];
     const mounted = this.#build(target, this.#options.limits);
     this.#mounted.set(target.id, { key, ...mounted });
     if (known !== undefined) retire(known);
-    return mounted.ufs;
+    return mounted.views[view];
   }
 
   /** Opens a UFS that need not be mounted, calls `use`, and closes it. */
   async useOnce<T>(target: MountTarget, use: (ufs: UnderFileSystem) => Promise<T>): Promise<T> {
-    const { ufs } = this.#build(target, { callMs: onceLimitMs, ...this.#options.limits });
+    const ufs = this.#build(target, { callMs: onceLimitMs, ...this.#options.limits }).views.demand;
     try {
       return await use(ufs);
     } finally {
@@ -145,28 +156,38 @@ export class UfsMounts {
   }
 
   async close(): Promise<void> {
-    await Promise.allSettled([...this.#mounted.values()].map(({ ufs }) => ufs.close()));
+    await Promise.allSettled([...this.#mounted.values()].map(({ views }) => views.demand.close()));
   }
 
   #build(target: MountTarget, limits: Partial<GuardLimits> | undefined): Omit<Mounted, "key"> {
     const { uri, readOnly, layers, writeLayer, disks } = target;
+    const throttleOf = (layer?: string) => this.#options.throttles.of(target.id, layer);
+    const viewsBy = (viewOf: (view: View) => UnderFileSystem) => ({
+      demand: viewOf("demand"),
+      writeback: viewOf("writeback"),
+    });
     if (layers === undefined) {
-      const only = { layer: undefined, ...this.#guard(target, limits) };
-      return { ufs: only.guard, guards: [only] };
+      const only = { layer: undefined, ...this.#guard(target, throttleOf(), limits) };
+      return { views: viewsBy(only.viewOf), guards: [only] };
     }
     const guards = layers.map((layer) => ({
       layer: layer.name,
-      ...this.#guard({ ...layer, disks, readOnly: readOnly || layer.readOnly }, limits),
+      ...this.#guard(
+        { ...layer, disks, readOnly: readOnly || layer.readOnly },
+        throttleOf(layer.name),
+        limits,
+      ),
     }));
-    const ufs = new UnionFileSystem({
-      uri,
-      layers: guards.map(({ layer, guard }) => ({ name: layer, ufs: guard })),
-      writeLayer: writeLayer ?? layers[0]!.name,
-    });
-    return { ufs, guards };
+    const unionOf = (view: View) =>
+      new UnionFileSystem({
+        uri,
+        layers: guards.map(({ layer, viewOf }) => ({ name: layer, ufs: viewOf(view) })),
+        writeLayer: writeLayer ?? layers[0]!.name,
+      });
+    return { views: viewsBy(unionOf), guards };
   }
 
-  #guard(target: UfsTarget, limits: Partial<GuardLimits> | undefined) {
+  #guard(target: UfsTarget, throttle: Throttle, limits: Partial<GuardLimits> | undefined) {
     const { open, clock, localInFlight, observe } = this.#options;
     const { uri, readOnly } = target;
     const inFlight = uri.startsWith("file:") ? localInFlight : remoteInFlight;
@@ -175,12 +196,13 @@ export class UfsMounts {
       uri,
       readOnly,
       clock,
-      open: () => open(target, () => this.#requireHiddenKey(), storeClock),
+      open: () => open(target, () => this.#requireHiddenKey(), storeClock, throttle.onRequest),
       onWritten: (bytes: number) => void (this.writtenBytes += bytes),
       limits: { ...defaultLimits, inFlight, ...limits },
     };
     const guard = observe === undefined ? new GuardedUfs(options) : new TimedUfs(options, observe);
-    return { guard, storeClock };
+    const viewOf = (view: View) => throttledView(guard, throttle, view);
+    return { guard, storeClock, viewOf };
   }
 
   async #targets(): Promise<readonly MountTarget[]> {
@@ -216,6 +238,7 @@ export class UfsMounts {
     for (const [id, mounted] of this.#mounted) {
       if (ids.has(id)) continue;
       this.#mounted.delete(id);
+      this.#options.throttles.forget(id);
       retire(mounted);
     }
   }
@@ -230,7 +253,9 @@ function retire({ guards }: Mounted): void {
 
 function keyOf({ uri, readOnly, options, layers, writeLayer, disks }: MountTarget): string {
   const sorted = (record: Readonly<Record<string, string>>) =>
-    Object.entries(record).sort(([a], [b]) => (a < b ? -1 : 1));
+    Object.entries(record)
+      .filter(([key]) => !rateLimitOptions.includes(key))
+      .sort(([a], [b]) => (a < b ? -1 : 1));
   const shownLayers = layers?.map((layer) => ({ ...layer, options: sorted(layer.options) }));
   return JSON.stringify([uri, readOnly, sorted(options), shownLayers, writeLayer, disks]);
 }

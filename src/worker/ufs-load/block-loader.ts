@@ -23,7 +23,7 @@ import {
   type UfsSource,
 } from "../../blocks/types.ts";
 import { waitAtMost } from "../../lib/clock.ts";
-import { noteUfsWait, waitForUfs } from "../../lib/waits.ts";
+import { noteRateLimit, noteUfsWait, waitForUfs } from "../../lib/waits.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -36,11 +36,14 @@ import { FetchTable } from "./fetch-table.ts";
 import { HintedRanges } from "./hinted-ranges.ts";
 import type { Peers } from "./peers.ts";
 import { type Source, UfsReads, type UfsReadsOptions } from "./ufs-reads.ts";
+import type { MountId } from "../../lib/ids.ts";
+import type { Priority } from "../../lib/ufs-rate-limits.ts";
 
 export interface BlockLoaderOptions extends UfsReadsOptions {
   readonly blockStore: BlockStore;
   /** Without peers, this worker owns every stripe. */
   readonly peers?: Pick<Peers, "refresh" | "owns" | "isLikelyRelay" | "read">;
+  readonly throttles?: { isLimited(mount: MountId): boolean };
   readonly logger: Logger;
 }
 
@@ -56,8 +59,8 @@ export type Others = (range: Range, signal: AbortSignal) => AsyncIterable<Uint8A
 
 interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
   readonly reason: Exclude<MissReason, "secondCopy">;
-  /** Nobody waits for the bytes yet, so other fetches go first. */
-  readonly isBackground?: boolean;
+  /** Nobody waits for the bytes yet, so other fetches go first. Default: a load under a rate limit. */
+  readonly isBackground?: boolean | undefined;
   /** Replaces the choice of `Peers`. */
   readonly others?: Others | undefined;
   /** The reader is on this machine, so it has not asked the stripe's owner. */
@@ -73,10 +76,11 @@ export class BlockLoader {
   readonly #running = new Set<Promise<void>>();
   /** Refused misses of short-circuit readers, who then stream them. That is no second use. */
   readonly #refused = lru<string, true>(4096);
-  readonly #queue = new FetchQueue(maxBytes.own);
+  readonly #isLimited = (mount: MountId) => this.#options.throttles?.isLimited(mount) === true;
+  readonly #queue = new FetchQueue(maxBytes.own, this.#isLimited);
   readonly #forwardQueues = {
-    1: new FetchQueue(maxBytes.forwarded),
-    2: new FetchQueue(maxBytes.forwarded),
+    1: new FetchQueue(maxBytes.forwarded, this.#isLimited),
+    2: new FetchQueue(maxBytes.forwarded, this.#isLimited),
   };
   readonly #hinted = new HintedRanges();
   readonly #ufs: UfsReads;
@@ -180,6 +184,7 @@ export class BlockLoader {
           { source, others, signal },
         );
       }
+      if (cached === undefined) this.#excuse(signal, source);
       try {
         let askedMs = performance.now();
         for await (const piece of pieces) {
@@ -209,6 +214,7 @@ export class BlockLoader {
     const counted = { isPreload: reason !== "read", ...source };
     const end = block.offset + block.length;
     const fetches: Fetch[] = [];
+    this.#excuse(signal, source);
     for (let from = block.offset; from < end; ) {
       const to = Math.min(end, from - (from % stripeBytes) + stripeBytes);
       await this.#lookUp(block, from);
@@ -244,6 +250,7 @@ export class BlockLoader {
     await Promise.all([this.#lookUp(range, offset), peers?.refresh()]);
     if (this.#hinted.has(key) || this.#fetchAt(range, offset) !== undefined) return;
     if (blockStore.stripes.find(range, offset, end)?.end === end) return;
+    this.#excuse(signal, ufs);
     // The read will not count as a miss, so this does.
     const source = { ...ufs, isPreload: false };
     const miss: Miss = { reason: "prefetch", isBackground: true, holders, signal };
@@ -254,9 +261,15 @@ export class BlockLoader {
     const others = this.#othersFor(range, ufs, miss, { hops: 0 });
     const isKept = await this.#hinted.add(key, range, {
       enqueue: (work) => this.#queue.run(request, work),
-      fetch: async () => {
+      fetch: async (isAwaited) => {
+        const priority = (): Priority => (isAwaited() ? "demand" : "load");
         const chunks: Uint8Array[] = [];
-        const from = { source, others, signal: this.#closing.signal, isHint: true };
+        const from = {
+          source: { ...source, priority },
+          others,
+          signal: this.#closing.signal,
+          isHint: true,
+        };
         for await (const chunk of this.#uncached(range, { offset, length }, from))
           chunks.push(chunk);
         return Buffer.concat(chunks);
@@ -276,6 +289,11 @@ export class BlockLoader {
   /** Waits until the fetches in flight have ended and their pages are stored. */
   async settle(): Promise<void> {
     await Promise.all(this.#running);
+  }
+
+  /** Keeps a miss from timing out under a rate limit. Another worker would only fetch it again. */
+  #excuse(request: AbortSignal, source: UfsSource | undefined): void {
+    if (source !== undefined && this.#isLimited(source.mountId)) noteRateLimit(request);
   }
 
   /** Makes the startup scan find the files that may have byte `offset` of a block. */
@@ -391,7 +409,9 @@ export class BlockLoader {
       }
     }
     if (miss.reason === "load") for (const fetch of joined) fetch.reason = "load";
-    if (miss.isBackground !== true) for (const fetch of joined) this.#promote(fetch, block, source);
+    const isBackground =
+      miss.isBackground ?? (miss.reason === "load" && this.#isLimited(source.mountId));
+    if (!isBackground) for (const fetch of joined) this.#promote(fetch, block, source);
     if (missing.length === 0) return joined;
     const isSecondCopy = miss.reason !== "load" && !this.#owns(block, range.from);
     const reason = isSecondCopy ? "secondCopy" : miss.reason;
@@ -407,7 +427,7 @@ export class BlockLoader {
       if (isAdmitted) fetch.reason = reason;
       fetch.hops = hops;
       fetch.isHot = isHot;
-      fetch.isBackground = miss.isBackground === true;
+      fetch.isBackground = isBackground;
       const running = this.#run(fetch, block, source, others);
       this.#running.add(running);
       void running.then(() => this.#running.delete(running));
@@ -468,7 +488,7 @@ export class BlockLoader {
     const request = { mountId: source.mountId, inode: blockFile.inode, length, isBackground };
     await queue.run(request, async () => {
       try {
-        if ([...fetch.signals].some(({ aborted }) => !aborted)) {
+        if (!fetch.isAbandoned) {
           await this.#fill(fetch, block, source, others);
           fetch.state = "fetched";
           fetch.wake();
@@ -493,8 +513,9 @@ export class BlockLoader {
     signal.throwIfAborted();
     const range = { offset: fetch.from, length: fetch.to - fetch.from };
     const onUfs = () => (fetch.isPastPeers = true);
-    for await (const chunk of this.#uncached(block, range, { source, others, signal, onUfs }))
-      fetch.add(chunk);
+    const priority = (): Priority => (fetch.isBackground || fetch.isAbandoned ? "load" : "demand");
+    const from = { source: { ...source, priority }, others, signal, onUfs };
+    for await (const chunk of this.#uncached(block, range, from)) fetch.add(chunk);
   }
 
   /** Reads a range from a hint, or from other workers as far as they have it and then the UFS. */

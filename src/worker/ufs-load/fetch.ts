@@ -53,6 +53,11 @@ export class Fetch {
     if (this.state === "running") this.signals.add(signal);
   }
 
+  get isAbandoned(): boolean {
+    for (const { aborted } of this.signals) if (!aborted) return false;
+    return true;
+  }
+
   add(chunk: Uint8Array): void {
     this.chunks.push(chunk);
     this.end += chunk.length;
@@ -124,7 +129,10 @@ export async function* follow(
 }
 
 /** The waiting fetches of each file. Files take turns, so a scan does not delay a small read. */
-type Waiting = Map<InodeId, { readonly bytes: number; readonly start: () => void }[]>;
+type Waiting = Map<
+  InodeId,
+  { readonly bytes: number; readonly sharedBytes: number; readonly start: () => void }[]
+>;
 
 interface Mount {
   usedBytes: number;
@@ -143,10 +151,15 @@ interface Request {
 export class FetchQueue {
   readonly #mounts = new Map<MountId, Mount>();
   readonly #maxBytes: number;
+  readonly #isLimited: (mount: MountId) => boolean;
   #usedBytes = 0;
 
-  /** One UFS gets only half of `maxBytes`, so that a slow one cannot stall the rest. */
-  constructor(maxBytes: number) {
+  /**
+   * One UFS gets only half of `maxBytes`, so that a slow one cannot stall the rest. A mount with rate
+   * limits has its half to itself: its fetches mostly wait, and use no memory meanwhile.
+   */
+  constructor(maxBytes: number, isLimited: (mount: MountId) => boolean = () => false) {
+    this.#isLimited = isLimited;
     this.#maxBytes = maxBytes;
   }
 
@@ -156,6 +169,7 @@ export class FetchQueue {
     work: () => Promise<void>,
   ): Promise<void> {
     const bytes = Math.max(minBytes, length);
+    const sharedBytes = this.#isLimited(mountId) ? 0 : bytes;
     const mount: Mount = this.#mounts.get(mountId) ?? {
       usedBytes: 0,
       demanded: new Map(),
@@ -166,13 +180,13 @@ export class FetchQueue {
       const files = isBackground ? mount.background : mount.demanded;
       const waiting = files.get(inode) ?? [];
       files.set(inode, waiting);
-      waiting.push({ bytes, start });
+      waiting.push({ bytes, sharedBytes, start });
       this.#serve(mount);
     });
     try {
       await work();
     } finally {
-      this.#usedBytes -= bytes;
+      this.#usedBytes -= sharedBytes;
       mount.usedBytes -= bytes;
       const neediest = [...this.#mounts.values()].sort((a, b) => a.usedBytes - b.usedBytes);
       for (const each of neediest) this.#serve(each);
@@ -197,10 +211,11 @@ export class FetchQueue {
 
   #start(mount: Mount, files: Waiting, maxBytes: number): void {
     for (const [inode, waiting] of files) {
-      const { bytes, start } = waiting[0]!;
-      const fits = mount.usedBytes + bytes <= maxBytes / 2 && this.#usedBytes + bytes <= maxBytes;
+      const { bytes, sharedBytes, start } = waiting[0]!;
+      const fits =
+        mount.usedBytes + bytes <= maxBytes / 2 && this.#usedBytes + sharedBytes <= maxBytes;
       if (!fits && mount.usedBytes > 0) return;
-      this.#usedBytes += bytes;
+      this.#usedBytes += sharedBytes;
       mount.usedBytes += bytes;
       waiting.shift();
       files.delete(inode);

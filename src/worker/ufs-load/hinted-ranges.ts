@@ -14,6 +14,7 @@ interface Range {
 
 interface Hint extends Range {
   unreadBytes: number;
+  isAwaited?: true;
   readonly cancelExpiry: () => void;
   /** Set once the fetch has started. Resolves to undefined if it fails. */
   content?: Promise<Uint8Array | undefined>;
@@ -46,7 +47,10 @@ export class HintedRanges {
   async add(
     key: string,
     { offset, length }: Range,
-    steps: { enqueue(work: () => Promise<void>): Promise<void>; fetch(): Promise<Uint8Array> },
+    steps: {
+      enqueue(work: () => Promise<void>): Promise<void>;
+      fetch(isAwaited: () => boolean): Promise<Uint8Array>;
+    },
   ): Promise<boolean> {
     if (this.has(key)) return true;
     if (Math.max(minBytes, length) > this.#freeBytes) return false;
@@ -56,7 +60,7 @@ export class HintedRanges {
     this.#hints.set(key, hint);
     await steps.enqueue(async () => {
       if (this.#hints.get(key) !== hint) return;
-      hint.content = steps.fetch().catch(() => undefined);
+      hint.content = steps.fetch(() => hint.isAwaited === true).catch(() => undefined);
       if ((await hint.content) === undefined) this.#drop(key, hint);
     });
     return true;
@@ -68,6 +72,7 @@ export class HintedRanges {
     if (hint === undefined) return undefined;
     const from = offset - hint.offset;
     if (from < 0 || from + length > hint.length) return undefined;
+    hint.isAwaited = true;
     if (hint.content === undefined || (hint.unreadBytes -= length) <= 0) this.#drop(key, hint);
     return hint.content?.then((bytes) => bytes?.subarray(from, from + length));
   }

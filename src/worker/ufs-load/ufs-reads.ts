@@ -20,7 +20,7 @@ export interface UfsReadsOptions {
 
 /** `isPreload` is set if no client is reading, so that the fetch does not count as a cache miss. */
 export type Source = UfsSource &
-  Pick<ReadOptions, "onAttributes"> & { readonly isPreload?: boolean };
+  Pick<ReadOptions, "onAttributes" | "priority"> & { readonly isPreload?: boolean };
 
 /**
  * How long a refused read answers for later reads of the object. The kernel, the client and other
@@ -65,14 +65,14 @@ export class UfsReads {
   ): AsyncIterable<Uint8Array> {
     if (range.length === 0) return;
     const ufs = await this.#options.mounts.get(source.mountId);
-    const { onAttributes } = source;
+    const { onAttributes, priority } = source;
     const fingerprint = openFingerprint(this.#options.keyring, source);
     const object = `${source.mountId} ${fingerprint} ${source.path}`;
     const refusal = this.#refusals.get(object);
     // A mount that has got new credentials is another `ufs`.
     if (refusal?.ufs === ufs) throw refusal.error;
     const buffered = range.length <= pageBytes;
-    const options = { fingerprint, signal, buffered, onAttributes, ...range };
+    const options = { fingerprint, signal, buffered, onAttributes, priority, ...range };
     const start = await this.early.take(
       { ufs, mountId: source.mountId, path: source.path },
       options,

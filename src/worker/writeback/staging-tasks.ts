@@ -30,7 +30,7 @@ export function outputStager(
     const path = stagingPath(randomUUID(), clusterId());
     const limits = { deadlineMs: masterDeadlineMs, idempotent: true, signal };
     const { mount } = await masters.call(masterApi.stageOutput, { ...output, path }, limits);
-    return mounts.use(mount).write(path, source, { size, attributes, signal });
+    return mounts.use(mount, "writeback").write(path, source, { size, attributes, signal });
   };
 }
 
@@ -43,7 +43,7 @@ export async function stage(
   attempt.permit();
   const options = { size: layout.status.size, attributes, ...attempt };
   const source = readFile(layout, attempt.signal);
-  const fingerprint = await mounts.use(mount).write(path, source, options);
+  const fingerprint = await mounts.use(mount, "writeback").write(path, source, options);
   return { kind: "staged", taskId, fingerprint };
 }
 
@@ -54,6 +54,8 @@ export async function deleteStaging(
   attempt: Attempt,
 ): Promise<TaskResult> {
   const remove = (ufs: UnderFileSystem) => ufs.delete(path, { of: "file", ...attempt });
-  await (mount.id === unmountedId ? mounts.useOnce(mount, remove) : remove(mounts.use(mount)));
+  await (mount.id === unmountedId
+    ? mounts.useOnce(mount, remove)
+    : remove(mounts.use(mount, "writeback")));
   return { kind: "dropped", taskId };
 }

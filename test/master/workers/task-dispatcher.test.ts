@@ -36,6 +36,11 @@ describe("TaskDispatcher", () => {
       registry,
       isLive: (worker) => live.has(worker),
       leaderTerm: { term: 3, signal: leaderTerm.signal, sinceMs: 0 },
+      rateLimits: {
+        isLimited: (mount) => mount > 100,
+        isThrottled: () => true,
+        delaysLookups: () => true,
+      },
     });
   });
 
@@ -107,6 +112,13 @@ describe("TaskDispatcher", () => {
 
   const mountsIn = (tasks: readonly Task[]) =>
     tasks.map((task) => ("mount" in task ? (task.mount.id as number) : 0));
+
+  it("leaves a worker's slots to the mounts without rate limits", async () => {
+    for (const mount of [101, 102, 1]) for (let i = 0; i < 20; i++) void writebackEntry(mount);
+    const mounts = mountsIn(await poll(one, { slots: 4 }));
+    const counts = [101, 102, 1].map((id) => mounts.filter((each) => each === id).length);
+    assert.deepEqual(counts, [16, 16, 4]);
+  });
 
   describe("lookup polls", () => {
     function lookUp(count = 1): void {

@@ -44,6 +44,13 @@ describe("the wait during an outage", () => {
     assert.equal(wait.leftMs, 10);
   });
 
+  it("is extended by a rate limit only for an operation that waits for a UFS", async () => {
+    assert.equal(await wait.isUfsWaitOver(), true);
+    outages.isThrottled = async () => true;
+    assert.equal(await wait.isOver(), true);
+    assert.equal(await wait.isUfsWaitOver(), false);
+  });
+
   it("ends when waiting is turned off", () => {
     wait.extend();
     outages.limitMs = 0;

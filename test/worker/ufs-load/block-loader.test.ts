@@ -35,6 +35,7 @@ import {
   until,
   write,
 } from "../tools.ts";
+import { waitsForRateLimit } from "../../../src/lib/waits.ts";
 
 const MiB = 1024 * 1024;
 const blockSizeBytes = 2 * stripeBytes;
@@ -53,6 +54,9 @@ describe("the block loader", () => {
   let gateOffset: number;
   const bytes = randomBytes(blockSizeBytes + 5000);
   let fingerprint: string;
+  let isLimited: boolean;
+  /** The priority of each UFS read, by its length. */
+  const priorities = new Map<number, (() => string) | undefined>();
 
   let nowMs = 0;
   const clock = { ...systemClock, monotonicMs: () => nowMs };
@@ -63,6 +67,7 @@ describe("the block loader", () => {
     const counted: UnderFileSystem = Object.assign(Object.create(ufs) as UnderFileSystem, {
       read: async function* (path: string, options: Parameters<UnderFileSystem["read"]>[1]) {
         storeReads.push({ offset: options.offset, length: options.length });
+        priorities.set(options.length, options.priority);
         let at = options.offset;
         for await (const chunk of ufs.read(path, options)) {
           if (at >= gateOffset) await gate;
@@ -75,6 +80,7 @@ describe("the block loader", () => {
       clusterId: () => "cluster",
       blockStore,
       mounts: { get: () => Promise.resolve(counted) },
+      throttles: { isLimited: () => isLimited },
       logger: silentLogger,
     });
     service = new WorkerBlockService(blockStore, loader, writers);
@@ -84,6 +90,7 @@ describe("the block loader", () => {
     storeReads = [];
     gate = undefined;
     gateOffset = 0;
+    isLimited = false;
     const under = join(root.path, "under");
     await mkdir(under);
     await writeFile(join(under, "file"), bytes);
@@ -180,6 +187,23 @@ describe("the block loader", () => {
       await Promise.all(loads);
     }
     assert.equal(storeReads.length, 301);
+  });
+
+  it("puts loads behind reads under a rate limit, and lets those reads wait", async () => {
+    await start();
+    isLimited = true;
+    const go = closeGate();
+    const { signal } = new AbortController();
+    const ends: Promise<unknown>[] = [1, 2].map((size) => hold(size, 0, size, "load", size));
+    try {
+      await until(() => storeReads.length === 2, "the loads");
+      ends.push(collect(service.read(requestOf(2, 0, 2, 2), signal)));
+      await until(() => waitsForRateLimit(signal), "the read");
+      assert.deepEqual([priorities.get(1)!(), priorities.get(2)!()], ["load", "demand"]);
+    } finally {
+      go();
+      await Promise.all(ends);
+    }
   });
 
   it("fetches a missing page once for many concurrent readers, and caches it", async () => {

@@ -115,6 +115,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     command("update-mount <path>", "Change a mount while it is in use", [
       "update-mount /photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
       "update-mount /photos --unset sessionToken",
+      "update-mount /photos --option maxBytesPerSecond=200MB --option maxRequestsPerSecond=1k",
       "update-mount /data --read-only",
       "update-mount /data --read-write --shared",
       "update-mount /data --add-layer archive=file:///archive --order hot,cold,archive",

@@ -7,6 +7,7 @@ import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
 import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
+import { validateRateLimits } from "../../../lib/ufs-rate-limits.ts";
 
 /** The UFS settings of a mount. */
 export type UfsSpec = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;
@@ -75,7 +76,7 @@ export function validateEncryption(before: UfsSpec, after: UfsSpec): string | un
 /** Returns an error message if the UFS settings are invalid. */
 export function validateLayers(spec: UfsSpec): string | undefined {
   const { uri, readOnly, options, layers, writeLayer } = spec;
-  if (layers === undefined) return validateUri(uri, readOnly);
+  if (layers === undefined) return validateUri(uri, readOnly) ?? validateRateLimits(options);
   if (layers.length < 2 || layers.length > maxLayers) {
     return `it has ${layers.length} layers, expected 2 to ${maxLayers}`;
   }
@@ -90,7 +91,8 @@ export function validateLayers(spec: UfsSpec): string | undefined {
   const twice = names.find((name, place) => names.indexOf(name) !== place);
   if (twice !== undefined) return `it has two layers "${twice}"`;
   for (const layer of layers) {
-    const validationError = validateUri(layer.uri, readOnly || layer.readOnly);
+    const validationError =
+      validateUri(layer.uri, readOnly || layer.readOnly) ?? validateRateLimits(layer.options);
     if (validationError !== undefined) return `layer "${layer.name}": ${validationError}`;
   }
   if (readOnly && writeLayer === undefined) return undefined;

@@ -72,6 +72,8 @@ export const clusterMethods = {
       longestTurnMs: appended(unsigned()),
       /** The latest leaders that this master has seen since it started, oldest first. */
       elections: appended(list(election)),
+      /** Work has recently waited for a mount's rate limit. Only the leader knows. */
+      isThrottling: appended(boolean),
     }),
   ),
   /** Waits up to `waitMs` for a leader whose address differs from `than`. Any master can answer. */

@@ -9,14 +9,16 @@ import {
   struct,
   text,
   unsigned,
+  word,
 } from "../../../lib/codec/schema.ts";
 import { blockFileId, inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { medium, natsServer, stagedObject } from "../namespace.ts";
-import { heartbeat, heartbeatReply, mountTarget, task, taskResult } from "../tasks.ts";
+import { heartbeat, heartbeatReply, limitId, mountTarget, task, taskResult } from "../tasks.ts";
 import { formatMark } from "../../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "../durability.ts";
 import { nothing } from "./fields.ts";
+import { priorities } from "../../../lib/ufs-rate-limits.ts";
 
 export const workerMethods = {
   registerWorker: method(
@@ -66,6 +68,23 @@ export const workerMethods = {
       results: list(taskResult),
     }),
     struct({ tasks: list(task) }),
+  ),
+  /** Waits at the leader for tokens of a mount's rate limit, unless `wanted` is 0. */
+  takeUfsTokens: method(
+    "takeUfsTokens",
+    struct({
+      ...limitId,
+      priority: word(...priorities),
+      wanted: unsigned(),
+      /** Tokens that the worker has used without a grant since its last call. */
+      owed: unsigned(),
+    }),
+    struct({
+      /** At most `wanted` plus `reserve`. Absent if there is no such limit. */
+      granted: optional(unsigned()),
+      /** How many unused tokens the worker may keep for each priority. */
+      reserve: unsigned(),
+    }),
   ),
   /** Returns those of up to 1,000 cached block files that are not copies of UFS data. */
   checkCached: method(

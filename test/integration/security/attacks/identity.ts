@@ -1,6 +1,6 @@
 /** Attacks on the masters' idea of who is calling, by raw RPC. */
 import { hasCode } from "../../../../src/lib/errors.ts";
-import { rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
+import { rootInodeId, rootMountId, type SessionId } from "../../../../src/lib/ids.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands.ts";
 import { unwrap } from "../../../../src/rpc/protocol/command-result.ts";
@@ -112,6 +112,14 @@ export const attacks: Attack[] = [
   {
     goal: "pose as a worker to get the mounts' credentials",
     run: (scene) => accepts(scene, (master) => master.call(masterApi.mountTargets, {}, within)),
+  },
+  {
+    goal: "pose as a worker to use up a mount's rate limit",
+    run: (scene) => {
+      const limit = { mount: rootMountId, layer: undefined, resource: "requests" } as const;
+      const request = { ...limit, priority: "demand", wanted: 0, owed: 1000 } as const;
+      return accepts(scene, (master) => master.call(masterApi.takeUfsTokens, request, within));
+    },
   },
   {
     goal: "take over another's session",

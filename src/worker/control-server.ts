@@ -16,6 +16,7 @@ import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
 import { crcsOf, serveChecksums } from "./short-circuit/checksums.ts";
 import type { BlockLeases } from "./short-circuit/leases.ts";
+import { servePassthrough } from "./passthrough/handlers.ts";
 import { serveLocations } from "./read/locations.ts";
 import { serveLocalWrites } from "./short-circuit/local-writes.ts";
 import type { ContainerReads } from "./short-circuit/container-reads.ts";
@@ -92,6 +93,7 @@ export function serveControl(server: RpcServer, options: ControlOptions): void {
   });
 
   serveLocations(server, options, shared);
+  servePassthrough(server, options, shared);
   serveChecksums(server, blockStore, shared);
 
   serveLocalWrites(server, {

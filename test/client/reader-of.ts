@@ -43,6 +43,7 @@ const nothingShared = {
   open: () => Promise.resolve(undefined),
   sharing: { prove: () => Promise.resolve(undefined), isProven: () => false, proven: [] },
   shares: () => Promise.resolve(false),
+  noteReads: () => Promise.resolve(),
   sharesNow: () => false,
 };
 

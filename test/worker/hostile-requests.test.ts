@@ -13,6 +13,7 @@ import { RpcClient } from "../../src/rpc/tcp/client.ts";
 import type { Method } from "../../src/rpc/tcp/method.ts";
 import { RpcServer } from "../../src/rpc/tcp/server.ts";
 import { WorkerBlockService } from "../../src/worker/block-service.ts";
+import { joinStripes } from "../../src/worker/passthrough/join.ts";
 import { serveControl } from "../../src/worker/control-server.ts";
 import { compactPacks } from "../../src/worker/packs/compaction.ts";
 import { BlockLeases } from "../../src/worker/short-circuit/leases.ts";
@@ -150,7 +151,7 @@ async function startWorker(root: string) {
       const { stripes } = blockStore;
       return flag
         ? stripes.put(block, 0, [Buffer.alloc(unitBytes)])
-        : stripes.join(id, unitBytes, never);
+        : joinStripes(blockStore, { id, size: unitBytes, reason: "load", signal: never });
     },
     // Disk faults and background work
     stored((blockFile) => (blockFile.hasFailedSync = true)),

@@ -16,7 +16,7 @@ import { sourceOf } from "../../blocks/read/layout-reader.ts";
 import { type Clock, sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
+import { maxPassthroughBytes, minReportedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import {
   type FileLayout,
   type FileStatus,
@@ -164,7 +164,7 @@ export class FileReader {
 
   /** Returns a local block file that contains exactly this version, if there is one. */
   async localFile(): Promise<LocalFile | undefined> {
-    const { inode, version, size } = this.#status;
+    const { inode, version, size, isImmutable } = this.#status;
     if (size === 0 || size > maxPassthroughBytes) return undefined;
     const { segments, blockSizeBytes, ufs } = this.#known(0) ?? (await this.#locate(0));
     const { owners } = this.#sources;
@@ -186,7 +186,7 @@ export class FileReader {
       ufs?.writeId === writeId
         ? [...locations, ...owners.local({ inode, offset: 0, blockSizeBytes })].filter(isNear)
         : locations;
-    const held = await this.#sources.local.hold({ inode, writeId }, holders, size);
+    const held = await this.#sources.local.hold({ inode, writeId }, holders, size, { isImmutable });
     // Count the whole file as read now. With FUSE passthrough, the kernel reads the block file
     // without calling this client again.
     if (held !== undefined) this.#countRead(size);
@@ -280,6 +280,13 @@ export class FileReader {
   }
 
   close(): void {
+    const [layout] = this.#windows.values();
+    if (!this.#closed && layout !== undefined && this.#bytesRead > minReportedBytes) {
+      const { local, owners } = this.#sources;
+      const { inode } = this.#status;
+      const near = owners.joiners({ inode, blockSizeBytes: layout.blockSizeBytes });
+      void local.noteReads(inode, this.#bytesRead, near);
+    }
     this.#closed = true;
     this.#readAhead.close();
   }
@@ -295,8 +302,9 @@ export class FileReader {
   /** Counts bytes read, and notifies the prefetcher once half of the file has been read. */
   #countRead(bytes: number): void {
     const half = this.#status.size / 2;
-    if (this.#bytesRead >= half) return;
+    const wasHalfRead = this.#bytesRead >= half;
     this.#bytesRead += bytes;
+    if (wasHalfRead) return;
     const layout = this.#windows.get(0);
     if (this.#bytesRead >= half && layout !== undefined)
       this.#sources.prefetcher?.onHalfRead(layout);

@@ -96,6 +96,14 @@ export class Owners {
     return [owner, ...workers.placement.rankAll(stripe).filter((id) => others.includes(id))];
   }
 
+  /** Returns the workers on this machine. The first joins the file's stripes for passthrough. */
+  joiners(file: Omit<StripeAt, "offset">): WorkerId[] {
+    const near = this.#nearWorkers();
+    if (near.length < 2) return near;
+    const rank = this.#options.workers.placement.rankLive({ ...file, offset: 0 });
+    return rank.filter((id) => near.includes(id));
+  }
+
   #isHere({ host, address }: WorkerInfo): boolean {
     return host === this.#machine || distanceTo(address, false) < 2;
   }

@@ -9,6 +9,7 @@ import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
+import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import type { PageRange } from "../../rpc/protocol/worker-api.ts";
 import type { BytesTaker } from "../file-system.ts";
@@ -91,8 +92,13 @@ export class SegmentReader {
     await owners.ready();
     const candidates = owners.local(stripeOf(cursor));
     const holders = segment.locations;
+    const { size, isImmutable } = layout.status;
+    const mayBeJoined = isImmutable === true && isJoinableSize(size);
+    const joiners = mayBeJoined ? owners.joiners(stripeOf(cursor)) : [];
+    // Where several workers share this machine, one may have taken over the stripes of the others.
+    const likely = joiners.length > 1 ? [...new Set([...holders, joiners[0]!])] : holders;
     // A holder on this machine saves a copy, but it may have evicted the data.
-    for (const id of holders.filter((each) => each !== candidates[0] && owners.isNear(each))) {
+    for (const id of likely.filter((each) => each !== candidates[0] && owners.isNear(each))) {
       const shared = await owners.shared(id);
       if (shared === undefined) continue;
       await pages.locate(shared, [range], { promote: layout.promote });

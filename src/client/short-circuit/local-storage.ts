@@ -12,15 +12,18 @@
  * 4. All reads are verified. A file that fails is closed and reported to its worker.
  */
 import type { Clock } from "../../lib/clock.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { hasCode } from "../../lib/errors.ts";
-import type { WorkerId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
+import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { LocalFile } from "../file-system.ts";
 import { LocalBlockFile } from "./local-block-file.ts";
+import { type MissedFile, reportReads } from "./rereads.ts";
 import { openForReading } from "./shared-directory.ts";
 import { type ChecksumSource, VerifiedBlockFile } from "./verified-block-file.ts";
 import {
@@ -50,11 +53,14 @@ interface Hold {
 
 interface Entry {
   readonly blockFile: BlockFileId;
+  readonly worker: WorkerId;
   readonly shared: ColocatedWorker;
   /** Resolves with the open file, or with undefined if the data is not available locally. */
   readonly opened: Promise<VerifiedBlockFile | undefined>;
   /** The settled value of `opened`. */
   local: VerifiedBlockFile | undefined;
+  /** The leased data file. */
+  path: string;
   /** `opened` is still pending. */
   isOpening: boolean;
   isDropped: boolean;
@@ -76,6 +82,8 @@ export class LocalStorage {
   readonly #logger: Logger;
   /** The open block files by name, least recently used first. */
   readonly #entries = new Map<string, Entry>();
+  /** The large immutable files whose last open found no file that a worker had verified. */
+  readonly #missed = lru<InodeId, Omit<MissedFile, "workers">>(4096);
   #stopLooking: (() => void) | undefined;
   #closed = false;
 
@@ -130,7 +138,7 @@ export class LocalStorage {
         const local = await raced.opened;
         return local !== undefined && local.length >= length ? local : undefined;
       }
-      const opening = this.#open(blockFile, shared, promote);
+      const opening = this.#open(blockFile, worker, shared, promote);
       previous = this.#entries.get(name);
       const local = await opening;
       if (local !== undefined && local.length >= length) return local;
@@ -140,14 +148,18 @@ export class LocalStorage {
 
   /**
    * Opens a block file of exactly `length` bytes and keeps it leased until released. Returns
-   * undefined if there is none, or if it does not pass `VerifiedBlockFile.verifyAll`.
+   * undefined if there is none, or if it cannot be verified quickly.
    */
   async hold(
     blockFile: BlockFileId,
     locations: readonly WorkerId[],
     length: number,
+    { isImmutable = false }: { readonly isImmutable?: boolean | undefined } = {},
   ): Promise<Omit<LocalFile, "version"> | undefined> {
-    // A load may have made the file since a worker said that it has none.
+    const mayBePrepared = isImmutable && isJoinableSize(length);
+    if (mayBePrepared) this.#missed.set(blockFile.inode, { blockFile, size: length });
+    else this.#missed.delete(blockFile.inode);
+    // A join may have made the file since a worker said that it has none.
     const known = this.#entries.get(blockFileName(blockFile));
     if (known?.isOpening === false && known.local === undefined) known.retryAtMs = -Infinity;
     const hold: Hold = { blockFile, locations, length, isOver: false };
@@ -158,7 +170,10 @@ export class LocalStorage {
       hold.entry?.holds.delete(hold);
     };
     const ino = await local.file.idIfEndsAt(length).catch(() => undefined);
-    const isIntact = ino !== undefined && (await local.verifyAll().catch(() => false));
+    const isIntact =
+      ino !== undefined &&
+      hold.entry !== undefined &&
+      (await this.#mayPass(hold.entry, ino, mayBePrepared));
     // The descriptor is closed if the lease was lost during the verification.
     if (!isIntact || hold.entry?.local !== local) {
       release();
@@ -169,6 +184,36 @@ export class LocalStorage {
       replica: `${hold.entry.shared.id}/${ino}`,
       release,
     };
+  }
+
+  /**
+   * Call when a handle has read `bytes` of a file in all. If `hold` had found that file unprepared,
+   * tells the worker that has its block file, or else the first co-located one of `near`.
+   */
+  async noteReads(inode: InodeId, bytes: number, near: readonly WorkerId[]): Promise<void> {
+    const missed = this.#missed.get(inode);
+    if (missed === undefined) return;
+    const entry = this.#entries.get(blockFileName(missed.blockFile));
+    const workers = entry?.local === undefined ? near : [entry.worker, ...near];
+    await reportReads(this.sharing, { ...missed, workers }, bytes).catch((error: unknown) => {
+      this.#logger.debug({ inode, error: String(error) }, "failed to prepare passthrough");
+    });
+  }
+
+  /** Returns whether an open file is verified, by its worker or else here and now. */
+  async #mayPass(entry: Entry, fileId: number, mayBePrepared: boolean): Promise<boolean> {
+    const { blockFile, path, shared, local } = entry;
+    if (mayBePrepared) {
+      const request = { blockFile, path, fileId };
+      const { verdict } = await shared.connection
+        .call(workerApi.checkPassthrough, request, { deadlineMs: callTimeoutMs })
+        .catch(() => ({ verdict: "unverified" }));
+      if (verdict !== "unverified") {
+        this.#missed.delete(blockFile.inode);
+        return verdict === "verified";
+      }
+    }
+    return await local!.verifyAll().catch(() => false);
   }
 
   /** Whether this process reads the worker's storage directly. */
@@ -193,6 +238,7 @@ export class LocalStorage {
   /** Takes a lease on a block file and opens it. If that fails, it is not retried for a while. */
   async #open(
     { inode, writeId }: BlockFileId,
+    worker: WorkerId,
     shared: ColocatedWorker,
     promote: boolean | undefined,
   ): Promise<VerifiedBlockFile | undefined> {
@@ -217,9 +263,12 @@ export class LocalStorage {
     const leasing = this.#call(connection, workerApi.leaseBlockFile, { blockFile, promote });
     const entry: Entry = {
       blockFile,
+      worker,
       shared,
+      path: "",
       opened: leasing.then((lease) => {
         const address = lease?.address;
+        entry.path = address?.path ?? "";
         if (address !== undefined) shared.leased.add(blockFileName(blockFile));
         return this.#openAt(shared, address, checks);
       }),

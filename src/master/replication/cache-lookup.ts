@@ -162,7 +162,13 @@ export class CachedObject {
   /** Returns whether the copy of a stripe that the worker would serve is a second copy. */
   isSecondCopy(worker: WorkerId, { from, to }: ByteRange): boolean {
     const isInFile = this.#files.get(worker)?.some((each) => each.from <= from && to <= each.to);
-    return this.#secondCopies.has(isInFile === true ? `${worker}` : `${worker}.${from}`);
+    const isStripeSecond = this.#secondCopies.has(`${worker}.${from}`);
+    if (isInFile !== true) return isStripeSecond;
+    // An owner keeps its stripes beside a second copy of the whole file.
+    const hasStripe = this.#stripes
+      .get(from)
+      ?.some(([id, bytes]) => id === worker && bytes === to - from);
+    return this.#secondCopies.has(`${worker}`) && (hasStripe !== true || isStripeSecond);
   }
 
   /** Returns the workers that have all of a stripe. */

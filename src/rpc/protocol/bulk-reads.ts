@@ -20,6 +20,13 @@ export const maxLocatedFiles = 1024;
  */
 export const maxJoinedBytes = 64 * 1024 * 1024;
 export const maxPassthroughBytes = 64 * 1024 ** 3;
+/** A handle that reads less, such as a header with the kernel's read-ahead, never causes a join. */
+export const minReportedBytes = 8 * 1024 * 1024;
+
+/** Returns whether workers prepare a file of this size for passthrough when it is read again. */
+export function isJoinableSize(size: number): boolean {
+  return size > minReportedBytes && size <= maxPassthroughBytes;
+}
 
 /**
  * Files are prefetched once a client has read one in `filesPerRead` of a directory or data set, or

@@ -14,6 +14,7 @@ import {
   struct,
   text,
   unsigned,
+  word,
 } from "../../lib/codec/schema.ts";
 import { method } from "../tcp/method.ts";
 import { diskTrouble, tierUsage } from "./namespace.ts";
@@ -71,6 +72,13 @@ const pagePlace = struct({
   crcs: list(unsigned()),
 });
 export type PagePlace = Infer<typeof pagePlace>;
+
+/** A stripe that has all its pages. It is replaceable unless it is pinned or a second copy. */
+const wholeStripe = struct({ offset: unsigned(), isReplaceable: boolean });
+export type WholeStripe = Infer<typeof wholeStripe>;
+
+/** A complete block file, and the offsets of the stripes that it has just got from other workers. */
+const joined = struct({ stripes: list(unsigned()), isSecondCopy: boolean });
 
 /** Handle of a short-circuit write. Random, so that it is unique across worker restarts. */
 const writer = unsigned();
@@ -158,6 +166,38 @@ export const workerApi = {
     "touchPages",
     struct({ pages: list(struct({ blockFile, blockIndex: unsigned(), offset: unsigned() })) }),
     struct({}),
+  ),
+  /** Lists the cached stripes of an object, for `reportReads` at another worker on this host. */
+  listStripes: method("listStripes", struct({ blockFile }), struct({ stripes: list(wholeStripe) })),
+  /**
+   * Counts reads of an immutable file that could not use FUSE passthrough. Once they are enough, the
+   * worker joins and verifies the file before it responds.
+   */
+  reportReads: method(
+    "reportReads",
+    struct({
+      blockFile,
+      size: unsigned(),
+      readBytes: unsigned(),
+      /** The other workers on this host. */
+      neighbors: list(struct({ worker: unsigned<WorkerId>(), stripes: list(wholeStripe) })),
+    }),
+    struct({ joined: optional(joined) }),
+  ),
+  /** Drops the stripes that a join at `holder` has replaced. Later misses ask that worker first. */
+  cedeStripes: method(
+    "cedeStripes",
+    struct({ blockFile, holder: unsigned<WorkerId>(), joined }),
+    struct({}),
+  ),
+  /**
+   * Returns whether the worker's verification of a leased data file still holds. `refused` means
+   * that too much of its tier is leased.
+   */
+  checkPassthrough: method(
+    "checkPassthrough",
+    struct({ blockFile, ...ownFile }),
+    struct({ verdict: word("verified", "unverified", "refused") }),
   ),
   releaseBlockFiles: method(
     "releaseBlockFiles",

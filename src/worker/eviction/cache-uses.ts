@@ -117,6 +117,12 @@ export class CacheUses {
   /** Call when a load asks for a block file that is already cached. */
   reloaded(blockFile: BlockFile): void {
     markSecondCopy(blockFile, false);
+    this.reused(blockFile);
+  }
+
+  /** Ranks a block file as reused just now. */
+  reused(blockFile: BlockFile): void {
+    if (blockFile.dropped) return;
     this.#options.index.setUsage(blockFile, { usedMs: this.#nowMs(), isReused: true });
   }
 

@@ -4,7 +4,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { BlockStore } from "../storage/block-store.ts";
-import type { BlockFile } from "../storage/block-file.ts";
+import type { BlockFile, Tier } from "../storage/block-file.ts";
 
 interface Holder {
   expiresMs: number;
@@ -40,6 +40,12 @@ export class BlockLeases {
     const { endings } = this.#renewed(connection);
     endings.add(end);
     return () => endings.delete(end);
+  }
+
+  /** Returns the size of the leased block files in a tier. */
+  bytesIn(tier: Tier): number {
+    const all = [...this.#holders.values()].flatMap(({ blockFiles }) => [...blockFiles.values()]);
+    return [...new Set(all)].reduce((sum, each) => sum + (each.tier === tier ? each.bytes : 0), 0);
   }
 
   renew(connection: number): void {

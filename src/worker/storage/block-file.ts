@@ -63,6 +63,8 @@ export interface NewBlockFile {
   /** The space to reserve. */
   readonly bytes: number;
   readonly blockLength?: number;
+  /** Overrides the choice of a tier. The caller has checked its space. */
+  readonly tier?: Tier;
   readonly isSecondCopy?: boolean | undefined;
 }
 

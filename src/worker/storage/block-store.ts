@@ -36,6 +36,7 @@ import type { Usage } from "../eviction/eviction-policy.ts";
 import { BlockFileIndex } from "./block-file-index.ts";
 import { FileRemovals } from "./file-removals.ts";
 import { DirtyBlockFiles } from "./dirty-block-files.ts";
+import { VerifiedFiles } from "../passthrough/verified-files.ts";
 import { Placement } from "../tiers/placement.ts";
 import { Capacity, type WatermarkParts } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
@@ -47,6 +48,8 @@ export interface BlockStoreOptions {
   readonly blockSizeBytes: number;
   /** How much longer reused data stays cached than data that was used once. */
   readonly protectMs: number;
+  /** See `worker.trustVerifiedMs`. */
+  readonly trustVerifiedMs?: number;
   readonly watermarks: WatermarkParts;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -64,6 +67,7 @@ export class BlockStore {
   readonly uses: CacheUses;
   readonly stripes: Stripes = new Stripes(this);
   readonly checks: ReplicaChecks;
+  readonly verified: VerifiedFiles;
   readonly space: Capacity;
   readonly placement: Placement;
   readonly #options: BlockStoreOptions;
@@ -99,6 +103,11 @@ export class BlockStore {
       dropBlock: (blockFile, blockIndex) => this.#dropBlock(blockFile, blockIndex),
       changed,
       logger,
+    });
+    this.verified = new VerifiedFiles({
+      checks: this.checks,
+      clock,
+      trustMs: options.trustVerifiedMs ?? 0,
     });
     const drop = (blockFile: BlockFile) => this.drop(blockFile);
     const dropClean = (blockFile: BlockFile) => this.dropClean(blockFile);
@@ -380,9 +389,9 @@ export class BlockStore {
       throw new WeirError("AlreadyExists", `Cannot create block file "${key}": it already exists`);
     }
     const { loaded, dirty, bytes, blockLength, isSecondCopy } = options;
-    const tier = this.space.find(id.inode, options);
-    if (tier === undefined) throw this.#full({ key, loaded });
-    const directory = tier.directoryFor()!;
+    const tier = options.tier ?? this.space.find(id.inode, options);
+    const directory = tier?.directoryFor();
+    if (tier === undefined || directory === undefined) throw this.#full({ key, loaded });
     const blockSizeBytes = id.stripe === undefined ? this.blockSizeBytes : pageBytes;
     const blockFile = new BlockFile({
       id,
@@ -412,6 +421,11 @@ export class BlockStore {
     this.#charge(blockFile, bytes);
     if (blockFile.loaded && !blockFile.dropped) this.uses.grown(blockFile, bytes);
     return true;
+  }
+
+  /** Counts `bytes` more for a block file, without making space for them. */
+  charge(blockFile: BlockFile, bytes: number): void {
+    if (!blockFile.dropped) this.#charge(blockFile, bytes);
   }
 
   /** Releases an unused reservation. */

@@ -12,21 +12,14 @@ import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { writeAllFully } from "../../lib/os/file-io.ts";
 import { markSecondCopy } from "../eviction/second-copies.ts";
 import type { Placement } from "../tiers/placement.ts";
-import type { BlockFile, NewBlockFile, Tier } from "./block-file.ts";
+import type { BlockFile, NewBlockFile } from "./block-file.ts";
 
 /** The part of the block store that stripes are built on. */
 interface Store {
   readonly blockSizeBytes: number;
-  readonly tiers: readonly Pick<Tier, "limitBytes">[];
   readonly placement: Pick<Placement, "exclusively">;
   peek(id: BlockFileId): BlockFile | undefined;
   lookUp(id: BlockFileId): Promise<BlockFile | undefined>;
-  read(
-    id: BlockFileId,
-    index: number,
-    range: { offset: number; length: number },
-  ): AsyncIterable<Uint8Array>;
-  admits(id: BlockFileId, bytes: number, reason: "load"): boolean;
   create(id: BlockFileId, options: NewBlockFile): Promise<BlockFile>;
   grow(blockFile: BlockFile, bytes: number): boolean;
   shrink(blockFile: BlockFile, bytes: number): void;
@@ -36,7 +29,6 @@ interface Store {
     blocks: ReadonlyMap<number, BlockInfo>,
     options: { sync: boolean },
   ): Promise<void>;
-  settleLeases(blockFile: BlockFile): void;
   dropClean(blockFile: BlockFile): void;
 }
 
@@ -53,17 +45,8 @@ export interface Cached {
   readonly end: number;
 }
 
-/** Whole blocks that a join copies at once, and the bytes that it takes from each stripe. */
-interface Step {
-  readonly position: number;
-  bytes: number;
-  readonly sources: Map<BlockFile, number>;
-}
-
 /** Stripes visited per event loop iteration. */
 const perTurn = 200;
-/** Each step of a join rewrites the sidecar, and needs space for a second copy of its data. */
-const maxSteps = 64;
 /** Below this size, a write to memory costs less than three trips to the thread pool. */
 const smallWriteBytes = 1024 * 1024;
 
@@ -91,13 +74,19 @@ export class Stripes {
 
   /**
    * Returns the longest start of bytes [from, to) of a block that one file has, without recording an
-   * access. The ordinary block file is used only if it has them all.
+   * access. The ordinary block file is used only if it has them all. If it is a second copy, the
+   * owner's stripe comes first, which would otherwise look unused.
    */
   find(block: Block, from: number, to: number): Cached | undefined {
     const whole = this.#store.peek(block.blockFile);
-    if (to <= (whole?.blocks.get(block.blockIndex)?.length ?? 0)) {
-      return { blockFile: whole!, index: block.blockIndex, offset: from, end: to };
-    }
+    if (whole === undefined || to > (whole.blocks.get(block.blockIndex)?.length ?? 0))
+      return this.#findPages(block, from, to);
+    const pages = whole.isSecondCopy ? this.#findPages(block, from, to) : undefined;
+    if (pages?.end === to && !pages.blockFile.isSecondCopy) return pages;
+    return { blockFile: whole, index: block.blockIndex, offset: from, end: to };
+  }
+
+  #findPages(block: Block, from: number, to: number): Cached | undefined {
     const stripe = this.#store.peek(this.idOf(block, from));
     if (stripe === undefined) return undefined;
     const start = from - (from % stripeBytes);
@@ -117,70 +106,7 @@ export class Stripes {
   async put(block: Block & Kind, offset: number, chunks: readonly Uint8Array[]) {
     const id = this.idOf(block, offset);
     const put = () => this.#put(id, block, offset % stripeBytes, chunks);
-    await this.#inTurn(blockFileName(id), put);
-  }
-
-  /**
-   * Replaces the stripes of a completely cached object with one ordinary block file. Does nothing if
-   * pages are missing. @throws WeirError `NoSpace`; disk errors
-   */
-  async join(id: BlockFileId, size: number, signal: AbortSignal): Promise<void> {
-    await this.#inTurn(objectName(id), () => this.#join(id, size, signal));
-  }
-
-  async #join(id: BlockFileId, size: number, signal: AbortSignal): Promise<void> {
-    const store = this.#store;
-    const fits = store.tiers.some(({ limitBytes }) => size <= limitBytes);
-    const steps = fits && store.peek(id) === undefined ? this.#stepsOf(id, size) : [];
-    const stripes = steps.flatMap(({ sources }) => [...sources.keys()]);
-    // Making space for the copy must evict neither its sources nor the part that is done.
-    for (const stripe of stripes) stripe.leases += 1;
-    let whole: BlockFile | undefined;
-    try {
-      for (const step of steps) {
-        const { bytes, sources } = step;
-        signal.throwIfAborted();
-        // Announce the copy as loaded data, so that it is not the first to be evicted.
-        store.admits(id, bytes, "load");
-        if (whole === undefined) {
-          whole = await store.create(id, { loaded: true, dirty: false, bytes });
-          whole.writers += 1;
-        } else await this.#grow(whole, bytes);
-        await this.#write(whole, step.position, this.#chunksOf(step));
-        for (const stripe of sources.keys()) store.dropClean(stripe);
-      }
-    } finally {
-      if (whole !== undefined) whole.writers -= 1;
-      for (const stripe of stripes.filter(({ dropped }) => !dropped)) {
-        stripe.leases -= 1;
-        store.settleLeases(stripe);
-      }
-    }
-  }
-
-  /** Plans the join of an object's first `size` bytes. Returns no steps if pages are missing. */
-  #stepsOf(blockFile: BlockFileId, size: number): readonly Step[] {
-    const { blockSizeBytes } = this.#store;
-    const stepBytes = blockSizeBytes * Math.ceil(size / maxSteps / blockSizeBytes);
-    const steps: Step[] = [];
-    for (let position = 0; position < size; ) {
-      const block = { blockFile, blockIndex: Math.floor(position / blockSizeBytes) };
-      const offset = position % blockSizeBytes;
-      const length = Math.min(stripeBytes, blockSizeBytes - offset, size - position);
-      const found = this.find(block, offset, offset + length);
-      if (found?.end !== offset + length) return [];
-      if (position % stepBytes === 0) steps.push({ position, bytes: 0, sources: new Map() });
-      steps.at(-1)!.sources.set(found.blockFile, length);
-      steps.at(-1)!.bytes += length;
-      position += length;
-    }
-    return steps;
-  }
-
-  async *#chunksOf({ sources }: Step): AsyncIterable<readonly Uint8Array[]> {
-    for (const [{ id }, length] of sources) {
-      for await (const chunk of this.#store.read(id, 0, { offset: 0, length })) yield [chunk];
-    }
+    await this.inTurn(id, put);
   }
 
   /** Drops all stripes of an object. */
@@ -239,11 +165,13 @@ export class Stripes {
     return object?.stripes.has(blockFile) === true ? object : undefined;
   }
 
-  async #inTurn(key: string, write: () => Promise<void>): Promise<void> {
+  /** Runs `write` after the earlier writes of the same stripe or block file. */
+  async inTurn<T>(id: BlockFileId, write: () => Promise<T>): Promise<T> {
+    const key = blockFileName(id);
     const writing = (this.#writes.get(key) ?? Promise.resolve()).then(write, write);
     this.#writes.set(key, writing);
     try {
-      await writing;
+      return await writing;
     } finally {
       if (this.#writes.get(key) === writing) this.#writes.delete(key);
     }
@@ -271,7 +199,10 @@ export class Stripes {
       });
     } else await this.#grow(stripe, bytes);
     if (isSecondCopy !== true) markSecondCopy(stripe, false);
-    await this.#write(stripe, position, [chunks], { isSmall: bytes < smallWriteBytes });
+    await this.write(stripe, position, [chunks], {
+      reserved: bytes,
+      isSmall: bytes < smallWriteBytes,
+    });
   }
 
   /** Reserves `bytes` more in a file, moving it if necessary. */
@@ -286,12 +217,12 @@ export class Stripes {
     }
   }
 
-  /** Fills the space that was reserved in a file, and publishes it. Releases it after an error. */
-  async #write(
+  /** Writes and publishes blocks of a clean file. Releases the `reserved` bytes after an error. */
+  async write(
     target: BlockFile,
     position: number,
     batches: AsyncIterable<readonly Uint8Array[]> | Iterable<readonly Uint8Array[]>,
-    { isSmall } = { isSmall: false },
+    { reserved, isSmall = false }: { readonly reserved: number; readonly isSmall?: boolean },
   ): Promise<void> {
     const store = this.#store;
     while (target.exclusiveLock !== undefined) await target.exclusiveLock;
@@ -321,7 +252,9 @@ export class Stripes {
       const written = await fill().catch((error: unknown) => {
         // An error of a join's source is not the fault of this disk.
         if (!(error instanceof WeirError)) directory.noteError(error, "write");
-        store.dropClean(target);
+        // A joined file has the only copy of its earlier blocks.
+        if (target.id.stripe === undefined) store.shrink(target, reserved);
+        else store.dropClean(target);
         throw error;
       });
       for (const index of written.keys()) store.shrink(target, blocks.get(index)?.length ?? 0);

@@ -11,6 +11,7 @@ import { hasCode, WeirError } from "../../lib/errors.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { syncedToDiskBytes } from "../../rpc/protocol/durability.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
+import { joinStripes } from "../passthrough/join.ts";
 import { readReplicas } from "../read/layout-source.ts";
 import type { BlockLoader } from "../ufs-load/block-loader.ts";
 import type { BlockStore } from "../storage/block-store.ts";
@@ -98,7 +99,7 @@ async function cache(
 ): Promise<void> {
   const { inode, writeId, size, bytesPerSecond, isJoin = false } = task;
   const blockFile = { inode, writeId };
-  const { blockSizeBytes, stripes } = blockStore;
+  const { blockSizeBytes } = blockStore;
   const found = await blockStore.lookUp(blockFile);
   const isSmall = size <= maxJoinedBytes;
   // A partial block file cannot be completed, and would keep a whole one from being made.
@@ -137,8 +138,14 @@ async function cache(
     },
     { concurrency: stripesAtOnce },
   );
+  const join = async () => {
+    await joinStripes(blockStore, { id: blockFile, size, reason: "load", signal });
+    // A smaller file can be verified when it is opened.
+    const whole = isSmall ? undefined : blockStore.peek(blockFile);
+    if (whole !== undefined) await blockStore.verified.verify(whole, size, signal);
+  };
   // If the stripes cannot be joined, the file is still cached. It only lacks passthrough.
-  if (isSmall || isJoin) await stripes.join(blockFile, size, signal).catch(() => undefined);
+  if (isSmall || isJoin) await join().catch(() => undefined);
 }
 
 /** Reads a range of the block file from the source workers. */

@@ -26,6 +26,7 @@ import { waitAtMost } from "../../lib/clock.ts";
 import { noteRateLimit, noteUfsWait, waitForUfs } from "../../lib/waits.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
+import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
 import { markSecondCopy, noteHandover } from "../eviction/second-copies.ts";
@@ -73,7 +74,9 @@ interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
 export class BlockLoader {
   readonly #options: BlockLoaderOptions;
   readonly #fetches = new FetchTable();
-  readonly #running = new Set<Promise<void>>();
+  readonly #running = new Set<Promise<unknown>>();
+  /** The worker on this host that has taken over the stripes of each object. */
+  readonly #joinedAt = lru<string, WorkerId>(65_536);
   /** Refused misses of short-circuit readers, who then stream them. That is no second use. */
   readonly #refused = lru<string, true>(4096);
   readonly #isLimited = (mount: MountId) => this.#options.throttles?.isLimited(mount) === true;
@@ -197,8 +200,9 @@ export class BlockLoader {
       } catch (error) {
         signal.throwIfAborted();
         if (cached === undefined) throw error;
-        // A corrupt page has been dropped, so fetch it again. Do that only once for each read.
-        if (failure === undefined && !blockStore.stripes.find(request, at, end)) triedUpTo = 0;
+        // A corrupt page has been dropped, or its stripe joined. Look again, but once for each read.
+        const isGone = blockStore.stripes.find(request, at, end)?.blockFile !== cached.blockFile;
+        if (failure === undefined && isGone) triedUpTo = 0;
         else failedAt = at;
         failure = error as Error;
       }
@@ -278,6 +282,27 @@ export class BlockLoader {
     if (!isKept && !(cache && (await store()))) throw noSpace(range);
   }
 
+  /** Reads a range within one stripe from the cache of another worker. May end early. */
+  async *probe(worker: WorkerId, range: Block & Range, signal: AbortSignal) {
+    const { peers } = this.#options;
+    await peers?.refresh();
+    yield* peers?.read({ ...range, holders: [worker], isHandover: false }, signal) ?? [];
+  }
+
+  /** Makes later misses of an object ask `worker` first, as if it were a last holder. */
+  noteHolder(blockFile: Block["blockFile"], worker: WorkerId): void {
+    this.#joinedAt.set(blockFileName(blockFile), worker);
+  }
+
+  /** Runs work on the cache that `close` aborts and waits for. */
+  async inBackground<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    this.#closing.signal.throwIfAborted();
+    const working = work(this.#closing.signal);
+    const ended = working.catch(() => undefined);
+    this.#running.add(ended);
+    return await working.finally(() => this.#running.delete(ended));
+  }
+
   async close(): Promise<void> {
     this.#hinted.clear();
     this.#closing.abort(new WeirError("Unavailable", "The worker is stopping"));
@@ -349,7 +374,9 @@ export class BlockLoader {
     const { blockFile, blockIndex, blockLength } = block;
     const { mountId, path, fingerprint, blockOffset } = source;
     const forward = { ufs: { mountId, path, fingerprint, blockOffset }, cache };
-    const read = { blockFile, blockIndex, blockLength, holders: miss.holders };
+    const joinedAt = this.#joinedAt.get(blockFileName(blockFile));
+    const holders = joinedAt === undefined ? miss.holders : [joinedAt, ...(miss.holders ?? [])];
+    const read = { blockFile, blockIndex, blockLength, holders };
     return (range: Range, signal: AbortSignal) => {
       const isOwner = this.#owns(block, range.offset);
       const route = hops > 0 && !isOwner && { forward, mayBeRedirected: hops === 2 };

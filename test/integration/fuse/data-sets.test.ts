@@ -8,6 +8,7 @@ import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import pMap from "p-map";
+import { dropPageCache } from "../../../src/cli/bench/page-cache.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
@@ -396,9 +397,31 @@ describe("a data set [needs: fuse] [needs: root]", function () {
     );
   });
 
+  const passed = async () =>
+    Number(/"passedFiles": ?(\d+)/.exec(await read(at(".weir/stats")))![1]);
+
+  it("uses passthrough for a large file that is read again, without another fetch", async () => {
+    const set = { files: 1, perDirectory: 1, fileBytes: maxJoinedBytes + 4096 };
+    const path = join(at(await bucketSet(set)), keyOf(set, 0));
+    const content = contentOf(0, 0, set.fileBytes);
+    const scan = async () => {
+      assert.ok((await fs.readFile(path)).equals(content));
+      await dropPageCache([path], new AbortController().signal);
+    };
+    await scan();
+    bucket.takeCounts();
+    const before = await passed();
+    await scan();
+    const isPassed = async () => {
+      await (await fs.open(path)).close();
+      return !hasPassthrough || (await passed()) > before;
+    };
+    await eventually("a passthrough open", isPassed, 60_000);
+    await scan();
+    assert.equal(bucket.takeCounts().bytes, 0);
+  });
+
   it("uses passthrough for a file that was loaded after its first open", async () => {
-    const passed = async () =>
-      Number(/"passedFiles": ?(\d+)/.exec(await read(at(".weir/stats")))![1]);
     await fs.mkdir(inUfs("large"), { recursive: true });
     await fs.writeFile(inUfs("large/f"), Buffer.alloc(3_000_000, 1));
     await localSet("large", []);

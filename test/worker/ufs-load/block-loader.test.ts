@@ -11,6 +11,7 @@ import { hasCode } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
+import { joinStripes } from "../../../src/worker/passthrough/join.ts";
 import { BlockLoader } from "../../../src/worker/ufs-load/block-loader.ts";
 import {
   ObjectLoads,
@@ -510,7 +511,12 @@ describe("the block loader", () => {
   it("joins no stripes that have a gap, even if their bytes add up to the size", async () => {
     await start();
     for (const at of [0, stripeBytes]) await hold(1, at, MiB, "load");
-    await blockStore.stripes.join(blockFileOf(1), 2 * MiB, never);
+    await joinStripes(blockStore, {
+      id: blockFileOf(1),
+      size: 2 * MiB,
+      reason: "load",
+      signal: never,
+    });
     await read(1, MiB, MiB, 2 * MiB);
   });
 

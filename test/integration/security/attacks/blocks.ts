@@ -182,6 +182,23 @@ export const attacks: Attack[] = [
       ),
   },
   {
+    goal: "make a worker list, join or drop the stripes of another user's file",
+    async run(scene) {
+      const { blockFile } = (await mountFiles(scene)).closed;
+      const joined = { stripes: [0], isSecondCopy: false };
+      const report = { blockFile, size: 2 ** 30, readBytes: 2 ** 32, neighbors: [] };
+      return onControlPort(scene, async (rpc) => {
+        const calls = await Promise.allSettled([
+          rpc.call(workerApi.listStripes, { blockFile }, limits),
+          rpc.call(workerApi.reportReads, report, limits),
+          rpc.call(workerApi.cedeStripes, { blockFile, holder: 1 as WorkerId, joined }, limits),
+          rpc.call(workerApi.checkPassthrough, { blockFile, path: "", fileId: 1 }, limits),
+        ]);
+        return calls.some(({ status }) => status === "fulfilled");
+      });
+    },
+  },
+  {
     goal: "make a worker sync another user's block file",
     async run(scene) {
       const { open, closed } = await mountFiles(scene);

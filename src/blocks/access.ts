@@ -4,7 +4,7 @@
  */
 import { bisect } from "../lib/collections/sorted-ids.ts";
 import { type BlockToken, type Grant, grantFor, locationDigest } from "../security/block-tokens.ts";
-import type { BlockRead } from "./types.ts";
+import type { BlockGet, BlockRead } from "./types.ts";
 
 /** Returns the grant for reading a block file up to the end of the given block. */
 export function readGrant(
@@ -28,7 +28,11 @@ export function coversBytes(
 }
 
 /** Returns whether the token's claims allow the read. Does not verify the token. */
-export function allowsRead(token: BlockToken, read: BlockRead, blockSizeBytes: number): boolean {
+export function allowsRead(
+  token: BlockToken,
+  read: BlockGet & Partial<BlockRead>,
+  blockSizeBytes: number,
+): boolean {
   const grant = token.mode === "read" ? grantFor(token, read.blockFile) : undefined;
   const blockOffset = read.blockIndex * blockSizeBytes;
   const from = blockOffset + read.offset;

@@ -2,6 +2,7 @@
 import { setMaxListeners } from "node:events";
 import type { Logger } from "../lib/logger.ts";
 import type { ConnectionPool } from "./nats-connection/pool.ts";
+import { getClient } from "./read/get.ts";
 import { readBatch } from "./read/read-batch.ts";
 import { readBlock } from "./read/read-stream.ts";
 import type { BlockClient } from "./types.ts";
@@ -22,6 +23,7 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
   const closing = new AbortController();
   setMaxListeners(0, closing.signal);
   return {
+    get: getClient(pool, clusterName),
     readBatch: (worker, request) => {
       const { signal } = closing;
       return readBatch({ pool, clusterName, worker, deadlineMs, signal, closing: signal }, request);

@@ -1,6 +1,6 @@
 /**
  * Block protocol messages. A NATS message body is: header length (u16, big-endian) | header
- * (msgpack) | payload. Only `chunk` and `put` have a payload, the raw block bytes.
+ * (msgpack) | payload. That is the raw block bytes for `chunk` and `put`, and a token for `get`.
  *
  * Subjects, for cluster `C` and worker `W`:
  * - `weir.C.w.W.read.CONNECTION.STREAM`, `weir.C.w.W.open.CONNECTION.STREAM`: requests
@@ -128,6 +128,8 @@ export const header = union({
   stored: {},
   /** Returns the credit of an idle writer. It is answered by a `grant`. */
   release: { bytes: unsigned() },
+  /** See read/get.ts. It is sent on the subject of `read`, and answered by one `chunk` or `error`. */
+  get: { blockFile, blockIndex: unsigned(), offset: unsigned(), length: unsigned() },
 });
 export type Header = Infer<typeof header>;
 export type ReadBatchHeader = Extract<Header, { kind: "readBatch" }>;

@@ -23,6 +23,7 @@ import {
   streamOfInbox,
   workerSubject,
 } from "./messages.ts";
+import { GetServer } from "./read/get.ts";
 import { batchReadServer } from "./read/read-batch.ts";
 import { serveRead } from "./read/serve-read.ts";
 import { serveWrite } from "./write/serve-write.ts";
@@ -81,6 +82,7 @@ export function serveBlocks(
   });
   const isShared = () => queue.isShared;
   const puts = new PutServer(service, options.onRefused);
+  const gets = new GetServer(service, connection);
   const serveBatch = batchReadServer(service);
   const root = workerSubject(options.clusterName, worker);
   const client = createBlockClient(options.peers, options);
@@ -156,6 +158,13 @@ export function serveBlocks(
           encodeMessage({ kind: "error", code: "Unavailable", message: text }),
         );
       }
+    } else if (reply !== undefined && header.kind === "get") {
+      const { blockFile, blockIndex, offset, length } = header;
+      const token = gets.tokenOf(message.payload);
+      const user = options.userOf?.(token);
+      gets
+        .serve({ blockFile, blockIndex, offset, length, token }, reply, user?.name, turnOf(user))
+        .catch((err: unknown) => logger.warn({ err }, "cannot answer a small read"));
     } else if (reply !== undefined && header.kind === "put") {
       const user = options.userOf?.(header.token);
       puts

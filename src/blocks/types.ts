@@ -64,6 +64,9 @@ export interface BlockRead {
 /** A shorter read costs about as much to redirect as to serve. */
 export const minRedirectedBytes = 32 * 1024;
 
+/** Asks for a few cached bytes. */
+export type BlockGet = Pick<BlockRead, "blockFile" | "blockIndex" | "offset" | "length" | "token">;
+
 export type BatchRange = Omit<BlockRead, "promote" | "purpose" | "verify" | "token">;
 
 /** Asks for ranges of several block files. One token covers them all. */
@@ -151,6 +154,8 @@ export const fileCostBytes = 16 * 1024;
 
 /** The worker's storage operations, called by the block server. */
 export interface BlockService {
+  /** Returns verified bytes, or undefined if that takes more than a plain read. Never rejects. */
+  get?(request: BlockGet): Promise<Uint8Array | undefined>;
   /** Serves each range of a batch like `read`. One that fails does not affect the others. */
   readBatch?(request: BatchRead, signal: AbortSignal): Promise<BatchContents>;
   /**
@@ -231,6 +236,17 @@ export async function writeChunks(
 }
 
 export interface BlockClient {
+  /**
+   * Reads up to `maxGetBytes` of cached data over an open connection. `whenLate` starts its timeout,
+   * and returns a function that cancels it. Returns undefined if the caller must use `read`.
+   */
+  readonly get?:
+    | ((
+        worker: WorkerId,
+        request: BlockGet,
+        whenLate: (giveUp: () => void) => () => void,
+      ) => Promise<Uint8Array | undefined>)
+    | undefined;
   /** Returns a read token, or its renewal if it has expired. Never rejects. */
   currentToken?(token: BlockToken): Promise<BlockToken>;
   /** Reads or caches many ranges with one request; see read-batch.ts for the limits. */

@@ -31,11 +31,15 @@ export function withTokenRenewal(
   clock: Pick<Clock, "wallMs"> = systemClock,
 ): BlockClient {
   const renewals = lru<string, Renewals>(maxRenewals);
+  const extended = new WeakMap<BlockToken, { renewed: TokenRenewal; token: BlockToken }>();
 
   function latest(token: BlockToken): BlockToken {
     const renewed = renewals.get(keyOf(token))?.latest;
     if (renewed === undefined) return token;
-    return renewed.extensionKey ? withExtension(token, renewed.extensionKey) : renewed.token;
+    if (renewed.extensionKey === undefined) return renewed.token;
+    if (extended.get(token)?.renewed !== renewed)
+      extended.set(token, { renewed, token: withExtension(token, renewed.extensionKey) });
+    return extended.get(token)!.token;
   }
 
   function startRenewal(token: BlockToken): Promise<void> {
@@ -76,6 +80,16 @@ export function withTokenRenewal(
 
   return {
     currentToken,
+    get:
+      client.get &&
+      (async (worker, request, whenLate) => {
+        const token = request.token && (await currentToken(request.token));
+        return client.get!(
+          worker,
+          token === request.token ? request : { ...request, token },
+          whenLate,
+        );
+      }),
     async readBatch(worker, { token, ...batch }) {
       const read = async (token: BlockToken | undefined) =>
         (await client.readBatch?.(worker, { ...batch, token })) ?? [];

@@ -143,6 +143,8 @@ function extensionKeyOf(secret: ClusterSecret, owner: string, expiresAtMs: numbe
 /** Signs and verifies block tokens. */
 export class BlockTokens {
   readonly lifetimeMs: number;
+  /** A token is checked at least twice: for its user, and for its rights. */
+  readonly #signers = new WeakMap<BlockToken, ClusterSecret>();
   readonly #keyring: Keyring;
   readonly #clock: Pick<Clock, "wallMs">;
 
@@ -223,7 +225,11 @@ export class BlockTokens {
   }
 
   #signerOf(token: BlockToken): ClusterSecret | undefined {
-    return this.#secretOf(token.signature, (secret) => this.#sign(token, secret));
+    const known = this.#signers.get(token);
+    if (known !== undefined && this.#keyring.accepted.includes(known)) return known;
+    const signer = this.#secretOf(token.signature, (secret) => this.#sign(token, secret));
+    if (signer !== undefined) this.#signers.set(token, signer);
+    return signer;
   }
 
   #secretOf(signature: string, sign: (secret: ClusterSecret) => string): ClusterSecret | undefined {

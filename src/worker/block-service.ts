@@ -8,6 +8,7 @@ import {
   type BatchContents,
   type BatchRange,
   type BatchRead,
+  type BlockGet,
   type BlockRead,
   type BlockService,
   type BlockFileId,
@@ -20,6 +21,7 @@ import {
 import { hasCode, redirectOf, WeirError } from "../lib/errors.ts";
 import { bulkLoadConcurrency } from "../rpc/protocol/bulk-reads.ts";
 import type { HotStripes } from "./read/hot-stripes.ts";
+import { SmallReads } from "./read/small-reads.ts";
 import type { BlockLoader } from "./ufs-load/block-loader.ts";
 import type { BlockStore } from "./storage/block-store.ts";
 import type { BlockFileWriters } from "./storage/sink.ts";
@@ -36,6 +38,7 @@ export type FindStaged = (
 
 export class WorkerBlockService implements BlockService {
   readonly #blockStore: BlockStore;
+  readonly #smallReads: SmallReads;
   readonly #loader: BlockLoader;
   readonly #writers: BlockFileWriters;
   readonly #findStaged: FindStaged | undefined;
@@ -52,6 +55,7 @@ export class WorkerBlockService implements BlockService {
     this.#hot = hot;
     this.#findStaged = findStaged;
     this.#blockStore = blockStore;
+    this.#smallReads = new SmallReads(blockStore);
     this.#loader = loader;
     this.#writers = writers;
   }
@@ -59,6 +63,12 @@ export class WorkerBlockService implements BlockService {
   /** Bytes that were sent to readers since the start. */
   get streamedBytes(): number {
     return this.#streamedBytes;
+  }
+
+  async get(request: BlockGet): Promise<Uint8Array | undefined> {
+    const bytes = await this.#smallReads.read(request);
+    this.#streamedBytes += bytes?.length ?? 0;
+    return bytes;
   }
 
   readBatch({ reads, keep }: BatchRead, signal: AbortSignal): Promise<BatchContents> {

@@ -75,6 +75,15 @@ export class ConnectionPool {
     return this.#entries.size;
   }
 
+  /** Returns the connection to the worker's server if it is ready now. */
+  connected(worker: WorkerId): BlockConnection | undefined {
+    const server = this.#options.workers.get(worker)?.nats;
+    const entry = server && this.#entries.get(keyOf(server));
+    if (entry?.connection.connected !== true) return undefined;
+    entry.wasUsed = true;
+    return entry.connection;
+  }
+
   /**
    * Returns a ready connection to the worker's server. It waits up to `waitMs` for a silent server,
    * and not at all for one that refuses the connection.

@@ -47,6 +47,7 @@ export interface ThreadedClientOptions extends Omit<ClientThreadSettings, "trust
 export class ThreadedBlockClient implements BlockClient {
   readonly threads: ThreadPool<ClientThreadFunctions>;
   readonly readBatch: NonNullable<BlockClient["readBatch"]>;
+  readonly get: BlockClient["get"];
   readonly putWhole: BlockClient["putWhole"];
   readonly #options: ThreadedClientOptions;
   readonly #onFilled = new Map<number, (bytes: number) => void>();
@@ -58,6 +59,7 @@ export class ThreadedBlockClient implements BlockClient {
     const { own, security, clusterName, name, deadlineMs, maxThreads, logger } = options;
     this.#options = options;
     this.readBatch = (worker, request) => own.readBatch!(worker, request);
+    this.get = own.get;
     this.putWhole = own.putWhole;
     const functions: ClientMainFunctions = {
       login: (server) => security!.login(server, this.#closing.signal),

@@ -384,7 +384,13 @@ export class FileReader {
     }
     let count = await this.#segments.readLocally(cursor, target);
     if (count > 0) this.#readAhead.advance(read, position + count);
-    else {
+    else if (
+      this.#isScattered(read, cursor, target) &&
+      (await this.#segments.get(cursor, target))
+    ) {
+      readBytes.remote += target.length;
+      return target.length;
+    } else {
       const { length, isCopied } = await this.#readAhead.read(read, target, position, gather);
       const part = target.subarray(0, length);
       if (!isCopied) count = await this.#segments.readLocally(cursor, part);
@@ -397,6 +403,12 @@ export class FileReader {
     }
     readBytes.local += count;
     return count;
+  }
+
+  /** Returns whether a read is small, and neither continues nor announces others. */
+  #isScattered({ stream, wantedEnd }: Read, cursor: Cursor, { length }: Uint8Array): boolean {
+    const isAlone = stream.bytes === length && wantedEnd === cursor.position + length;
+    return isAlone && this.#segments.mayGet(cursor, length);
   }
 
   /** Ends a part at a page boundary, and no later than its stripe and its segment. */

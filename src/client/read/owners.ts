@@ -74,6 +74,11 @@ export class Owners {
     return sharing.isProven(id) || (worker !== undefined && this.#isHere(worker));
   }
 
+  /** Returns whether this client is known to have access to the worker's storage. */
+  isShared(id: WorkerId): boolean {
+    return this.#options.sharing.isProven(id);
+  }
+
   /** Returns access to the storage of a worker that the read concerns, if it is co-located. */
   async shared(id: WorkerId): Promise<ColocatedWorker | undefined> {
     const { sharing, replicas } = this.#options;

@@ -5,6 +5,7 @@
  */
 import { allowsRead } from "../../blocks/access.ts";
 import { copyBytes, recycle } from "../../blocks/nats-connection/message-buffers.ts";
+import { maxGetBytes } from "../../blocks/read/get.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -35,10 +36,17 @@ export interface Cursor {
   readonly position: number;
 }
 
+/** While `get` keeps missing, it is tried only once in this many reads. */
+const maxStreamsBetweenGets = 64;
+
 export class SegmentReader {
   readonly #sources: SegmentSources;
   /** Once a known place was stale, so may the others be, and read-ahead asks for each again. */
   #trustsPlaces = true;
+  /** A `get` of data that is cold or local is wasted, so this many streams must come first. */
+  #streamsBeforeGet = 4;
+  #missesInRow = 0;
+  #hasMissed = false;
 
   constructor(sources: SegmentSources) {
     this.#sources = sources;
@@ -141,10 +149,47 @@ export class SegmentReader {
     return token && [(await this.#sources.blocks.currentToken?.(token)) ?? token];
   }
 
+  /** Returns whether `get` is worth trying. */
+  mayGet({ layout }: Cursor, length: number): boolean {
+    return this.#streamsBeforeGet <= 0 && length <= maxGetBytes && layout.promote !== true;
+  }
+
+  /** Fills `target` with one request for cached data. Returns false if it takes a stream. */
+  async get(cursor: Cursor, target: Uint8Array): Promise<boolean> {
+    const { blocks, owners, replicas } = this.#sources;
+    const { tokens, blockSizeBytes } = cursor.layout;
+    const { blockFile, blockIndex, offset } = blockOffsetOf(cursor);
+    const request = { blockFile, blockIndex, offset, length: target.length, token: tokens?.[0] };
+    request.token = tokens?.find((each) => allowsRead(each, request, blockSizeBytes));
+    const worker = this.#firstSource(cursor);
+    if (worker === undefined || replicas.avoids(worker) || owners.isShared(worker)) return false;
+    const bytes = await blocks.get?.(worker, request, (giveUp) => replicas.whenLate(giveUp));
+    if (bytes === undefined) {
+      this.#hasMissed = true;
+      this.#streamsBeforeGet = Math.min(2 ** this.#missesInRow++, maxStreamsBetweenGets);
+      return false;
+    }
+    this.#missesInRow = 0;
+    target.set(bytes);
+    return true;
+  }
+
+  /** Returns the best holder of dirty data, and otherwise a near holder or the owner. */
+  #firstSource(cursor: Cursor): WorkerId | undefined {
+    const { owners, replicas } = this.#sources;
+    const { block, locations } = cursor.segment;
+    if (sourceOf(cursor.layout, block!) === undefined) return replicas.inOrder(locations)[0];
+    const [owner] = owners.of(stripeOf(cursor));
+    const near = locations.filter((id) => owners.isNear(id));
+    // A holder may have evicted the data.
+    return near.includes(owner!) || this.#hasMissed ? owner : (near[0] ?? owner);
+  }
+
   /** Yields a range within one stripe over the network, from its holders or its owner. */
   async *stream(cursor: Cursor, length: number, signal: AbortSignal): AsyncGenerator<Uint8Array> {
     const { blocks: client, replicas, owners } = this.#sources;
     const { layout, segment, position: offset } = cursor;
+    this.#streamsBeforeGet--;
     await owners.ready();
     const anyWorker = () => owners.of(stripeOf(cursor));
     const isNear = (id: WorkerId) => owners.isNear(id);

@@ -16,6 +16,7 @@ import {
   type BlockFileId,
   blockFileName,
   type BlockFileSink,
+  type BlockGet,
   type BlockRead,
   type BlockService,
   type BlockUser,
@@ -83,6 +84,17 @@ export class BlockGuard implements BlockService {
     if (token.owner === "") return undefined;
     const [, separator, uid = "0"] = /([/:])(\d+)$/.exec(token.owner) ?? [];
     return { name: uid, isTrusted: separator !== "/" };
+  }
+
+  async get(request: BlockGet): Promise<Uint8Array | undefined> {
+    const { service, tokens, blockSizeBytes } = this.#options;
+    try {
+      if (!allowsRead(tokens.verify(request.token), request, blockSizeBytes)) throw notCovered();
+      return await service.get?.(request);
+    } catch (error) {
+      this.#audit("readBlock", request.blockFile, request.token, error);
+      return undefined;
+    }
   }
 
   async readBatch(request: BatchRead, signal: AbortSignal): Promise<BatchContents> {

@@ -113,6 +113,26 @@ describe("a large write", function () {
     });
   }
 
+  it("is read at scattered offsets without streams, which would send 16 KiB each", async () => {
+    const reader = await connect(false);
+    try {
+      const content = randomBytes(16 * MiB);
+      await reader.writeFile("/scattered", content, { writeType: "MUST_CACHE" });
+      const file = await reader.open("/scattered", "r");
+      const before = await total("streamed_bytes_total");
+      for (let i = 0; i < 400; i++) {
+        const at = ((i * 37) % 128) * 128 * 1024;
+        assert.ok(content.subarray(at, at + 1024).equals(await file.read(at, 1024)));
+      }
+      const sentBytes = (await total("streamed_bytes_total")) - before;
+      assert.ok(sentBytes >= 400 * 1024 && sentBytes < 400 * 12 * 1024, `${sentBytes} bytes`);
+      await file.close();
+      await reader.remove("/scattered");
+    } finally {
+      await reader.close();
+    }
+  });
+
   it("is stored once per replica if it is an HTTP upload", async () => {
     const gateway = await startGateway(cluster);
     const body = Buffer.concat(Array.from({ length: 12 }, () => piece));

@@ -102,6 +102,23 @@ for (const [medium, maxThreads] of [
       }
     });
 
+    it("answers a get only with bytes that are cached and intact", async () => {
+      const client = createBlockClient(pool, { clusterName, logger });
+      const get = (request: BlockRead, offset: number, length = 4096) =>
+        client.get!(worker.id, { ...request, offset, length }, () => () => undefined);
+      const stripe = await cached();
+      assert.equal(await get(stripe.request, 0), undefined);
+      for (const { request, stored } of [stripe, await dirty()]) {
+        for (const at of [MiB, MiB + unitBytes - 7, bytes.length - 4096 - 1234])
+          assert.ok(bytes.subarray(at, at + 4096).equals((await get(request, at))!));
+        assert.ok(bytes.subarray(-9).equals((await get(request, bytes.length - 9, 9))!));
+        assert.equal(await get(request, bytes.length - 9, 10), undefined);
+        assert.equal(await get(request, MiB, unitBytes), undefined);
+        await flipByte(stored.path, MiB + 10);
+        assert.equal(await get(request, MiB), undefined);
+      }
+    });
+
     it("falls back to the UFS where a cached file is too short", async () => {
       const { request, stored } = await cached();
       await truncate(stored.path, 4.75 * MiB);

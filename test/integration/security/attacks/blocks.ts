@@ -101,7 +101,7 @@ export const attacks: Attack[] = [
     },
   },
   {
-    goal: "read another user's small file in a batch, or beyond the end of a packed neighbour",
+    goal: "read another user's small file in a batch or a get, or beyond the end of a packed neighbour",
     async run(scene) {
       const { admin, name } = scene;
       const { open, closed } = await mountFiles(scene);
@@ -110,6 +110,17 @@ export const attacks: Attack[] = [
       const written = await firstReadOf(admin, `/${name}-own`);
       const cached = [open, closed, written].map((read) => ({ ...read, ufs: undefined }));
       const beyond = { ...cached[0]!, blockLength: 4096, length: 4096 };
+      const got = await overNats(scene, async (blocks, worker) => {
+        // A get needs an open connection.
+        await readText(blocks, worker, open);
+        const get = (range: BlockRead, token: BlockRead["token"]) =>
+          blocks.get!(worker, { ...range, token }, () => () => undefined);
+        const forgery = { ...closed.token!, signature: open.token!.signature };
+        const tokens = [undefined, open.token, forgery];
+        const ranges = [closed, written, beyond];
+        return Promise.all(ranges.flatMap((range) => tokens.map((token) => get(range, token))));
+      });
+      if (got?.some((each) => each !== undefined)) return true;
       const redirected = [{ ...closed, isRedirected: true }];
       for (const reads of [
         [beyond],

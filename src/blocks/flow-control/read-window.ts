@@ -18,7 +18,7 @@ import { PathEstimate } from "./path-estimate.ts";
 
 const MiB = 1024 * 1024;
 const maxPartBytes = 4 * MiB;
-const minWindowBytes = 2 * maxPartBytes;
+export const minWindowBytes = 2 * maxPartBytes;
 /** Parts leave this free for the reads that do not wait. */
 const headroomBytes = 2 * MiB;
 /** With 32 MiB pending for one reader, nats-server 2.9 would slow the worker down for all. */

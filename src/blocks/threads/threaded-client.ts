@@ -11,6 +11,8 @@ import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ThreadPool } from "../../lib/threads/pool.ts";
 import { endWait, waitChannel } from "../../lib/waits.ts";
+import { PathEstimate } from "../flow-control/path-estimate.ts";
+import { minWindowBytes } from "../flow-control/read-window.ts";
 import type { NatsSecurity } from "../nats-connection/access.ts";
 import {
   recycle,
@@ -53,6 +55,8 @@ export class ThreadedBlockClient implements BlockClient {
   readonly #onFilled = new Map<number, (bytes: number) => void>();
   readonly #closing = new AbortController();
   readonly #stopForwarding: (() => void) | undefined;
+  /** Given no round trip, this estimates the bytes of the last two seconds. */
+  readonly #recent = new PathEstimate();
   #lastId = 0;
 
   constructor(options: ThreadedClientOptions) {
@@ -111,7 +115,9 @@ export class ThreadedBlockClient implements BlockClient {
     const { own, sharedBytes } = this.#options;
     const transfer = await this.#transfer(worker, signal);
     signal.throwIfAborted();
-    const thread = this.threads.acquire();
+    // Each thread has a window of its own. A slow link could not empty them all in time.
+    const limit = 1 + Math.floor(this.#recent.bytesAt(performance.now()) / minWindowBytes);
+    const thread = this.threads.acquire(limit);
     const count = Math.ceil(request.length / sharedBufferBytes);
     const buffers = thread && sharedBuffers(count, sharedBytes);
     if (thread === undefined || buffers === undefined) {
@@ -148,6 +154,7 @@ export class ThreadedBlockClient implements BlockClient {
       signal.removeEventListener("abort", cancel);
       this.#onFilled.delete(transfer.id);
       if (!state.isOver) cancel();
+      this.#recent.noteConsumed(done, performance.now());
       void call.then(() => {
         buffers.forEach(recycle);
         thread.release();

@@ -34,6 +34,8 @@ export class PoolThread<Remote extends Functions<Remote>> extends Channel<Remote
   /** The number of callers that have acquired this thread and not released it. */
   users = 0;
   wasUsed = true;
+  /** Equally used threads take turns. */
+  lastTurn = 0;
   readonly ended: Promise<void>;
   readonly #worker: Worker;
 
@@ -67,10 +69,11 @@ export class ThreadPool<Remote extends Functions<Remote>> {
   /** All threads, including those that are starting or ending. */
   readonly threads = new Set<PoolThread<Remote>>();
   readonly #options: ThreadPoolOptions;
-  /** The threads that accept work, least recently acquired first. */
+  /** The threads that accept work, oldest first. */
   readonly #ready = new Set<PoolThread<Remote>>();
   /** Ends when the thread that is starting is ready or has failed. */
   #starting: Promise<void> | undefined;
+  #turns = 0;
   #failures = 0;
   #nextStartMs = 0;
   #sweeper: NodeJS.Timeout | undefined;
@@ -82,14 +85,13 @@ export class ThreadPool<Remote extends Functions<Remote>> {
 
   /**
    * Returns the least used thread, which the caller must `release`, or undefined if none is ready.
-   * Starts another thread if all are in use.
+   * Starts another thread if all are in use. Only the oldest `limit` threads are considered.
    */
-  acquire(): PoolThread<Remote> | undefined {
-    const thread = this.#leastUsed();
-    if (thread?.users !== 0) this.#grow();
+  acquire(limit = Infinity): PoolThread<Remote> | undefined {
+    const thread = this.#leastUsed(limit);
+    if (thread?.users !== 0 && this.threads.size < limit) this.#grow();
     if (thread === undefined) return undefined;
-    this.#ready.delete(thread);
-    this.#ready.add(thread);
+    thread.lastTurn = ++this.#turns;
     return thread.acquire();
   }
 
@@ -115,9 +117,12 @@ export class ThreadPool<Remote extends Functions<Remote>> {
     return this.restart();
   }
 
-  #leastUsed(): PoolThread<Remote> | undefined {
+  #leastUsed(limit = Infinity): PoolThread<Remote> | undefined {
     let least: PoolThread<Remote> | undefined;
-    for (const each of this.#ready) if (each.users < (least?.users ?? Infinity)) least = each;
+    for (const each of this.#ready) {
+      if (limit-- <= 0) break;
+      if (!least || (each.users - least.users || each.lastTurn - least.lastTurn) < 0) least = each;
+    }
     return least;
   }
 

@@ -26,7 +26,11 @@ describe("a pool of threads", function () {
     const threads = await Promise.all([1, 2, 3, 4].map(() => pool.acquireForLong()));
     const [first, second, ...more] = new Set(threads);
     assert.deepEqual([first!.users, second!.users, more], [2, 2, []]);
-    for (const each of [first, first, second]) each!.release();
+    assert.deepEqual(
+      [pool.acquire(1), pool.acquire(1)].map((each) => each === first),
+      [true, true],
+    );
+    for (const each of [first, first, first, first, second]) each!.release();
     await eventually("the idle thread's end", async () => pool.threads.size === 1);
     assert.ok((await second!.call("id")) > 0);
   });

@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { Session } from "../src/client/session/session.ts";
 import { systemClock } from "../src/lib/clock.ts";
 import { silentLogger } from "../src/lib/logger.ts";
+import { wrongThreads } from "./data-threads.ts";
 import { type FaultKind, mountFaults, survivable } from "./faults/kinds.ts";
 import { linesOf, type Operation, writeLines } from "./history.ts";
 import type { ClientOptions, MastersWorkload } from "./masters-workload.ts";
@@ -71,6 +72,8 @@ async function runIn<Input, Output>(
     await writeLines(join(options.directory, "history.jsonl"), history);
     const mayLose = workload.faults?.includes("lose-workers") === true;
     const wrong = [...unhealed, ...(await wrongWith(world, { mayLose }))];
+    const isDue = cluster.config.client.dataThreads !== undefined;
+    wrong.push(...(await wrongThreads(world, { isDue })));
     const violations = workload.judge(history);
     const isWrite = ({ input }: { readonly input: unknown }) => workload.isWrite(input as Input);
     return verdictOf(options, {

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
 import { eventually } from "../../test/support/eventually.ts";
+import { wrongThreads } from "../data-threads.ts";
 import { survivable } from "../faults/kinds.ts";
 import { writeLines } from "../history.ts";
 import type { InflictedFault } from "../nemesis.ts";
@@ -54,7 +55,11 @@ async function runIn(world: World): Promise<Verdict> {
     const mounted = history.filter(({ client }) => world.mountPoints.has(client));
     return verdictOf(options, {
       ...judge(history, faults),
-      wrong: [...wrong, ...(await wrongWith(world, { mayLose: false }))],
+      wrong: [
+        ...wrong,
+        ...(await wrongWith(world, { mayLose: false })),
+        ...(await wrongThreads(world, { isDue: options.operations >= bytes.operations! })),
+      ],
       remark: `${mounted.length} through FUSE, ${stuck.length} stuck`,
     });
   } finally {

@@ -1,4 +1,5 @@
 /** The cluster for the "bytes" workload: small tiers, a local UFS and a bucket. */
+import { remoteMount, withThreads } from "../data-threads.ts";
 import { lacks } from "../lacks.ts";
 import type { Setup } from "../world.ts";
 import { blockSizeBytes } from "./generator.ts";
@@ -22,11 +23,12 @@ export function setupFor(clients: number): Setup {
     mountsBucket: !lacks("s3"),
     // Non-root users get libfuse 2, which splits one system call into several requests.
     mounted: (client) => client % 3 === 2 && !lacks("fuse") && !lacks("netns"),
+    mountEnvironment: (client) => (client % 6 === 2 ? remoteMount : {}),
     settings: {
       // Short enough to expire during a short run.
       master: { workerTimeoutMs: 4000, retiredGraceMs: 5000 },
-      worker: { heartbeatMs: 500, blockSizeBytes },
-      client: { operationTimeoutMs },
+      worker: { heartbeatMs: 500, blockSizeBytes, ...withThreads },
+      client: { operationTimeoutMs, ...withThreads },
       // Keep names on the mount as fresh as they are for other clients.
       fuse: { kernelCacheMs: 0 },
     },

@@ -2,7 +2,9 @@
  * The "descriptors" workload: programs use FUSE mounts whose serving processes are killed and
  * restarted. Lines acknowledged by fsync or close must be in Weir exactly once. A descriptor of an
  * unlinked file must stay readable. A change may fail only with EIO, and only on a killed mount.
+ * Meanwhile each client writes and rereads large files, to keep its mount's data threads busy.
  */
+import { createHash } from "node:crypto";
 import { constants } from "node:fs";
 import { mkdir, open, rmdir, unlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -10,13 +12,14 @@ import { text } from "node:stream/consumers";
 import { WeirClient } from "../../src/client/client.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
+import { remoteMount, withThreads } from "../data-threads.ts";
 import { mayBeKilled, mountFaults } from "../faults/kinds.ts";
 import { groupBy, type Operation, type Violation } from "../history.ts";
 import type { ClientOptions, MastersWorkload } from "../masters-workload.ts";
 
 export type Input =
   | { readonly kind: "append"; readonly file: string; readonly lines: readonly string[] }
-  | { readonly kind: "read-unlinked" | "mkdir-rmdir" }
+  | { readonly kind: "read-unlinked" | "mkdir-rmdir" | "write-large" | "read-large" }
   /** After the faults, without a mount. */
   | { readonly kind: "read-log"; readonly file: string };
 type Options = ClientOptions<Input, string>;
@@ -24,14 +27,22 @@ type Op = Operation<Input, string>;
 
 const unlinkedText = "still here";
 const appendsPerFile = 50;
+const largeBytes = 2 * 2 ** 20;
+const readsPerLargeFile = 4;
 
 export const descriptors: MastersWorkload<Input, string> = {
   seconds: 20,
-  clients: 2,
+  clients: 3,
   faults: mountFaults,
-  setup: { mounted: () => true },
+  setup: {
+    mounted: () => true,
+    mountEnvironment: (client) => (client % 4 < 2 ? remoteMount : {}),
+    settings: { client: withThreads, worker: withThreads },
+  },
   isWrite: ({ kind }) => kind === "append",
-  run,
+  run: async (options) => {
+    await Promise.all([useSmallFiles(options), useLargeFiles(options)]);
+  },
   lastLook: async (options, history) => {
     const { config } = options;
     const client = await WeirClient.connect({ config, logger: silentLogger, name: "last-look" });
@@ -46,7 +57,7 @@ export const descriptors: MastersWorkload<Input, string> = {
   judge: (history) => [...wrongAppends(history), ...history.flatMap(wrongResult)],
 };
 
-async function run(options: Options): Promise<void> {
+async function useSmallFiles(options: Options): Promise<void> {
   const { client, random, isRunning } = options;
   const path = (name: string) => join(options.mountPoint!, name);
   await writeFile(path(`unlinked-${client}`), unlinkedText);
@@ -82,7 +93,33 @@ async function run(options: Options): Promise<void> {
   await unlinked.close();
 }
 
-async function record(options: Options, input: Input, call: () => Promise<string>): Promise<void> {
+async function useLargeFiles(options: Options): Promise<void> {
+  const { client, random, isRunning } = options;
+  const buffer = Buffer.alloc(largeBytes);
+  for (let turn = 0; isRunning(); turn++) {
+    const path = join(options.mountPoint!, `large-${client}-${turn}`);
+    const content = createHash("shake128", { outputLength: largeBytes }).update(path).digest();
+    const write = () => writeFile(path, content).then(() => "");
+    const isWritten = await record(options, { kind: "write-large" }, write);
+    for (let left = isWritten ? readsPerLargeFile : 0; left > 0; left--) {
+      await record(options, { kind: "read-large" }, async () => {
+        const file = await open(path, constants.O_DIRECT);
+        const { bytesRead } = await file.read({ buffer, position: 0 }).finally(() => file.close());
+        return content.equals(buffer.subarray(0, bytesRead)) ? "" : `${bytesRead} other bytes`;
+      });
+    }
+    // This only frees space, and may fail like any other change.
+    await unlink(path).catch(() => undefined);
+    await sleep(random.below(200));
+  }
+}
+
+/** Returns whether the call succeeded. */
+async function record(
+  options: Options,
+  input: Input,
+  call: () => Promise<string>,
+): Promise<boolean> {
   await options.rateLimit();
   const calledNs = process.hrtime.bigint();
   const result = await call().then(
@@ -91,6 +128,7 @@ async function record(options: Options, input: Input, call: () => Promise<string
   );
   const returnedNs = process.hrtime.bigint();
   options.record({ client: options.client, input, calledNs, returnedNs, result });
+  return result.kind === "ok";
 }
 
 function wrongAppends(history: readonly Op[]): Violation[] {
@@ -113,10 +151,12 @@ function wrongResult(operation: Op): Violation[] {
   const { client, input, result } = operation;
   const violation = (explanation: string) => [{ explanation, operations: [operation] }];
   if (result.kind === "ok") {
+    if (input.kind === "read-large" && result.output !== "")
+      return violation("a large file has the wrong content");
     const isWrong = input.kind === "read-unlinked" && result.output !== unlinkedText;
     return isWrong ? violation("an unlinked file has the wrong content") : [];
   }
-  const isChange = input.kind === "append" || input.kind === "mkdir-rmdir";
+  const isChange = ["append", "mkdir-rmdir", "write-large"].includes(input.kind);
   const mayFail = isChange && result.code === "EIO" && mayBeKilled(client);
   return mayFail ? [] : violation(`${input.kind} failed with ${result.code}`);
 }

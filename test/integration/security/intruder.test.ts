@@ -54,7 +54,8 @@ for (const insecure of [false, true]) {
       const directory = mkdtempSync(join(tmpdir(), "weir-intruder-"));
       // Weir must protect its files itself, without help from a private parent directory.
       chmodSync(directory, 0o755);
-      const overrides = { security: { insecure } };
+      const threads = { dataThreads: 2 };
+      const overrides = { security: { insecure }, client: threads, worker: threads };
       cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
       const { config } = cluster;
       admin = await WeirClient.connect({ config, logger: silentLogger, name: "admin" });

@@ -157,9 +157,13 @@ export const attacks: Attack[] = [
     goal: "plant forged bytes that the admin reads from a read-only mount",
     async run(scene) {
       const { open } = await mountFiles(scene);
-      for (const token of [undefined, open.token]) {
+      const ways = [undefined, open.token].flatMap((token) => [
+        { token },
+        { token, isLarge: true },
+      ]);
+      for (const way of ways) {
         await overNats(scene, async (blocks, worker) => {
-          const options = { resumeAt: 0, token, signal: AbortSignal.timeout(limits.deadlineMs) };
+          const options = { resumeAt: 0, ...way, signal: AbortSignal.timeout(limits.deadlineMs) };
           const writer = await blocks.openBlockFile([worker], open.blockFile, options);
           await writer.write(Buffer.from(forged));
           await writer.close({ keep: true });

@@ -1,4 +1,5 @@
 /** Attacks with a bare NATS client. The intruder is even told the victim's random connection id. */
+import assert from "node:assert/strict";
 import { text } from "node:stream/consumers";
 import { connect, type Msg, type NatsConnection } from "nats";
 import { encodeMessage, streamOfInbox } from "../../../../src/blocks/messages.ts";
@@ -14,7 +15,9 @@ import {
   openBlockConnection,
 } from "../../../support/block-connection.ts";
 import { eventually } from "../../../support/eventually.ts";
+import { firstReadOf, readText } from "../../../support/raw-blocks.ts";
 import type { Attack, Scene } from "../attack.ts";
+import { overNats as withBlockClient } from "./blocks.ts";
 
 const root = "weir.weir";
 const content = "only for the admin";
@@ -81,6 +84,34 @@ async function adminsFile({ cluster, admin, name, closeLater }: NatsScene) {
   return () => text(reader.readFile(`/${name}`));
 }
 
+/** Writes and reads a large private file as the admin, until data threads have carried it. */
+async function moveOnThreads({ cluster, name, closeLater }: NatsScene): Promise<void> {
+  const large = content.repeat(40_000);
+  const messages: unknown[] = [];
+  const logger = { ...silentLogger, info: (...line: unknown[]) => void messages.push(...line) };
+  const config = { ...cluster.config, client: { ...cluster.config.client, shortCircuit: false } };
+  const client = closeLater(await WeirClient.connect({ config, logger, name }));
+  await client.writeFile(`/${name}`, Buffer.from(large), { mode: 0o600, writeType: "MUST_CACHE" });
+  assert.ok(messages.includes("data thread started"));
+  const url = new URL("/metrics", String((await cluster.workers[0]!.ready())["metricsUrl"]));
+  const threadBytes = async () =>
+    /^weir_worker_data_thread_bytes_total.*/m.exec(await (await fetch(url)).text())![0];
+  const before = await threadBytes();
+  await eventually("a thread of the worker to send the file", async () => {
+    await text(client.readFile(`/${name}`));
+    return (await threadBytes()) !== before;
+  });
+}
+
+/** Returns a function that tells whether the intruder has overheard the admin's content. */
+async function eavesdrop({ nats }: NatsScene): Promise<() => Promise<boolean>> {
+  let hasHeard = false;
+  for (const subject of [">", `${root}.w.>`, `${root}.r.>`, `${root}.r.*.*`, "*.*.*.*.1"]) {
+    await listen(nats, subject, (message) => (hasHeard ||= message.string().includes(content)));
+  }
+  return () => nats.flush().then(() => hasHeard);
+}
+
 /** Opens an inbox of the admin. `wasReached` tells whether anything has been sent to it. */
 async function adminsInbox({ cluster, closeLater }: NatsScene) {
   const connection = closeLater(await openBlockConnection(cluster.config, cluster.credentials()));
@@ -100,13 +131,22 @@ async function adminsInbox({ cluster, closeLater }: NatsScene) {
 export const attacks: Attack[] = [
   overNats("eavesdrop on the admin's read", async (scene) => {
     const read = await adminsFile(scene);
-    let heard = "";
-    for (const subject of [">", `${root}.r.>`, `${root}.r.*.*`, "*.*.*.*.1"]) {
-      await listen(scene.nats, subject, (message) => (heard += message.string()));
-    }
+    const hasHeard = await eavesdrop(scene);
     await read();
-    await scene.nats.flush();
-    return heard.includes(content);
+    return hasHeard();
+  }),
+
+  overNats("eavesdrop on data threads", async (scene) => {
+    const hasHeard = await eavesdrop(scene);
+    await moveOnThreads(scene);
+    return hasHeard();
+  }),
+
+  overNats("read another user's block from data threads", async (scene) => {
+    await moveOnThreads(scene);
+    const read = { ...(await firstReadOf(scene.admin, `/${scene.name}`)), token: undefined };
+    const stolen = await withBlockClient(scene, (blocks, worker) => readText(blocks, worker, read));
+    return stolen?.includes(content) === true;
   }),
 
   overNats("subscribe to an inbox of the admin", async (scene) =>

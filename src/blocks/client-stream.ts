@@ -14,6 +14,7 @@ import {
   inboxRoot,
   type Message,
   streamOfInbox,
+  threadSubject,
   workerSubject,
 } from "./messages.ts";
 
@@ -37,7 +38,7 @@ export class ClientStream {
   readonly #options: StreamOptions;
   readonly #inbox: Inbox;
   readonly #root: string;
-  readonly #flow: string;
+  #flow: string;
   readonly #ticker: NodeJS.Timeout;
   readonly #tickMs: number;
   #tickedAt = performance.now();
@@ -82,6 +83,12 @@ export class ClientStream {
       encodeMessage(header),
       this.#inbox.subject,
     );
+  }
+
+  /** Sends all further messages to the worker's data thread. */
+  continueOnThread(): void {
+    const { clusterName, worker } = this.#options;
+    this.#flow = threadSubject(clusterName, worker, this.#inbox.subject);
   }
 
   /** Sends a message without data to the worker. @throws WeirError `Unavailable` */

@@ -38,7 +38,7 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
         signal,
         closing: closing.signal,
       }),
-    openBlockFile: (chain, blockFile, { resumeAt, token, signal, degrade, silenceMs }) =>
+    openBlockFile: (chain, blockFile, { resumeAt, token, signal, degrade, silenceMs, isLarge }) =>
       openWriter({
         pool,
         clusterName,
@@ -46,6 +46,7 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
         blockFile,
         resumeAt,
         token,
+        isLarge,
         degrade: degrade ?? false,
         deadlineMs: silenceMs ?? deadlineMs,
         signal,

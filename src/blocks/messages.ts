@@ -6,6 +6,7 @@
  * - `weir.C.w.W.read.CONNECTION.STREAM`, `weir.C.w.W.open.CONNECTION.STREAM`: requests
  * - `weir.C.w.W.put.CONNECTION.STREAM`: a `put`, which is answered by `stored` or `error`
  * - `weir.C.w.W.flow.CONNECTION.STREAM`: messages to the worker on an open stream
+ * - `weir.C.w.W-thread.flow.CONNECTION.STREAM`: the same, for a write that a data thread receives
  * - `weir.C.r.CONNECTION.STREAM`: inboxes
  *
  * NATS lets a client use only its own CONNECTION (security/nats-logins/account.ts). It does not
@@ -78,12 +79,19 @@ export const header = union({
     chain: list(worker),
     silenceMs: optional(unsigned()),
     token: appended(blockToken),
+    isLarge: appended(boolean),
   },
   /**
    * Acknowledges `open`. `holders` lists the workers that are storing the data. `trouble` explains
-   * why any other requested worker was dropped.
+   * why any other requested worker was dropped. With `isOnThread`, further messages must go to
+   * `threadSubject`.
    */
-  opened: { credit: unsigned(), holders: list(worker), trouble: optional(text) },
+  opened: {
+    credit: unsigned(),
+    holders: list(worker),
+    trouble: optional(text),
+    isOnThread: appended(boolean),
+  },
   /**
    * `offset` is a position in the block (reads) or in the block file (writes); `last` ends a read.
    * `ufsMs` is the time that the worker has waited for the UFS since the previous chunk.
@@ -177,6 +185,11 @@ export function decodeMessage(body: Uint8Array): Message {
 
 export function workerSubject(clusterName: string, id: WorkerId): string {
   return `weir.${clusterName}.w.${id}`;
+}
+
+/** Returns the subject on which a data thread receives a stream. The main thread does not get it. */
+export function threadSubject(clusterName: string, id: WorkerId, inbox: string): string {
+  return `${workerSubject(clusterName, id)}-thread.flow.${streamOfInbox(inbox)}`;
 }
 
 export function inboxRoot(clusterName: string): string {

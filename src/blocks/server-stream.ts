@@ -40,6 +40,7 @@ export class ServerStream {
   /** Deadline of the running I/O operation; infinite if there is none. */
   #dueAt = Number.POSITIVE_INFINITY;
   #ended = false;
+  #relay: ((kind: "alive" | "cancel") => void) | undefined;
   /** Whether a data thread's chunks could overtake some that were sent on this connection. */
   #needsFlush = false;
 
@@ -75,13 +76,23 @@ export class ServerStream {
     this.#dueAt = Number.POSITIVE_INFINITY;
   }
 
+  /**
+   * Leaves keep-alives and timeouts to a data thread, and returns the inbox. `relay` gets an abort,
+   * and the keep-alives that the client sends before it learns the thread's subject.
+   */
+  handOver(relay: (kind: "alive" | "cancel") => void): string {
+    clearInterval(this.#ticker);
+    this.#relay = relay;
+    return this.#inbox;
+  }
+
   receive(message: Message): void {
     this.#silentTicks = 0;
     if (message.header.kind === "cancel") {
       this.abort(new WeirError("Cancelled", "The client cancelled the stream"));
     } else if (message.header.kind !== "alive") {
       this.onMessage(message);
-    }
+    } else this.#relay?.("alive");
   }
 
   /** Sends a response, or aborts the stream if NATS is unreachable. */
@@ -129,6 +140,7 @@ export class ServerStream {
 
   abort(reason: Error): void {
     this.#abort.abort(reason);
+    this.#relay?.("cancel");
     this.end();
   }
 

@@ -12,7 +12,7 @@ import type { BlockToken } from "../security/block-tokens.ts";
 import { createBlockClient } from "./client.ts";
 import type { BlockConnection } from "./nats-connection/connection.ts";
 import type { ConnectionPool } from "./nats-connection/pool.ts";
-import type { CreditPool } from "./flow-control/credit.ts";
+import type { CreditPool, CreditShare } from "./flow-control/credit.ts";
 import {
   decodeMessage,
   encodeMessage,
@@ -32,10 +32,25 @@ import type { BlockService, BlockUser, Turn } from "./types.ts";
 import { UserStreams } from "./flow-control/user-streams.ts";
 import { PutServer } from "./write/put.ts";
 
+/** A write stream that has not been opened yet. */
+export interface LargeWrite
+  extends Pick<ServeBlocksOptions, "clusterName" | "worker" | "service" | "attemptTimeoutMs"> {
+  readonly header: OpenHeader;
+  readonly stream: ServerStream;
+  readonly turn: Turn;
+  /** Returns whether the worker has several users at present. */
+  readonly isShared: () => boolean;
+}
+
 /** A worker's data threads. */
 export interface ServerThreads extends SendingThreads {
-  /** The total time for which at least one of them has been moving data. */
+  /** The total time for which they have been moving data. */
   readonly busyMs: number;
+  /**
+   * Runs `serveWrite` on a thread. Returns false if none can take the stream.
+   * @throws WeirError `Unavailable` if the thread dies
+   */
+  write(write: LargeWrite): Promise<boolean>;
 }
 
 export interface ServeBlocksOptions {
@@ -110,10 +125,14 @@ export function serveBlocks(
     }
     const wait = { waitMs: deadlineMs ?? 10_000, behind, signal: stream.signal };
     const slot = await slots?.open(wait);
+    let share: CreditShare | undefined;
     try {
-      const share = await connection.credit.open(wait);
+      share = await connection.credit.open(wait);
+      if (header.isLarge && (await threads?.write({ header, stream, turn, isShared, ...options })))
+        return;
       await serveWrite({ worker, service, client, turn }, header, stream, share);
     } finally {
+      share?.close();
       slot?.close();
     }
   };

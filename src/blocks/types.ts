@@ -149,6 +149,9 @@ export interface BlockUser {
 /** Waits until a request may transfer `bytes`. Call the result when that is done. */
 export type Turn = (bytes: number) => Leave | Promise<Leave>;
 
+/** The largest piece that is read or stored in one turn, while a worker has several users. */
+export const maxTurnBytes = 512 * 1024;
+
 /** A file of a batch takes about as long as transferring this many more bytes. */
 export const fileCostBytes = 16 * 1024;
 
@@ -196,6 +199,7 @@ export interface BlockFileSink {
    * do. If no disk accepts the block file, it stays in memory. This gives no durability.
    */
   preferDisk?(): Promise<void>;
+  /** The caller may reuse the chunk once this has succeeded. */
   append(chunk: Uint8Array): Promise<void>;
   /** Makes appended bytes readable. With `sync`, also fsyncs them on a disk tier. */
   flush(options: FlushOptions): Promise<void>;

@@ -9,14 +9,13 @@ import type { SendingThreads, ServerStream } from "../server-stream.ts";
 import {
   type BlockService,
   blockFileName,
+  maxTurnBytes,
   type Sent,
   type StoredSender,
   type Turn,
 } from "../types.ts";
 
-/** The largest piece that is read from storage in one turn. */
-const maxTurnBytes = 512 * 1024;
-/** The same for stored ranges, while no other user would wait behind them. */
+/** Replaces `maxTurnBytes` for stored ranges, while no other user would wait behind them. */
 const maxLoneTurnBytes = 4 * 1024 * 1024;
 
 interface ReadServer {

@@ -10,6 +10,7 @@ import { bufferChecksumOf, checksummed } from "../../lib/codec/chunk-checksums.t
 import { chunkCost, type CreditShare, smallestChunkBytes } from "../flow-control/credit.ts";
 import { WriteWindow } from "../flow-control/write-window.ts";
 import type { Message, OpenHeader } from "../messages.ts";
+import { recycle } from "../nats-connection/message-buffers.ts";
 import type { ServerStream } from "../server-stream.ts";
 import {
   type BlockClient,
@@ -22,10 +23,12 @@ import {
 
 export interface WriteServer {
   readonly worker: WorkerId;
-  readonly service: BlockService;
+  readonly service: Pick<BlockService, "openBlockFile">;
   /** Forwards data to the downstream workers. */
   readonly client: BlockClient;
   readonly turn: Turn;
+  /** Whether the stream is received on a data thread's subject. */
+  readonly isOnThread?: boolean;
 }
 
 /** Maximum number of queued messages other than chunks, which flow control does not limit. */
@@ -131,7 +134,7 @@ class ServedWrite {
   }
 
   async open(): Promise<void> {
-    const { blockFile, resumeAt, token, chain, silenceMs } = this.#request;
+    const { blockFile, resumeAt, token, chain, silenceMs, isLarge } = this.#request;
     this.#stream.startIoTimeout();
     this.#sink = await this.#server.service.openBlockFile(blockFile, { resumeAt, token });
     this.#stream.stopIoTimeout();
@@ -142,6 +145,7 @@ class ServedWrite {
           resumeAt,
           signal,
           degrade: true,
+          isLarge,
           silenceMs: silenceMs && Math.min(silenceMs, longestSilenceMs),
         };
         this.#next = await this.#server.client.openBlockFile(chain, blockFile, {
@@ -151,7 +155,8 @@ class ServedWrite {
       });
     }
     const credit = this.#window.open();
-    this.#stream.send({ kind: "opened", credit, ...this.#chainStatus() });
+    const { isOnThread } = this.#server;
+    this.#stream.send({ kind: "opened", credit, isOnThread, ...this.#chainStatus() });
   }
 
   async handle({ header, payload }: Message): Promise<void> {
@@ -221,6 +226,7 @@ class ServedWrite {
       () => sink.append(chunk),
       (next) => next.write(chunk),
     );
+    recycle(chunk);
     const grant = this.#window.consumed(chunkCost(chunk.length));
     if (grant !== undefined) this.#stream.send({ kind: "grant", ...grant });
   }

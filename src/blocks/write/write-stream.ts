@@ -30,6 +30,7 @@ export interface OpenOptions {
   readonly blockFile: BlockFileId;
   readonly resumeAt: number;
   readonly token?: BlockToken | undefined;
+  readonly isLarge?: boolean | undefined;
   readonly degrade: boolean;
   readonly deadlineMs: number;
   readonly signal: AbortSignal;
@@ -110,11 +111,11 @@ class StreamWriter implements BlockFileWriter {
   }
 
   async open(): Promise<void> {
-    const { blockFile, resumeAt, token, chain, deadlineMs } = this.#options;
+    const { blockFile, resumeAt, token, chain, deadlineMs, isLarge } = this.#options;
     await this.#call((id) => {
       if (id !== 0) throw new WeirError("Internal", `${this.#operation}: it is already open`);
       const next = { chain: chain.slice(1), silenceMs: Math.ceil(deadlineMs) };
-      this.#stream.request("open", { kind: "open", blockFile, resumeAt, token, ...next });
+      this.#stream.request("open", { kind: "open", blockFile, resumeAt, token, isLarge, ...next });
     });
   }
 
@@ -255,6 +256,7 @@ class StreamWriter implements BlockFileWriter {
 
   #receive({ header }: Message): void {
     if (header.kind === "opened") {
+      if (header.isOnThread === true) this.#stream.continueOnThread();
       this.#window.grant(header.credit, header.credit);
       this.#answer(0, header);
     } else if (header.kind === "done") {

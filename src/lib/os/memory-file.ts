@@ -1,7 +1,8 @@
 /**
  * A file in a memory tier. Calls are synchronous, because the thread pool would add more latency
- * than the I/O itself. Only freeing large files is asynchronous. Long sequences of calls block the
- * event loop, so do not use this class for bulk transfers.
+ * than the I/O itself. Only freeing large files and writing a data thread's batches are
+ * asynchronous. Long sequences of calls block the event loop, so do not use this class for
+ * bulk transfers.
  */
 import {
   close,
@@ -10,6 +11,7 @@ import {
   ftruncate,
   openSync,
   readSync,
+  write,
   writeSync,
   writevSync,
 } from "node:fs";
@@ -35,7 +37,10 @@ export class MemoryFile implements TierFile {
     return { bytesRead: readSync(this.fd, buffer, offset, length, position) };
   }
 
+  /** Must complete before `close` is called. */
   async write(bytes: Uint8Array, offset: number, length: number, position: number) {
+    if (bytes.buffer instanceof SharedArrayBuffer)
+      return await promisify(write)(this.fd, bytes, offset, length, position);
     return { bytesWritten: writeSync(this.fd, bytes, offset, length, position) };
   }
 

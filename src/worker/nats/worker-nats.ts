@@ -5,7 +5,7 @@ import {
   type NatsServer,
 } from "../../blocks/nats-connection/access.ts";
 import { BlockConnection } from "../../blocks/nats-connection/connection.ts";
-import { ConnectionPool } from "../../blocks/nats-connection/pool.ts";
+import { ConnectionPool, type PoolOptions } from "../../blocks/nats-connection/pool.ts";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -80,7 +80,7 @@ export async function openNats(options: Options): Promise<WorkerNats> {
     security: securityOf((account) => account.workerLogin(client.name)),
   };
   const connection: BlockConnection = new BlockConnection({ ...own, staysConnected: true });
-  const peers = new ConnectionPool({
+  const others: PoolOptions = {
     ...client,
     workers: {
       get: (id) => workerList.known.get(id),
@@ -88,9 +88,10 @@ export async function openNats(options: Options): Promise<WorkerNats> {
     },
     security: securityOf((account) => account.clientLogin(client.name, Date.now() + peerLoginMs)),
     credit: connection.credit,
-  });
+  };
+  const peers = new ConnectionPool(others);
   const maxThreads = worker.dataThreads ?? defaultDataThreads();
-  const dataThreads = new DataThreads({ maxThreads, own, logger });
+  const dataThreads = new DataThreads({ maxThreads, own, peers: others, logger });
   return {
     advertised: { url: worker.nats.url ?? url, name },
     connection,

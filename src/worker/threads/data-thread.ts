@@ -1,10 +1,14 @@
-/** The entry point of a worker's data thread. It has its own connection to the worker's server. */
-import { connectTimeoutMs } from "../../blocks/nats-connection/access.ts";
+/** The entry point of a worker's data thread. It has its own NATS connections. */
+import { connectTimeoutMs, type NatsServer } from "../../blocks/nats-connection/access.ts";
 import { BlockConnection } from "../../blocks/nats-connection/connection.ts";
+import { ConnectionPool } from "../../blocks/nats-connection/pool.ts";
 import { sendStored } from "../../blocks/read/send-stored.ts";
 import { threadCredentials } from "../../blocks/threads/security.ts";
 import { checksummedBytes } from "../../lib/codec/crc32.ts";
 import { serveThread } from "../../lib/threads/pool.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import { openBatchingSink } from "./batching-sink.ts";
+import { writeReceiver } from "./receive-write.ts";
 import type { MainFunctions, ThreadFunctions, ThreadSettings } from "./functions.ts";
 
 serveThread<ThreadSettings, MainFunctions>(({ settings, main, logger }): ThreadFunctions => {
@@ -12,18 +16,45 @@ serveThread<ThreadSettings, MainFunctions>(({ settings, main, logger }): ThreadF
   const credentials = trust && threadCredentials(trust);
   const security = credentials && { credentials, login: () => main.call("ownLogin") };
   const connection = new BlockConnection({ name, server, security, logger });
+  const servers = new Map<WorkerId, NatsServer | undefined>();
+  const refresh = async (): Promise<void> => {
+    const ids = [...servers.keys()];
+    for (const [i, found] of (await main.call("locate", ids)).entries())
+      servers.set(ids[i]!, found);
+  };
+  const peers = new ConnectionPool({
+    name,
+    logger,
+    workers: { get: (id) => ({ nats: servers.get(id) }), refresh },
+    security: credentials && { credentials, login: (peer) => main.call("peerLogin", peer) },
+  });
+  const writes = writeReceiver(connection, peers, logger);
   let reportedBytes = 0;
-  const reportChecksums = (): void => {
+  let reportedMs = 0;
+  const report = (): number => {
     Atomics.add(settings.checksummedBytes, 0, BigInt(checksummedBytes() - reportedBytes));
     reportedBytes = checksummedBytes();
+    const busyMs = performance.eventLoopUtilization().active - reportedMs;
+    reportedMs += busyMs;
+    return busyMs;
   };
   return {
     revoke: (ids) => void credentials?.revocations.add(ids),
     send: async (range, destination) => {
       await connection.ready(connectTimeoutMs);
       await sendStored(connection, range, destination);
-      reportChecksums();
+      report();
       await connection.flush();
     },
+    connect: () => connection.ready(connectTimeoutMs),
+    write: async (transfer) => {
+      const [next] = transfer.header.chain;
+      if (next !== undefined) servers.set(next, transfer.nextServer);
+      report();
+      await writes.serve(transfer, () => openBatchingSink(main, transfer, report));
+      // A writer can name any number of workers that do not exist.
+      if (next !== undefined && servers.get(next) === undefined) servers.delete(next);
+    },
+    relay: writes.relay,
   };
 });

@@ -3,18 +3,26 @@
  * thread keeps authorization, fairness and all state of the storage.
  */
 import type { NatsAccess } from "../../blocks/nats-connection/access.ts";
+import type { PoolOptions } from "../../blocks/nats-connection/pool.ts";
 import type { Destination } from "../../blocks/read/send-stored.ts";
-import type { ServerThreads } from "../../blocks/server.ts";
+import type { LargeWrite, ServerThreads } from "../../blocks/server.ts";
 import { forwardRevocations, trustOf } from "../../blocks/threads/security.ts";
 import type { StoredRange } from "../../blocks/types.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { ThreadPool } from "../../lib/threads/pool.ts";
+import { type PoolThread, ThreadPool } from "../../lib/threads/pool.ts";
 import type { MainFunctions, ThreadFunctions, ThreadSettings } from "./functions.ts";
+import { SharedBuffers } from "./shared-buffers.ts";
+import { ThreadedWrite } from "./threaded-write.ts";
+
+/** Each holds a shared buffer. Further writes stay on the main thread. */
+const writesPerThread = 8;
 
 export interface DataThreadsOptions {
   readonly maxThreads: number;
   /** How the worker connects to its own server. */
   readonly own: NatsAccess & { readonly name: string };
+  /** How it finds and connects to those of other workers. */
+  readonly peers: Pick<PoolOptions, "workers" | "security">;
   readonly logger: Logger;
 }
 
@@ -26,10 +34,14 @@ export class DataThreads implements ServerThreads {
   readonly #checksummedBytes = new BigUint64Array(new SharedArrayBuffer(8));
   readonly #closing = new AbortController();
   readonly #stopForwarding: (() => void) | undefined;
-  /** The number of transfers in flight, since when there has been one, and the total before. */
+  /** The number of reads in flight, since when there has been one, and the total before. */
   readonly #busy = { count: 0, sinceMs: 0, totalMs: 0 };
+  readonly #workers: PoolOptions["workers"];
+  readonly #writes = new Map<number, ThreadedWrite>();
+  readonly #writeBuffers: SharedBuffers;
+  #lastId = 0;
 
-  constructor({ maxThreads, own, logger }: DataThreadsOptions) {
+  constructor({ maxThreads, own, peers, logger }: DataThreadsOptions) {
     const { name, server, security } = own;
     const settings = (): ThreadSettings => ({
       name,
@@ -39,7 +51,21 @@ export class DataThreads implements ServerThreads {
     });
     const functions: MainFunctions = {
       ownLogin: () => security!.login(server.name, this.#closing.signal),
+      peerLogin: (peer) => peers.security!.login(peer, this.#closing.signal),
+      locate: (ids) =>
+        peers.workers.refresh().then(() => ids.map((id) => peers.workers.get(id)?.nats)),
+      open: (id) => this.#writes.get(id)!.open(),
+      append: (id, batch) =>
+        this.#writes.get(id)!.append(batch, (bytes) => {
+          this.movedBytes += bytes;
+          this.#busy.totalMs += (batch.busyMs * bytes) / (batch.to - batch.from);
+        }),
+      preferDisk: (id) => this.#writes.get(id)!.run(async (sink) => sink.preferDisk?.()),
+      flush: (id, options) => this.#writes.get(id)!.run((sink) => sink.flush(options)),
+      close: (id, options) => this.#writes.get(id)!.run((sink) => sink.close(options)),
     };
+    this.#workers = peers.workers;
+    this.#writeBuffers = new SharedBuffers(writesPerThread * maxThreads);
     const module = "worker/threads/data-thread";
     this.maxThreads = maxThreads;
     this.pool = new ThreadPool({ module, maxThreads, settings, functions, logger });
@@ -69,10 +95,46 @@ export class DataThreads implements ServerThreads {
     }
   }
 
+  async write(write: LargeWrite): Promise<boolean> {
+    if (this.#writeBuffers.isExhausted) return false;
+    return await this.#writeBuffers.lend(async (buffer) => {
+      const thread = await this.pool.acquireForLong();
+      try {
+        const isReady = await thread?.call("connect").then(
+          () => true,
+          () => false,
+        );
+        if (isReady === true) await this.#writeOn(thread!, write, buffer);
+        return isReady === true;
+      } finally {
+        thread?.release();
+      }
+    });
+  }
+
   close(): Promise<void> {
     this.#closing.abort();
     this.#stopForwarding?.();
     return this.pool.close();
+  }
+
+  async #writeOn(thread: PoolThread<ThreadFunctions>, write: LargeWrite, buffer: Uint8Array) {
+    const { clusterName, worker, header, stream, attemptTimeoutMs } = write;
+    stream.signal.throwIfAborted();
+    const id = ++this.#lastId;
+    const threaded = new ThreadedWrite(write, buffer);
+    this.#writes.set(id, threaded);
+    const inbox = stream.handOver((kind) => thread.notify("relay", id, { kind }));
+    const [next] = header.chain;
+    const nextServer = next === undefined ? undefined : this.#workers.get(next)?.nats;
+    const transfer = { id, clusterName, worker, inbox, header, nextServer, attemptTimeoutMs };
+    try {
+      await thread.call("write", { buffer, ...transfer });
+    } finally {
+      this.#writes.delete(id);
+      await threaded.end();
+    }
+    stream.end();
   }
 
   #countBusy(change: 1 | -1): void {

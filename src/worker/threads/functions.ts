@@ -2,7 +2,10 @@
 import type { NatsServer } from "../../blocks/nats-connection/access.ts";
 import type { Destination } from "../../blocks/read/send-stored.ts";
 import type { RevocationFunctions, ThreadTrust } from "../../blocks/threads/security.ts";
-import type { StoredRange } from "../../blocks/types.ts";
+import type { OpenHeader } from "../../blocks/messages.ts";
+import type { WorkerId } from "../../lib/ids.ts";
+import type { BlockToken } from "../../security/block-tokens.ts";
+import type { FlushOptions, StoredRange } from "../../blocks/types.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 
 export interface ThreadSettings {
@@ -16,12 +19,52 @@ export interface ThreadSettings {
   readonly checksummedBytes: BigUint64Array;
 }
 
+/** A write stream that a thread takes over. */
+export interface WriteTransfer {
+  readonly id: number;
+  readonly clusterName: string;
+  readonly worker: WorkerId;
+  readonly inbox: string;
+  readonly header: OpenHeader;
+  /** The server of the chain's next worker, if it is known. */
+  readonly nextServer: NatsServer | undefined;
+  readonly attemptTimeoutMs: number | undefined;
+  /** Shared memory for the batches. */
+  readonly buffer: Uint8Array;
+}
+
+/** Verified bytes [from, to) of a write's buffer. */
+export interface Batch {
+  readonly from: number;
+  readonly to: number;
+  /** As from `chunkChecksumsOf`, at the bytes' position in the block file. */
+  readonly crcs: readonly number[];
+  /** The time that the thread has spent on them. */
+  readonly busyMs: number;
+}
+
 export interface ThreadFunctions extends RevocationFunctions {
   /** Runs `sendStored`, and waits until the NATS server has the chunks. */
   send(range: StoredRange, destination: Destination): Promise<void>;
+  /** Waits for the connection to the worker's own server. */
+  connect(): Promise<void>;
+  /** Serves the stream until it ends, and reports its errors to the writer. */
+  write(transfer: WriteTransfer): Promise<void>;
+  /** Passes on a message that the main thread has received for a write. */
+  relay(id: number, header: { readonly kind: "alive" | "cancel" }): void;
 }
 
 export interface MainFunctions {
   /** Issues a login for the worker's own server. */
   ownLogin(): Promise<NatsLogin>;
+  /** Issues a login for the named server of another worker. */
+  peerLogin(server: string): Promise<NatsLogin>;
+  /** Asks the masters for the current servers of these workers. */
+  locate(workers: readonly WorkerId[]): Promise<(NatsServer | undefined)[]>;
+  /** Opens a write's sink, and returns its `downstreamToken`. The other calls use that sink. */
+  open(id: number): Promise<BlockToken | undefined>;
+  append(id: number, batch: Batch): Promise<void>;
+  preferDisk(id: number): Promise<void>;
+  flush(id: number, options: FlushOptions): Promise<void>;
+  close(id: number, options: { keep: boolean }): Promise<void>;
 }

@@ -42,7 +42,11 @@ describe("a large write", function () {
       quotaBytes: { MEM: 320 * MiB, SSD: 320 * MiB },
       // The scrubber would add checksum passes of its own.
       overrides: { worker: { scrubBytesPerSecond: 0 }, master: { retiredGraceMs: 500 } },
-      environmentOf: (name) => ({ WEIR_WORKER_ZONE: zones[name] ?? "" }),
+      environmentOf: (name) => ({
+        WEIR_WORKER_ZONE: zones[name] ?? "",
+        // Every write has a replica in each zone, so it covers both paths.
+        WEIR_WORKER_DATA_THREADS: zones[name] === "b" ? "1" : "0",
+      }),
     });
     client = await connect(true);
   });
@@ -104,6 +108,10 @@ describe("a large write", function () {
         assert.ok(costs.disks >= replicas && costs.tiers <= 1.05 * replicas, message);
         assert.ok(costs.clientPasses >= 1 && costs.clientPasses <= 1.05, message);
         assert.ok(costs.workerPasses <= ((shortCircuit ? 0 : 1) + 0.05) * replicas, message);
+        assert.equal(
+          await total("data_thread_bytes_total"),
+          shortCircuit ? 0 : count * piece.length,
+        );
         assert.ok((await total("block_files")) > replicas);
         await file.close();
       } finally {

@@ -18,11 +18,15 @@ export type ThreadedWorker = Awaited<ReturnType<typeof startThreadedWorker>>;
 export async function startThreadedWorker(
   url: string,
   id: number,
-  { medium, maxThreads }: { medium: "MEM" | "SSD"; maxThreads: number },
+  {
+    medium,
+    maxThreads,
+    quotaBytes = 8 * stripeBytes,
+  }: { medium: "MEM" | "SSD"; maxThreads: number; quotaBytes?: number },
 ) {
   const worker = id as WorkerId;
   const root = await temporaryDirectory();
-  const tier = { medium, directories: [join(root.path, "tier")], quotaBytes: 8 * stripeBytes };
+  const tier = { medium, directories: [join(root.path, "tier")], quotaBytes };
   const { blockStore, writers } = await openStore([tier], 1, stripeBytes);
   const ufs = await openUfs({ uri: `file://${root.path}`, readOnly: false, options: {} });
   const mounts = { get: () => Promise.resolve(ufs) };
@@ -31,7 +35,8 @@ export async function startThreadedWorker(
   const own = { server: { url, name: "test" }, name: "worker", logger };
   const connection = new BlockConnection(own);
   const peers = poolOf(() => own.server);
-  const threads = new DataThreads({ maxThreads, own, logger });
+  const workers = { get: () => ({ nats: own.server }), refresh: async () => undefined };
+  const threads = new DataThreads({ maxThreads, own, peers: { workers }, logger });
   const served = serveBlocks(connection, { clusterName, worker, service, peers, threads, logger });
   await connection.subscribed(10_000);
   return {

@@ -182,6 +182,8 @@ export const attacks: Attack[] = [
     const worker = scene.closeLater(await connect(options));
     const subjects: string[] = [];
     await listen(worker, `${root}.w.0.>`, ({ subject }) => subjects.push(subject));
+    await listen(worker, `${root}.w.0-thread.>`, ({ subject }) => subjects.push(subject));
+    scene.nats.publish(`${root}.w.0-thread.flow.${stream}`, alive);
     for (const action of ["read", "open", "flow"]) {
       scene.nats.publish(`${root}.w.0.${action}.${stream}`, alive);
     }

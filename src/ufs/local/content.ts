@@ -5,6 +5,7 @@ import { type FileHandle, link, lstat, open, rename, unlink } from "node:fs/prom
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { ignoring, writeAll, syncPath } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { handOver } from "../../lib/disposable-buffers.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
@@ -67,7 +68,7 @@ export async function* readOpened(
     }
     if (bytesRead === 0) return;
     offset += bytesRead;
-    yield buffer.subarray(0, bytesRead);
+    yield handOver(buffer.subarray(0, bytesRead));
     if (offset >= end) return;
   }
 }

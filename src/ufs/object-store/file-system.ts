@@ -8,8 +8,10 @@
  * 2. At most two upload parts of an object are in memory.
  * 3. Credentials never appear in messages or URIs.
  */
+import { IncomingMessage } from "node:http";
 import { Readable } from "node:stream";
 import pMap from "p-map";
+import { handOver } from "../../lib/disposable-buffers.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
@@ -234,7 +236,7 @@ export class ObjectFileSystem implements UnderFileSystem {
           received += chunk.length;
           offset += chunk.length;
           length -= chunk.length;
-          yield chunk;
+          yield body.chunks instanceof IncomingMessage ? handOver(chunk) : chunk;
         }
         requireComplete(length, operation);
       } catch (thrown) {

@@ -41,7 +41,7 @@ export class FetchTable {
     fetches.delete(fetch);
     if (fetches.size === 0) this.#byStripe.delete(stripe);
     // Slow readers continue from the disk, so that they tie up no more than a page.
-    if (fetch.to - fetch.from > pageBytes) fetch.chunks = [];
+    if (fetch.to - fetch.from > pageBytes) fetch.release();
   }
 
   /** Postpones the removal of a fetch that has all its bytes. */

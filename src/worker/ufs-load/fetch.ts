@@ -1,7 +1,9 @@
 /** Fetches of adjacent pages, and the queue that bounds their memory. */
 import { setMaxListeners } from "node:events";
+import { recycle } from "../../blocks/nats-connection/message-buffers.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import type { Demand, Sent } from "../../blocks/types.ts";
+import { dispose } from "../../lib/disposable-buffers.ts";
 import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
@@ -62,6 +64,16 @@ export class Fetch {
     this.chunks.push(chunk);
     this.end += chunk.length;
     this.wake();
+  }
+
+  /** Gives up the bytes. Readers have only copies of them. */
+  release(): void {
+    const { chunks } = this;
+    this.chunks = [];
+    // A write that has timed out may still read them.
+    if (this.refusal !== undefined) return;
+    for (const chunk of chunks) recycle(chunk);
+    dispose(chunks);
   }
 
   wake(): void {

@@ -90,11 +90,17 @@ function largeTransfer(sizeMib: number, shortCircuit: boolean): Promise<Figure[]
   });
 }
 
+/** Measures the memory of one process, whatever the number of cores. */
 function manyStreams(shortCircuit: boolean): Promise<Figure> {
-  return withGateway(s3DataMib, shortCircuit, async ({ s3Url, process }, cluster) => {
-    const server = { endpoint: s3Url, credentials: await s3KeyOf(cluster) };
-    return s3Memory(server, process.pid!, modeOf(shortCircuit));
-  });
+  return withGateway(
+    s3DataMib,
+    shortCircuit,
+    async ({ s3Url, process }, cluster) => {
+      const server = { endpoint: s3Url, credentials: await s3KeyOf(cluster) };
+      return s3Memory(server, process.pid!, modeOf(shortCircuit));
+    },
+    { WEIR_GATEWAY_PROCESSES: "1" },
+  );
 }
 
 function besideMinio(sizes: "all" | "large"): Promise<Figure[]> {
@@ -136,12 +142,13 @@ async function withGateway<T>(
   sizeMib: number,
   shortCircuit: boolean,
   use: (gateway: TestGateway, cluster: LocalCluster) => Promise<T>,
+  environment: Record<string, string> = {},
 ): Promise<T> {
   const directory = await mkdtemp(join(tmpdir(), "weir-bench-gateway-"));
   const quotaBytes = { MEM: 2 * maxCachedMib * mib, SSD: 3 * sizeMib * mib };
   const setup = { directory, quotaBytes, overrides: { client: { shortCircuit } } };
   return withCluster({ ...setup, masters: 1, workers: 1 }, async (cluster) => {
-    const gateway = await startGateway(cluster);
+    const gateway = await startGateway(cluster, { environment });
     return use(gateway, cluster).finally(gateway.stop);
   });
 }

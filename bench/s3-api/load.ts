@@ -64,26 +64,38 @@ export async function sendAll(
 /** All connections receive into this buffer, and discard the bodies. */
 const buffer = Buffer.alloc(1024 * 1024);
 
+/** Reconnects after a response with `Connection: close`, as every HTTP client does. */
 export class Connection {
-  readonly #socket: Socket;
+  readonly #url: URL;
+  readonly #ca: Buffer | undefined;
+  #socket: Socket | undefined;
   #receive?: (bytes: Buffer) => void;
   #fail?: (error: Error) => void;
 
-  constructor({ hostname: host, port }: URL, ca?: Buffer) {
+  constructor(url: URL, ca?: Buffer) {
+    this.#url = url;
+    this.#ca = ca;
+  }
+
+  #connect({ hostname: host, port }: URL, ca?: Buffer): Socket {
     const callback = (count: number) => {
       this.#receive?.(buffer.subarray(0, count));
       return true;
     };
     const options = { host, port: Number(port), noDelay: true, onread: { buffer, callback } };
-    this.#socket = ca === undefined ? connect(options) : connectTls({ ...options, ca });
-    this.#socket
-      .on("error", (error) => this.#fail?.(error))
-      .on("close", () => this.#fail?.(new Error("The server closed the connection")));
+    const socket = ca === undefined ? connect(options) : connectTls({ ...options, ca });
+    return socket
+      .on("error", (error: Error) => this.#fail?.(error))
+      .on("close", () => {
+        if (socket === (this.#socket ?? socket))
+          this.#fail?.(new Error("The server closed the connection"));
+      });
   }
 
   /** Returns the size of the response's body. Fails unless the status is 200. */
   send({ method, path, headers, body }: SignedRequest): Promise<number> {
     const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
+    this.#socket ??= this.#connect(this.#url, this.#ca);
     this.#socket.write(`${method} ${path} HTTP/1.1\r\n${lines.join("")}\r\n`);
     if (body !== undefined) this.#socket.write(body);
     return new Promise((resolve, reject) => {
@@ -97,12 +109,16 @@ export class Connection {
         if (end < 0) return;
         const size = Number(/^content-length: (\d+)/im.exec(head)?.[1]);
         if (!head.startsWith("HTTP/1.1 200") || Number.isNaN(size)) reject(new Error(head));
-        else if (received === end + 4 + size) resolve(size);
+        else if (received === end + 4 + size) {
+          if (/^connection: close/im.test(head.slice(0, end))) this.close();
+          resolve(size);
+        }
       };
     });
   }
 
   close(): void {
-    this.#socket.destroy();
+    this.#socket?.destroy();
+    this.#socket = undefined;
   }
 }

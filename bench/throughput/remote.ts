@@ -76,7 +76,8 @@ export function manyStreams(part: Part): Promise<Figure[]> {
   const settings = {
     client: { ...client, ...pool("client", "dataThreads") },
     worker: pool("worker", "dataThreads"),
-    gateway: { ...certificate, ...pool("gateway", "processes") },
+    // A pass is over before processes that it starts are ready.
+    gateway: { ...certificate, processes: width, minProcesses: width },
   };
   return using(new MeteredCluster(part.home, settings), (weir) =>
     repeat(part, async (bytes, run, pipe) => {
@@ -133,7 +134,7 @@ async function measureGets(weir: MeteredCluster, { paths, fileBytes }: Files): P
   }
   const bytes = paths.length * fileBytes;
   const get = async () => assert.equal(await sendAll(server, requests, width), bytes);
-  // This starts the gateway's pool, as the cold pass has started those of the mount and the workers.
+  // This connects the gateway's processes to the workers, as the cold pass has done for the mount.
   await get();
   return weir.measureRead(async () => ({ bytes, seconds: await timed(get) }));
 }

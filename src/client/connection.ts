@@ -53,6 +53,8 @@ export interface ClientOptions {
    * cache. Useful for long-running clients. Default: false.
    */
   readonly leases?: boolean | undefined;
+  /** Whether every lookup acts as with `LookupOptions.fresh`. Default: false. */
+  readonly freshNames?: boolean | undefined;
   /** Called for each new session before it is used. */
   readonly onSession?: ((ticket: SessionTicket) => void) | undefined;
   /** Called whenever the session cannot be renewed because the credential is refused. */
@@ -184,6 +186,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     config,
     caller,
     buffers: options.buffers,
+    freshNames: options.freshNames,
     onRecoveryWait: (wait) => {
       logger.info(wait, "read is waiting for lineage recovery");
       options.onRecoveryWait?.(wait);

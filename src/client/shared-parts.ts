@@ -39,6 +39,8 @@ export interface BufferLimits {
 }
 
 export interface InodeClientOptions {
+  /** See `ClientOptions.freshNames`. */
+  readonly freshNames?: boolean | undefined;
   readonly masters: MasterConnection;
   readonly session: Session;
   readonly cache: MetadataCache;

@@ -24,6 +24,8 @@ export interface DiagnosticsOptions {
   readonly config: Config;
   readonly credentials: Credentials | undefined;
   readonly monitor: Monitor | undefined;
+  /** Returns the memory of the child processes that count as part of this one. */
+  readonly childResidentBytes?: () => number;
   readonly audit?: AuditLog;
   readonly keyring?: Keyring | undefined;
   readonly nats?: { probe(): Promise<NatsCredentials | undefined> };
@@ -53,7 +55,7 @@ export function serveDiagnostics(server: DiagnosticsServer, options: Diagnostics
       nodeVersion: process.versions.node,
       pid: process.pid,
       uptimeMs: Math.round(process.uptime() * 1000),
-      residentBytes: process.memoryUsage.rss(),
+      residentBytes: process.memoryUsage.rss() + (options.childResidentBytes?.() ?? 0),
       logLevel: processLog.level,
       wallClockMs: Date.now(),
       certificateExpiresAtMs: pem ? Date.parse(new X509Certificate(pem).validTo) : undefined,

@@ -31,6 +31,8 @@ const admitted = new WeakMap<IncomingMessage, Admitted>();
 
 export class Admission {
   refusals = 0;
+  /** The latest known sum of `open` over the gateway's other processes. */
+  openElsewhere: ReadonlyMap<number, number> = new Map();
   readonly #maxRequestsPerUser: number;
   /** Pauses are long, because parsing and authenticating a request happen outside its turn. */
   readonly #queue = new FairQueue({ pauseFactor: 4 });
@@ -41,15 +43,20 @@ export class Admission {
     this.#maxRequestsPerUser = maxRequestsPerUser;
   }
 
+  get open(): ReadonlyMap<number, number> {
+    return this.#open;
+  }
+
   /**
    * Runs `work` when it is the turn of the authenticated user.
    * @throws TooManyRequests; WeirError `Cancelled` if the client left while the request waited
    */
   async run<T>(request: IncomingMessage, uid: number, work: () => Promise<T>): Promise<T> {
     const count = this.#open.get(uid) ?? 0;
-    if (count >= this.#maxRequestsPerUser) {
+    const total = count + (this.openElsewhere.get(uid) ?? 0);
+    if (total >= this.#maxRequestsPerUser) {
       this.refusals++;
-      throw new TooManyRequests(count);
+      throw new TooManyRequests(total);
     }
     this.#open.set(uid, count + 1);
     const own: Admitted = { queue: this.#queue, uid, leave: undefined };

@@ -7,6 +7,7 @@ import type { MasterConnection } from "../rpc/leader-discovery/master-connection
 import type { Admission } from "./admission.ts";
 import type { ClientPool } from "./client-pool.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
+import type { SharedMaps } from "./shared-map.ts";
 import type { TokenVerifier } from "./token-verifier.ts";
 
 export interface Gateway {
@@ -24,4 +25,5 @@ export interface Gateway {
   readonly tokens: TokenVerifier;
   readonly admission: Admission;
   readonly clients: ClientPool;
+  readonly shared: SharedMaps;
 }

@@ -3,6 +3,7 @@ import { parseArgs } from "node:util";
 import { createLogger } from "../lib/logger.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
 import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
+import { runChild } from "./pool/child.ts";
 import { startGateway } from "./server.ts";
 
 const operation = "Cannot run the gateway";
@@ -15,6 +16,7 @@ async function main(): Promise<void> {
     options: {
       config: { type: "string" },
       insecure: { type: "boolean" },
+      child: { type: "boolean" },
       host: { type: "string" },
       port: { type: "string" },
       "s3-port": { type: "string" },
@@ -22,6 +24,7 @@ async function main(): Promise<void> {
   });
   tuneHeapGrowth();
   retainCompiledCode();
+  if (values.child === true) return runChild();
   const config = await configOfProcess(values.config, {
     "security.insecure": values.insecure,
     "gateway.host": values.host,

@@ -14,6 +14,7 @@ import { isRemote } from "../rpc/tcp/wire.ts";
 import type { TokenPrincipal } from "../security/principal.ts";
 import { verifyClaims, type PublicTokenKeys } from "../security/token-claims.ts";
 import type { QuorumWatch } from "./quorum-watch.ts";
+import { SharedMap } from "./shared-map.ts";
 
 /** How long a successful signature check is cached. */
 const recheckMs = 1000;
@@ -27,8 +28,10 @@ export class TokenVerifier {
   readonly #quorum: QuorumWatch;
   readonly #clusterName: string;
   readonly #accepted: LRUCache<string, TokenPrincipal>;
-  /** Tokens that the masters have rejected, each with the error that they returned. */
-  readonly #revoked = new LRUCache<string, WeirError>({ max: maxRemembered });
+  /** Tokens that the masters have rejected for good, each with the error's message. */
+  readonly #revoked: SharedMap;
+  /** Tokens that are refused only until the identity provider renews them. */
+  readonly #lapsed = new LRUCache<string, WeirError>({ max: maxRemembered });
   /** For each token, the running revocation check and the one that is waiting for it. */
   readonly #checks = new Map<string, { readonly running: Promise<void>; next?: Promise<void> }>();
   /** Tokens that the masters have accepted at least once, and that are therefore not forged. */
@@ -43,7 +46,9 @@ export class TokenVerifier {
     quorum: QuorumWatch,
     config: Config,
     clock: Pick<Clock, "monotonicMs"> = systemClock,
+    revoked = new SharedMap(),
   ) {
+    this.#revoked = revoked;
     const perf = { now: () => clock.monotonicMs() };
     this.#accepted = new LRUCache({ max: maxRemembered, ttl: recheckMs, perf });
     this.#masters = masters;
@@ -85,7 +90,7 @@ export class TokenVerifier {
     }
     // Skip the revocation check only if the leader will see the token anyway, or has already
     // rejected it. A request served from the gateway's cache never reaches the masters.
-    const known = this.#revoked.get(token);
+    const known = this.#refusalOf(token);
     // A refusal with an unknown outcome lasts only until the identity provider renews the token.
     const needsCheck = known ? known.outcome === "unknown" : !(asksLeader && isRecent);
     if (needsCheck && needsQuorum) {
@@ -94,9 +99,15 @@ export class TokenVerifier {
     } else if (needsCheck && this.#quorum.state === "present") {
       await waitAtMost(healthCheckMs, this.#checkRevocation(token)).catch(() => undefined);
     }
-    const refusal = this.#revoked.get(token);
+    const refusal = this.#refusalOf(token);
     if (refusal !== undefined) throw refusal;
     return user;
+  }
+
+  #refusalOf(token: string): WeirError | undefined {
+    const message = this.#revoked.get(token);
+    if (message === undefined) return this.#lapsed.get(token);
+    return new WeirError("Unauthenticated", message, { outcome: "notApplied" });
   }
 
   async #authenticate(token: string): Promise<TokenPrincipal> {
@@ -112,7 +123,7 @@ export class TokenVerifier {
       await loading;
       return check();
     });
-    if (isRetired && !this.#confirmed.has(token) && !this.#revoked.has(token)) {
+    if (isRetired && !this.#confirmed.has(token) && this.#refusalOf(token) === undefined) {
       await this.#quorum.require();
       await this.#checkRevocation(token);
     }
@@ -140,11 +151,12 @@ export class TokenVerifier {
     await this.#quorum.unlessLost(answer).then(
       () => {
         this.#confirmed.set(token, true);
-        this.#revoked.delete(token);
+        this.#lapsed.delete(token);
       },
       (error: unknown) => {
         if (!hasCode(error, "Unauthenticated") || !isRemote(error)) throw error;
-        this.#revoked.set(token, error);
+        if (error.outcome === "unknown") this.#lapsed.set(token, error);
+        else this.#revoked.set(token, error.message);
       },
     );
   }

@@ -13,10 +13,16 @@ export interface Logger {
 
 /** The logger that `createLogger` returned last. A process creates only one. */
 let current: (Logger & { level: string }) | undefined;
+let output: LineOutput | undefined;
 
 /** Lets the diagnostics service read this process's recent log lines and change its log level. */
 export const processLog = {
   recent: new LogBuffer(),
+  /** Logs a finished JSON line, which includes its newline. */
+  append(line: string): void {
+    processLog.recent.add(line);
+    output?.write(line);
+  },
   get level(): LogLevel {
     return (current?.level ?? "info") as LogLevel;
   },
@@ -36,19 +42,13 @@ export const processLog = {
  * hangs on a full disk.
  */
 export function createLogger(component: string, level = "info"): Logger {
-  const output = new LineOutput(process.stdout, (lines) =>
-    logger.warn({ lines }, "log lost lines"),
-  );
+  output = new LineOutput(process.stdout, (lines) => logger.warn({ lines }, "log lost lines"));
   const options = {
     level,
     base: { component, pid: process.pid },
     timestamp: pino.stdTimeFunctions.isoTime,
   };
-  const write = (record: string): void => {
-    const line = jsonWithoutJobOutput(record);
-    processLog.recent.add(line);
-    output.write(line);
-  };
+  const write = (record: string) => processLog.append(jsonWithoutJobOutput(record));
   const logger = pino(options, { write });
   current = logger;
   return logger;

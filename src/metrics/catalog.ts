@@ -186,6 +186,12 @@ const gateway = {
     "route",
   ),
   weir_http_responses_total: counter("Responses by HTTP status code.", "code"),
+  weir_gateway_processes: gauge(
+    "Processes of this gateway. Counters, histograms and memory are sums over them.",
+  ),
+  weir_gateway_process_failures_total: counter(
+    "Child processes that crashed, hung or could not start.",
+  ),
 };
 
 /** The metrics, grouped by the kind of process that exports them. */

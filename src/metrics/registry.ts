@@ -4,7 +4,7 @@
  */
 import { collectDefaultMetrics, Gauge, type Metric, Registry } from "prom-client";
 import type { Logger } from "../lib/logger.ts";
-import { catalog, type MetricName, runtimeMetrics } from "./catalog.ts";
+import { catalog, type MetricDefinition, type MetricName, runtimeMetrics } from "./catalog.ts";
 import { LatencyHistogram } from "./histogram.ts";
 
 type Value = number | boolean;
@@ -24,9 +24,17 @@ const readingTimeoutMs = 900;
  */
 const maxReadingAgeMs = 120_000;
 
+/** One metric and its values, in prom-client's JSON format. */
+export interface MetricSamples {
+  readonly name: string;
+  readonly type: MetricDefinition["type"];
+  readonly values: readonly object[];
+}
+
 export class Metrics {
   readonly #registry = new Registry();
   readonly #logger: Logger;
+  #render = () => this.#registry.metrics();
   #rendering: Promise<string> | undefined;
 
   constructor(logger: Logger) {
@@ -84,9 +92,19 @@ export class Metrics {
     this.#registry.registerMetric({ name, get } as unknown as Metric);
   }
 
+  /** Returns the metrics of this process alone. */
+  async samples(): Promise<MetricSamples[]> {
+    return (await this.#registry.getMetricsAsJSON()) as unknown as MetricSamples[];
+  }
+
+  /** Replaces the source of `render`, in a server of several processes. Its calls never overlap. */
+  renderWith(render: () => Promise<string>): void {
+    this.#render = render;
+  }
+
   /** Returns all metrics in the Prometheus text format. Concurrent scrapes share one result. */
   render(): Promise<string> {
-    return (this.#rendering ??= this.#registry.metrics().finally(() => {
+    return (this.#rendering ??= this.#render().finally(() => {
       this.#rendering = undefined;
     }));
   }

@@ -145,24 +145,35 @@ export class Revocations {
     return () => void this.#listeners.delete(listener);
   }
 
-  /** Saves the entries in a server's directory, so that they apply after a restart. */
-  keepIn(directory: string, logger: Logger): void {
-    const path = join(directory, "revocations");
-    // A line is a confirmed entry, or a master's address, certificate id and provisional entries.
-    const lines = existsSync(path) ? readFileSync(path, "utf8").split("\n") : [];
-    const rows = lines.map((line): string[] => line.match(/\S+/g) ?? []);
+  /**
+   * The entries as text. A line is a confirmed entry, or a master's address, certificate id and
+   * provisional entries.
+   */
+  get saved(): string {
+    const provisional = [...this.#announced].flatMap(([sender, { entries }]) => {
+      const open = [...entries].filter((each) => !this.#confirmed.has(each));
+      return open.length === 0 ? [] : [`${sender} ${open.join(" ")}`];
+    });
+    return `${[...this.#confirmed, ...provisional].join("\n")}\n`;
+  }
+
+  /** Adds the entries of another process's `saved`. */
+  restore(saved: string): void {
+    const rows = saved.split("\n").map((line): string[] => line.match(/\S+/g) ?? []);
     for (const [address, certificateId, ...list] of rows) {
       if (address && certificateId) this.#record({ address, certificateId }, list);
     }
     this.add(rows.filter((row) => row.length === 1).flat());
+  }
+
+  /** Saves the entries in a server's directory, so that they apply after a restart. */
+  keepIn(directory: string, logger: Logger): void {
+    const path = join(directory, "revocations");
+    this.restore(existsSync(path) ? readFileSync(path, "utf8") : "");
     this.onChange(() => {
-      const provisional = [...this.#announced].flatMap(([sender, { entries }]) => {
-        const open = [...entries].filter((each) => !this.#confirmed.has(each));
-        return open.length === 0 ? [] : [`${sender} ${open.join(" ")}`];
-      });
       try {
         mkdirSync(directory, { recursive: true, mode: 0o700 });
-        replaceFile(path, `${[...this.#confirmed, ...provisional].join("\n")}\n`);
+        replaceFile(path, this.saved);
       } catch (err) {
         logger.error({ err, path }, "cannot save the revocations");
       }

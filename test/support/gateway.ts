@@ -1,4 +1,5 @@
 /** A real gateway process for a `LocalCluster`. */
+import { eventually } from "./eventually.ts";
 import type { ControlledProcess, LocalCluster } from "./local-cluster.ts";
 import { configOfUser } from "./users.ts";
 
@@ -58,6 +59,20 @@ export async function startGateway(
     });
   const s3Url = String(ready["s3Url"]);
   return { url, s3Url, adminToken, process, fetch: send, stop: () => process.kill() };
+}
+
+/** Waits until a gateway's `nth` child process, counted from 1, serves. Returns its pid. */
+export function servingChild(gateway: ControlledProcess, nth: number): Promise<number> {
+  return eventually(
+    `child ${nth} of ${gateway.name}`,
+    async () => {
+      const lines = (await gateway.log()).matchAll(
+        /"child":(\d+),"msg":"child process is serving"/g,
+      );
+      return [...lines].map(([, pid]) => Number(pid))[nth - 1];
+    },
+    60_000,
+  );
 }
 
 async function newAdminToken(cluster: LocalCluster): Promise<string> {

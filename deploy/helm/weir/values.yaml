@@ -119,6 +119,8 @@ gateway:
     annotations: {}
   # A kubernetes.io/tls Secret to serve instead of the certificate from the cluster's CA.
   tlsSecret: ""
+  # Under load, a gateway runs a process per core and per 768Mi of its limits, or else of the node,
+  # and at most 16. Set limits here, or config.gateway.processes.
   resources:
     requests: { cpu: 50m, memory: 256Mi }
 

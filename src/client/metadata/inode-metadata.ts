@@ -59,10 +59,11 @@ export abstract class InodeMetadata {
 
   /** @throws WeirError `NotFound`, `NotDirectory` */
   async lookup(parent: InodeId, name: string, options?: LookupOptions): Promise<FileStatus> {
-    const hit = options?.fresh === true ? undefined : this.#lookedUp(parent, name);
+    const isFresh = options?.fresh === true || this.options.freshNames === true;
+    const hit = isFresh ? undefined : this.#lookedUp(parent, name);
     if (hit !== undefined) return this.overlaid(hit);
     const { leaseHolder, caller } = this.options;
-    const mayJoin = options?.fresh !== true && this.cache.name(parent, name) === undefined;
+    const mayJoin = !isFresh && this.cache.name(parent, name) === undefined;
     const hint = mayJoin ? leaseHolder?.announced.join(caller, { parent, name }) : undefined;
     if (hint !== undefined) await hint;
     const { leases } = this;
@@ -71,7 +72,7 @@ export abstract class InodeMetadata {
     if (isMiss && leases !== undefined && (await leases.onMiss(parent))) {
       leased = leases.child(parent, name);
     }
-    const known = options?.fresh === true ? leased : (leased ?? this.cache.name(parent, name));
+    const known = isFresh ? leased : (leased ?? this.cache.name(parent, name));
     const isAllowed = leased !== undefined || this.identity === "superuser";
     const isUsable =
       known === "absent" || (known !== undefined && this.#isCurrent(parent, name, known));

@@ -359,7 +359,14 @@ export const configSchema = z
          */
         allowedHosts: z.array(host).default([]),
         /**
-         * Maximum number of distinct user tokens served at once. The gateway keeps separate
+         * Maximum number of processes, which start under load and end when idle. Default: 1 on up
+         * to two cores; otherwise one per core of the CPU limit, if memory allows, and at most 16.
+         */
+        processes: z.int().min(1).max(256).optional(),
+        /** Number of processes that run even when idle, up to `processes`. */
+        minProcesses: z.int().min(1).max(256).default(1),
+        /**
+         * Maximum number of distinct user tokens that a process serves at once. It keeps separate
          * connections and caches for each.
          */
         maxClients: z.int().min(1).max(4096).default(256),

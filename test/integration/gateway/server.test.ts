@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { resolve } from "node:path";
 import { Agent, request } from "undici";
+import { WeirClient } from "../../../src/client/client.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
 import { viewCluster } from "../../../src/client/monitoring/cluster-view.ts";
 import { whoami } from "../../../src/api/schemas/whoami.ts";
 import { clientTlsOptions } from "../../../src/security/tls/tls.ts";
@@ -9,6 +11,7 @@ import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { configOfUser } from "../../support/users.ts";
 import { assertProblem, beginUpload, useGatewayCluster } from "./gateway-cluster.ts";
+import { describePool } from "./pool.ts";
 
 const me = "/api/v1/whoami";
 const root = "/api/v1/files/stat?path=/";
@@ -73,6 +76,24 @@ describe("a gateway", () => {
     const file = await admin.openSnapshot("/small").finally(() => (admin.masters.call = call));
     assert.equal(await file.readInto(Buffer.alloc(9), 0).finally(() => file.close()), 3);
     assert.deepEqual(called, ["resolve"]);
+  });
+
+  it("has clients that trust no cached name, which another process may have changed", async () => {
+    const options = { config: parts.cluster.config, logger: silentLogger, name: "fresh" };
+    const client = await WeirClient.connect({ ...options, freshNames: true });
+    const call = client.masters.call.bind(client.masters);
+    let lookups = 0;
+    client.masters.call = (method, request, options) => {
+      if (method.name === "lookup") lookups++;
+      return call(method, request, options);
+    };
+    try {
+      await client.makeNode("/named", { kind: "fifo" });
+      await client.remove("/named");
+      assert.equal(lookups, 1);
+    } finally {
+      await client.close();
+    }
   });
 
   it("answers malformed requests with problem documents, and describes its routes", async () => {
@@ -159,6 +180,8 @@ describe("a gateway", () => {
     for (const master of cluster.masters) master.start();
     await eventually("the quorum", async () => (await gateway.fetch(root)).ok);
   });
+
+  describePool(parts);
 });
 
 describe("an insecure gateway", () => {

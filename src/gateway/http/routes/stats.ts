@@ -6,7 +6,7 @@ import type { Api } from "../api.ts";
 import { scrapeTargets } from "../../../api/schemas/processes.ts";
 import { clusterStats as statsResponse, statsQuery } from "../../../api/schemas/stats.ts";
 
-export function statsRoutes(api: Api, { config }: Gateway): void {
+export function statsRoutes(api: Api, { config, shared }: Gateway): void {
   api.get(
     "/stats",
     {
@@ -25,7 +25,7 @@ export function statsRoutes(api: Api, { config }: Gateway): void {
    * Remember each process's last metrics URL. A dead master no longer reports one, but must remain
    * a scrape target so that Prometheus can alert on it.
    */
-  let urls = new Map<string, string | undefined>();
+  const urls = shared.metricsUrls;
   api.get(
     "/prometheus/targets",
     {
@@ -44,8 +44,8 @@ export function statsRoutes(api: Api, { config }: Gateway): void {
       if (!processes.some(({ isUp }) => isUp)) {
         throw new WeirError("Unavailable", "Cannot list the scrape targets: no master responds");
       }
-      urls = new Map(processes.map(({ id, metricsUrl }) => [id, metricsUrl ?? urls.get(id)]));
-      return processes.flatMap(({ id, kind }) => {
+      return processes.flatMap(({ id, kind, metricsUrl }) => {
+        if (metricsUrl !== undefined) urls.set(id, metricsUrl);
         const url = urls.get(id);
         if (url === undefined) return [];
         const { host, protocol } = new URL(url);

@@ -4,7 +4,7 @@ import { watchStart } from "../../../../src/client/lineage/logs/job-logs.ts";
 import { WeirError } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
-import { startGateway } from "../../../support/gateway.ts";
+import { servingChild, startGateway } from "../../../support/gateway.ts";
 import { shellJob } from "../../../support/shell-job.ts";
 import type { Attack, Scene } from "../attack.ts";
 
@@ -64,8 +64,11 @@ export const attacks: Attack[] = [
       const gateway = await startGateway(scene.cluster, {
         name: `gateway-${scene.name}`,
         adminToken: "",
+        environment: { WEIR_GATEWAY_MIN_PROCESSES: "2" },
       });
       try {
+        // The concurrent requests then reach both processes.
+        await servingChild(gateway.process, 1);
         const routes = [
           `jobs/${lineage}/attempts`,
           `jobs/${lineage}/logs?attempt=${epoch}`,

@@ -4,14 +4,17 @@
  */
 import type { ServerResponse } from "node:http";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
-import { untilFree } from "../lib/os/guarded-file.ts";
+import { disposableBuffer, isDisposable } from "../lib/os/guarded-file.ts";
 import { chunkTurn } from "./admission.ts";
 
-/** Chunks are large, because each read from a disk tier costs a round trip to the thread pool. */
-const largeChunkBytes = 2 * 1024 * 1024;
+/**
+ * Chunks are large, because each read from a disk tier costs a round trip to the thread pool. Still
+ * larger ones leave the processor's cache between their verification and their sending.
+ */
+const largeChunkBytes = 1024 * 1024;
 /** Responses beyond the first `maxLargeResponses` use smaller buffers, which bounds memory. */
 const smallChunkBytes = 128 * 1024;
-const maxLargeResponses = 6;
+const maxLargeResponses = 12;
 let largeResponses = 0;
 /**
  * Buffers of finished responses, kept for reuse. Allocating new ones costs page faults and triggers
@@ -57,7 +60,7 @@ async function sendChunks(
   writeHead: () => boolean,
 ): Promise<void> {
   const buffers: Buffer[] = [];
-  const read = async (index: number) => {
+  const read = async (index: number): Promise<Buffer> => {
     const done = index * chunkBytes;
     const size = Math.max(0, Math.min(chunkBytes, length - done));
     if (size === 0) return Buffer.alloc(0);
@@ -65,9 +68,10 @@ async function sendChunks(
     const target = buffer.subarray(0, size);
     const leave = await chunkTurn(response.req, size);
     const count = await file.readInto(target, offset + done).finally(leave);
-    // A disk read that timed out may still fill the buffer, so it must never hold other data.
-    if (untilFree(buffer) !== undefined) buffers[index % 2] = allocate(size);
-    return target.subarray(0, count);
+    if (isDisposable(buffer)) return target.subarray(0, count);
+    // A disk read timed out, and may overwrite the buffer with unverified bytes at any time.
+    buffers[index % 2] = allocate(size);
+    return read(index);
   };
   let chunk = await read(0);
   if (!writeHead()) return;
@@ -89,7 +93,7 @@ async function sendChunks(
  * allocation costs the most.
  */
 function allocate(size: number): Buffer {
-  return (size > smallChunkBytes ? spareBuffers.pop() : undefined) ?? Buffer.allocUnsafeSlow(size);
+  return (size > smallChunkBytes ? spareBuffers.pop() : undefined) ?? disposableBuffer(size);
 }
 
 /**

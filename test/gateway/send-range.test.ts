@@ -23,12 +23,13 @@ class HangingDisk extends DiskCalls {
 }
 
 describe("sendRange", () => {
-  it("never reuses a buffer that a timed-out disk read may still fill", async () => {
+  it("neither sends nor reuses a buffer that a timed-out disk read may still fill", async () => {
     const disk = new HangingDisk("disk", defaultDiskLimits);
     const local = await openGuarded(disk, fileURLToPath(import.meta.url), "r");
     disk.isHung = true;
     const buffers: ArrayBufferLike[] = [];
     const readInto: FileHandle["readInto"] = async (target) => {
+      target.fill(buffers.length === 0 ? 1 : 2);
       if (buffers.push(target.buffer) === 1) await assert.rejects(local.read(target, 0, 1, 0));
       return target.length;
     };
@@ -40,7 +41,7 @@ describe("sendRange", () => {
       await once(server.listen(0, "127.0.0.1"), "listening");
       for (let round = 0; round < 2; round++) {
         const response = await fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}`);
-        assert.equal((await response.arrayBuffer()).byteLength, range.length);
+        assert.ok(Buffer.from(await response.arrayBuffer()).equals(Buffer.alloc(range.length, 2)));
       }
       assert.equal(buffers.lastIndexOf(buffers[0]!), 0);
     } finally {

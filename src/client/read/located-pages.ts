@@ -14,6 +14,7 @@ import { LRUCache } from "lru-cache";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
+import { isDisposable } from "../../lib/os/guarded-file.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { type PagePlace, type PageRange, workerApi } from "../../rpc/protocol/worker-api.ts";
@@ -132,9 +133,10 @@ export class LocatedPages {
     const place = this.#placeAt(at);
     if (place === undefined || this.#isClosed) return 0;
     // A disk read that times out can still fill its buffer later, with the bytes of a stale place.
-    const own = place.file.directory.inMemory
-      ? undefined
-      : (spare.pop() ?? Buffer.allocUnsafeSlow(2 ** 20));
+    const own =
+      place.file.directory.inMemory || isDisposable(target)
+        ? undefined
+        : (spare.pop() ?? Buffer.allocUnsafeSlow(2 ** 20));
     const part = (own ?? target).subarray(0, Math.min(target.length, place.end - at.offset));
     const wasOpen = this.#descriptors.has(place.file.key);
     const descriptor = this.#open(place);

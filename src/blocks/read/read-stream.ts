@@ -52,7 +52,8 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   if (aborted !== undefined || !connection.connected) {
     share.close();
     aborted?.throwIfAborted();
-    return yield* readBlock(options);
+    yield* readBlock(options);
+    return;
   }
   const received: Uint8Array[] = [];
   const endOffset = request.offset + request.length;

@@ -39,7 +39,7 @@ serveThread<ThreadSettings, MainFunctions>(({ settings, main, logger }): ThreadF
     return busyMs;
   };
   return {
-    revoke: (ids) => void credentials?.revocations.add(ids),
+    revoke: (ids) => credentials?.revocations.add(ids),
     send: async (range, destination) => {
       await connection.ready(connectTimeoutMs);
       await sendStored(connection, range, destination);

@@ -1,11 +1,12 @@
 /** NATS connection settings: server address, TLS and login. */
-import { type ConnectionOptions, jwtAuthenticator, type TlsOptions } from "nats";
+import { jwtAuthenticator, type TlsOptions } from "nats";
+import { loopbackHost } from "../../lib/os/loopback-listener.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { identityIn } from "../../security/tls/certificates.ts";
 import { clientTlsOptions, revokedError } from "../../security/tls/tls.ts";
 import { watchCertificate } from "../../security/tls/certificate-watch.ts";
-import type { WatchedTls } from "./transport.ts";
+import type { BulkOptions, WatchedTls } from "./transport.ts";
 
 export interface NatsServer {
   /** `nats://HOST:PORT`. */
@@ -34,13 +35,14 @@ export function natsOptions(
   server: NatsServer,
   credentials: Credentials | undefined,
   login: NatsLogin | undefined,
-): ConnectionOptions {
+): BulkOptions {
+  const loopback = login?.loopback;
   return {
-    servers: [new URL(server.url).host],
+    servers: [loopback ? `${loopbackHost}:${loopback.port}` : new URL(server.url).host],
     ignoreClusterUpdates: true,
     ...(credentials && {
-      // The library passes these options on to `tls.connect`.
-      tls: tlsOptions(credentials, server.name) as TlsOptions,
+      // The library passes the TLS options on to `tls.connect`.
+      ...(loopback ? { loopback } : { tls: tlsOptions(credentials, server.name) as TlsOptions }),
       ...(login && { authenticator: jwtAuthenticator(login.jwt) }),
     }),
     // `BlockConnection` reconnects by itself. The library's automatic reconnect would replay

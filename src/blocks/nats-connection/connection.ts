@@ -145,8 +145,10 @@ export class BlockConnection {
   /** Returns the error with which calls fail while NATS is down. */
   unreachable(cause?: unknown): WeirError {
     const { url } = this.#options.server;
+    const text = `NATS at ${url} cannot be reached`;
+    // A login can fail with the error of another connection to this server.
     const reason = this.#connectError === undefined ? "" : `: ${this.#connectError}`;
-    return new WeirError("Unavailable", `NATS at ${url} cannot be reached${reason}`, { cause });
+    return new WeirError("Unavailable", text + reason.replace(`: ${text}`, ""), { cause });
   }
 
   /**
@@ -289,6 +291,11 @@ export class BlockConnection {
     };
   }
 
+  /** Breaks the connection, like a failure of the network. */
+  disconnect(): void {
+    this.#nats?.close().catch(() => undefined);
+  }
+
   async close(): Promise<void> {
     if (this.#closing.signal.aborted) return;
     this.#closing.abort();
@@ -382,7 +389,7 @@ export class BlockConnection {
 
   async #connect(timeout: number): Promise<NatsConnection> {
     const { server, security, name } = this.#options;
-    if (security !== undefined && this.#login === undefined) {
+    if (security !== undefined && (this.#login === undefined || this.#login.isSingleUse)) {
       this.#login = await security.login(server.name, this.#closing.signal);
       this.#id = this.#login.connectionId;
       for (const unsubscribe of this.#inboxRoots.values()) unsubscribe();

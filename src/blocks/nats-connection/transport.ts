@@ -1,7 +1,7 @@
 /**
  * A NATS transport that reads each large message into a buffer of its exact size, sends without
- * copying, and insists on TLS. It extends the library's internal transport; see
- * docs/internals/private-apis.md.
+ * copying, and insists on TLS or on a verified local listener. It extends the library's internal
+ * transport; see docs/internals/private-apis.md.
  */
 import { once } from "node:events";
 import { createConnection, type Socket } from "node:net";
@@ -14,6 +14,8 @@ import {
 } from "nats";
 import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
 import { WeirError } from "../../lib/errors.ts";
+import { isStillHeld, type LoopbackListener } from "../../lib/os/loopback-listener.ts";
+import { frameHeader, FrameReader, upgradeRequest } from "./websocket.ts";
 import { WholeMessages } from "./whole-messages.ts";
 import type { ConnectionOptions as TlsOptions, TLSSocket } from "node:tls";
 
@@ -22,8 +24,13 @@ export interface WatchedTls extends TlsOptions {
   readonly onSecure?: (socket: TLSSocket) => void;
 }
 
+export interface BulkOptions extends ConnectionOptions {
+  /** Connects to this WebSocket listener without TLS, if its process still holds it. */
+  readonly loopback?: LoopbackListener | undefined;
+}
+
 /** Like the NATS library's `connect`, using this transport. */
-export function connectInBulk(options: ConnectionOptions): Promise<NatsConnection> {
+export function connectInBulk(options: BulkOptions): Promise<NatsConnection> {
   // The transport factory is global. That is safe, because this transport and the library's default
   // are interchangeable.
   setTransportFactory({ factory: () => new BulkTransport(), dnsResolveFn: nodeResolveHost });
@@ -44,20 +51,33 @@ export function publishPieces(
   const { protocol } = nats as NatsConnectionImpl;
   // Earlier messages may still be in the library's buffer.
   protocol["flushPending"]();
-  const length = pieces.reduce((sum, each) => sum + each.length, 0);
-  const line = Buffer.from(`PUB ${subject} ${reply} ${length}\r\n`);
+  const line = Buffer.from(`PUB ${subject} ${reply} ${lengthOf(pieces)}\r\n`);
   const transport = protocol.transport as BulkTransport;
   return new Promise((resolve) => transport.sendPieces([line, ...pieces, lineEnd], resolve));
 }
 
+function lengthOf(pieces: readonly Uint8Array[]): number {
+  return pieces.reduce((sum, each) => sum + each.length, 0);
+}
+
 class BulkTransport extends NodeTransport {
   #dialed: Socket | undefined;
+
+  get #loopback(): LoopbackListener | undefined {
+    return (this.options as BulkOptions).loopback;
+  }
+
+  override send(bytes: Uint8Array): void {
+    if (this.#loopback === undefined) super.send(bytes);
+    else this.sendPieces([bytes], () => undefined);
+  }
 
   /** Writes `pieces` with one system call. A failure ends the connection, and is reported that way. */
   sendPieces(pieces: readonly Uint8Array[], onDone: () => void): void {
     const socket = this.socket as Socket | undefined;
     if (this.isClosed || socket?.writable !== true) return onDone();
     socket.cork();
+    if (this.#loopback !== undefined) socket.write(frameHeader(lengthOf(pieces)));
     for (const piece of pieces.slice(0, -1)) socket.write(piece);
     socket.write(pieces.at(-1)!, () => onDone());
     socket.uncork();
@@ -69,14 +89,24 @@ class BulkTransport extends NodeTransport {
    */
   override async dial({ hostname, port }: { hostname: string; port: number }): Promise<Socket> {
     const messages = new WholeMessages((piece) => socket.emit("data", piece));
+    const loopback = this.#loopback;
+    const frames = loopback && new FrameReader();
     const callback = (count: number) => {
-      messages.filled(count);
+      const length = frames ? frames.unwrap(messages.space.subarray(0, count)) : count;
+      if (length === undefined) socket.destroy();
+      else messages.filled(length);
       return true;
     };
     const onread = { buffer: () => messages.space, callback };
     const socket = createConnection({ host: hostname, port, noDelay: true, onread });
     this.#dialed = socket;
     await once(socket, "connect");
+    if (loopback === undefined) return socket;
+    if (!isStillHeld(loopback)) {
+      socket.destroy();
+      throw new WeirError("Unavailable", `port ${port} no longer belongs to the worker's server`);
+    }
+    socket.write(upgradeRequest());
     return socket;
   }
 
@@ -87,6 +117,8 @@ class BulkTransport extends NodeTransport {
    */
   override async peekInfo(): Promise<ServerInfo> {
     const info = await super.peekInfo();
+    // Some versions describe the public port here.
+    if (this.#loopback !== undefined) return { ...info, tls_required: false };
     if (!this.options.tls) return info;
     const greeting = Buffer.concat(this.yields);
     if (info.tls_required !== true || greeting.indexOf("\n") !== greeting.length - 1) {

@@ -1,4 +1,5 @@
 /** Finds the programs with which a worker runs its NATS server. */
+import { execFile } from "node:child_process";
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { WeirError } from "../errors.ts";
@@ -16,6 +17,17 @@ export function natsCommand(
   // The shell covers the moment before `setpriv` has asked for the signal.
   const ifParentRuns = ["/bin/sh", "-c", '[ "$PPID" = "$0" ] && exec "$@"', String(process.pid)];
   return [setpriv, "--pdeathsig=KILL", ...ifParentRuns, server];
+}
+
+/** Returns whether a nats-server is known to be of version `oldest`, such as "2.9.1", or later. */
+export function hasVersion(program: string, oldest: string): Promise<boolean> {
+  return new Promise((done) => {
+    execFile(program, ["--version"], { env: {}, timeout: 30_000 }, (_error, output) => {
+      const found = / v(\d+)\.(\d+)\.(\d+)$/m.exec(output)?.slice(1) ?? [];
+      const gaps = oldest.split(".").map((part, at) => Number(found[at]) - Number(part));
+      done((gaps.find((gap) => gap !== 0) ?? 0) >= 0);
+    });
+  });
 }
 
 function find(program: string, directories: readonly string[], debianPackage = program): string {

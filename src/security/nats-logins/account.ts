@@ -20,12 +20,17 @@ import { type KeyPair, Prefix } from "@nats-io/nkeys";
 import { Codec } from "@nats-io/nkeys/lib/codec.js";
 import { decodeJwt } from "jose/jwt/decode";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
+import type { LoopbackListener } from "../../lib/os/loopback-listener.ts";
 
 export interface NatsLogin {
   /** A random id that is part of the NATS subjects of this login's inboxes and streams. */
   readonly connectionId: string;
   /** A bearer JWT: send it only to a verified server. */
   readonly jwt: string;
+  /** If set, the login is for this listener without TLS, and not valid at the public port. */
+  readonly loopback?: LoopbackListener;
+  /** Each connection attempt needs a new login, because the listener may have changed. */
+  readonly isSingleUse?: true;
 }
 
 /**
@@ -112,12 +117,14 @@ export class NatsAccount {
   }
 
   /** Issues the login with which a worker serves requests. Like its secret, it does not expire. */
-  workerLogin(name: string): Promise<NatsLogin> {
+  async workerLogin(name: string, loopback?: LoopbackListener): Promise<NatsLogin> {
     const root = `weir.${this.#clusterName}`;
-    return this.#login(name, {}, () => ({
+    const login = await this.#login(name, {}, () => ({
       pub: { allow: [`${root}.r.*.*`] },
       sub: { allow: [`${root}.w.>`] },
+      ...(loopback && { allowed_connection_types: ["WEBSOCKET"] }),
     }));
+    return { ...login, ...(loopback && { loopback }) };
   }
 
   async #login(
@@ -128,7 +135,11 @@ export class NatsAccount {
     const connectionId = randomBytes(16).toString("base64url");
     const key = userKey(this.#certificateId ?? connectionId);
     const options = { ...validity, signer: this.#signer };
-    const user = { ...permissionsOf(connectionId), bearer_token: true };
+    const user: Partial<User> = {
+      allowed_connection_types: ["STANDARD"],
+      ...permissionsOf(connectionId),
+      bearer_token: true,
+    };
     return { connectionId, jwt: await encodeUser(name, key, this.#accountKey, user, options) };
   }
 }

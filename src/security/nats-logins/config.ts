@@ -1,5 +1,6 @@
 /** Generates the configuration file for nats-server 2.9 or later. It contains no secrets. */
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
+import { loopbackHost } from "../../lib/os/loopback-listener.ts";
 import { natsTrust } from "./account.ts";
 
 export interface NatsServerOptions {
@@ -16,6 +17,8 @@ export interface NatsServerOptions {
         readonly revoked?: readonly string[];
         readonly certFile: string;
         readonly keyFile: string;
+        /** Adds a listener without TLS on a free loopback port, for the parent worker. */
+        readonly hasLoopback?: boolean;
       }
     | undefined;
 }
@@ -45,6 +48,11 @@ export async function natsServerConfig(options: NatsServerOptions): Promise<stri
       "resolver: MEMORY",
       `resolver_preload { ${trust.accountKey}: ${quote(trust.accountJwt)} }`,
     );
+    // Only WebSocket gives clients a second port. `allow_non_tls` would apply to the public one.
+    if (security.hasLoopback === true) {
+      const timeout = `handshake_timeout: "${handshakeSeconds}s"`;
+      lines.push(`websocket { listen: "${loopbackHost}:-1", no_tls: true, ${timeout} }`);
+    }
   }
   return `${lines.join("\n")}\n`;
 }

@@ -17,14 +17,17 @@ import { backoffMs } from "../../lib/backoff.ts";
 import { sleep } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { natsCommand } from "../../lib/os/nats-program.ts";
+import { findListener, type LoopbackListener } from "../../lib/os/loopback-listener.ts";
+import { hasVersion, natsCommand } from "../../lib/os/nats-program.ts";
 import { rateLimited } from "../../lib/rate-limited-logger.ts";
 
 export interface ChildServerOptions {
   /** 0 selects a free port. */
   readonly port: number;
   /** Returns the text of the configuration file. */
-  readonly configOf: (port: number) => Promise<string>;
+  readonly configOf: (port: number, hasLoopback: boolean) => Promise<string>;
+  /** The oldest version that gets a loopback listener. Default: none does. */
+  readonly loopbackSince?: string | undefined;
   /** Returns a value that changes whenever the server has to reload its files. */
   readonly revision: () => string | undefined;
   /** Whether the worker is connected to the server. */
@@ -55,6 +58,8 @@ export class ChildServer {
   readonly #stopping = new AbortController();
   #port: number;
   #configuredPort = 0;
+  #hasLoopback = false;
+  #loopback: Promise<LoopbackListener | undefined> | undefined;
   #child: ChildProcess | undefined;
   /** Resolves when the latest process has ended. */
   #ended: Promise<unknown> = Promise.resolve();
@@ -89,6 +94,19 @@ export class ChildServer {
 
   get pid(): number | undefined {
     return this.#child?.pid;
+  }
+
+  get hasLoopback(): boolean {
+    return this.#hasLoopback;
+  }
+
+  /**
+   * Returns the running server's loopback listener, or undefined if none can be verified.
+   * @throws WeirError `Unavailable` while the server restarts
+   */
+  async loopback(): Promise<LoopbackListener | undefined> {
+    if (!this.#isReady) throw new WeirError("Unavailable", "nats-server is restarting");
+    return this.#loopback;
   }
 
   async stop(): Promise<void> {
@@ -134,7 +152,7 @@ export class ChildServer {
 
   async #reload(revision: string | undefined): Promise<void> {
     // The server refuses a reload that changes the address, even to the port that it has chosen.
-    const text = await this.#options.configOf(this.#configuredPort);
+    const text = await this.#options.configOf(this.#configuredPort, this.#hasLoopback);
     if (!this.#isReady) return;
     // Replace the content in one write, without truncating. An earlier reload may still be
     // reading, and an empty configuration would turn authentication off.
@@ -148,12 +166,15 @@ export class ChildServer {
 
   /** Starts one process. If that fails, the process has ended when this rejects. */
   async #launch(): Promise<void> {
+    const [program, ...args] = natsCommand();
+    const since = this.#options.loopbackSince;
+    this.#hasLoopback = since !== undefined && (await hasVersion(args.at(-1)!, since));
+    this.#loopback = undefined;
     this.#revision = this.#options.revision();
     this.#configuredPort = this.#port;
-    const text = await this.#options.configOf(this.#port);
+    const text = await this.#options.configOf(this.#port, this.#hasLoopback);
     this.#stopping.signal.throwIfAborted();
     this.#failedChecks = 0;
-    const [program, ...args] = natsCommand();
     const file = unlinkedFile(text);
     let child: ChildProcess;
     try {
@@ -185,6 +206,9 @@ export class ChildServer {
         const [, level, message = line] = /\[(INF|WRN|ERR|FTL)\] (.*)/.exec(line) ?? [];
         const port = /^Listening for client connections on .*:(\d+)$/.exec(message)?.[1];
         if (port !== undefined) this.#port = Number(port);
+        const local = /^Listening for websocket clients on .*:(\d+)$/.exec(message)?.[1];
+        if (local !== undefined) this.#loopback ??= findListener(child.pid!, Number(local));
+        if (message.startsWith("Websocket not configured with TLS")) return;
         if (message === "Server is ready") resolve((this.#isReady = true));
         if (level === "FTL" || level === undefined) reason = message;
         // Errors are mostly those of single clients, such as failed handshakes.

@@ -4,7 +4,7 @@ import {
   type NatsSecurity,
   type NatsServer,
 } from "../../blocks/nats-connection/access.ts";
-import { BlockConnection } from "../../blocks/nats-connection/connection.ts";
+import type { BlockConnection } from "../../blocks/nats-connection/connection.ts";
 import { ConnectionPool, type PoolOptions } from "../../blocks/nats-connection/pool.ts";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -20,6 +20,7 @@ import {
 import { defaultDataThreads } from "../../lib/os/cpu-limit.ts";
 import { DataThreads } from "../threads/data-threads.ts";
 import { ChildServer } from "./child-server.ts";
+import { connectOwn, type OwnConnection } from "./own-connection.ts";
 import type { Keyring } from "../../security/keyring.ts";
 import { peerId } from "../../security/tls/certificates.ts";
 import { connectInBulk } from "../../blocks/nats-connection/transport.ts";
@@ -46,8 +47,15 @@ interface Options {
   readonly credentials: Credentials | undefined;
   readonly workerList: WorkerList;
   readonly logger: Logger;
+  /** Replaces `safeWebSocketVersion`. */
+  readonly loopbackSince?: string;
 }
 
+/**
+ * The oldest nats-server whose WebSocket port is known to withstand a local user without a login.
+ * 2.9.10 crashes on a frame with a negative length, and exposes its MQTT parser there.
+ */
+const safeWebSocketVersion = "2.15.3";
 const listDeadlineMs = 10_000;
 /** Long, because the expiry of a login ends the streams that use it. */
 const peerLoginMs = 365 * 86_400_000;
@@ -62,24 +70,21 @@ export async function openNats(options: Options): Promise<WorkerNats> {
   const name = worker.nats.externalName ?? uuid;
   const child =
     worker.nats.externalName === undefined
-      ? await startChild(options, () => connection.connected)
+      ? await startChild(options, () => link.check())
       : undefined;
   const url = child ? `nats://${bracketed(worker.host)}:${child.port}` : worker.nats.url!;
   const client = { name: `weir-worker-${uuid.slice(0, 8)}`, logger };
+  const accountOf = (server: string) =>
+    new NatsAccount(keyring!.current, { clusterName, server }, credentials!.certificateId);
   const securityOf = (issue: (account: NatsAccount) => ReturnType<NatsSecurity["login"]>) =>
-    credentials && {
-      credentials,
-      login: async (server: string) =>
-        issue(
-          new NatsAccount(keyring!.current, { clusterName, server }, credentials.certificateId),
-        ),
-    };
-  const own = {
+    credentials && { credentials, login: async (server: string) => issue(accountOf(server)) };
+  const overTls = {
     ...client,
     server: { url, name },
     security: securityOf((account) => account.workerLogin(client.name)),
   };
-  const connection: BlockConnection = new BlockConnection({ ...own, staysConnected: true });
+  const link: OwnConnection = connectOwn(overTls, child, () => accountOf(name));
+  const { connection, options: own } = link;
   const others: PoolOptions = {
     ...client,
     workers: {
@@ -99,7 +104,7 @@ export async function openNats(options: Options): Promise<WorkerNats> {
     dataThreads,
     probe: async () => credentials && probe({ url, name }, credentials, keyring!),
     close: async () => {
-      await Promise.all([dataThreads.close(), peers.close(), connection.close()]);
+      await Promise.all([dataThreads.close(), peers.close(), link.close()]);
       await child?.stop();
     },
   };
@@ -133,13 +138,15 @@ function startChild(options: Options, responds: () => boolean): Promise<ChildSer
   const { keyFile = certFile } = config.security;
   return ChildServer.start({
     port: worker.nats.port,
-    configOf: (port) => {
+    loopbackSince: credentials && (options.loopbackSince ?? safeWebSocketVersion),
+    configOf: (port, hasLoopback) => {
       const listen = `${bracketed(worker.host)}:${port || -1}`;
       const security = credentials && {
         secrets: keyring!.accepted,
         revoked: credentials.revocations.certificateIds,
         certFile,
         keyFile,
+        hasLoopback,
       };
       return natsServerConfig({ clusterName, name, listen, security });
     },

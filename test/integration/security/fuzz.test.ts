@@ -409,9 +409,8 @@ describe(`Fuzzing with seed ${seed}`, () => {
     }
     const read = await validRead();
     const extreme = (kind: string) => extremeValues(header, () => [], kind);
-    const flow = fc.array(fc.oneof(...["chunk", "grant", "release", "flush", "close", "error"].map(extreme)), {
-      maxLength: 3,
-    });
+    const kinds = ["chunk", "grant", "release", "flush", "close", "error"];
+    const flow = fc.array(fc.oneof(...kinds.map(extreme)), { maxLength: 3 });
     const fields = {
       read: ["blockIndex", "blockLength", "offset", "length", "credit", "ufs"],
       open: ["resumeAt", "chain", "silenceMs"],

@@ -3,6 +3,7 @@
  * another.
  */
 import type { ServerResponse } from "node:http";
+import { TLSSocket } from "node:tls";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
 import { disposableBuffer, isDisposable } from "../lib/os/guarded-file.ts";
 import { chunkTurn } from "./admission.ts";
@@ -15,6 +16,8 @@ const largeChunkBytes = 1024 * 1024;
 /** Responses beyond the first `maxLargeResponses` use smaller buffers, which bounds memory. */
 const smallChunkBytes = 128 * 1024;
 const maxLargeResponses = 12;
+/** Node encrypts a whole write before it sends any of it. This much stays in the processor's cache. */
+const tlsSliceBytes = 256 * 1024;
 let largeResponses = 0;
 /**
  * Buffers of finished responses, kept for reuse. Allocating new ones costs page faults and triggers
@@ -76,7 +79,7 @@ async function sendChunks(
   let chunk = await read(0);
   if (!writeHead()) return;
   for (let index = 1; chunk.length > 0 && !response.req.socket.destroyed; index++) {
-    [, chunk] = await Promise.all([write(response, chunk), read(index)]);
+    [, chunk] = await Promise.all([writeInSlices(response, chunk), read(index)]);
   }
   response.end();
   // Do not reuse the buffers after a disconnect: an interrupted write may still refer to one.
@@ -94,6 +97,14 @@ async function sendChunks(
  */
 function allocate(size: number): Buffer {
   return (size > smallChunkBytes ? spareBuffers.pop() : undefined) ?? disposableBuffer(size);
+}
+
+async function writeInSlices(response: ServerResponse, chunk: Uint8Array): Promise<void> {
+  const { socket } = response.req;
+  const sliceBytes = socket instanceof TLSSocket ? tlsSliceBytes : chunk.length;
+  for (let at = 0; at < chunk.length && !socket.destroyed; at += sliceBytes) {
+    await write(response, chunk.subarray(at, at + sliceBytes));
+  }
 }
 
 /**

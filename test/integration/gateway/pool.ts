@@ -1,5 +1,6 @@
 /** A gateway of two processes, over TLS. The tests build on each other. */
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
@@ -12,6 +13,8 @@ import type { useGatewayCluster } from "./gateway-cluster.ts";
 
 const me = "/api/v1/whoami";
 const content = "/api/v1/files/content?path=";
+/** Spans several chunks of a download, and ends within a TLS write. */
+const data = randomBytes(700_000).toString("hex");
 const environment = {
   WEIR_GATEWAY_MIN_PROCESSES: "2",
   WEIR_GATEWAY_PROCESSES: "2",
@@ -80,9 +83,9 @@ export function describePool(parts: ReturnType<typeof useGatewayCluster>): void 
     it("shows each process the other's writes, and sums their metrics", async () => {
       const both = [await to("primary"), await to("child")];
       for (const [index, writer] of both.entries()) {
-        const put = await begin(writer, `${content}/pool-${index}`, { method: "PUT" }).end("abc");
+        const put = await begin(writer, `${content}/pool-${index}`, { method: "PUT" }).end(data);
         assert.equal(put.status, 201);
-        assert.equal((await begin(both[1 - index]!, `${content}/pool-${index}`).end()).body, "abc");
+        assert.equal((await begin(both[1 - index]!, `${content}/pool-${index}`).end()).body, data);
       }
       for (const each of both) {
         assert.equal(await metric(each, created), 2);
@@ -140,7 +143,7 @@ export function describePool(parts: ReturnType<typeof useGatewayCluster>): void 
       );
       for (const { status } of (await Promise.all(rounds)).flat()) assert.equal(status, 200);
       const [reader] = readers as [Agent];
-      assert.equal((await begin(reader, `${content}/pool-1`).end()).body, "abc");
+      assert.equal((await begin(reader, `${content}/pool-1`).end()).body, data);
       assert.equal(await metric(reader, created), 2);
       assert.equal(await metric(reader, "weir_gateway_process_failures_total"), 1);
     });

@@ -6,6 +6,7 @@ import type { ServerResponse } from "node:http";
 import { TLSSocket } from "node:tls";
 import type { FileHandle, ReadRange } from "../client/file-system.ts";
 import { disposableBuffer, isDisposable } from "../lib/os/guarded-file.ts";
+import { Gather } from "../client/read/gather.ts";
 import { chunkTurn } from "./admission.ts";
 
 /**
@@ -63,15 +64,20 @@ async function sendChunks(
   writeHead: () => boolean,
 ): Promise<void> {
   const buffers: Buffer[] = [];
-  const read = async (index: number): Promise<Buffer> => {
+  // A small chunk would retain a whole message.
+  const gathers = chunkBytes === largeChunkBytes ? [new Gather(), new Gather()] : [];
+  const read = async (index: number): Promise<Uint8Array[]> => {
+    const gather = gathers[index % 2];
+    gather?.clear();
     const done = index * chunkBytes;
     const size = Math.max(0, Math.min(chunkBytes, length - done));
-    if (size === 0) return Buffer.alloc(0);
+    if (size === 0) return [];
     const buffer = (buffers[index % 2] ??= allocate(size));
     const target = buffer.subarray(0, size);
     const leave = await chunkTurn(response.req, size);
-    const count = await file.readInto(target, offset + done).finally(leave);
-    if (isDisposable(buffer)) return target.subarray(0, count);
+    const count = await file.readInto(target, offset + done, gather).finally(leave);
+    const filled = target.subarray(0, count);
+    if (isDisposable(buffer)) return count === 0 ? [] : (gather?.piecesOf(filled) ?? [filled]);
     // A disk read timed out, and may overwrite the buffer with unverified bytes at any time.
     buffers[index % 2] = allocate(size);
     return read(index);
@@ -84,6 +90,7 @@ async function sendChunks(
   response.end();
   // Do not reuse the buffers after a disconnect: an interrupted write may still refer to one.
   if (response.req.socket.destroyed) return;
+  for (const gather of gathers) gather.clear();
   for (const buffer of buffers) {
     const isWanted =
       buffer.length === largeChunkBytes && spareBuffers.length < 2 * maxLargeResponses;
@@ -99,11 +106,12 @@ function allocate(size: number): Buffer {
   return (size > smallChunkBytes ? spareBuffers.pop() : undefined) ?? disposableBuffer(size);
 }
 
-async function writeInSlices(response: ServerResponse, chunk: Uint8Array): Promise<void> {
+async function writeInSlices(response: ServerResponse, pieces: Uint8Array[]): Promise<void> {
   const { socket } = response.req;
-  const sliceBytes = socket instanceof TLSSocket ? tlsSliceBytes : chunk.length;
-  for (let at = 0; at < chunk.length && !socket.destroyed; at += sliceBytes) {
-    await write(response, chunk.subarray(at, at + sliceBytes));
+  const sliceBytes = socket instanceof TLSSocket ? tlsSliceBytes : largeChunkBytes;
+  for (const piece of pieces) {
+    for (let at = 0; at < piece.length && !socket.destroyed; at += sliceBytes)
+      await write(response, piece.subarray(at, at + sliceBytes));
   }
 }
 

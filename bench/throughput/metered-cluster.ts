@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import { readdir, readFile, stat } from "node:fs/promises";
-import { join } from "node:path";
+import { dirname, join, relative } from "node:path";
 import { workerNames } from "../../src/cli/start/local-config.ts";
 import { loadConfig } from "../../src/lib/config/config.ts";
 import { type Layout, layoutOf, logOf } from "../../src/lib/config/local-layout.ts";
@@ -39,6 +39,11 @@ export class MeteredCluster extends WeirReader {
     await runJob({ action: "read", ...files });
     await settledCounts(bucket);
     return files;
+  }
+
+  /** Evicts the result of `cache`. As reused data, it would displace files that are written later. */
+  async free({ paths }: Files): Promise<void> {
+    await this.command("fs", "free", `/${relative(this.mountPoint, dirname(paths[0]!))}`);
   }
 
   /**

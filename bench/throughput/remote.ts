@@ -3,7 +3,6 @@ import assert from "node:assert/strict";
 import { rm } from "node:fs/promises";
 import { join, relative } from "node:path";
 import { GetObjectCommand } from "@aws-sdk/client-s3";
-import { configSchema } from "../../src/lib/config/config.ts";
 import { seaweedFs, using } from "../everyday/systems.ts";
 import { compare, type Figure, timed } from "../figure.ts";
 import { sendAll, type SignedRequest, signerFor } from "../s3-api/load.ts";
@@ -35,6 +34,7 @@ export function oneStream(part: Part): Promise<Figure[]> {
         const [ours, theirs] = [fileIn(weir.mountPoint), fileIn(peer.mountPoint)];
         const cached = await weir.cache(bucket, 1, fileBytes);
         const readUfs = await measureRead(weir, cached);
+        await weir.free(cached);
         const costs = {
           write: await weir.measureWrite(ours),
           read: await measureRead(weir, ours),
@@ -68,14 +68,9 @@ export function oneStream(part: Part): Promise<Figure[]> {
 
 /** The busiest threads with eight streams and pools of eight. Each stream has its own file. */
 export function manyStreams(part: Part): Promise<Figure[]> {
-  const pool = (section: string, key: string) => {
-    if (configSchema.safeParse({ [section]: { [key]: width } }).success) return { [key]: width };
-    process.stderr.write(`This build has no ${section}.${key}, and runs without that pool\n`);
-    return {};
-  };
   const settings = {
-    client: { ...client, ...pool("client", "dataThreads") },
-    worker: pool("worker", "dataThreads"),
+    client: { ...client, dataThreads: width },
+    worker: { dataThreads: width },
     // A pass is over before processes that it starts are ready.
     gateway: { ...certificate, processes: width, minProcesses: width },
   };
@@ -85,8 +80,10 @@ export function manyStreams(part: Part): Promise<Figure[]> {
       const cached = await weir.cache(part.bucket, width, fileBytes);
       const paths = cached.paths.map((_, file) => join(weir.mountPoint, `file-${run}-${file}`));
       const gets = await measureGets(weir, cached);
+      const readUfs = await measureRead(weir, cached);
+      await weir.free(cached);
       const costs = {
-        "readers-ufs": await measureRead(weir, cached),
+        "readers-ufs": readUfs,
         writers: await weir.measureWrite({ paths, fileBytes }),
         readers: await measureRead(weir, { paths, fileBytes }),
       };

@@ -15,6 +15,7 @@ import {
 import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
 import { WeirError } from "../../lib/errors.ts";
 import { isStillHeld, type LoopbackListener } from "../../lib/os/loopback-listener.ts";
+import { setOnRead } from "../../lib/os/onread.ts";
 import { frameHeader, FrameReader, upgradeRequest } from "./websocket.ts";
 import { WholeMessages } from "./whole-messages.ts";
 import type { ConnectionOptions as TlsOptions, TLSSocket } from "node:tls";
@@ -138,6 +139,7 @@ class BulkTransport extends NodeTransport {
     const [deliver] = this.socket.listeners("data") as [(piece: Uint8Array) => void];
     const messages = new WholeMessages(deliver);
     this.socket.on("data", (record: Buffer) => messages.push(record)).off("data", deliver);
+    setOnRead(this.socket, { buffer: () => messages.space, callback: (n) => messages.filled(n) });
   }
 
   /**

@@ -102,11 +102,14 @@ export class SegmentReader {
     const holders = segment.locations;
     const { size, isImmutable } = layout.status;
     const mayBeJoined = isImmutable === true && isJoinableSize(size);
-    const joiners = mayBeJoined ? owners.joiners(stripeOf(cursor)) : [];
-    // Where several workers share this machine, one may have taken over the stripes of the others.
-    const likely = joiners.length > 1 ? [...new Set([...holders, joiners[0]!])] : holders;
+    const [joiner, other] = mayBeJoined ? owners.joiners(stripeOf(cursor)) : [];
     // A holder on this machine saves a copy, but it may have evicted the data.
-    for (const id of likely.filter((each) => each !== candidates[0] && owners.isNear(each))) {
+    const likely = new Set(holders.filter((each) => each !== candidates[0] && owners.isNear(each)));
+    // Where several workers share this machine, one may have taken over the stripes of the others.
+    // A stripe that remains may be in a faster tier, so it comes first.
+    if (other !== undefined && joiner !== candidates[0])
+      likely.add(candidates[0] ?? joiner!).add(joiner!);
+    for (const id of likely) {
       const shared = await owners.shared(id);
       if (shared === undefined) continue;
       await pages.locate(shared, [range], { promote: layout.promote });

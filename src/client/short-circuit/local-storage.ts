@@ -61,6 +61,8 @@ interface Entry {
   local: VerifiedBlockFile | undefined;
   /** The leased data file. */
   path: string;
+  /** The file serves only passthrough, because stripes of it may be in a faster tier. */
+  hasStripes?: boolean;
   /** `opened` is still pending. */
   isOpening: boolean;
   isDropped: boolean;
@@ -100,9 +102,10 @@ export class LocalStorage {
     });
   }
 
-  /** Returns the block file if it is already open. Synchronous, for the hot path. */
+  /** Returns the block file if it is open and the best source. Synchronous, for the hot path. */
   opened(blockFile: BlockFileId): VerifiedBlockFile | undefined {
-    return this.#use(blockFileName(blockFile))?.local;
+    const name = blockFileName(blockFile);
+    return this.#entries.get(name)?.hasStripes === true ? undefined : this.#use(name)?.local;
   }
 
   /** Opens a block file with at least `length` bytes on a co-located worker in `locations`. */
@@ -205,13 +208,15 @@ export class LocalStorage {
     const { blockFile, path, shared, local } = entry;
     if (mayBePrepared) {
       const request = { blockFile, path, fileId };
-      const { verdict } = await shared.connection
+      const { verdict, hasStripes } = await shared.connection
         .call(workerApi.checkPassthrough, request, { deadlineMs: callTimeoutMs })
-        .catch(() => ({ verdict: "unverified" }));
+        .catch(() => ({ verdict: "unverified", hasStripes: false }));
+      entry.hasStripes = hasStripes;
       if (verdict !== "unverified") {
         this.#missed.delete(blockFile.inode);
         return verdict === "verified";
       }
+      if (hasStripes) return false;
     }
     return await local!.verifyAll().catch(() => false);
   }

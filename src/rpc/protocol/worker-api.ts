@@ -17,7 +17,7 @@ import {
   word,
 } from "../../lib/codec/schema.ts";
 import { method } from "../tcp/method.ts";
-import { diskTrouble, tierUsage } from "./namespace.ts";
+import { diskTrouble, medium, tierUsage } from "./namespace.ts";
 import { blockFileId as blockFile } from "./ids.ts";
 import { processApi } from "./process-api.ts";
 import { blockToken } from "../../security/block-tokens.ts";
@@ -78,7 +78,7 @@ const wholeStripe = struct({ offset: unsigned(), isReplaceable: boolean });
 export type WholeStripe = Infer<typeof wholeStripe>;
 
 /** A complete block file, and the offsets of the stripes that it has just got from other workers. */
-const joined = struct({ stripes: list(unsigned()), isSecondCopy: boolean });
+const joined = struct({ stripes: list(unsigned()), isSecondCopy: boolean, medium });
 
 /** Handle of a short-circuit write. Random, so that it is unique across worker restarts. */
 const writer = unsigned();
@@ -192,12 +192,12 @@ export const workerApi = {
   ),
   /**
    * Returns whether the worker's verification of a leased data file still holds. `refused` means
-   * that too much of its tier is leased.
+   * that too much of its tier is leased. With `hasStripes`, `locatePages` may find a faster copy.
    */
   checkPassthrough: method(
     "checkPassthrough",
     struct({ blockFile, ...ownFile }),
-    struct({ verdict: word("verified", "unverified", "refused") }),
+    struct({ verdict: word("verified", "unverified", "refused"), hasStripes: boolean }),
   ),
   releaseBlockFiles: method(
     "releaseBlockFiles",

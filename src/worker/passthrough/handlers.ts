@@ -24,6 +24,9 @@ import { joinStripes, type NearStripe } from "./join.ts";
 
 /** Bytes read per byte of the file. A file that is read only once is not worth a copy. */
 const readsBefore = { join: 1.5, verify: 0.5 };
+/** Each preparation that no open has used doubles the reads before the next, up to this factor. */
+const maxBackoff = 32;
+const slowness = { MEM: 0, SSD: 1, HDD: 2 };
 const maxQueued = 16;
 const maxCountedFiles = 65_536;
 /** Bounds the work for a request if blocks are small. */
@@ -47,6 +50,7 @@ export function servePassthrough(
   shared: (connection: number) => ReadonlySet<TierDirectory> | undefined,
 ): void {
   const readBytes = lru<string, number>(maxCountedFiles);
+  const backoffs = lru<string, number>(maxCountedFiles);
   const queued = new Set<string>();
   let last: Promise<unknown> = Promise.resolve();
   const isLocal = (connection: number) => (shared(connection)?.size ?? 0) > 0;
@@ -64,7 +68,7 @@ export function servePassthrough(
     if (whole === undefined) return undefined;
     await blockStore.verified.verify(whole, size, signal);
     if (whole.dropped || whole.soundLength !== size) return undefined;
-    return { stripes: copied, isSecondCopy: whole.isSecondCopy };
+    return { stripes: copied, isSecondCopy: whole.isSecondCopy, medium: whole.tier.medium };
   }
 
   server.handle(workerApi.reportReads, async (report, { connection }) => {
@@ -76,7 +80,8 @@ export function servePassthrough(
       return nothing;
     const name = blockFileName(blockFile);
     const total = (readBytes.get(name) ?? 0) + report.readBytes;
-    const needed = readsBefore[blockStore.peek(blockFile) ? "verify" : "join"] * size;
+    const backoff = backoffs.get(name) ?? 1;
+    const needed = backoff * readsBefore[blockStore.peek(blockFile) ? "verify" : "join"] * size;
     readBytes.set(name, total);
     if (total < needed || queued.has(name) || queued.size >= maxQueued) return nothing;
     queued.add(name);
@@ -91,6 +96,7 @@ export function servePassthrough(
     const joined = await preparing;
     queued.delete(name);
     readBytes.set(name, joined ? 0 : needed - size / 2);
+    if (joined) backoffs.set(name, Math.min(maxBackoff, 2 * backoff));
     return { joined };
   });
 
@@ -113,22 +119,26 @@ export function servePassthrough(
     loader.noteHolder(blockFile, holder);
     await blockStore.stripes.forEachOf(blockFile, (stripe) => {
       const isSpare = stripe.isSecondCopy || (!joined.isSecondCopy && isReplaceable(stripe));
-      if (isSpare && copied.has(stripe.id.stripe!)) blockStore.dropClean(stripe);
+      const isFaster = slowness[stripe.tier.medium] < slowness[joined.medium];
+      if (isSpare && !isFaster && copied.has(stripe.id.stripe!)) blockStore.dropClean(stripe);
     });
     return {};
   });
 
   server.handle(workerApi.checkPassthrough, async (request, { connection }) => {
     const blockFile = isLocal(connection.id) ? blockStore.peek(request.blockFile) : undefined;
-    const verified = blockFile && (await blockStore.verified.current(blockFile));
-    if (!blockFile || verified?.path !== request.path || verified.fileId !== request.fileId)
-      return { verdict: "unverified" } as const;
+    if (blockFile === undefined) return { verdict: "unverified", hasStripes: false } as const;
+    const verified = await blockStore.verified.current(blockFile);
+    const hasStripes = blockFile.tier.place > 0 && blockStore.stripes.bytesOf(blockFile.id) > 0;
+    if (verified?.path !== request.path || verified.fileId !== request.fileId)
+      return { verdict: "unverified", hasStripes } as const;
+    backoffs.delete(blockFile.key);
     // The worker sees none of the reads that follow.
     blockStore.uses.reused(blockFile);
     const { tier } = blockFile;
     const isCrowded =
       tier === blockStore.tiers.at(-1) && leases.bytesIn(tier) > maxLeasedShare * tier.limitBytes;
-    return { verdict: isCrowded ? "refused" : "verified" } as const;
+    return { verdict: isCrowded ? "refused" : "verified", hasStripes } as const;
   });
 }
 

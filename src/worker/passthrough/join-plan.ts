@@ -52,18 +52,27 @@ export function stepsOf(store: BlockStore, blockFile: BlockFileId, size: number)
   return steps;
 }
 
-/** Returns the stripes that a step replaces. A second copy cannot replace the owner's data. */
-export function replacedBy({ sources }: Step, isSecondCopy: boolean): BlockFile[] {
-  return sources.flatMap(({ stripe }) =>
-    stripe !== undefined && (stripe.isSecondCopy || !isSecondCopy) ? stripe : [],
-  );
+/** The block file that a join makes, and why. */
+export interface Target extends Pick<BlockFile, "tier" | "isSecondCopy"> {
+  readonly reason: "load" | "reread";
+}
+
+/**
+ * Returns the stripes that a step replaces. A second copy cannot replace the owner's data, and
+ * reading a file must not move it to a slower tier.
+ */
+export function replacedBy({ sources }: Step, { tier, isSecondCopy, reason }: Target): BlockFile[] {
+  return sources
+    .flatMap(({ stripe }) => stripe ?? [])
+    .filter((stripe) => stripe.isSecondCopy || !isSecondCopy)
+    .filter((stripe) => reason === "load" || stripe.tier.place >= tier.place);
 }
 
 /** Returns by how many bytes the steps raise the usage of the tier that gets the block file. */
-export function growthOf(steps: readonly Step[], tier: Tier, isSecondCopy: boolean): number {
+export function growthOf(steps: readonly Step[], target: Target): number {
   const freed = steps
-    .flatMap((step) => replacedBy(step, isSecondCopy))
-    .filter((stripe) => stripe.tier === tier);
+    .flatMap((step) => replacedBy(step, target))
+    .filter((stripe) => stripe.tier === target.tier);
   return Math.max(0, totalBytes(steps) - totalBytes(freed));
 }
 

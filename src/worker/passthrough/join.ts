@@ -15,7 +15,7 @@ import { markSecondCopy } from "../eviction/second-copies.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import { growthOf, replacedBy, stepsOf, totalBytes, victimsFor } from "./join-plan.ts";
-import type { Step, StripeRange } from "./join-plan.ts";
+import type { Step, StripeRange, Target } from "./join-plan.ts";
 
 /** A whole stripe that another worker on this host has. */
 export interface NearStripe {
@@ -28,7 +28,7 @@ export interface NearStripe {
 export interface Join {
   readonly id: BlockFileId;
   readonly size: number;
-  readonly reason: "load" | "reread";
+  readonly reason: Target["reason"];
   /** By offset in the object. */
   readonly near?: ReadonlyMap<number, NearStripe>;
   readonly signal: AbortSignal;
@@ -82,7 +82,7 @@ function tierFor(store: BlockStore, join: Join, steps: readonly Step[], isSecond
     (tier) => tier.isInService && size <= tier.limitBytes,
   );
   const hasRoom = (tier: Tier) => {
-    const bytes = growthOf(steps, tier, isSecondCopy);
+    const bytes = growthOf(steps, { tier, isSecondCopy, reason });
     // The stripes of a tier with several disks may free space only on the others.
     const diskBytes = tier.directories.length > 1 ? totalBytes(steps) : steps[0]!.bytes;
     const { freeBytes } = found?.directory ?? tier.directoryFor()!;
@@ -95,13 +95,14 @@ async function copy(store: BlockStore, whole: BlockFile, steps: readonly Step[],
   whole.writers += 1;
   try {
     for (const step of steps) {
+      const target = { tier: whole.tier, isSecondCopy: whole.isSecondCopy, reason: join.reason };
       // Only the growth is charged at first. Counting the step twice would take a full tier over its
       // watermark, and cause evictions.
-      const reserved = growthOf([step], whole.tier, whole.isSecondCopy);
+      const reserved = growthOf([step], target);
       reserve(store, whole, reserved, join);
       try {
         await store.stripes.write(whole, step.position, chunksOf(store, step, join), { reserved });
-        for (const stripe of replacedBy(step, whole.isSecondCopy)) store.dropClean(stripe);
+        for (const stripe of replacedBy(step, target)) store.dropClean(stripe);
       } finally {
         // The blocks are readable even if the sidecar could not be written.
         const isStored = whole.blocks.has(step.position / store.blockSizeBytes);

@@ -1,25 +1,28 @@
 /**
  * Verifies whole block files ahead of FUSE passthrough, so that open(2) need not read them.
  *
- * Invariant: a verification holds only while the file is unchanged, and only for the pages that are
- * still in memory, like those of a mount's own page cache. Pages that would come from a disk are
- * verified again, unless the operator trusts the disk (`worker.trustVerifiedMs`).
+ * Invariant: a verification holds only while the file is unchanged, and only for the pages that have
+ * stayed in memory ever since, like those of a mount's own page cache. The others are verified again,
+ * unless the operator trusts the disk (`worker.trustVerifiedMs`).
  */
 import { stat } from "node:fs/promises";
 import { totalmem } from "node:os";
 import { Readable } from "node:stream";
 import { finished } from "node:stream/promises";
+import { LRUCache } from "lru-cache";
 import { stripeBytes, stripesIn } from "../../blocks/pages.ts";
 import type { Clock } from "../../lib/clock.ts";
-import { uncachedBytes } from "../../lib/os/cached-pages.ts";
+import { PageWatch, type Span } from "../../lib/os/page-watch.ts";
 import type { ReplicaChecks } from "../integrity/replica-checks.ts";
 import type { BlockFile } from "../storage/block-file.ts";
 import { readBlockFile } from "../storage/block-reader.ts";
 
 /** Limit on the bytes that are verified again while an open(2) waits. */
 const maxRereadBytes = 64 * 1024 * 1024;
-/** The resolution at which missing pages are found. */
-const pieceBytes = 512 * 1024;
+/** Looking for missing pages takes time too. Clients trust their own verification for as long. */
+const confirmedMs = 10_000;
+/** A quarter of the kernel's default limit on mappings. */
+const maxWatches = 16_384;
 
 type Place = Pick<BlockFile, "directory" | "path">;
 
@@ -31,7 +34,8 @@ interface Stamp extends Place {
 }
 
 interface Verification extends Stamp {
-  readonly atMs: number;
+  readonly watch: PageWatch | undefined;
+  trustedUntilMs: number;
   /** Shared by concurrent opens, which could otherwise find pages that are read but not verified. */
   confirming?: Promise<boolean> | undefined;
 }
@@ -45,6 +49,14 @@ interface Options {
 export class VerifiedFiles {
   readonly #options: Options;
   readonly #verifications = new WeakMap<BlockFile, Verification>();
+  /** The page cache that this process fills counts toward its container's limit. */
+  readonly #memoryBytes = Math.min(totalmem(), process.constrainedMemory() || Infinity);
+  /** By path. Their total size is limited, because page tables outlast evicted pages. */
+  readonly #watches = new LRUCache<string, PageWatch>({
+    max: maxWatches,
+    maxSize: this.#memoryBytes,
+    dispose: (watch) => watch.close(),
+  });
 
   constructor(options: Options) {
     this.#options = options;
@@ -52,7 +64,7 @@ export class VerifiedFiles {
 
   /** The size above which a file is unlikely to stay verified. */
   get maxBytes(): number {
-    return this.#options.trustMs > 0 ? Infinity : totalmem() / 2;
+    return this.#options.trustMs > 0 ? Infinity : this.#memoryBytes / 2;
   }
 
   /**
@@ -64,20 +76,36 @@ export class VerifiedFiles {
     const isComplete = () => !blockFile.dropped && blockFile.soundLength === size;
     if (!isComplete() || (await this.current(blockFile))?.path === blockFile.path) return;
     const stamp = await stampOf(blockFile);
-    if (stamp.size !== size) return;
-    if (trustMs === 0 && stamp.directory.persistent) {
-      // The file has just been read or written. If it has already left memory, it will again.
-      const file = await stamp.directory.openFile(stamp.path, "r");
-      const missing = await uncachedBytes(file.fd, { from: 0, to: size }).finally(() =>
-        file.close(),
-      );
-      if (missing > Math.max(size / 2, maxRereadBytes)) return;
+    if (stamp.size !== size || (stamp.directory.persistent && size > this.maxBytes)) return;
+    const trustedUntilMs = clock.monotonicMs() + Math.max(trustMs, confirmedMs);
+    const isWatched = stamp.directory.persistent && size <= this.#memoryBytes / 2;
+    const watch = isWatched ? await watchOf(stamp) : undefined;
+    let isVerified = false;
+    try {
+      // Watch first: a page could otherwise be replaced between its check and its mapping.
+      for (let from = 0; watch !== undefined && from < size; from += stripeBytes) {
+        signal.throwIfAborted();
+        const span = { from, to: Math.min(size, from + stripeBytes) };
+        await stamp.directory.call(() => watch.add(span));
+      }
+      await checks.check(blockFile, async () => signal.throwIfAborted());
+      // A move ends the check early.
+      isVerified = isComplete() && blockFile.path === stamp.path;
+    } finally {
+      if (!isVerified) watch?.close();
     }
-    const atMs = clock.monotonicMs();
-    await checks.check(blockFile, async () => signal.throwIfAborted());
-    // A move ends the check early.
-    if (isComplete() && blockFile.path === stamp.path)
-      this.#verifications.set(blockFile, { ...stamp, atMs });
+    if (!isVerified) return;
+    this.#watches.set(stamp.path, watch, { size });
+    this.#verifications.set(blockFile, { ...stamp, watch, trustedUntilMs });
+  }
+
+  /** Call when a data file is deleted, so that its space is freed. */
+  forget(path: string): void {
+    this.#watches.delete(path);
+  }
+
+  close(): void {
+    this.#watches.clear();
   }
 
   /** Returns the data file whose verification still holds. A move may have left it behind. */
@@ -88,17 +116,23 @@ export class VerifiedFiles {
     const holds = await known.confirming;
     known.confirming = undefined;
     if (holds) return known;
+    if (this.#watches.peek(known.path) === known.watch) this.forget(known.path);
     if (this.#verifications.get(blockFile) === known) this.#verifications.delete(blockFile);
     return undefined;
   }
 
   async #holds(blockFile: BlockFile, known: Verification): Promise<boolean> {
-    const { clock, trustMs } = this.#options;
     const { fileId, ctimeNs } = await stampOf(known);
     const isSame = fileId === known.fileId && ctimeNs === known.ctimeNs;
     if (!isSame || blockFile.soundLength !== known.size) return false;
-    if (!known.directory.persistent || clock.monotonicMs() < known.atMs + trustMs) return true;
-    return await verifyUncached(blockFile, known);
+    const nowMs = this.#options.clock.monotonicMs();
+    if (!known.directory.persistent || nowMs < known.trustedUntilMs) return true;
+    // Mark the watch as recently used.
+    this.#watches.get(known.path);
+    const gaps = (await known.watch?.missing()) ?? [{ from: 0, to: known.size }];
+    if (gaps.length > 0 && !(await verifyGaps(blockFile, known, gaps))) return false;
+    known.trustedUntilMs = nowMs + confirmedMs;
+    return true;
   }
 }
 
@@ -107,30 +141,27 @@ async function stampOf({ directory, path }: Place): Promise<Stamp> {
   return { directory, path, fileId: Number(ino), size: Number(size), ctimeNs };
 }
 
+async function watchOf({ directory, path, size }: Stamp): Promise<PageWatch | undefined> {
+  const file = await directory.openFile(path, "r");
+  return await PageWatch.open(file.fd, size).finally(() => file.close());
+}
+
 /**
  * Verifies the pages that have left memory. Returns false if there are too many.
  * @throws WeirError `Corrupt`
  */
-async function verifyUncached({ blocks, blockSizeBytes }: BlockFile, stamp: Stamp) {
-  const file = await stamp.directory.openFile(stamp.path, "r");
-  const gaps: { from: number; to: number }[] = [];
-  let leftBytes = maxRereadBytes;
-  const findGaps = async (from: number, to: number): Promise<boolean> => {
-    const missing = await uncachedBytes(file.fd, { from, to });
-    if (missing === 0 || missing > leftBytes) return missing === 0;
-    if (missing < to - from && to - from > pieceBytes) {
-      const middle = from + pieceBytes * Math.ceil((to - from) / pieceBytes / 2);
-      return (await findGaps(from, middle)) && findGaps(middle, to);
-    }
-    gaps.push(...stripesIn({ from, to }, blockSizeBytes));
-    return (leftBytes -= to - from) >= 0;
-  };
+async function verifyGaps(
+  { blocks, blockSizeBytes }: BlockFile,
+  { directory, path, watch }: Verification,
+  gaps: readonly Span[],
+) {
+  if (gaps.reduce((sum, { from, to }) => sum + to - from, 0) > maxRereadBytes) return false;
+  for (const gap of gaps) await directory.call(async () => watch?.add(gap));
+  const file = await directory.openFile(path, "r");
   // With a demand, the reader reuses its buffers.
   const demand = () => Promise.resolve(stripeBytes);
   try {
-    // Find all gaps first, because the kernel's read-ahead could fill later ones.
-    if (!(await findGaps(0, stamp.size))) return false;
-    for (const { from, to } of gaps) {
+    for (const { from, to } of gaps.flatMap((gap) => [...stripesIn(gap, blockSizeBytes)])) {
       const range = { offset: from % blockSizeBytes, length: to - from };
       const block = blocks.get(Math.floor(from / blockSizeBytes));
       if (block === undefined) return false;

@@ -35,12 +35,19 @@ export function serveChecksums(
   server.handle(workerApi.verifyBlock, async (request, { connection }) => {
     const { offset } = request;
     const found = blockStore.stripes.find(request, offset, offset + 1);
-    if (found === undefined || !shared(connection.id)?.has(found.blockFile.directory)) return {};
-    // The read itself verifies the whole unit and records any corruption.
-    const range = { offset: found.offset, length: 1 };
-    await buffer(blockStore.read(found.blockFile.id, found.index, range)).catch(
-      undefinedOn("Corrupt", "NotFound"),
-    );
+    const copies = found ? [found] : [];
+    // The client may have read a joined file, although a stripe has the same bytes.
+    const whole = blockStore.peek(request.blockFile);
+    if (whole !== undefined && whole !== found?.blockFile)
+      copies.push({ blockFile: whole, index: request.blockIndex, offset, end: offset + 1 });
+    for (const copy of copies) {
+      if (!shared(connection.id)?.has(copy.blockFile.directory)) continue;
+      // The read itself verifies the whole unit and records any corruption.
+      const range = { offset: copy.offset, length: 1 };
+      await buffer(blockStore.read(copy.blockFile.id, copy.index, range)).catch(
+        undefinedOn("Corrupt", "NotFound"),
+      );
+    }
     return {};
   });
 }

@@ -93,6 +93,7 @@ export class BlockStore {
       removals: this.#removals,
       open,
       noteDamage: (blockFile, blocks) => this.checks.noteAll(blockFile, blocks),
+      removed: (path) => this.verified.forget(path),
       grown: (blockFile, bytes) => {
         this.#dirty.charged(blockFile, bytes);
         this.stripes.charged(blockFile, bytes);
@@ -611,6 +612,7 @@ export class BlockStore {
     this.#charge(blockFile, -blockFile.bytes);
     blockFile.leases = 0;
     this.settleLeases(blockFile);
+    this.verified.forget(blockFile.path);
     const { key, directory, record, exclusiveLock } = blockFile;
     this.#removals.add(key, directory, async () => {
       // If the block file is being moved to another directory, wait for the move to delete its
@@ -674,6 +676,7 @@ export class BlockStore {
   }
 
   async close(): Promise<void> {
+    this.verified.close();
     this.#scan?.stop();
     await this.#scanned;
     await this.settle();

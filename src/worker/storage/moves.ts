@@ -29,6 +29,8 @@ export interface BlockFileMovesOptions {
   readonly noteDamage: (blockFile: BlockFile, blocks: readonly number[]) => void;
   /** Called with the number of bytes by which a block file's accounted space grew or shrank. */
   readonly grown: (blockFile: BlockFile, bytes: number) => void;
+  /** Called with the path of an old copy that is being removed. */
+  readonly removed: (path: string) => void;
 }
 
 /**
@@ -141,6 +143,7 @@ export class BlockFileMoves {
     // Remove the old copy now. If it is in a pack file, that is safe even while a client reads it,
     // because pack data is never overwritten. If it is corrupt, it is quarantined, so that an
     // operator can try to recover more of it.
+    this.#options.removed(path);
     former.directory.usedBytes -= former.bytes;
     await this.#remove(source, { preserve: !isIntact });
   }
@@ -153,6 +156,7 @@ export class BlockFileMoves {
     if (blockFile.leases > 0) return;
     for (const { directory, path, bytes } of blockFile.takeFormerFiles()) {
       assert(blockFile.dropped || path !== blockFile.path, "a move deletes the current data file");
+      this.#options.removed(path);
       directory.usedBytes -= bytes;
       const remove = () => directory.call(() => unlink(path));
       this.#options.removals.add(blockFile.key, directory, remove);

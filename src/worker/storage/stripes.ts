@@ -75,14 +75,18 @@ export class Stripes {
   /**
    * Returns the longest start of bytes [from, to) of a block that one file has, without recording an
    * access. The ordinary block file is used only if it has them all. If it is a second copy, the
-   * owner's stripe comes first, which would otherwise look unused.
+   * owner's stripe comes first, which would otherwise look unused. So does one in a faster tier.
    */
   find(block: Block, from: number, to: number): Cached | undefined {
     const whole = this.#store.peek(block.blockFile);
     if (whole === undefined || to > (whole.blocks.get(block.blockIndex)?.length ?? 0))
       return this.#findPages(block, from, to);
-    const pages = whole.isSecondCopy ? this.#findPages(block, from, to) : undefined;
-    if (pages?.end === to && !pages.blockFile.isSecondCopy) return pages;
+    const mayHaveStripes = whole.isSecondCopy || (whole.tier.place > 0 && !whole.record);
+    const pages = mayHaveStripes ? this.#findPages(block, from, to) : undefined;
+    if (pages?.end === to) {
+      const { tier, isSecondCopy } = pages.blockFile;
+      if (tier.place < whole.tier.place || (whole.isSecondCopy && !isSecondCopy)) return pages;
+    }
     return { blockFile: whole, index: block.blockIndex, offset: from, end: to };
   }
 

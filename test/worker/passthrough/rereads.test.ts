@@ -41,9 +41,17 @@ describe("a large cached file that is read again", function () {
       workers[id - 1]!.loader.read(request, never),
   };
 
-  async function startWorker(own: WorkerId, quotaBytes: number) {
+  async function startWorker(own: WorkerId, quotaBytes: number, hasDisk: boolean) {
     const directories = [join(root.path, `${own}`)];
-    const { blockStore, writers } = await openStore([{ medium: "MEM", directories, quotaBytes }]);
+    const disk = {
+      medium: "SSD" as const,
+      directories: [join(root.path, `disk${own}`)],
+      quotaBytes: 64 * MiB,
+    };
+    const { blockStore, writers } = await openStore([
+      { medium: "MEM", directories, quotaBytes },
+      ...(hasDisk ? [disk] : []),
+    ]);
     const others = ids.filter((id) => id !== own);
     const peers = peersOf({ own, others, client, blockSizeBytes, isAlone: false });
     const mounts = { get: () => Promise.resolve(ufs) };
@@ -55,7 +63,12 @@ describe("a large cached file that is read again", function () {
     return { blockStore, loader, leases, server };
   }
 
-  async function start({ local = ids, quotaBytes = 64 * MiB, isImmutable = true } = {}) {
+  async function start({
+    local = ids,
+    quotaBytes = 64 * MiB,
+    isImmutable = true,
+    hasDisk = false,
+  } = {}) {
     root = await temporaryDirectory();
     await mkdir(join(root.path, "ufs"));
     await writeFile(join(root.path, "ufs/file"), bytes);
@@ -63,7 +76,7 @@ describe("a large cached file that is read again", function () {
     const { fingerprint } = (await ufs.stat("file"))!;
     layout = layoutInStore({ size, blockSizeBytes, fingerprint });
     layout = { ...layout, status: { ...layout.status, isImmutable } };
-    workers = await Promise.all(ids.map((id) => startWorker(id, quotaBytes)));
+    workers = await Promise.all(ids.map((id) => startWorker(id, quotaBytes, hasDisk)));
     localIds = local;
   }
 
@@ -144,6 +157,31 @@ describe("a large cached file that is read again", function () {
     assert.equal(fetched(), size);
   });
 
+  it("is still read from memory without passthrough, if it was joined on a disk", async () => {
+    await start({ quotaBytes: 10 * MiB, hasDisk: true });
+    assert.deepEqual(await thrice(), ["copied", "copied", "prepared"]);
+    assert.deepEqual([whole()!.tier.medium, used()[0]! + used()[1]!], ["SSD", size]);
+    // Any read of the joined file would now find damage.
+    await writeFile(whole()!.path, Buffer.alloc(size));
+    assert.equal(await read({ length: 8 * MiB }), "copied");
+    await read({ isMount: false });
+    await read({ local: [] });
+    assert.deepEqual([whole()!.soundLength, fetched()], [size, size]);
+  });
+
+  it("is verified ever more rarely if no open gains from it", async () => {
+    await start({ quotaBytes: 10 * MiB, hasDisk: true });
+    await thrice();
+    const { verified } = workers.find(({ blockStore }) => blockStore.peek(file))!.blockStore;
+    let count = 0;
+    for (let i = 0; i < 7; i++) {
+      await writeFile(whole()!.path, bytes);
+      await read();
+      if ((await verified.current(whole()!)) !== undefined) count++;
+    }
+    assert.equal(count, 3);
+  });
+
   it("stays on its owners too if it is pinned", async () => {
     await start();
     for (const { blockStore } of workers) blockStore.space.pinned.set(file.inode, undefined);
@@ -201,6 +239,18 @@ describe("a large cached file that is read again", function () {
     await flipByte(whole()!.path, 3 * MiB);
     assert.deepEqual([await read(), await read()], ["copied", "prepared"]);
     assert.deepEqual([fetched(), used()[0]! + used()[1]!], [size + MiB, size]);
+  });
+
+  it("loses a damaged block that a reader reports, although a stripe has it too", async () => {
+    await start({ local: [ids[0]!] });
+    await thrice();
+    const { blockStore } = workers[0]!;
+    const index = [...whole()!.blocks.keys()].find((i) =>
+      blockStore.peek({ ...file, stripe: i * MiB }),
+    )!;
+    await flipByte(whole()!.path, index * MiB);
+    assert.equal(await read({ length: 1 }), "copied");
+    assert.equal(whole()!.blocks.has(index), false);
   });
 
   it("keeps the joined part if a later stripe is corrupt", async () => {

@@ -1,15 +1,14 @@
 import assert from "node:assert/strict";
-import { open } from "node:fs/promises";
-import { dropPageCache } from "../../../src/cli/bench/page-cache.ts";
+import { open, readFile } from "node:fs/promises";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
-import { uncachedBytes } from "../../../src/lib/os/cached-pages.ts";
-import { syncPath } from "../../../src/lib/os/file-io.ts";
+import { PageWatch, residentBytes } from "../../../src/lib/os/page-watch.ts";
 import { VerifiedFiles } from "../../../src/worker/passthrough/verified-files.ts";
 import { eventually } from "../../support/eventually.ts";
 import { hasPassthrough } from "../../support/kernel-release.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 import { blockFileOf, flipByte, never, openStore, temporaryDirectory } from "../tools.ts";
 import { twoTiers, write } from "../tools.ts";
+import { mappingsOf, pageOut } from "./page-out.ts";
 
 const MiB = 1024 * 1024;
 
@@ -21,29 +20,31 @@ describe("a verified file on a disk", function () {
 
   async function start(size: number, trustMs = 0) {
     const root = await temporaryDirectory();
-    const { blockStore, writers } = await openStore(twoTiers(root.path, [128 * MiB, MiB]));
-    stop = () => blockStore.close().then(() => root.remove());
+    const { blockStore, writers } = await openStore(
+      twoTiers(root.path, [128 * MiB, 8 * MiB]),
+      1,
+      MiB,
+      clock,
+    );
+    const verified =
+      trustMs > 0
+        ? new VerifiedFiles({ checks: blockStore.checks, clock, trustMs })
+        : blockStore.verified;
+    stop = async () => {
+      verified.close();
+      await blockStore.close();
+      await root.remove();
+    };
     await write(writers, blockFileOf(1), Buffer.alloc(size, "seven b"));
     const file = blockStore.peek(blockFileOf(1))!;
-    const verified = new VerifiedFiles({ checks: blockStore.checks, clock, trustMs });
     await verified.verify(file, size, never);
-    await syncPath(file.path);
     /** Returns whether the verification holds, and the bytes that were read to find out. */
     const check = async () => {
+      clock.advance(10_000);
       const before = checksummedBytes();
       return [(await verified.current(file)) !== undefined, checksummedBytes() - before];
     };
-    /** Returns false on tmpfs. */
-    const evict = async () => {
-      if ((await dropPageCache([file.path], never)) !== "dropped") return false;
-      const handle = await open(file.path);
-      await eventually("an empty page cache", async () => {
-        await dropPageCache([file.path], never);
-        return (await uncachedBytes(handle.fd, { from: 0, to: size })) >= size;
-      }).finally(() => handle.close());
-      return true;
-    };
-    return { file, check, evict };
+    return { blockStore, file, check, evict: () => pageOut(file.path, 0, size) };
   }
 
   it("is not read again while it is in memory, however old", async () => {
@@ -59,7 +60,7 @@ describe("a verified file on a disk", function () {
 
   it("is verified again where it has left memory", async () => {
     const { file, check, evict } = await start(3 * MiB + 5);
-    if (!(await evict())) return;
+    await evict();
     assert.deepEqual(await check(), [true, 3 * MiB + 5]);
     // Like a fault of the disk, a wrong checksum leaves the ctime alone.
     file.blocks.get(2)!.crcs[0]! ^= 1;
@@ -67,12 +68,44 @@ describe("a verified file on a disk", function () {
     assert.equal((await check())[0], false);
   });
 
+  it("is verified again where another reader has reloaded it from the disk", async () => {
+    const { file, check, evict } = await start(3 * MiB);
+    await evict();
+    file.blocks.get(2)!.crcs[0]! ^= 1;
+    await readFile(file.path);
+    assert.equal((await check())[0], false);
+  });
+
+  it("has only the requested pages watched, although their neighbors are cached", async () => {
+    const { file } = await start(2 * MiB);
+    const handle = await open(file.path);
+    const watch = (await PageWatch.open(handle.fd, 2 * MiB).finally(() => handle.close()))!;
+    await watch.add({ from: 4096, to: 2 * MiB - 4096 });
+    const missing = await watch.missing().finally(() => watch.close());
+    assert.deepEqual([missing[0]?.from, missing.at(-1)?.to], [0, 2 * MiB]);
+  });
+
+  it("does not count as memory of the worker", async () => {
+    await start(32 * MiB);
+    assert.ok(process.memoryUsage.rss() - residentBytes() > 16 * MiB || !hasPassthrough);
+  });
+
+  for (const isMoved of [false, true]) {
+    it(`is unmapped when it is ${isMoved ? "moved" : "dropped"}`, async () => {
+      const { blockStore, file } = await start(3 * MiB);
+      const { path } = file;
+      assert.equal((await mappingsOf(path)).length, 1);
+      if (isMoved) await blockStore.placement.place(file, "HDD");
+      else blockStore.drop(file);
+      await eventually("no mapping", async () => (await mappingsOf(path)).length === 0);
+    });
+  }
+
   it("is trusted outside memory only for the configured time, and never read at length", async () => {
-    const { check, evict } = await start(65 * MiB, 1000);
-    const isEvicted = await evict();
+    const { check, evict } = await start(65 * MiB, 15_000);
+    await evict();
     assert.deepEqual(await check(), [true, 0]);
-    clock.advance(1000);
-    if (isEvicted) assert.deepEqual(await check(), [false, 0]);
+    assert.deepEqual(await check(), [false, 0]);
   });
 
   it("is not trusted after a write", async () => {

@@ -200,7 +200,7 @@ export const attacks: Attack[] = [
     goal: "make a worker list, join or drop the stripes of another user's file",
     async run(scene) {
       const { blockFile } = (await mountFiles(scene)).closed;
-      const joined = { stripes: [0], isSecondCopy: false };
+      const joined = { stripes: [0], isSecondCopy: false, medium: "MEM" as const };
       const report = { blockFile, size: 2 ** 30, readBytes: 2 ** 32, neighbors: [] };
       return onControlPort(scene, async (rpc) => {
         const calls = await Promise.allSettled([

@@ -134,6 +134,11 @@ export class Workers {
     );
   }
 
+  /** Returns whether the worker is up, has not failed recently, and responds now. */
+  async isHealthy(id: WorkerId): Promise<boolean> {
+    return this.isUp(id) && !this.distrusts(id) && (await this.#probe(id)) !== undefined;
+  }
+
   /** Returns whether the worker reports that it has just refused a write for lack of space. */
   async isFull(id: WorkerId): Promise<boolean> {
     return (await this.#probe(id))?.isFull === true;

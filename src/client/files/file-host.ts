@@ -131,6 +131,8 @@ function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets 
       const candidates = await candidatesOf(shared);
       return candidates.some((each) => !each.distrusted && !chain.includes(each.worker.id));
     },
+    isAnyHealthy: async (ids) =>
+      (await Promise.all(ids.map((id) => workers.isHealthy(id)))).includes(true),
     isAnyFull: async (ids) =>
       (await Promise.all(ids.map((id) => workers.isFull(id)))).includes(true),
     spaceOutlook: (inode) => inodes.read(masterApi.spaceOutlook, { inode }),

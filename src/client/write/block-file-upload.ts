@@ -125,6 +125,8 @@ export class BlockFileUpload {
   /** Set once the block file is closed for good. Further writes need a new write id. */
   #isSealed = false;
   #hasUnsyncedSealed = false;
+  /** Set while a worker that dropped out of the chain is on its second try. */
+  #isSecondTry = false;
   /**
    * True while writing the file's first block file, which may grow larger than later ones. Cleared
    * once a block file with committed data reaches that size or runs out of space.
@@ -291,22 +293,31 @@ export class BlockFileUpload {
     const { writer, chain } = this.#blockFile;
     await writer.flush(flush);
     const required = this.#writeReplicas();
+    const wasSecondTry = this.#isSecondTry;
+    this.#isSecondTry = false;
     if (writer.workers.length >= required) return;
     const targets = this.#targets;
     const { clock, operationTimeoutMs } = targets;
     const isStrict = this.#isStrict();
+    const dropped = chain.filter((each) => !writer.workers.includes(each));
+    if (wasSecondTry) targets.avoid(dropped);
     // Near the deadline, accept fewer replicas rather than fail the write.
     if (!isStrict && clock.monotonicMs() > endMs - operationTimeoutMs / 2) return;
-    const dropped = chain.filter((each) => !writer.workers.includes(each));
-    if (await targets.isAnyFull(dropped)) {
+    const [isFull, isHealthy] = await Promise.all([
+      targets.isAnyFull(dropped),
+      !wasSecondTry && targets.isAnyHealthy(dropped),
+    ]);
+    if (isFull) {
       // Full tiers are normal under heavy writes. Wait for space instead of dropping a replica.
       const isComing = isStrict || (await targets.spaceOutlook(this.#inode)).space === "coming";
       if (isComing || spaceWait?.isLeaderInformed !== true) {
         throw new WeirError("NoSpace", `Cannot write inode ${this.#inode}: a worker is full`);
       }
     }
-    targets.avoid(dropped);
-    while (!(await targets.hasOthers(chain)) && clock.monotonicMs() < endMs) {
+    // A stream can fail without its worker, as when a data thread ends on either side.
+    this.#isSecondTry = isHealthy && !isFull && !(await targets.hasOthers(chain));
+    if (!this.#isSecondTry) targets.avoid(dropped);
+    while (!this.#isSecondTry && !(await targets.hasOthers(chain)) && clock.monotonicMs() < endMs) {
       if (!isStrict) return;
       await sleep(othersPauseMs);
     }
@@ -562,7 +573,8 @@ export class BlockFileUpload {
     const [first, ...chain] = blockFile.writer.workers;
     if (first === undefined || chain.length === 0) return false;
     const { clock, operationTimeoutMs, logger } = this.#targets;
-    this.#targets.avoid([first]);
+    // If only the stream has failed, the next commit needs this worker for its replicas.
+    if (!(await this.#targets.isAnyHealthy([first]))) this.#targets.avoid([first]);
     const endMs = clock.monotonicMs() + operationTimeoutMs;
     try {
       const resumeAt = this.#published - blockFile.base;

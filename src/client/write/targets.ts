@@ -37,6 +37,8 @@ export interface WriteTargets {
   avoid(workers: readonly WorkerId[]): void;
   /** Returns whether a healthy worker exists outside `chain`. */
   hasOthers(chain: readonly WorkerId[]): Promise<boolean>;
+  /** Whether any of these workers responds, is connected to NATS, and is not avoided. */
+  isAnyHealthy(workers: readonly WorkerId[]): Promise<boolean>;
   /** Whether any of these workers has just refused a write for lack of space. */
   isAnyFull(workers: readonly WorkerId[]): Promise<boolean>;
   /**

@@ -60,6 +60,8 @@ class FakeFile {
   readonly refused = new Set<WorkerId>();
   /** Live workers in order of preference. */
   workers = [1, 2] as WorkerId[];
+  /** Workers that pass a probe after their stream has failed. */
+  healthy: number[] = [];
   /** Holder count from the path policy. Only the lease response includes it. */
   policyHolders: number | undefined;
   /** Whether the policy forbids fewer holders. */
@@ -115,6 +117,7 @@ class FakeFile {
       hasOthers: async (chain) => this.workers.some((each) => !chain.includes(each)),
       stageSealed: () => assert.fail("only durable handles spill"),
       moveToDisk: async (_container, _length, workers) => [...workers],
+      isAnyHealthy: async (workers) => workers.some((each) => this.healthy.includes(each)),
       isAnyFull: async () => false,
       spaceOutlook: async () => {
         this.persists -= 1;
@@ -441,6 +444,37 @@ describe("the writer of a file", () => {
     assert.equal(file.content().toString(), "x");
     assert.equal(file.wanted, 2);
     assert.deepEqual(file.commands, ["lease", "commit"]);
+  });
+
+  for (const isStrict of [false, true]) {
+    it(`resends to a healthy worker whose stream has failed (strict: ${isStrict})`, async () => {
+      Object.assign(file, { isStrict, healthy: [1, 2] });
+      file.blocks.unreliable.add(2 as WorkerId);
+      const examine = async () => file.blocks.unreliable.clear();
+      writer = new InodeWriter({ ...file.targets, examine }, file.status);
+      await writer.write(0, Buffer.from("x"));
+      await writer.flush({ release: true, sync: false });
+      assert.deepEqual([file.content().toString(), file.chains], ["x", [2, 2]]);
+    });
+  }
+
+  it("gives up on a healthy worker whose stream fails twice", async () => {
+    Object.assign(file, { holders: [1], healthy: [1, 2] });
+    file.blocks.unreliable.add(2 as WorkerId);
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: true, sync: false });
+    assert.deepEqual([file.workers, file.chains], [[1], [2, 2]]);
+  });
+
+  it("returns to a healthy first worker whose stream has failed during a sync", async () => {
+    file.healthy = [1, 2];
+    await writer.write(0, Buffer.from("first"));
+    await writer.flush({ release: false, sync: false });
+    file.blocks.failAfter = 1;
+    await writer.flush({ release: false, sync: true });
+    await writer.write(5, Buffer.from(" second"));
+    await writer.flush({ release: true, sync: false });
+    assert.deepEqual([file.content().toString(), file.chains], ["first second", [2, 2]]);
   });
 
   it("waits until its deadline for enough holders under a strict policy [slow]", async () => {

@@ -14,7 +14,10 @@ import type { MainFunctions, ThreadFunctions, ThreadSettings } from "./functions
 import { SharedBuffers } from "./shared-buffers.ts";
 import { ThreadedWrite } from "./threaded-write.ts";
 
-/** Each holds a shared buffer. Further writes stay on the main thread. */
+/**
+ * Each holds a shared buffer, and one of the 16 subscriptions that NATS allows a connection. Further
+ * writes stay on the main thread.
+ */
 const writesPerThread = 8;
 
 export interface DataThreadsOptions {
@@ -38,6 +41,7 @@ export class DataThreads implements ServerThreads {
   readonly #busy = { count: 0, sinceMs: 0, totalMs: 0 };
   readonly #workers: PoolOptions["workers"];
   readonly #writes = new Map<number, ThreadedWrite>();
+  readonly #writeCounts = new WeakMap<PoolThread<ThreadFunctions>, number>();
   readonly #writeBuffers: SharedBuffers;
   #lastId = 0;
 
@@ -99,15 +103,18 @@ export class DataThreads implements ServerThreads {
     if (this.#writeBuffers.isExhausted) return false;
     return await this.#writeBuffers.lend(async (buffer) => {
       const thread = await this.pool.acquireForLong();
+      if (thread === undefined) return false;
       try {
-        const isReady = await thread?.call("connect").then(
+        if (this.#countWrite(thread, 1) > writesPerThread) return false;
+        const isReady = await thread.call("connect").then(
           () => true,
           () => false,
         );
-        if (isReady === true) await this.#writeOn(thread!, write, buffer);
-        return isReady === true;
+        if (isReady) await this.#writeOn(thread, write, buffer);
+        return isReady;
       } finally {
-        thread?.release();
+        this.#countWrite(thread, -1);
+        thread.release();
       }
     });
   }
@@ -135,6 +142,12 @@ export class DataThreads implements ServerThreads {
       await threaded.end();
     }
     stream.end();
+  }
+
+  #countWrite(thread: PoolThread<ThreadFunctions>, change: 1 | -1): number {
+    const count = (this.#writeCounts.get(thread) ?? 0) + change;
+    this.#writeCounts.set(thread, count);
+    return count;
   }
 
   #countBusy(change: 1 | -1): void {

@@ -41,9 +41,9 @@ describe("a write on data threads", function () {
     await nats.stop();
   });
 
-  const open = ({ resumeAt = 0, isLarge = true, blockFile = id } = {}) => {
+  const open = ({ resumeAt = 0, isLarge = true, blockFile = id, to = workers } = {}) => {
     const options = { resumeAt, isLarge, degrade: true, signal: never };
-    const chain = workers.map((each) => each.id);
+    const chain = to.map((each) => each.id);
     return createBlockClient(pool, { clusterName, logger }).openBlockFile(
       chain,
       blockFile,
@@ -109,6 +109,22 @@ describe("a write on data threads", function () {
     assert.equal(users(), 8);
     for (const writer of writers) await writer.close({ keep: false });
     await until(() => users() === 0, "the thread is released");
+  });
+
+  it("gives a thread no more than eight streams while the others are busy", async () => {
+    const worker = await startThreadedWorker(nats.url, 3, { medium: "MEM", maxThreads: 2 });
+    try {
+      const busy = (await worker.thread())!;
+      for (let i = 0; i < 20; i++) busy.acquire();
+      const writers = await Promise.all(
+        Array.from({ length: 10 }, (_, i) => open({ blockFile: blockFileOf(i), to: [worker] })),
+      );
+      const counts = [...worker.threads.pool.threads].map((each) => each.users);
+      for (const writer of writers) await writer.close({ keep: false });
+      assert.deepEqual(counts, [20, 8]);
+    } finally {
+      await worker.close();
+    }
   });
 
   it("keeps flushed data if a thread dies, and can be resumed", async () => {

@@ -139,7 +139,9 @@ export class ThreadPool<Remote extends Functions<Remote>> {
   async #start(): Promise<void> {
     const { module, settings, functions, logger } = this.#options;
     const data = { release: runningRelease, settings: settings() };
-    const worker = startThread(module, { name: "data", workerData: data });
+    // Piping each thread's output to the program's would make Node warn of too many listeners.
+    const output = { stdout: true, stderr: true };
+    const worker = startThread(module, { name: "data", workerData: data, ...output });
     const thread = new PoolThread<Remote>(worker);
     this.threads.add(thread);
     worker.on("error", (error) => this.#onFailure(error));

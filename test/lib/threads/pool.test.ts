@@ -49,6 +49,15 @@ describe("a pool of threads", function () {
     assert.deepEqual([errors, pool.threads.size], [1, 0]);
   });
 
+  it("adds no listeners to the program's output", () => {
+    const counts = () =>
+      [process.stdout, process.stderr].map((each) => each.listenerCount("close"));
+    const before = counts();
+    open();
+    pool.acquire();
+    assert.deepEqual([pool.threads.size, counts()], [1, before]);
+  });
+
   it("leaves the work to the caller if no thread can start", async () => {
     open({ module: "missing" });
     assert.equal(await pool.acquireForLong(), undefined);

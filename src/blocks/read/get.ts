@@ -8,6 +8,7 @@
 import { LRUCache } from "lru-cache";
 import { crc32 } from "../../lib/codec/crc32.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
+import type { Leave } from "../../lib/fair-queue.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { endWait, startWait } from "../../lib/waits.ts";
 import { type BlockToken, blockToken } from "../../security/block-tokens.ts";
@@ -99,14 +100,15 @@ export class GetServer {
     const isFull = this.#running >= maxRunning.worker || this.#byUser.get(user) === maxRunning.user;
     if (isFull || length > maxGetBytes) return this.#connection.send(inbox, encodeMessage(miss));
     this.#count(user, 1);
-    const leave = await turn(length);
+    let leave: Leave | undefined;
     try {
+      leave = await turn(length);
       const bytes = await this.#service.get?.(request);
       if (bytes === undefined) return this.#connection.send(inbox, encodeMessage(miss));
       const header = { kind: "chunk", offset, crc: crc32(bytes), last: true } as const;
       await this.#connection.sendChunk(inbox, header, bytes);
     } finally {
-      leave();
+      leave?.();
       this.#count(user, -1);
     }
   }

@@ -32,7 +32,10 @@ export function getClient(pool: ConnectionPool, clusterName: string): BlockClien
   return (worker: WorkerId, { blockFile, blockIndex, offset, length, token }, whenLate) =>
     new Promise((resolve) => {
       const connection = pool.connected(worker);
-      if (connection === undefined || running >= maxRunning.client) return resolve(undefined);
+      if (connection === undefined || running >= maxRunning.client) {
+        resolve(undefined);
+        return;
+      }
       running++;
       const startMs = startWait();
       const end = (bytes?: Uint8Array): void => {
@@ -98,13 +101,19 @@ export class GetServer {
   async serve(request: BlockGet, inbox: string, user: string | undefined, turn: Turn) {
     const { offset, length } = request;
     const isFull = this.#running >= maxRunning.worker || this.#byUser.get(user) === maxRunning.user;
-    if (isFull || length > maxGetBytes) return this.#connection.send(inbox, encodeMessage(miss));
+    if (isFull || length > maxGetBytes) {
+      this.#connection.send(inbox, encodeMessage(miss));
+      return;
+    }
     this.#count(user, 1);
     let leave: Leave | undefined;
     try {
       leave = await turn(length);
       const bytes = await this.#service.get?.(request);
-      if (bytes === undefined) return this.#connection.send(inbox, encodeMessage(miss));
+      if (bytes === undefined) {
+        this.#connection.send(inbox, encodeMessage(miss));
+        return;
+      }
       const header = { kind: "chunk", offset, crc: crc32(bytes), last: true } as const;
       await this.#connection.sendChunk(inbox, header, bytes);
     } finally {

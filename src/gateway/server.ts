@@ -4,7 +4,6 @@
  */
 import { totalmem } from "node:os";
 import { registerProcess } from "../diagnostics/registration.ts";
-import { waitAtMost } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import type { Logger } from "../lib/logger.ts";
 import { cpuLimit } from "../lib/os/cpu-limit.ts";
@@ -60,10 +59,7 @@ export async function startGateway(config: Config, logger: Logger): Promise<Runn
   const drain = async () => {
     rest.close();
     s3.close();
-    await Promise.all([
-      service.drain(),
-      pool && waitAtMost(config.gateway.shutdownTimeoutMs, pool.stop()),
-    ]);
+    await Promise.all([service.drain(), pool?.drain(config.gateway.shutdownTimeoutMs)]);
   };
   const stop = async () => {
     unregister();

@@ -85,7 +85,7 @@ export class ChildMember implements Member {
   }
 
   tick(orders: Orders): void {
-    if (++this.#silentTicks > silentTicks.killed) this.#process.kill("SIGKILL");
+    if (++this.#silentTicks > silentTicks.killed) this.kill();
     else this.send({ kind: "tick", lastId: this.#lastId, logLevel: processLog.level, ...orders });
   }
 
@@ -99,8 +99,12 @@ export class ChildMember implements Member {
   /** Lets the child finish its requests and exit. */
   stop(): void {
     if (this.hasServed) this.send({ kind: "stop" });
-    else this.#process.kill("SIGKILL");
+    else this.kill();
     this.isStopping = true;
+  }
+
+  kill(): void {
+    this.#process.kill("SIGKILL");
   }
 
   /** Ignores failures, which mean that the child has ended. */

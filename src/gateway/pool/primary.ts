@@ -10,6 +10,7 @@
  */
 import type { Socket } from "node:net";
 import { backoffMs } from "../../lib/backoff.ts";
+import { waitAtMost } from "../../lib/clock.ts";
 import { runningRelease } from "../../lib/os/threads.ts";
 import type { MetricSamples } from "../../metrics/registry.ts";
 import type { Gateway } from "../context.ts";
@@ -20,6 +21,9 @@ import { LocalMember, type Member } from "./member.ts";
 import type { Port, SharedEntry } from "./messages.ts";
 import { connectionsToKeep, type PoolLimits, Scaling, sum, tickMs } from "./scaling.ts";
 import { renderSum, withCountersOf } from "./summed-metrics.ts";
+
+/** The time for a drained child to close its clients. The primary has only a little more itself. */
+const exitTimeoutMs = 3000;
 
 export class ProcessPool {
   /** The number of children that ended without being told to, or could not start. */
@@ -75,11 +79,17 @@ export class ProcessPool {
     this.#timer ??= setTimeout(() => this.#tick(), tickMs);
   }
 
-  /** Resolves when all children have drained and exited. Do not call `accept` afterwards. */
-  async stop(): Promise<void> {
+  /** Waits up to `limitMs` for all children to drain and exit. Do not call `accept` afterwards. */
+  async drain(limitMs: number): Promise<void> {
     clearTimeout(this.#timer);
     for (const child of this.#children) child.stop();
-    await Promise.all(this.#children.map(({ ended }) => ended));
+    await waitAtMost(limitMs, Promise.all(this.#children.map(({ ended }) => ended)));
+  }
+
+  /** Kills the children that do not exit soon. A hung one would not notice the primary's end. */
+  async stop(): Promise<void> {
+    await this.drain(exitTimeoutMs);
+    for (const child of this.#children) child.kill();
   }
 
   #accepting(): Member[] {

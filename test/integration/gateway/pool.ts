@@ -7,6 +7,7 @@ import type { IncomingMessage } from "node:http";
 import { Agent, request } from "node:https";
 import { resolve } from "node:path";
 import { text } from "node:stream/consumers";
+import { identify, signalProcess } from "../../../src/lib/os/process-identity.ts";
 import { eventually } from "../../support/eventually.ts";
 import { servingChild, startGateway, type TestGateway } from "../../support/gateway.ts";
 import type { useGatewayCluster } from "./gateway-cluster.ts";
@@ -178,6 +179,23 @@ export function describePool(parts: ReturnType<typeof useGatewayCluster>): void 
       child = await servingChild(gateway.process, 1);
       await gateway.stop();
       await eventually("the child's end", () => descriptorsOf(child).length === 0);
+    });
+
+    it("leaves no hung child behind when it stops", async () => {
+      gateway = await startGateway(parts.cluster, {
+        name: "hung-pool",
+        environment: { ...environment, WEIR_GATEWAY_SHUTDOWN_TIMEOUT_MS: "1" },
+        adminToken: "",
+      });
+      child = await servingChild(gateway.process, 1);
+      const identity = identify(child)!;
+      signalProcess(identity, "SIGSTOP");
+      try {
+        assert.equal(await gateway.process.stop(), 0);
+        await eventually("the child's end", () => descriptorsOf(child).length === 0);
+      } finally {
+        signalProcess(identity, "SIGKILL");
+      }
     });
   });
 }

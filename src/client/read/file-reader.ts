@@ -225,7 +225,11 @@ export class FileReader {
         if (!mayPass || this.#closed) throw error;
         if (isSilence(error) || isSilence((error as Error).cause)) wait.extend();
         else await wait.extendIfSilent(this.#dirtyHolders(offset, offset + length));
-        if (clock.monotonicMs() >= endMs && wait.leftMs === 0) throw error;
+        if (clock.monotonicMs() >= endMs && wait.leftMs === 0) {
+          // Reads that wait for a rate limit can occupy all block streams.
+          const isBusy = hasCode((error as Error).cause, "Busy");
+          if (!isBusy || !(await wait.extendIfThrottled())) throw error;
+        }
         if (attempt > 0) await sleep(backoffMs(attempt, 20, 500));
         const requestedAtMs = clock.monotonicMs();
         await this.#refetchLayout(offset, offset + length, error);

@@ -212,12 +212,12 @@ export class MasterConnection {
       let failure = toWeirError(thrown, `Cannot call "${method.name}"`);
       // A follower redirects calls all the time. If the leader is silent, the next attempt shows it.
       const isRedirect = lastFailure === undefined && leaderAddressOf(failure) !== undefined;
-      const isOutage =
-        wait.isExtensible &&
-        this.#hasContact &&
-        !isRedirect &&
-        (await this.#isOutage(failure, { tried, triedAtMs }, wait));
-      if (isOutage && failure.code === "DeadlineExceeded") {
+      const mayWait = wait.isExtensible && this.#hasContact && !isRedirect;
+      // The leader does not give up because of a rate limit, so its own timeouts have other causes.
+      const isLate = failure.code === "DeadlineExceeded" && (!isRemote(failure) || leftMs() <= 0);
+      const isOutage = mayWait && (await this.#isOutage(failure, { tried, triedAtMs }, wait));
+      const isThrottled = mayWait && isLate && !isOutage && (await wait.extendIfThrottled());
+      if ((isOutage || isThrottled) && failure.code === "DeadlineExceeded") {
         // The attempt has timed out, but the call has not. Treat that like a lost connection.
         const { message, outcome } = failure;
         failure = new WeirError("Unavailable", message, { cause: failure, outcome });
@@ -286,7 +286,9 @@ export class MasterConnection {
       tried = this.#targets.current;
       triedAtMs = this.#clock.monotonicMs();
       try {
-        const watched = { deadlineMs: leftMs(), signal, watched: true };
+        // Each attempt queues anew for a rate limit, so short ones might never reach the front.
+        const deadlineMs = Math.max(leftMs(), isThrottled ? wait.maxLeftMs : 0);
+        const watched = { deadlineMs, signal, watched: true };
         return await this.#known[tried]!.call(method, request, watched);
       } catch (next) {
         thrown = next;
@@ -330,8 +332,7 @@ export class MasterConnection {
     }
     // The leader reads the UFS through a worker. It may still be waiting for a silent one, but it
     // gives up only if no other responds; any other `Unavailable` comes from the UFS itself.
-    if (code === "DeadlineExceeded")
-      return (await wait.extendIfSilent("any")) || wait.extendIfThrottled();
+    if (code === "DeadlineExceeded") return wait.extendIfSilent("any");
     return code === "Unavailable" && wait.extendIfSilent("all");
   }
 

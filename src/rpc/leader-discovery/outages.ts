@@ -61,6 +61,13 @@ export class OutageWait {
     return Math.max(0, endMs - clock.monotonicMs());
   }
 
+  /** The most that further evidence could add. */
+  get maxLeftMs(): number {
+    if (this.#outages === undefined) return 0;
+    const { clock, limitMs } = this.#outages;
+    return Math.max(0, Math.max(this.#startMs, this.#lapseEndMs) + limitMs - clock.monotonicMs());
+  }
+
   get #lapseEndMs(): number {
     const { limitMs, lapse } = this.#outages!;
     return limitMs > 0 && lapse ? lapse.retryAtMs : Number.NEGATIVE_INFINITY;

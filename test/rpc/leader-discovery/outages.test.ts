@@ -125,6 +125,43 @@ describe("a call to the masters during an outage", () => {
     await connection.call(ping, {}, limits);
   });
 
+  describe("while a rate limit is reached", () => {
+    beforeEach(() => {
+      Object.assign(connection.outages!, {
+        workers: async () => [],
+        isThrottled: async () => true,
+      });
+      const { leader } = connection;
+      const call = leader.call.bind(leader);
+      leader.call = (asked, request, options) =>
+        asked.name === "status"
+          ? Promise.resolve({ role: "leader" } as never)
+          : call(asked, request, options);
+    });
+
+    it("gets through a queue that is longer than its deadline", async () => {
+      const queueMs = 100_000;
+      let calls = 0;
+      server.handle(ping, async (_, { deadlineMs }) => {
+        calls++;
+        nowMs += Math.min(deadlineMs, queueMs);
+        if (deadlineMs >= queueMs) return {};
+        throw new WeirError("DeadlineExceeded", "it is still queued", { outcome: "unknown" });
+      });
+      await connection.call(ping, {}, limits);
+      assert.equal(calls, 2);
+    });
+
+    it("reports at once that another UFS has timed out", async () => {
+      server.handle(ping, async () => {
+        nowMs += 20_000;
+        throw new WeirError("DeadlineExceeded", "the UFS did not respond");
+      });
+      await assert.rejects(connection.call(ping, {}, limits), { code: "DeadlineExceeded" });
+      assert.equal(nowMs, 20_000);
+    });
+  });
+
   it("keeps its deadline if no master has ever responded", async () => {
     await server.close();
     const call = connection.call(ping, {}, limits);

@@ -182,6 +182,7 @@ export function describePool(parts: ReturnType<typeof useGatewayCluster>): void 
     });
 
     it("leaves no hung child behind when it stops", async () => {
+      await gateway.stop();
       gateway = await startGateway(parts.cluster, {
         name: "hung-pool",
         environment: { ...environment, WEIR_GATEWAY_SHUTDOWN_TIMEOUT_MS: "1" },

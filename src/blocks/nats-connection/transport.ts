@@ -51,7 +51,7 @@ export function publishPieces(
 ): Promise<void> {
   const { protocol } = nats as NatsConnectionImpl;
   // Earlier messages may still be in the library's buffer.
-  protocol["flushPending"]();
+  (protocol as unknown as { flushPending(): void }).flushPending();
   const line = Buffer.from(`PUB ${subject} ${reply} ${lengthOf(pieces)}\r\n`);
   const transport = protocol.transport as BulkTransport;
   return new Promise((resolve) => transport.sendPieces([line, ...pieces, lineEnd], resolve));
@@ -76,7 +76,10 @@ class BulkTransport extends NodeTransport {
   /** Writes `pieces` with one system call. A failure ends the connection, and is reported that way. */
   sendPieces(pieces: readonly Uint8Array[], onDone: () => void): void {
     const socket = this.socket as Socket | undefined;
-    if (this.isClosed || socket?.writable !== true) return onDone();
+    if (this.isClosed || socket?.writable !== true) {
+      onDone();
+      return;
+    }
     socket.cork();
     if (this.#loopback !== undefined) socket.write(frameHeader(lengthOf(pieces)));
     for (const piece of pieces.slice(0, -1)) socket.write(piece);

@@ -1,4 +1,5 @@
 /** Entry point of a client's data thread: an ordinary block client with connections of its own. */
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { rememberChunkChecksums } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -41,8 +42,8 @@ serveThread<ClientThreadSettings, ClientMainFunctions>(({ settings, main, logger
 
   async function ifConnected<T>(transfer: Transfer, work: (signal: AbortSignal) => Promise<T>) {
     const { id, worker, server, isTraced } = transfer;
-    if (!isTraced) waitChannel.unsubscribe(onWait);
-    else if (!waitChannel.hasSubscribers) waitChannel.subscribe(onWait);
+    if (!isTraced) unsubscribe(waitChannel.name, onWait);
+    else if (!waitChannel.hasSubscribers) subscribe(waitChannel.name, onWait);
     const abort = new AbortController();
     running.set(id, abort);
     workers.set(worker, { nats: server });

@@ -122,7 +122,8 @@ export class ThreadedBlockClient implements BlockClient {
     const buffers = thread && sharedBuffers(count, sharedBytes);
     if (thread === undefined || buffers === undefined) {
       thread?.release();
-      return yield* own.read(worker, request, { signal });
+      yield* own.read(worker, request, { signal });
+      return;
     }
     const state = { filled: 0, isOver: false, failure: undefined as Error | undefined };
     let wake: (() => void) | undefined;
@@ -135,7 +136,7 @@ export class ThreadedBlockClient implements BlockClient {
     this.#onFilled.set(transfer.id, (filled) => update({ filled }));
     const call = thread.call("read", transfer, request, buffers).then(
       (filled) => update({ filled, isOver: true }),
-      (failure: Error) => update({ failure, isOver: true }),
+      (error: unknown) => update({ failure: error as Error, isOver: true }),
     );
     let done = 0;
     try {

@@ -115,7 +115,7 @@ export const attacks: Attack[] = [
         await readText(blocks, worker, open);
         const get = (range: BlockRead, token: BlockRead["token"]) =>
           blocks.get!(worker, { ...range, token }, () => () => undefined);
-        const forgery = { ...closed.token!, signature: open.token!.signature };
+        const forgery = closed.token && { ...closed.token, signature: open.token!.signature };
         const tokens = [undefined, open.token, forgery];
         const ranges = [closed, written, beyond];
         return Promise.all(ranges.flatMap((range) => tokens.map((token) => get(range, token))));

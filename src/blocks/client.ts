@@ -28,7 +28,7 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
       const { signal } = closing;
       return readBatch({ pool, clusterName, worker, deadlineMs, signal, closing: signal }, request);
     },
-    read: (worker, request, { signal }) =>
+    read: (worker, request, { signal, isUrgent, onQueued }) =>
       readBlock({
         pool,
         clusterName,
@@ -36,6 +36,8 @@ export function createBlockClient(pool: ConnectionPool, options: BlockClientOpti
         request,
         deadlineMs,
         signal,
+        isUrgent,
+        onQueued,
         closing: closing.signal,
       }),
     openBlockFile: (chain, blockFile, { resumeAt, token, signal, degrade, silenceMs, isLarge }) =>

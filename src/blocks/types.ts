@@ -239,6 +239,14 @@ export async function writeChunks(
   else for (const chunk of chunks) await writer.write(chunk);
 }
 
+export interface ReadControl {
+  readonly signal: AbortSignal;
+  /** The request does not wait in the client for earlier reads. */
+  readonly isUrgent?: boolean | undefined;
+  /** Called when such a wait begins and ends. It says nothing about the worker's speed. */
+  readonly onQueued?: ((isQueued: boolean) => void) | undefined;
+}
+
 export interface BlockClient {
   /**
    * Reads up to `maxGetBytes` of cached data over an open connection. `whenLate` starts its timeout,
@@ -255,11 +263,7 @@ export interface BlockClient {
   currentToken?(token: BlockToken): Promise<BlockToken>;
   /** Reads or caches many ranges with one request; see read-batch.ts for the limits. */
   readBatch?(worker: WorkerId, request: BatchRead): Promise<BatchContents>;
-  read(
-    worker: WorkerId,
-    request: BlockRead,
-    options: { signal: AbortSignal },
-  ): AsyncIterable<Uint8Array>;
+  read(worker: WorkerId, request: BlockRead, options: ReadControl): AsyncIterable<Uint8Array>;
   /**
    * Opens a block file for appending on all workers of `chain`; `signal` aborts only the open. If a
    * downstream worker fails, the next call fails with `Unavailable`. With `degrade` the write

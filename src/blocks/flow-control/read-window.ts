@@ -19,7 +19,7 @@ import { PathEstimate } from "./path-estimate.ts";
 const MiB = 1024 * 1024;
 const maxPartBytes = 4 * MiB;
 export const minWindowBytes = 2 * maxPartBytes;
-/** Parts leave this free for the reads that do not wait. */
+/** Parts and unanswered misses leave this free for other reads. */
 const headroomBytes = 2 * MiB;
 /** With 32 MiB pending for one reader, nats-server 2.9 would slow the worker down for all. */
 const maxHeldBytes = 24 * MiB;
@@ -32,6 +32,8 @@ class Usage {
   heldBytes = 0;
   /** The bytes that started parts have yet to receive. */
   dueBytes = 0;
+  /** The due bytes that have arrived so far. */
+  deliveredBytes = 0;
   reads = 0;
 }
 
@@ -45,11 +47,13 @@ export interface PlannedRead {
   readonly length: number;
   /** Whether the worker may have to fetch the data first. */
   readonly mayMiss: boolean;
+  readonly isUrgent?: boolean | undefined;
 }
 
 interface Read extends PlannedRead {
   readonly link: Link;
   dueBytes: number;
+  isAnswered: boolean;
 }
 
 /** The credit of one read. `give` reports consumed bytes. */
@@ -75,7 +79,7 @@ export class ReadWindow {
   #unconsumedBytes = 0;
   #timer: NodeJS.Timeout | undefined;
 
-  /** @param stallMs Parts stop waiting if less than `headroomBytes` arrive in this time. */
+  /** @param stallMs Parts stop waiting if less than `headroomBytes` of parts arrive in this time. */
   constructor(stallMs = 500) {
     this.#stallMs = stallMs;
   }
@@ -85,7 +89,7 @@ export class ReadWindow {
     const link = this.#links.get(connection) ?? new Link();
     this.#links.set(connection, link);
     this.#active.add(link);
-    const read: Read = { ...planned, link, dueBytes: 0 };
+    const read: Read = { ...planned, link, dueBytes: 0, isAnswered: false };
     const usages = [link, this.#all];
     for (const each of usages) each.reads++;
     let heldBytes = 0;
@@ -115,6 +119,8 @@ export class ReadWindow {
         link.path.noteRoundTrip(performance.now() - startMs!);
         link.cachedBytes = isMiss ? 0 : link.cachedBytes + bytes;
         this.#arrivedBytes += bytes;
+        read.isAnswered = true;
+        for (const each of usages) each.deliveredBytes += Math.min(bytes, read.dueBytes);
         count(share.held, bytes);
         this.#setDue(read, isMiss ? 0 : Math.max(0, read.dueBytes - bytes));
         this.#startWaiting();
@@ -135,10 +141,12 @@ export class ReadWindow {
   }
 
   /** Takes all of a short read's credit if there is space, and otherwise a fair share. */
-  #offer({ link, length }: Read, share: CreditShare, remaining: number): number {
+  #offer(read: Read, share: CreditShare, remaining: number): number {
+    const { link, length, isAnswered } = read;
+    const headroom = length > pageBytes && isCold(read) && !isAnswered ? 0 : headroomBytes;
     const windows = this.#windowsOf(link);
     const free = Math.min(windows.link - link.heldBytes, windows.all - this.#all.heldBytes);
-    const space = Math.max(0, free + headroomBytes) + Math.max(0, smallestChunkBytes - share.held);
+    const space = Math.max(0, free + headroom) + Math.max(0, smallestChunkBytes - share.held);
     if (length <= maxPartBytes && remaining <= space) return share.take(remaining, "unfair");
     const fair = Math.floor(Math.min(windows.link / link.reads, windows.all / this.#all.reads));
     return share.take(Math.min(remaining, space, smallestChunkBytes + fair - share.held));
@@ -159,12 +167,14 @@ export class ReadWindow {
 
   #turnOf(read: Read): Promise<void> | undefined {
     if (read.length <= pageBytes || read.length > maxPartBytes || isCold(read)) return undefined;
+    if (read.isUrgent === true) return undefined;
     const rank = this.#arrivedBytes + overtakeFactor * read.length;
-    return new Promise((start) => {
+    const turn = new Promise<void>((start) => {
       const at = this.#waiting.findLastIndex((each) => each.rank <= rank) + 1;
       this.#waiting.splice(at, 0, { read, rank, start });
       this.#startWaiting();
     });
+    return this.#waiting.some((each) => each.read === read) ? turn : undefined;
   }
 
   #startWaiting(): void {
@@ -188,13 +198,19 @@ export class ReadWindow {
     if (this.#waiting.length > 0) this.#watchForStall();
   }
 
+  /** Only the parts that are waited for show progress. Other reads may flow while they hang. */
   #watchForStall(): void {
-    const before = this.#arrivedBytes;
-    this.#timer ??= setTimeout(() => {
+    if (this.#timer !== undefined) return;
+    const allBefore = this.#all.deliveredBytes;
+    const before = new Map([...this.#started].map(({ link }) => [link, link.deliveredBytes]));
+    this.#timer = setTimeout(() => {
       this.#timer = undefined;
-      if (this.#arrivedBytes - before < headroomBytes) {
-        for (const read of this.#started) this.#setDue(read, 0);
-        for (const { start } of this.#waiting.splice(0)) start();
+      const areAllSlow = this.#all.deliveredBytes - allBefore < headroomBytes;
+      const isStalled = ({ link }: Read) => areAllSlow || link.deliveredBytes === before.get(link);
+      for (const read of this.#started) if (isStalled(read)) this.#setDue(read, 0);
+      for (const waiter of this.#waiting.splice(0)) {
+        if (isStalled(waiter.read)) waiter.start();
+        else this.#waiting.push(waiter);
       }
       this.#startWaiting();
     }, this.#stallMs).unref();

@@ -6,10 +6,12 @@
  * 1. At most two requests run at once, the second only if the hedging budget allows it.
  * 2. The slower worker does not count as failed. It is tried again if all others fail.
  * 3. A hedged request never names the UFS, so it cannot fetch the same bytes a second time.
+ * 4. A wait in the client does not count against a worker. A hedged request skips that wait, which
+ *    may be for the slow worker.
  */
 import { hasCode, redirectOf, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
-import type { BlockRead } from "../types.ts";
+import type { BlockRead, ReadControl } from "../types.ts";
 
 export interface ReadSource extends Pick<BlockRead, "reader" | "isRedirected"> {
   readonly worker: WorkerId;
@@ -35,6 +37,8 @@ export interface Replicas {
 }
 
 export interface ReplicaRead {
+  /** Records that the request has waited in the client until now. */
+  sent(): void;
   /** Records the arrival of a replica's first byte. */
   answered(): void;
   ended(outcome: End): void;
@@ -47,7 +51,7 @@ export interface ReplicaRead {
 export type End = "done" | "failed" | "late";
 
 export interface HedgedReadOptions {
-  readonly read: (place: ReadSource, signal: AbortSignal) => AsyncIterable<Uint8Array>;
+  readonly read: (place: ReadSource, control: ReadControl) => AsyncIterable<Uint8Array>;
   readonly signal: AbortSignal;
   readonly replicas: Replicas | undefined;
   /** Called for each failed source. Throwing aborts the read. */
@@ -55,6 +59,30 @@ export interface HedgedReadOptions {
 }
 
 type First = { readonly chunk: IteratorResult<Uint8Array> } | { readonly error: unknown };
+
+/** Measures the hedging delay, which starts again after a wait in the client. */
+class HedgeTimer {
+  readonly late: Promise<undefined>;
+  #start: (() => () => void) | undefined;
+  #cancel: (() => void) | undefined;
+
+  constructor(replicas: Replicas) {
+    this.late = new Promise((resolve) => {
+      this.#start = () => replicas.whenLate(() => resolve(undefined));
+    });
+    this.onQueued(false);
+  }
+
+  readonly onQueued = (isQueued: boolean): void => {
+    this.#cancel?.();
+    this.#cancel = isQueued ? undefined : this.#start?.();
+  };
+
+  stop(): void {
+    this.#cancel?.();
+    this.#start = undefined;
+  }
+}
 
 /** A read in flight from one source. */
 class Reading {
@@ -66,12 +94,24 @@ class Reading {
   readonly #outer: AbortSignal;
   readonly #tracker: ReplicaRead | undefined;
 
-  constructor(place: ReadSource, { read, signal, replicas }: HedgedReadOptions) {
+  constructor(
+    place: ReadSource,
+    { read, signal, replicas }: HedgedReadOptions,
+    { isUrgent, onQueued }: Omit<ReadControl, "signal">,
+  ) {
     this.place = place;
     this.#outer = signal;
     signal.addEventListener("abort", this.#onAbort, { once: true });
     this.#tracker = replicas?.begin(place.worker);
-    this.#chunks = read(place, this.#abort.signal)[Symbol.asyncIterator]();
+    const control: ReadControl = {
+      signal: this.#abort.signal,
+      isUrgent,
+      onQueued: (isQueued) => {
+        if (!isQueued) this.#tracker?.sent();
+        onQueued?.(isQueued);
+      },
+    };
+    this.#chunks = read(place, control)[Symbol.asyncIterator]();
     this.first = this.#chunks.next().then(
       (chunk) => {
         this.#tracker?.answered();
@@ -111,25 +151,22 @@ export async function* hedgedRead(
   options: HedgedReadOptions,
 ): AsyncGenerator<Uint8Array, void, undefined> {
   const { replicas, onFailure } = options;
-  const preferred = new Reading(places.shift()!, options);
+  const mayHedge = replicas !== undefined && places.length > 1 && places[1]!.ufs === undefined;
+  const timer = mayHedge ? new HedgeTimer(replicas) : undefined;
+  const preferred = new Reading(places.shift()!, options, { onQueued: timer?.onQueued });
   let asked = [preferred];
   let reading: Reading | undefined;
   let outcome: End = "done";
-  let cancelHedge: (() => void) | undefined;
   try {
-    let late: Promise<undefined> | undefined;
-    if (replicas !== undefined && places.length > 0 && places[0]!.ufs === undefined) {
-      late = new Promise((resolve) => {
-        cancelHedge = replicas.whenLate(() => resolve(undefined));
-      });
-    }
+    let late = timer?.late;
     let first: IteratorResult<Uint8Array> | undefined;
     while (first === undefined) {
       const answers = asked.map((each) => each.first);
       const answer = await Promise.race(late === undefined ? answers : [...answers, late]);
       if (answer === undefined) {
         late = undefined;
-        if (replicas?.tryHedge() === true) asked.push(new Reading(places.shift()!, options));
+        if (replicas?.tryHedge() === true)
+          asked.push(new Reading(places.shift()!, options, { isUrgent: true }));
         continue;
       }
       const { result } = answer;
@@ -145,7 +182,7 @@ export async function* hedgedRead(
         reading = undefined;
       }
     }
-    cancelHedge?.();
+    timer?.stop();
     for (const slower of asked) {
       // Record the losing worker as slow only if it was asked first. The hedged request started
       // later, so its losing says nothing about its worker's speed.
@@ -159,7 +196,7 @@ export async function* hedgedRead(
     outcome = endBy(error);
     onFailure(reading.place, error);
   } finally {
-    cancelHedge?.();
+    timer?.stop();
     for (const each of asked) each.cancel("done");
     await reading?.end(outcome);
   }

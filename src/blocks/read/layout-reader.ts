@@ -7,7 +7,7 @@ import { type ErrorCode, hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { type Replicas, type ReadSource, hedgedRead } from "./hedged-read.ts";
-import type { BlockClient, BlockFileId, UfsSource } from "../types.ts";
+import type { BlockClient, BlockFileId, ReadControl, UfsSource } from "../types.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { allowsRead } from "../access.ts";
 
@@ -193,7 +193,7 @@ async function* readSegment(
   const places = placesOf(holders, loaders, source, sources);
   /** Set once the UFS object is known to have changed. Only cached data can help then. */
   let stale: WeirError | undefined;
-  const read = (place: ReadSource, signal: AbortSignal): AsyncIterable<Uint8Array> => {
+  const read = (place: ReadSource, control: ReadControl): AsyncIterable<Uint8Array> => {
     const request = {
       blockFile,
       blockIndex: block.blockIndex,
@@ -209,7 +209,7 @@ async function* readSegment(
       ...(sources.promote === true ? { promote: true } : {}),
     };
     const token = layout.tokens?.find((each) => allowsRead(each, request, layout.blockSizeBytes));
-    return sources.client.read(place.worker, token ? { ...request, token } : request, { signal });
+    return sources.client.read(place.worker, token ? { ...request, token } : request, control);
   };
   let failures: WeirError[] = [];
   for (let left = places; left.length > 0; ) {

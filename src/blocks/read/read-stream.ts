@@ -13,9 +13,9 @@ import type { ConnectionPool } from "../nats-connection/pool.ts";
 import { smallestChunkBytes } from "../flow-control/credit.ts";
 import type { Message } from "../messages.ts";
 import { pageBytes } from "../pages.ts";
-import { type BatchRead, type BlockRead, blockFileName } from "../types.ts";
+import { type BatchRead, type BlockRead, blockFileName, type ReadControl } from "../types.ts";
 
-export interface ReadOptions {
+export interface ReadOptions extends ReadControl {
   readonly pool: ConnectionPool;
   readonly clusterName: string;
   readonly worker: WorkerId;
@@ -23,7 +23,6 @@ export interface ReadOptions {
   /** Is sent in place of `request`, whose length is then an upper bound for the response. */
   readonly batch?: BatchRead;
   readonly deadlineMs: number;
-  readonly signal: AbortSignal;
   /** Aborted when the client closes. */
   readonly closing: AbortSignal;
 }
@@ -40,14 +39,18 @@ const smallGrant = 1 / 4;
  * @throws WeirError `Unavailable`, `Corrupt`, `NotFound`, `Busy`, or the worker's error
  */
 export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array> {
-  const { pool, request, signal, deadlineMs } = options;
+  const { pool, request, signal, deadlineMs, isUrgent, onQueued } = options;
   const operation = `Cannot read block ${request.blockIndex} of "${blockFileName(request.blockFile)}"`;
   const connection = await pool.connect(options.worker, deadlineMs, signal);
   const slot = await connection.credit.open({ waitMs: deadlineMs, signal });
   const mayMiss = (options.batch?.reads ?? [request]).some(({ ufs }) => ufs !== undefined);
-  const share = pool.reads.open(connection, slot, { length: request.length, mayMiss });
+  const share = pool.reads.open(connection, slot, { length: request.length, mayMiss, isUrgent });
   const signals = [signal, options.closing];
-  if (share.turn !== undefined) await share.turn;
+  if (share.turn !== undefined) {
+    onQueued?.(true);
+    await share.turn;
+    onQueued?.(false);
+  }
   const aborted = signals.find((each) => each.aborted);
   if (aborted !== undefined || !connection.connected) {
     share.close();

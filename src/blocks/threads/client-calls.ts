@@ -53,5 +53,7 @@ export interface ClientMainFunctions {
   login(server: string): Promise<NatsLogin>;
   /** Reports the bytes of a read so far: after the first chunk, and before a failure. */
   filled(id: number, bytes: number): void;
+  /** See `ReadControl.onQueued`. */
+  queued(id: number, isQueued: boolean): void;
   waited(totalMs: number, ufsMs: number): void;
 }

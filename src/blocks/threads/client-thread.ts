@@ -58,8 +58,9 @@ serveThread<ClientThreadSettings, ClientMainFunctions>(({ settings, main, logger
   return {
     async read(transfer, request, buffers) {
       let filled = 0;
+      const onQueued = (isQueued: boolean) => main.notify("queued", transfer.id, isQueued);
       await ifConnected(transfer, async (signal) => {
-        for await (const chunk of client.read(transfer.worker, request, { signal })) {
+        for await (const chunk of client.read(transfer.worker, request, { signal, onQueued })) {
           scatter(chunk, buffers, filled);
           recycle(chunk);
           if (filled === 0 && chunk.length < request.length)

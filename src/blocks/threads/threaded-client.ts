@@ -21,7 +21,13 @@ import {
   sharedBuffers,
 } from "../nats-connection/message-buffers.ts";
 import type { ConnectionPool } from "../nats-connection/pool.ts";
-import type { BlockClient, BlockFileId, BlockFileWriter, BlockRead } from "../types.ts";
+import type {
+  BlockClient,
+  BlockFileId,
+  BlockFileWriter,
+  BlockRead,
+  ReadControl,
+} from "../types.ts";
 import type {
   ClientMainFunctions,
   ClientThreadFunctions,
@@ -53,6 +59,7 @@ export class ThreadedBlockClient implements BlockClient {
   readonly putWhole: BlockClient["putWhole"];
   readonly #options: ThreadedClientOptions;
   readonly #onFilled = new Map<number, (bytes: number) => void>();
+  readonly #onQueued = new Map<number, ReadControl["onQueued"]>();
   readonly #closing = new AbortController();
   readonly #stopForwarding: (() => void) | undefined;
   /** Given no round trip, this estimates the bytes of the last two seconds. */
@@ -68,6 +75,7 @@ export class ThreadedBlockClient implements BlockClient {
     const functions: ClientMainFunctions = {
       login: (server) => security!.login(server, this.#closing.signal),
       filled: (id, bytes) => this.#onFilled.get(id)?.(bytes),
+      queued: (id, isQueued) => this.#onQueued.get(id)?.(isQueued),
       waited: (ms, ufsMs) => endWait(performance.now() - ms, { server: "worker", ufsMs }),
     };
     const settings = (): ClientThreadSettings => {
@@ -79,10 +87,11 @@ export class ThreadedBlockClient implements BlockClient {
   }
 
   /** The caller should `recycle` each chunk. Otherwise reads soon stay on the main thread. */
-  read(worker: WorkerId, request: BlockRead, options: { signal: AbortSignal }) {
-    return request.length < minReadBytes
+  read(worker: WorkerId, request: BlockRead, options: ReadControl) {
+    // A thread's window may be taken by the reads that an urgent one is to overtake.
+    return request.length < minReadBytes || options.isUrgent === true
       ? this.#options.own.read(worker, request, options)
-      : this.#readLarge(worker, request, options.signal);
+      : this.#readLarge(worker, request, options);
   }
 
   async openBlockFile(
@@ -111,7 +120,8 @@ export class ThreadedBlockClient implements BlockClient {
     return { id: ++this.#lastId, worker, server, isTraced: waitChannel.hasSubscribers };
   }
 
-  async *#readLarge(worker: WorkerId, request: BlockRead, signal: AbortSignal) {
+  async *#readLarge(worker: WorkerId, request: BlockRead, control: ReadControl) {
+    const { signal } = control;
     const { own, sharedBytes } = this.#options;
     const transfer = await this.#transfer(worker, signal);
     signal.throwIfAborted();
@@ -122,7 +132,7 @@ export class ThreadedBlockClient implements BlockClient {
     const buffers = thread && sharedBuffers(count, sharedBytes);
     if (thread === undefined || buffers === undefined) {
       thread?.release();
-      yield* own.read(worker, request, { signal });
+      yield* own.read(worker, request, control);
       return;
     }
     const state = { filled: 0, isOver: false, failure: undefined as Error | undefined };
@@ -134,6 +144,7 @@ export class ThreadedBlockClient implements BlockClient {
     const cancel = () => thread.notify("cancel", transfer.id);
     signal.addEventListener("abort", cancel);
     this.#onFilled.set(transfer.id, (filled) => update({ filled }));
+    this.#onQueued.set(transfer.id, control.onQueued);
     const call = thread.call("read", transfer, request, buffers).then(
       (filled) => update({ filled, isOver: true }),
       (error: unknown) => update({ failure: error as Error, isOver: true }),
@@ -154,6 +165,7 @@ export class ThreadedBlockClient implements BlockClient {
     } finally {
       signal.removeEventListener("abort", cancel);
       this.#onFilled.delete(transfer.id);
+      this.#onQueued.delete(transfer.id);
       if (!state.isOver) cancel();
       this.#recent.noteConsumed(done, performance.now());
       void call.then(() => {
@@ -165,6 +177,6 @@ export class ThreadedBlockClient implements BlockClient {
     this.#closing.signal.throwIfAborted();
     if (state.failure !== undefined && this.threads.threads.has(thread)) throw state.failure;
     const rest = { ...request, offset: request.offset + done, length: request.length - done };
-    yield* own.read(worker, rest, { signal });
+    yield* own.read(worker, rest, control);
   }
 }

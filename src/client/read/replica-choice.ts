@@ -81,10 +81,13 @@ export class ReplicaChoice implements Replicas {
 
   begin(worker: WorkerId): ReplicaRead {
     const { clock } = this.#options;
-    const beganMs = clock.monotonicMs();
+    let beganMs = clock.monotonicMs();
     this.#hedgeTokens = Math.min(maxHedgeTokens, this.#hedgeTokens + 1 / readsPerHedge);
     this.#inFlight.set(worker, (this.#inFlight.get(worker) ?? 0) + 1);
     return {
+      sent: () => {
+        beganMs = clock.monotonicMs();
+      },
       answered: () => {
         this.#sample(clock.monotonicMs() - beganMs);
       },

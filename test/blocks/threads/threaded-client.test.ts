@@ -132,6 +132,22 @@ describe("a block client with data threads", function () {
     }
   });
 
+  it("reports the reads that wait for a thread's window", async () => {
+    // A new thread has the smallest window.
+    await client.threads.restart();
+    await withThread();
+    const resume = stall();
+    const events: boolean[] = [];
+    const control = { signal, onQueued: (isQueued: boolean) => void events.push(isQueued) };
+    const reads = [1, 2, 3].map(async () => {
+      for await (const chunk of client.read(worker, { ...whole, cache: false }, control))
+        recycle(chunk);
+    });
+    await eventually("the wait", () => events.length > 0).finally(resume);
+    await Promise.all(reads);
+    assert.deepEqual(events, [true, false]);
+  });
+
   it("cancels a read at the worker, and frees its buffers", async () => {
     await withThread();
     const before = service.cancelled;

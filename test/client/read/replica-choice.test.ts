@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { readLayout } from "../../../src/blocks/read/layout-reader.ts";
-import type { BlockClient } from "../../../src/blocks/types.ts";
+import type { BlockClient, ReadControl } from "../../../src/blocks/types.ts";
 import { ReplicaChoice, distanceTo } from "../../../src/client/read/replica-choice.ts";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
@@ -24,6 +24,8 @@ class Workers {
   readonly delayMs = new Map<WorkerId, number>(all.map((worker) => [worker, 0]));
   readonly distance = new Map<WorkerId, number>();
   readonly broken = new Set<WorkerId>();
+  /** How long a read that is not urgent waits in the client. */
+  queuedMs = 0;
   readonly asked: WorkerId[] = [];
   /** Workers with a read in flight. */
   readonly busy = new Set<WorkerId>();
@@ -47,12 +49,17 @@ class Workers {
   async *#serve(
     worker: WorkerId,
     { length }: { length: number },
-    { signal }: { signal: AbortSignal },
+    { signal, isUrgent, onQueued }: ReadControl,
   ): AsyncIterable<Uint8Array> {
     this.asked.push(worker);
     this.busy.add(worker);
     try {
       if (this.broken.has(worker)) throw new WeirError("Unavailable", `worker ${worker} is away`);
+      if (this.queuedMs > 0 && isUrgent !== true) {
+        onQueued?.(true);
+        await new Promise<void>((resolve) => this.clock.after(this.queuedMs, resolve));
+        onQueued?.(false);
+      }
       const delayMs = this.delayMs.get(worker)!;
       if (delayMs > 0) {
         await new Promise<void>((resolve, reject) => {
@@ -140,6 +147,16 @@ describe("replica selection", () => {
     workers.take();
     for (let i = 0; i < 20; i++) await workers.read();
     assert.equal(workers.take()[0], 0);
+  });
+
+  it("counts a wait in the client neither against a worker nor towards the hedging delay", async () => {
+    const workers = new Workers();
+    workers.distance.set(first, 0);
+    workers.queuedMs = 1000;
+    for (let i = 0; i < 16; i++) await timed(workers.clock, workers.read(), 500);
+    assert.deepEqual(workers.take(), [16, 0, 0]);
+    workers.delayMs.set(first, 100_000);
+    assert.equal(await timed(workers.clock, workers.read()), 1050);
   });
 
   it("uses the original read if it responds before the hedged one", async () => {

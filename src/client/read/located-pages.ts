@@ -95,10 +95,14 @@ export class LocatedPages {
   async locate(
     worker: ColocatedWorker,
     ranges: readonly PageRange[],
-    { promote, tokens }: Pick<FileLayout, "promote" | "tokens"> = {},
+    {
+      promote,
+      tokens,
+      isAhead,
+    }: Pick<FileLayout, "promote" | "tokens"> & { isAhead?: boolean } = {},
   ): Promise<void> {
     const found = await worker.connection
-      .call(workerApi.locatePages, { ranges, promote, tokens }, callOptions)
+      .call(workerApi.locatePages, { ranges, promote, tokens, isAhead }, callOptions)
       .catch(() => undefined);
     const files = found?.paths.map((path) => {
       const directory = worker.directoryOf(path);
@@ -113,7 +117,7 @@ export class LocatedPages {
       }
       const { position, offset, length, crcs } = place;
       const end = Math.min(offset + length, range.blockLength);
-      const countedMs = range.ufs === undefined ? -Infinity : this.#clock.monotonicMs();
+      const countedMs = range.ufs === undefined || isAhead ? -Infinity : this.#clock.monotonicMs();
       const key = keyOf(range);
       const others = this.#places
         .get(key)

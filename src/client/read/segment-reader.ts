@@ -89,7 +89,7 @@ export class SegmentReader {
    * Makes a range within one stripe readable by `readLocally`, loading it if necessary. Returns
    * false if no worker on this machine has it or will cache it.
    */
-  async makeLocal(cursor: Cursor, length: number): Promise<boolean> {
+  async makeLocal(cursor: Cursor, length: number, { isAhead = false } = {}): Promise<boolean> {
     const { pages, owners } = this.#sources;
     const { layout, segment } = cursor;
     const range = { ...blockOffsetOf(cursor), blockLength: segment.block!.length, length };
@@ -120,7 +120,7 @@ export class SegmentReader {
       if (shared === undefined) continue;
       const load = { ...range, ufs: layout.cache === false ? undefined : source, holders };
       const tokens = await this.#tokensFor(layout, load);
-      await pages.locate(shared, [load], { promote: layout.promote, tokens });
+      await pages.locate(shared, [load], { promote: layout.promote, tokens, isAhead });
       return pages.has(range, length);
     }
     return false;
@@ -135,7 +135,7 @@ export class SegmentReader {
     const { layout, segment } = cursor;
     const [ufs, holders] = [sourceOf(layout, segment.block!), segment.locations];
     if (ufs === undefined || layout.cache === false) return false;
-    if (await this.makeLocal(cursor, length)) return true;
+    if (await this.makeLocal(cursor, length, { isAhead: true })) return true;
     const [owner] = owners.of(stripeOf(cursor));
     if (owner === undefined || holders.some((id) => owners.isNear(id))) return false;
     const blockLength = segment.block!.length;

@@ -40,7 +40,7 @@ export function serveLocations(
   };
 
   server.handle(workerApi.locatePages, async (request, { connection, principal, signal }) => {
-    const { ranges, promote } = request;
+    const { ranges, promote, isAhead } = request;
     requireFew(ranges.length);
     for (const range of ranges) requireValid(range, blockSizeBytes);
     const directories = shared(connection.id) ?? new Set();
@@ -52,7 +52,7 @@ export function serveLocations(
       // While writers wait for space, the pages would be fetched and then not stored.
       if (ufs === undefined || directories.size === 0 || blockStore.isFull) return;
       if (valid?.some((token) => allowsRead(token, read, blockSizeBytes)) === false) return;
-      await loader.hold(range, ufs, { reason: "read", holders, mayForward: true, signal });
+      await loader.hold(range, ufs, { reason: "read", holders, mayForward: true, isAhead, signal });
     };
     // After an error the client reads through the worker, and gets the error that way.
     await Promise.allSettled(ranges.map(load));
@@ -64,7 +64,7 @@ export function serveLocations(
       const { directory, path } = blockFile;
       // Reading a hung disk would block the client's I/O threads too.
       if (!directories.has(directory) || directory.hangs) return undefined;
-      if (range.ufs !== undefined) blockStore.touch(blockFile, index);
+      if (range.ufs !== undefined && isAhead !== true) blockStore.touch(blockFile, index);
       if (promote === true) blockStore.promoteSoon(blockFile);
       if (!paths.has(path)) paths.set(path, paths.size);
       return { file: paths.get(path)!, ...place };

@@ -62,6 +62,8 @@ interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
   readonly reason: Exclude<MissReason, "secondCopy">;
   /** Nobody waits for the bytes yet, so other fetches go first. Default: a load under a rate limit. */
   readonly isBackground?: boolean | undefined;
+  /** The read will ask again, so admission treats this miss as a prefetch. */
+  readonly isAhead?: boolean | undefined;
   /** Replaces the choice of `Peers`. */
   readonly others?: Others | undefined;
   /** The reader is on this machine, so it has not asked the stripe's owner. */
@@ -441,7 +443,7 @@ export class BlockLoader {
     if (!isBackground) for (const fetch of joined) this.#promote(fetch, block, source);
     if (missing.length === 0) return joined;
     const isSecondCopy = miss.reason !== "load" && !this.#owns(block, range.from);
-    const reason = isSecondCopy ? "secondCopy" : miss.reason;
+    const reason = isSecondCopy ? "secondCopy" : miss.isAhead ? "prefetch" : miss.reason;
     const isAdmitted = this.#admits(block, missing, reason, miss);
     const isHot = isSecondCopy && miss.isRedirected === true;
     // Readers of a hot stripe or a small block share one request even if it is not stored.

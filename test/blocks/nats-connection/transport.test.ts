@@ -65,13 +65,13 @@ describe("the NATS transport", () => {
       let sentBytes = 0;
       server.pause();
       const sending = (async () => {
-        for (; sentBytes < 64 * 2 ** 20; sentBytes += chunkBytes) {
+        for (; sentBytes < 20 * 2 ** 20; sentBytes += chunkBytes) {
           await connection.sendChunk("a", header, payload);
         }
       })();
       try {
         await setImmediate();
-        assert.ok(sentBytes < 32 * 2 ** 20, `${sentBytes} bytes`);
+        assert.ok(sentBytes <= 8 * 2 ** 20, `${sentBytes} bytes`);
         server.resume();
         await sending;
       } finally {

@@ -286,7 +286,7 @@ export class MasterConnection {
       tried = this.#targets.current;
       triedAtMs = this.#clock.monotonicMs();
       try {
-        // Each attempt queues anew for a rate limit, so short ones might never reach the front.
+        // Each attempt queues again for a rate limit, so short ones might never reach the front.
         const deadlineMs = Math.max(leftMs(), isThrottled ? wait.maxLeftMs : 0);
         const watched = { deadlineMs, signal, watched: true };
         return await this.#known[tried]!.call(method, request, watched);

@@ -8,7 +8,7 @@
  *
  * Source: https://docs.nats.io/reference/reference-protocols/nats-protocol (MSG, HMSG).
  */
-import { messageBuffer } from "./message-buffers.ts";
+import { pooledBuffer } from "../../lib/buffer-pool.ts";
 
 /**
  * Size of the shared read buffer. A larger message gets its own buffer, so only the first part of
@@ -78,7 +78,7 @@ export class WholeMessages {
     // the NATS library's parser unchanged, to free the buffer.
     if (start === 0 && end === undefined && received.length === readBytes) start = readBytes;
     const whole = start > 0 ? Buffer.from(received.subarray(0, start)) : undefined;
-    if (end !== undefined) this.#memory = messageBuffer(end - start);
+    if (end !== undefined) this.#memory = pooledBuffer(end - start);
     this.#length = received.copy(this.#memory, 0, start);
     if (whole !== undefined) this.#onPiece(whole);
   }

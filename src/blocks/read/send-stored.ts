@@ -15,7 +15,7 @@ import { crc32 } from "../../lib/codec/crc32.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { shareEventLoop } from "../../lib/event-loop.ts";
 import type { BlockConnection } from "../nats-connection/connection.ts";
-import { messageBuffer, recycle } from "../nats-connection/message-buffers.ts";
+import { pooledBuffer, recycle } from "../../lib/buffer-pool.ts";
 import type { StoredRange } from "../types.ts";
 
 /** The place of a stored range in a read stream. */
@@ -36,7 +36,7 @@ export async function sendStored(
 ): Promise<void> {
   const { maxChunkBytes } = connection;
   const step = Math.max(unitBytes, maxChunkBytes - (maxChunkBytes % unitBytes));
-  const buffer = source instanceof Uint8Array ? undefined : messageBuffer(Math.min(step, length));
+  const buffer = source instanceof Uint8Array ? undefined : pooledBuffer(Math.min(step, length));
   for (let start = 0; start < length; start += step) {
     const size = Math.min(step, length - start);
     await shareEventLoop(size);

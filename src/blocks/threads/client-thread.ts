@@ -7,7 +7,7 @@ import { serveThread } from "../../lib/threads/pool.ts";
 import { type Wait, waitChannel } from "../../lib/waits.ts";
 import { createBlockClient } from "../client.ts";
 import type { NatsServer } from "../nats-connection/access.ts";
-import { copyBytes, recycle, sharedBufferBytes } from "../nats-connection/message-buffers.ts";
+import { copyBytes, recycle, sharedBufferBytes } from "../../lib/buffer-pool.ts";
 import { ConnectionPool } from "../nats-connection/pool.ts";
 import { type BlockFileWriter, writeChunks } from "../types.ts";
 import type {

@@ -14,12 +14,7 @@ import { endWait, waitChannel } from "../../lib/waits.ts";
 import { PathEstimate } from "../flow-control/path-estimate.ts";
 import { minWindowBytes } from "../flow-control/read-window.ts";
 import type { NatsSecurity } from "../nats-connection/access.ts";
-import {
-  recycle,
-  retain,
-  sharedBufferBytes,
-  sharedBuffers,
-} from "../nats-connection/message-buffers.ts";
+import { recycle, retain, sharedBufferBytes, sharedBuffers } from "../../lib/buffer-pool.ts";
 import type { ConnectionPool } from "../nats-connection/pool.ts";
 import type {
   BlockClient,

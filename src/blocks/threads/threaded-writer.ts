@@ -6,12 +6,7 @@ import { chunkChecksumsOf } from "../../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { PoolThread } from "../../lib/threads/pool.ts";
-import {
-  copyBytes,
-  recycle,
-  sharedBufferBytes,
-  sharedBuffers,
-} from "../nats-connection/message-buffers.ts";
+import { copyBytes, recycle, sharedBufferBytes, sharedBuffers } from "../../lib/buffer-pool.ts";
 import type { BlockFileId, BlockFileWriter, FlushOptions } from "../types.ts";
 import type { ClientThreadFunctions, OpenOptions, Transfer } from "./client-calls.ts";
 

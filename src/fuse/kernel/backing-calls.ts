@@ -4,7 +4,7 @@
  * Source: include/uapi/linux/fuse.h (struct fuse_backing_map, FUSE_DEV_IOC_BACKING_…), fcntl(2).
  */
 import { WeirError } from "../../lib/errors.ts";
-import type { CLibrary } from "./libc.ts";
+import type { CLibrary } from "../../lib/os/libc.ts";
 
 const backingOpen = 0x4010e501;
 const backingClose = 0x4004e502;

@@ -9,7 +9,7 @@ import type { SavedState } from "../saved-state.ts";
 import { attach, type Attachment } from "./attach.ts";
 import { backingCallsOf } from "./backing-calls.ts";
 import { Buffers } from "./buffers.ts";
-import { type CLibrary, loadCLibrary } from "./libc.ts";
+import { type CLibrary, loadCLibrary } from "../../lib/os/libc.ts";
 import { Device, streamBinding } from "./device.ts";
 import type { Backlog } from "./handover.ts";
 import { PageDropper } from "./caching/page-dropper.ts";

@@ -7,7 +7,7 @@
 import { closeSync, constants } from "node:fs";
 import type { FileBytes } from "../../client/file-system.ts";
 import type { Logger } from "../../lib/logger.ts";
-import type { CLibrary } from "./libc.ts";
+import type { CLibrary } from "../../lib/os/libc.ts";
 
 /** The Linux constants O_CLOEXEC and F_SETPIPE_SZ. */
 const closesOnExec = 0o2000000;

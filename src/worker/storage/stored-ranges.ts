@@ -5,7 +5,7 @@
  * shared memory. A hung disk thus blocks no data thread, and a slow network is not taken for one.
  */
 import type { BlockInfo } from "../../blocks/block-checksums.ts";
-import { messageBuffer, recycle } from "../../blocks/nats-connection/message-buffers.ts";
+import { pooledBuffer, recycle } from "../../lib/buffer-pool.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import { SharedBuffers, sharedBufferBytes } from "../threads/shared-buffers.ts";
 import {
@@ -73,7 +73,7 @@ async function withSource<S>(
     return await send(buffer);
   };
   if (length < minThreadBytes) {
-    const buffer = messageBuffer(length);
+    const buffer = pooledBuffer(length);
     const sent = await readAndSend(buffer);
     recycle(buffer);
     return sent;

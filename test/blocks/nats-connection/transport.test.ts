@@ -5,7 +5,7 @@ import { type AddressInfo, createServer, type Server, type Socket } from "node:n
 import { setImmediate } from "node:timers/promises";
 import type { NatsConnection } from "nats";
 import { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
-import { messageBuffer, recycle } from "../../../src/blocks/nats-connection/message-buffers.ts";
+import { pooledBuffer, recycle } from "../../../src/lib/buffer-pool.ts";
 import { connectInBulk } from "../../../src/blocks/nats-connection/transport.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { startNatsServer, type TestNatsServer } from "../../support/servers/nats-server.ts";
@@ -51,7 +51,7 @@ describe("the NATS transport", () => {
     nats.publish("a", Buffer.alloc(500_000));
     for await (const { data } of subscription) {
       recycle(data);
-      assert.equal(messageBuffer(data.buffer.byteLength).buffer, data.buffer);
+      assert.equal(pooledBuffer(data.buffer.byteLength).buffer, data.buffer);
     }
   });
 

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createBlockClient } from "../../../src/blocks/client.ts";
 import { BlockConnection } from "../../../src/blocks/nats-connection/connection.ts";
-import { recycle } from "../../../src/blocks/nats-connection/message-buffers.ts";
+import { recycle } from "../../../src/lib/buffer-pool.ts";
 import { serveBlocks } from "../../../src/blocks/server.ts";
 import { ThreadedBlockClient } from "../../../src/blocks/threads/threaded-client.ts";
 import { blockFileName, type BlockRead } from "../../../src/blocks/types.ts";

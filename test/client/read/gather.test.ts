@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import fc from "fast-check";
-import { messageBuffer } from "../../../src/blocks/nats-connection/message-buffers.ts";
+import { pooledBuffer } from "../../../src/lib/buffer-pool.ts";
 import { Gather } from "../../../src/client/read/gather.ts";
 import { ReadAhead, ReadBudget } from "../../../src/client/read/read-ahead.ts";
 
@@ -14,7 +14,7 @@ function readAheadOf(buffers: Set<ArrayBufferLike>): ReadAhead {
       partEnd: (at, max) => (at < content.length ? Math.min(content.length, at + max) : undefined),
       async *fetch({ offset, length }) {
         for (let at = offset; at < offset + length; at += 100_000) {
-          const buffer = messageBuffer(100_000);
+          const buffer = pooledBuffer(100_000);
           buffers.add(buffer.buffer);
           yield buffer.subarray(0, content.copy(buffer, 0, at, offset + length));
         }

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { closeSync, openSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { loadCLibrary } from "../../../src/fuse/kernel/libc.ts";
+import { loadCLibrary } from "../../../src/lib/os/libc.ts";
 import { Splicer } from "../../../src/fuse/kernel/splicer.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { withTempDir } from "../../support/temp-dir.ts";

@@ -24,8 +24,8 @@ const idleShared: SharedArrayBuffer[] = [];
 let sharedCount = 0;
 const collected = new FinalizationRegistry(() => sharedCount--);
 
-/** Returns an uninitialized buffer for one message. */
-export function messageBuffer(length: number): Buffer {
+/** Returns an uninitialized buffer for one message or chunk. */
+export function pooledBuffer(length: number): Buffer {
   if (length < minBytes || length > maxBytes) return Buffer.allocUnsafeSlow(length);
   const size = Math.ceil(length / granuleBytes) * granuleBytes;
   const at = idle.findLastIndex(({ byteLength }) => byteLength === size);

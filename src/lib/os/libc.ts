@@ -1,5 +1,5 @@
 /** Calls the C library for system calls that Node lacks. */
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { toWeirError, WeirError } from "../errors.ts";
 
 export interface CLibrary {
   /**

@@ -99,6 +99,11 @@ export interface OpenOptions {
    * version.
    */
   readonly followsTruncation?: boolean | undefined;
+  /**
+   * The caller keeps what it reads in a cache that serves all such handles, as the kernel does. The
+   * handles then share their read-ahead.
+   */
+  readonly sharesPageCache?: boolean | undefined;
   /** Reads only the version that was committed at the open, or fails with `Stale`. */
   readonly snapshot?: boolean | undefined;
   /**

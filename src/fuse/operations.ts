@@ -7,6 +7,7 @@
  *    `as` selects another caller.
  * 2. A handle number is valid from `open` or `create` to `release`, and is never 0.
  */
+import { constants } from "node:fs";
 import type {
   AttributeChanges,
   BytesTaker,
@@ -139,6 +140,7 @@ export class PosixOperations {
         // descriptors.
         read: true,
         followsTruncation: true,
+        sharesPageCache: sharesPageCache(flags),
         write,
         append: (flags & flagBits.append) !== 0,
         truncate,
@@ -161,7 +163,14 @@ export class PosixOperations {
     { inode, flags, resumed }: { inode: InodeId; flags: number; resumed: OpenOptions["resumed"] },
   ): Promise<boolean> {
     const write = (flags & flagBits.accessMode) !== flagBits.readOnly;
-    const options = { read: true, write, followsTruncation: true, access: 0, resumed };
+    const options = {
+      read: true,
+      write,
+      followsTruncation: true,
+      access: 0,
+      resumed,
+      sharesPageCache: sharesPageCache(flags),
+    };
     this.#open.next = Math.max(this.#open.next, handle + 1);
     try {
       this.#open.handles.set(handle, await this.#fileSystem.open(inode, options));
@@ -544,4 +553,9 @@ export class PosixOperations {
     if (!this.#readOnly) return;
     throw new WeirError("ReadOnly", `Cannot ${operation}: the mount is read-only`);
   }
+}
+
+/** Writers and O_DIRECT readers may bypass the page cache. */
+function sharesPageCache(flags: number): boolean {
+  return (flags & (flagBits.accessMode | constants.O_DIRECT)) === flagBits.readOnly;
 }

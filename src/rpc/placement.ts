@@ -40,6 +40,7 @@ export class Placement {
   readonly signature: string;
   readonly #members: readonly Entry[];
   readonly #live: readonly Entry[];
+  readonly #liveIds: ReadonlySet<WorkerId>;
   readonly #zones = new Map<string, Entry[]>();
 
   constructor(workers: readonly PlacedWorker[]) {
@@ -48,6 +49,7 @@ export class Placement {
       .sort((a, b) => a.id - b.id);
     this.#members = known.filter(({ draining }) => draining !== true).map(entryOf);
     this.#live = known.filter(({ state }) => state === "live").map(entryOf);
+    this.#liveIds = new Set(this.#live.map(({ id }) => id));
     for (const member of this.#members) {
       const { zone } = member;
       if (zone !== undefined) this.#zones.set(zone, [...(this.#zones.get(zone) ?? []), member]);
@@ -58,6 +60,11 @@ export class Placement {
   /** The zones that have owners of their own. Undefined stands for the whole cluster. */
   get zones(): readonly (string | undefined)[] {
     return this.#zones.size === 0 ? [undefined] : [...this.#zones.keys()];
+  }
+
+  /** Whether any zone has owners of its own. */
+  get hasZones(): boolean {
+    return this.#zones.size > 0;
   }
 
   /** Whether no worker is live. */
@@ -93,6 +100,11 @@ export class Placement {
       if (score < best) [owner, best] = [member.id, score];
     }
     return owner;
+  }
+
+  /** Returns whether a worker is in the list, and not lost. */
+  isLive(id: WorkerId): boolean {
+    return this.#liveIds.has(id);
   }
 
   #membersOf(zone: string | undefined): readonly Entry[] {

@@ -18,7 +18,7 @@ import {
 import { laterOf } from "../../rpc/inode-rules/relatime.ts";
 import type { DraftKind, DraftOutcome } from "../write/draft.ts";
 import type { Gather } from "../read/gather.ts";
-import { FileReader, type ReadSources } from "../read/file-reader.ts";
+import { FileReader, type ReadSources, type SharedReads } from "../read/file-reader.ts";
 import type {
   BytesTaker,
   FileHandle,
@@ -28,7 +28,6 @@ import type {
   OpenOptions,
   ReadRange,
 } from "../file-system.ts";
-import type { LoadAhead } from "../read/load-ahead.ts";
 import { type FlushOptions, InodeWriter } from "../write/inode-writer.ts";
 import type { WriteTargets } from "../write/targets.ts";
 
@@ -69,7 +68,8 @@ export class SharedFile {
    */
   pins = 0;
   writer: InodeWriter | undefined;
-  loadAhead: LoadAhead | undefined;
+  loadAhead: SharedReads["loadAhead"];
+  streams: SharedReads["streams"];
   /** The last link is gone. The masters retain the inode until this client releases it. */
   unlinked = false;
   /** Resolves when the close that ends a draft has reached the masters, or has failed. */
@@ -181,7 +181,7 @@ export class OpenFile implements FileHandle {
     const reads = mayBePrevious
       ? { ...host.reads, layouts: host.reads.layouts.ofPrevious(status.version) }
       : host.reads;
-    this.#reader = new FileReader(reads, status, file);
+    this.#reader = new FileReader(reads, status, file, options);
     this.#snapshot = options.snapshot === true ? status : undefined;
     file.handles.add(this);
     const session = options.draft && host.writes.session.current;
@@ -306,6 +306,7 @@ export class OpenFile implements FileHandle {
     if (!mayRead || this.#file.writer?.dirty === true) return false;
     if (this.#options.followsTruncation === true) this.#followTruncation();
     const { version, size } = this.#reader.status;
+    if (this.#snapshot !== undefined && this.#snapshot.version !== version) return false;
     // The read may have to continue in a newer version; see `#readAppended`.
     if (offset + length > size && (this.#file.reported?.version ?? 0) > version) return false;
     this.#noteRead();

@@ -23,14 +23,14 @@ import {
   layoutWindowBytes,
 } from "../../rpc/protocol/namespace.ts";
 import type { MountCounters } from "../../rpc/mount-counters.ts";
-import type { BytesTaker, LocalFile, ReadRange } from "../file-system.ts";
+import type { BytesTaker, LocalFile, OpenOptions, ReadRange } from "../file-system.ts";
 import type { Gather } from "./gather.ts";
 import { firstIn, isMoved, type Layouts, objectWindow } from "./layouts.ts";
 import { samePlaces, segmentAt, segmentEnd } from "./layouts.ts";
 import { LoadAhead, type LoadSource, regionBytes } from "./load-ahead.ts";
 import type { Prefetcher } from "../prefetch/prefetcher.ts";
 import { isSmallSize } from "../prefetch/small-file.ts";
-import { type Read, ReadAhead, type ReadBudget } from "./read-ahead.ts";
+import { type Read, ReadAhead, type ReadBudget, StreamTable } from "./read-ahead.ts";
 import {
   blockOffsetOf,
   type Cursor,
@@ -63,8 +63,10 @@ export interface ReadSources extends SegmentSources {
 }
 
 /** The state that all readers of one inode share. */
-interface SharedReads {
+export interface SharedReads {
   loadAhead?: LoadAhead | undefined;
+  /** The table that the next reader of this version joins, if it shares a page cache. */
+  streams?: { readonly version: number; readonly table: StreamTable } | undefined;
 }
 
 export class FileReader {
@@ -72,6 +74,7 @@ export class FileReader {
   readonly #segments: SegmentReader;
   readonly #readAhead: ReadAhead;
   readonly #shared: SharedReads;
+  readonly #sharesPageCache: boolean;
   #status: FileStatus;
   /**
    * The block locations of this version, keyed by window (a fixed-size range of the file). They are
@@ -84,13 +87,21 @@ export class FileReader {
   #closed = false;
   #hasToldPrefetcher = false;
   #bytesRead = 0;
+  #reportedBytes = 0;
   /**
    * Whether the caller has received data of this version. If so, a retry must not return different
    * data from a newer version.
    */
   #hasRead = false;
 
-  constructor(sources: ReadSources, status: FileStatus, shared: SharedReads = {}) {
+  /** See `OpenOptions` for `sharesPageCache`. */
+  constructor(
+    sources: ReadSources,
+    status: FileStatus,
+    shared: SharedReads = {},
+    { sharesPageCache = false }: Pick<OpenOptions, "sharesPageCache"> = {},
+  ) {
+    this.#sharesPageCache = sharesPageCache;
     this.#sources = sources;
     this.#shared = shared;
     this.#status = status;
@@ -101,6 +112,7 @@ export class FileReader {
         fetch: (range, signal) => this.#fetchPart(range, signal),
       },
       sources.budget,
+      this.#tableFor(status),
     );
   }
 
@@ -111,7 +123,7 @@ export class FileReader {
   /** Switches to another version, or to newer attributes of the same one. */
   adopt(status: FileStatus): void {
     if (status.version !== this.#status.version) {
-      this.#readAhead.clear();
+      this.#readAhead.switchTo(this.#tableFor(status));
       this.#hasRead = false;
       this.#windows.clear();
       this.#fetching.clear();
@@ -284,15 +296,29 @@ export class FileReader {
   }
 
   close(): void {
-    const [layout] = this.#windows.values();
-    if (!this.#closed && layout !== undefined && this.#bytesRead > minReportedBytes) {
-      const { local, owners } = this.#sources;
-      const { inode } = this.#status;
-      const near = owners.joiners({ inode, blockSizeBytes: layout.blockSizeBytes });
-      void local.noteReads(inode, this.#bytesRead, near);
-    }
+    if (!this.#closed) this.#reportReads();
     this.#closed = true;
     this.#readAhead.close();
+  }
+
+  /** Lets a worker on this machine prepare a file for passthrough if it is read again. */
+  #reportReads(): void {
+    const [layout] = this.#windows.values();
+    const bytes = this.#bytesRead - this.#reportedBytes;
+    if (layout === undefined || bytes === 0 || this.#bytesRead <= minReportedBytes) return;
+    this.#reportedBytes = this.#bytesRead;
+    const { local, owners } = this.#sources;
+    const { inode } = this.#status;
+    const near = owners.joiners({ inode, blockSizeBytes: layout.blockSizeBytes });
+    void local.noteReads(inode, bytes, near);
+  }
+
+  /** Returns the streams to share with other handles. A smaller file never opens a window. */
+  #tableFor({ version, size }: FileStatus): StreamTable | undefined {
+    if (!this.#sharesPageCache || size <= stripeBytes) return undefined;
+    const known = this.#shared.streams;
+    if (known?.version === version && !known.table.isFull) return known.table;
+    return (this.#shared.streams = { version, table: new StreamTable() }).table;
   }
 
   /** Reports the first read to the prefetcher. Returns false for later reads. */
@@ -308,6 +334,8 @@ export class FileReader {
     const half = this.#status.size / 2;
     const wasHalfRead = this.#bytesRead >= half;
     this.#bytesRead += bytes;
+    // A handle may stay open for long, and the next reader should find the file prepared.
+    if (this.#bytesRead - this.#reportedBytes >= half) this.#reportReads();
     if (wasHalfRead) return;
     const layout = this.#windows.get(0);
     if (this.#bytesRead >= half && layout !== undefined)

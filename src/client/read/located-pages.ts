@@ -179,6 +179,7 @@ export class LocatedPages {
   }
 
   #placeAt(at: BlockOffset): Place | undefined {
+    if (this.#places.size === 0) return undefined;
     return this.#places
       .get(keyOf(at))
       ?.find(({ offset, end }) => offset <= at.offset && at.offset < end);

@@ -52,8 +52,9 @@ export class Owners {
   /** The zone whose workers this client reads from, if zones have their own caches. */
   get zone(): string | undefined {
     const { workers, zone } = this.#options;
+    if (zone || !workers.placement.hasZones) return zone || undefined;
     const [near] = this.#nearWorkers();
-    return zone || (near === undefined ? undefined : workers.get(near)?.cacheZone);
+    return near === undefined ? undefined : workers.get(near)?.cacheZone;
   }
 
   /** Returns the stripe's owner and the workers that stand in for it, those that are down last. */
@@ -65,6 +66,14 @@ export class Owners {
     if (up.length >= maxLoaders) return up.slice(0, maxLoaders);
     const all = workers.placement.rankAll(stripe);
     return [...new Set([...up, ...all.filter(isUp), ...members, ...all])].slice(0, maxLoaders);
+  }
+
+  /** Returns the first of `of`, which usually needs no sorting. */
+  first(stripe: StripeAt): WorkerId | undefined {
+    const { workers, replicas } = this.#options;
+    const owner = workers.placement.owner(stripe, this.zone);
+    const isUp = owner !== undefined && workers.placement.isLive(owner) && !replicas.isDown(owner);
+    return isUp ? owner : this.of(stripe)[0];
   }
 
   /** Returns whether the worker is co-located, or has the name or an address of this machine. */
@@ -90,7 +99,7 @@ export class Owners {
   /** Returns the workers that may be co-located and cache a stripe for this client, best first. */
   local(stripe: StripeAt): WorkerId[] {
     const { workers, sharing, replicas } = this.#options;
-    const [owner] = this.of(stripe);
+    const owner = this.first(stripe);
     if (owner === undefined) return [];
     // Workers on the owner's machine are tested when they own something, so none is awaited here.
     const isOwnerNear = this.isNear(owner);

@@ -3,12 +3,16 @@
  * stream fetches about as far ahead as it has read, so its window doubles with each round trip.
  * The window is divided into parts, which are fetched concurrently. A far seek starts a new stream.
  *
+ * Processes that read through one page cache each miss only some of the pages, so their handles can
+ * share streams. Each would otherwise see a part of a scan, and fetch a window of its own.
+ *
  * Invariants
  * 1. How far a stream reads ahead depends on the reads alone, never on what is cached.
  * 2. Nothing is fetched beyond the range given to `expect`.
  * 3. Parts never overlap. Only the pages that a read has asked for may exceed the memory budget.
+ * 4. A stream belongs to one table, and all users of a table read the same version.
  */
-import { copyBytes, recycle } from "../../blocks/nats-connection/message-buffers.ts";
+import { copyBytes, recycle } from "../../lib/buffer-pool.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { ReadRange } from "../file-system.ts";
@@ -27,13 +31,20 @@ const maxPartBytes = 4 * MiB;
 const maxParts = 64;
 /** Smaller pieces are copied, because a vectored write takes a limited number. */
 const minGatheredBytes = 16 * 1024;
-const maxStreams = 32;
+const maxStreamsPerHandle = 32;
+/** Each read searches all streams of its table. */
+const maxHandlesPerTable = 16;
 /**
  * The kernel may deliver sequential reads out of order. A read still continues a stream if its
  * distance from the expected offset is at most `jitterReads` times its length, up to `jitterBytes`.
  */
 const jitterReads = 16;
 const jitterBytes = 2 * MiB;
+/**
+ * Unread parts are kept this share of the window behind a read. memcpy(3) touches the end of a
+ * mapped tensor first, and then goes back to its start.
+ */
+const behindShare = 1 / 4;
 
 export interface PartSource {
   /**
@@ -150,6 +161,17 @@ class Part {
   }
 }
 
+/** The streams of the handles that read one version of a file together. */
+export class StreamTable {
+  /** Least recently read first. */
+  readonly streams = new Set<Stream>();
+  handles = 0;
+
+  get isFull(): boolean {
+    return this.handles >= maxHandlesPerTable;
+  }
+}
+
 /** A series of reads that follow each other, and the parts that were fetched for it. */
 class Stream {
   /** The reads lie in [start, end), and total `bytes`. */
@@ -164,9 +186,11 @@ class Stream {
   /** The value of `ReadBudget.readBytes` after the last read. */
   readAt = 0;
   readonly parts = new Set<Part>();
+  readonly table: StreamTable;
   readonly #budget: ReadBudget;
 
-  constructor(offset: number, budget: ReadBudget) {
+  constructor(offset: number, table: StreamTable, budget: ReadBudget) {
+    this.table = table;
     this.start = this.end = offset;
     this.#budget = budget;
   }
@@ -182,6 +206,12 @@ class Stream {
     this.readAt = this.#budget.readBytes += length;
     if (this.#budget.streams.delete(this)) this.#budget.streams.add(this);
     return run;
+  }
+
+  holds(offset: number): boolean {
+    if (this.parts.size === 0) return false;
+    for (const { start, end } of this.parts) if (start <= offset && offset < end) return true;
+    return false;
   }
 
   /** Closes the window. Parts that a read is waiting for are not cancelled. */
@@ -213,7 +243,7 @@ const cancelled = new WeirError("Cancelled", "The data that was read ahead is no
 
 /** A read in progress. */
 export interface Read {
-  readonly stream: Stream;
+  stream: Stream;
   /** The end of the bytes that the caller is known to want. */
   readonly wantedEnd: number;
   /** The end of the bytes that may be fetched. */
@@ -225,14 +255,15 @@ export interface Read {
 export class ReadAhead {
   readonly #source: PartSource;
   readonly #budget: ReadBudget;
-  /** Least recently read first. */
-  readonly #streams = new Set<Stream>();
+  #table: StreamTable;
   #expected: ReadRange = { offset: 0, length: 0 };
   #isClosed = false;
 
-  constructor(source: PartSource, budget: ReadBudget) {
+  constructor(source: PartSource, budget: ReadBudget, table = new StreamTable()) {
     this.#source = source;
     this.#budget = budget;
+    this.#table = table;
+    table.handles++;
   }
 
   /** Implements `FileHandle.expect`. */
@@ -242,7 +273,7 @@ export class ReadAhead {
 
   /** Records a read and decides how far to fetch for it. Fetches nothing yet. */
   begin(offset: number, length: number): Read {
-    const stream = this.#streamAt(offset, length) ?? new Stream(offset, this.#budget);
+    const stream = this.#streamAt(offset, length) ?? new Stream(offset, this.#table, this.#budget);
     this.#use(stream);
     const run = stream.note(offset, length);
     const wantedEnd = offset + length;
@@ -284,23 +315,35 @@ export class ReadAhead {
     return { length, isCopied };
   }
 
-  /** Discards all parts. Reads that are waiting for them fail with `Stale`. */
-  clear(): void {
-    for (const stream of this.#streams) for (const part of stream.parts) stream.drop(part, true);
-    this.#streams.clear();
+  /**
+   * Continues with the streams of another version. The last handle to leave a table discards its
+   * parts, and reads that are waiting for them fail with `Stale`.
+   */
+  switchTo(table = new StreamTable()): void {
+    if (this.#isClosed) return;
+    const left = this.#table;
+    this.#table = table;
+    table.handles++;
+    if (--left.handles > 0) return;
+    for (const stream of left.streams) for (const part of stream.parts) stream.drop(part, true);
+    left.streams.clear();
   }
 
   close(): void {
+    this.switchTo();
     this.#isClosed = true;
-    this.clear();
   }
 
   /** Starts the parts of the window at `position`. After a miss, looks for gaps in the window. */
-  advance({ stream, wantedEnd, limit }: Read, position: number, missBytes = 0): void {
+  advance(read: Read, position: number, missBytes = 0): void {
     if (this.#isClosed) return;
-    if (!this.#streams.has(stream)) this.#use(stream);
-    for (const part of stream.parts) if (part.end + jitterBytes < position) stream.drop(part);
+    if (read.stream.table !== this.#table)
+      read.stream = new Stream(position, this.#table, this.#budget);
+    const { stream, wantedEnd, limit } = read;
+    if (!this.#table.streams.has(stream)) this.#use(stream);
     const windowBytes = clamp(position - stream.start, minWindowBytes, maxWindowBytes);
+    const behind = position - behindShare * windowBytes;
+    for (const part of stream.parts) if (part.end < behind) stream.drop(part);
     const partBytes = Math.min(2 ** Math.floor(Math.log2(windowBytes / minParts)), maxPartBytes);
     let at = missBytes > 0 ? position : Math.max(position, stream.next);
     while (at < Math.min(limit, position + windowBytes)) {
@@ -329,26 +372,29 @@ export class ReadAhead {
   #streamAt(offset: number, length: number): Stream | undefined {
     const jitter = Math.min(jitterReads * length, jitterBytes);
     let found: Stream | undefined;
-    for (const stream of this.#streams) {
-      if (offset < stream.end - jitter || offset > Math.max(stream.end + jitter, stream.next))
-        continue;
+    for (const stream of this.#table.streams) {
+      if (offset > Math.max(stream.end + jitter, stream.next)) continue;
+      if (offset < stream.end - jitter && !stream.holds(offset)) continue;
       if (!found || Math.abs(offset - stream.end) <= Math.abs(offset - found.end)) found = stream;
     }
     return found;
   }
 
   #use(stream: Stream): void {
-    this.#streams.delete(stream);
-    if (this.#streams.add(stream).size <= maxStreams) return;
-    const [oldest] = this.#streams;
-    oldest!.restart(0);
-    this.#streams.delete(oldest!);
+    const { streams, handles } = this.#table;
+    streams.delete(stream);
+    streams.add(stream);
+    for (const oldest of streams) {
+      if (streams.size <= handles * maxStreamsPerHandle) return;
+      oldest.restart(0);
+      streams.delete(oldest);
+    }
   }
 
   /** Returns the part that contains `position`, or else the next one. */
   #partFrom(position: number): Part | undefined {
     let found: Part | undefined;
-    for (const { parts } of this.#streams) {
+    for (const { parts } of this.#table.streams) {
       for (const part of parts)
         if (part.end > position && !(found && found.end < part.end)) found = part;
     }

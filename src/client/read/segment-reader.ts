@@ -4,7 +4,7 @@
  * leased block file. Everything else is streamed.
  */
 import { allowsRead } from "../../blocks/access.ts";
-import { copyBytes, recycle } from "../../blocks/nats-connection/message-buffers.ts";
+import { copyBytes, recycle } from "../../lib/buffer-pool.ts";
 import { maxGetBytes } from "../../blocks/read/get.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
@@ -136,7 +136,7 @@ export class SegmentReader {
     const [ufs, holders] = [sourceOf(layout, segment.block!), segment.locations];
     if (ufs === undefined || layout.cache === false) return false;
     if (await this.makeLocal(cursor, length, { isAhead: true })) return true;
-    const [owner] = owners.of(stripeOf(cursor));
+    const owner = owners.first(stripeOf(cursor));
     if (owner === undefined || holders.some((id) => owners.isNear(id))) return false;
     const blockLength = segment.block!.length;
     const range = { ...blockOffsetOf(cursor), blockLength, length, ufs, holders, cache: true };
@@ -182,10 +182,10 @@ export class SegmentReader {
     const { owners, replicas } = this.#sources;
     const { block, locations } = cursor.segment;
     if (sourceOf(cursor.layout, block!) === undefined) return replicas.inOrder(locations)[0];
-    const [owner] = owners.of(stripeOf(cursor));
-    const near = locations.filter((id) => owners.isNear(id));
+    const owner = owners.first(stripeOf(cursor));
     // A holder may have evicted the data.
-    return near.includes(owner!) || this.#hasMissed ? owner : (near[0] ?? owner);
+    if (this.#hasMissed || (locations.includes(owner!) && owners.isNear(owner!))) return owner;
+    return locations.find((id) => owners.isNear(id)) ?? owner;
   }
 
   /** Yields a range within one stripe over the network, from its holders or its owner. */

@@ -104,6 +104,7 @@ export class LocalStorage {
 
   /** Returns the block file if it is open and the best source. Synchronous, for the hot path. */
   opened(blockFile: BlockFileId): VerifiedBlockFile | undefined {
+    if (this.#entries.size === 0) return undefined;
     const name = blockFileName(blockFile);
     return this.#entries.get(name)?.hasStripes === true ? undefined : this.#use(name)?.local;
   }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import fc from "fast-check";
 import type { ReadRange } from "../../../src/client/file-system.ts";
-import { ReadAhead, ReadBudget } from "../../../src/client/read/read-ahead.ts";
+import { ReadAhead, ReadBudget, StreamTable } from "../../../src/client/read/read-ahead.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 
 const KiB = 1024;
@@ -11,7 +11,7 @@ const MiB = 1024 * KiB;
 const pattern = Buffer.alloc(10 * MiB);
 for (let i = 0; i < pattern.length; i += 4) pattern.writeUInt32LE(i * 7, i);
 
-function fileOf(size: number, budget = new ReadBudget()) {
+function fileOf(size: number, budget = new ReadBudget(), table?: StreamTable) {
   const asked: ReadRange[] = [];
   const state = { failures: 0, isLocal: false };
   const ahead = new ReadAhead(
@@ -33,6 +33,7 @@ function fileOf(size: number, budget = new ReadBudget()) {
       },
     },
     budget,
+    table,
   );
   const read = async (offset: number, length: number) => {
     const target = Buffer.allocUnsafe(length);
@@ -168,6 +169,52 @@ describe("read-ahead", () => {
     await nextTurn().then(() => nextTurn());
     assert(askedEnd() >= 28 * MiB);
     assert.equal(budget.usedBytes, 0);
+  });
+
+  it("fetches each byte once for handles that take turns in one scan", async () => {
+    const [budget, table] = [new ReadBudget(), new StreamTable()];
+    const handles = [0, 1, 2, 3].map(() => fileOf(200 * MiB, budget, table));
+    for (let turn = 0; turn < 10; turn++)
+      await handles[turn % 4]!.scan(20 * turn * MiB, 20 * (turn + 1) * MiB, MiB);
+    assert.equal(
+      handles.reduce((sum, { askedBytes }) => sum + askedBytes(), 0),
+      200 * MiB,
+    );
+  });
+
+  it("fetches each byte once if the end of each tensor is read before its start", async () => {
+    const { scan, askedBytes } = fileOf(240 * MiB);
+    await scan(0, 60 * MiB, MiB);
+    for (let at = 60 * MiB; at < 240 * MiB; at += 9 * MiB) {
+      await scan(at + 7 * MiB, at + 9 * MiB, MiB);
+      await scan(at, at + 7 * MiB, MiB);
+    }
+    assert.equal(askedBytes(), 240 * MiB);
+  });
+
+  it("keeps shared parts until the last handle has left", async () => {
+    const [budget, table] = [new ReadBudget(), new StreamTable()];
+    const [first, second] = [fileOf(64 * MiB, budget, table), fileOf(64 * MiB, budget, table)];
+    await first.scan(0, 20 * MiB, MiB);
+    const reading = second.read(20 * MiB, MiB);
+    first.ahead.close();
+    first.ahead.close();
+    assert((await reading).equals(pattern.subarray(0, MiB)));
+    assert(second.asked.every(({ offset }) => offset > 21 * MiB));
+    second.ahead.close();
+    assert.equal(budget.usedBytes, 0);
+  });
+
+  it("never gives a handle the parts of the version that it has left", async () => {
+    const [budget, table] = [new ReadBudget(), new StreamTable()];
+    const [staying, leaving] = [fileOf(64 * MiB, budget, table), fileOf(64 * MiB, budget, table)];
+    await staying.scan(0, 20 * MiB, MiB);
+    const begun = leaving.ahead.begin(20 * MiB, MiB);
+    leaving.ahead.switchTo();
+    await leaving.ahead.read(begun, Buffer.alloc(MiB), 20 * MiB);
+    assert.equal(leaving.asked[0]?.offset, 20 * MiB);
+    await staying.read(20 * MiB, MiB);
+    assert.equal(staying.asked.filter(({ offset }) => offset === 20 * MiB).length, 1);
   });
 
   it("fails the reads of a failed part, and refetches it for the next read", async () => {

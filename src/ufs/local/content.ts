@@ -5,7 +5,7 @@ import { type FileHandle, link, lstat, open, rename, unlink } from "node:fs/prom
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { ignoring, writeAll, syncPath } from "../../lib/os/file-io.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
-import { handOver } from "../../lib/disposable-buffers.ts";
+import { pooledBuffer } from "../../lib/buffer-pool.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { Anchor } from "./anchor.ts";
 import { requireExpected } from "../conditions.ts";
@@ -55,8 +55,8 @@ export async function* readOpened(
   const end = offset + options.length;
   for (;;) {
     refuseIfAborted(options.signal, operation);
-    // Allocate a new buffer for each chunk, because the consumer may retain it.
-    const buffer = Buffer.allocUnsafe(Math.min(readChunkBytes, end - offset));
+    // Take another buffer for each chunk, because the consumer may retain it.
+    const buffer = pooledBuffer(Math.min(readChunkBytes, end - offset));
     const { bytesRead } = await handle.read(buffer, 0, buffer.length, offset);
     const now = await handle.stat({ bigint: true });
     if (!statMatchesFingerprint(expected, now)) {
@@ -68,7 +68,7 @@ export async function* readOpened(
     }
     if (bytesRead === 0) return;
     offset += bytesRead;
-    yield handOver(buffer.subarray(0, bytesRead));
+    yield buffer.subarray(0, bytesRead);
     if (offset >= end) return;
   }
 }

@@ -8,10 +8,9 @@
  * 2. At most two upload parts of an object are in memory.
  * 3. Credentials never appear in messages or URIs.
  */
-import { IncomingMessage } from "node:http";
 import { Readable } from "node:stream";
 import pMap from "p-map";
-import { handOver } from "../../lib/disposable-buffers.ts";
+import { largeChunks } from "../http/large-chunks.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { isLogPath, isStagingPath, isUnlinkedPath } from "../../lib/reserved-names.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
@@ -232,11 +231,11 @@ export class ObjectFileSystem implements UnderFileSystem {
         // Pin the version, so that a resumed download reads the same content.
         fingerprint = body.fingerprint;
         length = Math.min(length, body.length);
-        for await (const chunk of body.chunks) {
+        for await (const chunk of buffered ? body.chunks : largeChunks(body.chunks, length)) {
           received += chunk.length;
           offset += chunk.length;
           length -= chunk.length;
-          yield body.chunks instanceof IncomingMessage ? handOver(chunk) : chunk;
+          yield chunk;
         }
         requireComplete(length, operation);
       } catch (thrown) {

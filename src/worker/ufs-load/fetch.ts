@@ -1,9 +1,8 @@
 /** Fetches of adjacent pages, and the queue that bounds their memory. */
 import { setMaxListeners } from "node:events";
-import { recycle } from "../../blocks/nats-connection/message-buffers.ts";
+import { recycle } from "../../lib/buffer-pool.ts";
 import { pageBytes } from "../../blocks/pages.ts";
 import type { Demand, Sent } from "../../blocks/types.ts";
-import { dispose } from "../../lib/disposable-buffers.ts";
 import type { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import type { MissReason } from "../eviction/cache-uses.ts";
@@ -73,7 +72,6 @@ export class Fetch {
     // A write that has timed out may still read them.
     if (this.refusal !== undefined) return;
     for (const chunk of chunks) recycle(chunk);
-    dispose(chunks);
   }
 
   wake(): void {

@@ -15,7 +15,7 @@ import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
 import { connectTimeoutMs, type NatsAccess, natsOptions } from "./access.ts";
-import { connectInBulk, publishPieces } from "./transport.ts";
+import { coalesceWrites, connectInBulk, publishPieces } from "./transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
   /** The client name shown in the NATS server's monitoring. */
@@ -210,6 +210,12 @@ export class BlockConnection {
         cause,
       });
     }
+  }
+
+  /** Like `send`, for frequent messages: those of a few event loop iterations share one write. */
+  sendSoon(subject: string, body: Uint8Array, reply?: string): void {
+    if (this.#nats !== undefined) coalesceWrites(this.#nats);
+    this.send(subject, body, reply);
   }
 
   /**

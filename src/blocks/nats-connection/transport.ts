@@ -16,6 +16,7 @@ import { NodeTransport, nodeResolveHost } from "nats/lib/node_transport.js";
 import { WeirError } from "../../lib/errors.ts";
 import { isStillHeld, type LoopbackListener } from "../../lib/os/loopback-listener.ts";
 import { setOnRead } from "../../lib/os/onread.ts";
+import { coalesce } from "./coalescing.ts";
 import { frameHeader, FrameReader, upgradeRequest } from "./websocket.ts";
 import { WholeMessages } from "./whole-messages.ts";
 import type { ConnectionOptions as TlsOptions, TLSSocket } from "node:tls";
@@ -55,6 +56,12 @@ export function publishPieces(
   const line = Buffer.from(`PUB ${subject} ${reply} ${lengthOf(pieces)}\r\n`);
   const transport = protocol.transport as BulkTransport;
   return new Promise((resolve) => transport.sendPieces([line, ...pieces, lineEnd], resolve));
+}
+
+/** Lets the next messages share a write with those that follow soon; see coalescing.ts. */
+export function coalesceWrites(nats: NatsConnection): void {
+  const socket = ((nats as NatsConnectionImpl).protocol.transport as BulkTransport).socket;
+  if ((socket as Socket | undefined) !== undefined) coalesce(socket);
 }
 
 function lengthOf(pieces: readonly Uint8Array[]): number {

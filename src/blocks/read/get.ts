@@ -54,7 +54,7 @@ export function getClient(pool: ConnectionPool, clusterName: string): BlockClien
         if (token && !encodedTokens.has(token)) encodedTokens.set(token, encode(blockToken, token));
         const header = { kind: "get", blockFile, blockIndex, offset, length } as const;
         const body = encodeMessage(header, token && encodedTokens.get(token));
-        connection.send(subject, body, inbox.subject);
+        connection.sendSoon(subject, body, inbox.subject);
       } catch {
         fail();
       }
@@ -115,7 +115,7 @@ export class GetServer {
         return;
       }
       const header = { kind: "chunk", offset, crc: crc32(bytes), last: true } as const;
-      await this.#connection.sendChunk(inbox, header, bytes);
+      this.#connection.sendSoon(inbox, encodeMessage(header, bytes));
     } finally {
       leave?.();
       this.#count(user, -1);

@@ -143,7 +143,6 @@ export async function startWorker(
     tiers,
     blockSizeBytes: own.blockSizeBytes,
     protectMs,
-    trustVerifiedMs: own.trustVerifiedMs,
     watermarks: { high: highWatermark, low: lowWatermark },
     clock: systemClock,
     logger,

@@ -277,11 +277,6 @@ export const configSchema = z
         diskTimeoutMs: milliseconds.prefault("30s"),
         /** Rate limit for the daily checksum scan of all replicas. 0 disables it. */
         scrubBytesPerSecond: measure(size, 0).prefault("8MiB"),
-        /**
-         * How long a verified file may be opened with FUSE passthrough although it has left the page
-         * cache. A reader gets corrupt bytes if the disk silently damages the file in that time.
-         */
-        trustVerifiedMs: measure(duration, 0).prefault(0),
         /** Whether this worker runs lineage jobs. */
         jobs: z.boolean().default(true),
         /** Maximum number of concurrent jobs on this worker. */

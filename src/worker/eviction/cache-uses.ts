@@ -28,6 +28,11 @@ export interface CacheUsesOptions {
 const maxPromotionCandidates = 1000;
 /** How long an admitted fetch keeps its space, and prefetched data is safe from other prefetches. */
 const patienceMs = 30_000;
+/**
+ * A file larger than a stripe is promoted only after more bytes than this multiple of its size were
+ * read. Its upload and one reader, or a few small reads, would not repay the copy.
+ */
+const readsBeforePromotion = 2;
 /** Separates simultaneous uses, so that they are evicted in order. */
 const stepMs = 0.001;
 
@@ -43,6 +48,8 @@ export class CacheUses {
   #refusedBytes = 0;
   /** Block files that may move to a faster tier. The value is true if a reader asked for that. */
   #promotionCandidates = new Map<BlockFile, boolean>();
+  /** The bytes that were read of each large block file, since it was last in the fastest tier. */
+  readonly #slowBytes = new WeakMap<BlockFile, number>();
 
   constructor(options: CacheUsesOptions) {
     this.#options = options;
@@ -149,9 +156,13 @@ export class CacheUses {
     return { usedMs: this.#startMs - Math.log1p(Math.max(0, ageMs)), isReused: true };
   }
 
-  /** Records a read. Only a later read of the same block, or page of a stripe, counts as reuse. */
-  touch(blockFile: BlockFile, blockIndex: number): void {
+  /**
+   * Records a read of `bytes`. Only a later read of the same block, or page of a stripe, counts as
+   * reuse.
+   */
+  touch(blockFile: BlockFile, blockIndex: number, bytes: number): void {
     if (blockFile.dropped) return;
+    const mayPromote = this.#repaysPromotion(blockFile, bytes);
     const { index } = this.#options;
     const nowMs = this.#nowMs();
     const { usedMs, isReused } = index.usageOf(blockFile);
@@ -162,7 +173,7 @@ export class CacheUses {
     if (!wasRead) {
       blockFile.readBlocks |= bit;
       blockFile.onChange?.(blockFile);
-    } else if (blockFile.tier.place > 0 && this.#deservesPromotion(blockFile, blockIndex, nowMs)) {
+    } else if (mayPromote && this.#deservesPromotion(blockFile, blockIndex, nowMs)) {
       this.nominate(blockFile, false);
     }
   }
@@ -180,6 +191,15 @@ export class CacheUses {
     const taken = this.#promotionCandidates;
     this.#promotionCandidates = new Map();
     return taken;
+  }
+
+  /** Counts a read, and returns whether the reads so far justify a copy to a faster tier. */
+  #repaysPromotion(blockFile: BlockFile, bytes: number): boolean {
+    const isSlow = blockFile.tier.place > 0;
+    if (blockFile.bytes <= stripeBytes) return isSlow;
+    const total = isSlow ? (this.#slowBytes.get(blockFile) ?? 0) + bytes : 0;
+    this.#slowBytes.set(blockFile, total);
+    return total > readsBeforePromotion * blockFile.bytes;
   }
 
   #deservesPromotion({ id, tier, bytes }: BlockFile, blockIndex: number, nowMs: number): boolean {

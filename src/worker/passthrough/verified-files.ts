@@ -2,8 +2,7 @@
  * Verifies whole block files ahead of FUSE passthrough, so that open(2) need not read them.
  *
  * Invariant: a verification holds only while the file is unchanged, and only for the pages that have
- * stayed in memory ever since, like those of a mount's own page cache. The others are verified again,
- * unless the operator trusts the disk (`worker.trustVerifiedMs`).
+ * stayed in memory ever since, like those of a mount's own page cache. The others are verified again.
  */
 import { stat } from "node:fs/promises";
 import { totalmem } from "node:os";
@@ -43,7 +42,6 @@ interface Verification extends Stamp {
 interface Options {
   readonly checks: Pick<ReplicaChecks, "check">;
   readonly clock: Clock;
-  readonly trustMs: number;
 }
 
 export class VerifiedFiles {
@@ -64,7 +62,7 @@ export class VerifiedFiles {
 
   /** The size above which a file is unlikely to stay verified. */
   get maxBytes(): number {
-    return this.#options.trustMs > 0 ? Infinity : this.#memoryBytes / 2;
+    return this.#memoryBytes / 2;
   }
 
   /**
@@ -72,14 +70,13 @@ export class VerifiedFiles {
    * @throws the reason of `signal`; disk errors
    */
   async verify(blockFile: BlockFile, size: number, signal: AbortSignal): Promise<void> {
-    const { checks, clock, trustMs } = this.#options;
+    const { checks, clock } = this.#options;
     const isComplete = () => !blockFile.dropped && blockFile.soundLength === size;
     if (!isComplete() || (await this.current(blockFile))?.path === blockFile.path) return;
     const stamp = await stampOf(blockFile);
     if (stamp.size !== size || (stamp.directory.persistent && size > this.maxBytes)) return;
-    const trustedUntilMs = clock.monotonicMs() + Math.max(trustMs, confirmedMs);
-    const isWatched = stamp.directory.persistent && size <= this.#memoryBytes / 2;
-    const watch = isWatched ? await watchOf(stamp) : undefined;
+    const trustedUntilMs = clock.monotonicMs() + confirmedMs;
+    const watch = stamp.directory.persistent ? await watchOf(stamp) : undefined;
     let isVerified = false;
     try {
       // Watch first: a page could otherwise be replaced between its check and its mapping.

@@ -64,7 +64,8 @@ export function serveLocations(
       const { directory, path } = blockFile;
       // Reading a hung disk would block the client's I/O threads too.
       if (!directories.has(directory) || directory.hangs) return undefined;
-      if (range.ufs !== undefined && isAhead !== true) blockStore.touch(blockFile, index);
+      if (range.ufs !== undefined && isAhead !== true)
+        blockStore.touch(blockFile, index, range.length);
       if (promote === true) blockStore.promoteSoon(blockFile);
       if (!paths.has(path)) paths.set(path, paths.size);
       return { file: paths.get(path)!, ...place };
@@ -77,7 +78,8 @@ export function serveLocations(
     for (const page of pages) {
       const found = blockStore.stripes.find(page, page.offset, page.offset + 1);
       if (found === undefined || !shared(connection.id)?.has(found.blockFile.directory)) continue;
-      blockStore.touch(found.blockFile, found.index);
+      // The client reports each place, which covers up to a stripe, once in a few seconds.
+      blockStore.touch(found.blockFile, found.index, stripeBytes);
     }
     return {};
   });

@@ -38,7 +38,7 @@ export class SmallReads {
     const cached = this.#store.stripes.find(request, request.offset, request.offset + length);
     if (cached === undefined || length === 0 || length > unitBytes) return undefined;
     const { blockFile, index, offset } = cached;
-    const block = this.#store.find(blockFile.id, index, offset + length);
+    const block = this.#store.find(blockFile.id, index, offset + length, length);
     if (block === undefined) return undefined;
     const from = offset - (offset % unitBytes);
     const size =

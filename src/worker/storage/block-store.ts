@@ -48,8 +48,6 @@ export interface BlockStoreOptions {
   readonly blockSizeBytes: number;
   /** How much longer reused data stays cached than data that was used once. */
   readonly protectMs: number;
-  /** See `worker.trustVerifiedMs`. */
-  readonly trustVerifiedMs?: number;
   readonly watermarks: WatermarkParts;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -108,7 +106,6 @@ export class BlockStore {
     this.verified = new VerifiedFiles({
       checks: this.checks,
       clock,
-      trustMs: options.trustVerifiedMs ?? 0,
     });
     const drop = (blockFile: BlockFile) => this.drop(blockFile);
     const dropClean = (blockFile: BlockFile) => this.dropClean(blockFile);
@@ -227,20 +224,21 @@ export class BlockStore {
   }
 
   /**
-   * Returns a block and records an access, if at least its first `endOffset` bytes are stored here.
+   * Returns a block and records a read of `bytes`, if at least its first `endOffset` bytes are stored
+   * here.
    */
-  find(id: BlockFileId, blockIndex: number, endOffset: number): BlockInfo | undefined {
+  find(id: BlockFileId, blockIndex: number, endOffset: number, bytes = endOffset) {
     const blockFile = this.peek(id);
     const block = blockFile?.blocks.get(blockIndex);
     if (blockFile === undefined || block === undefined || endOffset > block.length)
       return undefined;
-    this.touch(blockFile, blockIndex);
+    this.touch(blockFile, blockIndex, bytes);
     return block;
   }
 
   /** Records a read of a block, or of a page of a stripe, for eviction and promotion. */
-  touch(blockFile: BlockFile, blockIndex = 0): void {
-    this.uses.touch(blockFile, blockIndex);
+  touch(blockFile: BlockFile, blockIndex = 0, bytes = blockFile.bytes): void {
+    this.uses.touch(blockFile, blockIndex, bytes);
   }
 
   /**
@@ -271,7 +269,7 @@ export class BlockStore {
     const blockFile = await this.lookUp(id);
     const end = range.offset + range.length;
     const step = id.stripe === undefined ? end : pageBytes;
-    let block = this.find(id, blockIndex, Math.min(end, step));
+    let block = this.find(id, blockIndex, Math.min(end, step), range.length);
     if (blockFile === undefined || block === undefined) throw notHere(id, blockIndex);
     let opened: Opened<ReadableFile> | undefined;
     try {

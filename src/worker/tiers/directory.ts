@@ -51,6 +51,7 @@ export class TierDirectory {
    * have been lost, and must be verified.
    */
   readonly bootId: number;
+  readonly #blockFilesPath: string;
   readonly #lock: Server | undefined;
   readonly #calls: DiskCalls;
   /** Bytes used or reserved by block files. */
@@ -72,6 +73,7 @@ export class TierDirectory {
     { lock, calls }: { readonly lock: Server | undefined; readonly calls: DiskCalls },
   ) {
     this.path = options.path;
+    this.#blockFilesPath = join(options.path, "block-files");
     this.medium = options.medium;
     this.nonce = options.nonce;
     this.bootId = options.bootId;
@@ -253,7 +255,7 @@ export class TierDirectory {
   }
 
   dataPath(key: string): string {
-    return join(this.path, "block-files", key);
+    return `${this.#blockFilesPath}/${key}`;
   }
 
   /** Reads a small text file. Returns undefined if it does not exist. */

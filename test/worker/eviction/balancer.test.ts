@@ -134,6 +134,19 @@ describe("the tier balancer", () => {
     assert.equal(asked.tier.place, 0);
   });
 
+  it("promotes a large block file only after more than its upload and one read", async () => {
+    await write(writers, blockFileOf(1), Buffer.alloc(9 * MiB, 1));
+    const blockFile = blockStore.peek(blockFileOf(1))!;
+    await blockStore.placement.place(blockFile, blockStore.tiers[1]!.medium);
+    const scan = async () => {
+      nowMs += 60_000;
+      for (const [index, { length }] of blockFile.blocks)
+        await collect(blockStore.read(blockFile.id, index, { offset: 0, length }));
+      return [...blockStore.uses.takePromotionCandidates()].length;
+    };
+    assert.deepEqual([await scan(), await scan(), await scan()], [0, 0, 1]);
+  });
+
   it("retries failed moves later", async () => {
     await fill([1, 2, 3, 4, 5, 6, 7, 8, 9, 10], { dirty: true });
     const tried: string[] = [];

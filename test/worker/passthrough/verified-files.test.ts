@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { open, readFile } from "node:fs/promises";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
 import { PageWatch, residentBytes } from "../../../src/lib/os/page-watch.ts";
-import { VerifiedFiles } from "../../../src/worker/passthrough/verified-files.ts";
 import { eventually } from "../../support/eventually.ts";
 import { hasPassthrough } from "../../support/kernel-release.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
@@ -18,7 +17,7 @@ describe("a verified file on a disk", function () {
   let stop: () => Promise<void>;
   afterEach(() => stop());
 
-  async function start(size: number, trustMs = 0) {
+  async function start(size: number) {
     const root = await temporaryDirectory();
     const { blockStore, writers } = await openStore(
       twoTiers(root.path, [128 * MiB, 8 * MiB]),
@@ -26,12 +25,8 @@ describe("a verified file on a disk", function () {
       MiB,
       clock,
     );
-    const verified =
-      trustMs > 0
-        ? new VerifiedFiles({ checks: blockStore.checks, clock, trustMs })
-        : blockStore.verified;
+    const { verified } = blockStore;
     stop = async () => {
-      verified.close();
       await blockStore.close();
       await root.remove();
     };
@@ -101,15 +96,14 @@ describe("a verified file on a disk", function () {
     });
   }
 
-  it("is trusted outside memory only for the configured time, and never read at length", async () => {
-    const { check, evict } = await start(65 * MiB, 15_000);
+  it("is not read at length while an open waits", async () => {
+    const { check, evict } = await start(65 * MiB);
     await evict();
-    assert.deepEqual(await check(), [true, 0]);
     assert.deepEqual(await check(), [false, 0]);
   });
 
   it("is not trusted after a write", async () => {
-    const { file, check } = await start(MiB, 1000);
+    const { file, check } = await start(MiB);
     // Old kernels advance the ctime only once per tick.
     await eventually("a new ctime", async () => {
       await flipByte(file.path, 7);

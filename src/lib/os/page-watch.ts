@@ -8,10 +8,8 @@
 import { readFileSync } from "node:fs";
 import { open } from "node:fs/promises";
 import { endianness } from "node:os";
-import { promisify } from "node:util";
+import { mapFlag, type MemoryMaps, memoryMaps, protection } from "./memory-maps.ts";
 
-const protection = { none: 0, read: 1 };
-const mapShared = 1;
 const populateRead = 22;
 /** The resolution at which missing pages are reported. */
 const pieceBytes = 512 * 1024;
@@ -23,25 +21,8 @@ export interface Span {
   readonly to: number;
 }
 
-type Calls = Awaited<ReturnType<typeof load>>;
-let loading: Promise<Calls | undefined> | undefined;
 /** The resident file pages before the first watch, which are those of the program. */
 let programBytes: number | undefined;
-
-async function load() {
-  const { default: koffi } = await import("koffi");
-  const library = koffi.load(null);
-  const inPool = (prototype: string) =>
-    promisify(library.func(prototype).async) as (...args: number[]) => Promise<number>;
-  programBytes = residentFileBytes();
-  return {
-    mmap: inPool("intptr_t mmap(intptr_t, size_t, int, int, int, long)"),
-    mprotect: inPool("int mprotect(intptr_t, size_t, int)"),
-    madvise: inPool("int madvise(intptr_t, size_t, int)"),
-    munmap: inPool("int munmap(intptr_t, size_t)"),
-    pageBytes: library.func("int getpagesize()")() as number,
-  };
-}
 
 function residentFileBytes(): number {
   return 1024 * Number(/RssFile:\s*(\d+)/.exec(readFileSync("/proc/self/status", "latin1"))![1]);
@@ -54,13 +35,13 @@ export function residentBytes(): number {
 }
 
 export class PageWatch {
-  readonly #calls: Calls;
+  readonly #calls: MemoryMaps;
   readonly #address: number;
   readonly #size: number;
   #adding: Promise<unknown> = Promise.resolve();
   #isClosed = false;
 
-  private constructor(calls: Calls, address: number, size: number) {
+  private constructor(calls: MemoryMaps, address: number, size: number) {
     this.#calls = calls;
     this.#address = address;
     this.#size = size;
@@ -68,10 +49,10 @@ export class PageWatch {
 
   /** Watches no pages yet. The descriptor may then be closed. Returns undefined if unsupported. */
   static async open(descriptor: number, size: number): Promise<PageWatch | undefined> {
-    if (process.platform !== "linux" || endianness() !== "LE") return undefined;
-    const calls = await (loading ??= load().catch(() => undefined));
-    if (calls === undefined) return undefined;
-    const address = await calls.mmap(0, size, protection.none, mapShared, descriptor, 0);
+    const calls = await memoryMaps();
+    if (calls === undefined || endianness() !== "LE") return undefined;
+    programBytes ??= residentFileBytes();
+    const address = await calls.mmap(0, size, protection.none, mapFlag.shared, descriptor, 0);
     return address === -1 ? undefined : new PageWatch(calls, address, size);
   }
 

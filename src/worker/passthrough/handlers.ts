@@ -11,6 +11,7 @@ import type { Infer } from "../../lib/codec/schema.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { useHugePages } from "../../lib/os/huge-pages.ts";
 import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import { type WholeStripe, workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
@@ -71,6 +72,16 @@ export function servePassthrough(
     return { stripes: copied, isSecondCopy: whole.isSecondCopy, medium: whole.tier.medium };
   }
 
+  /** Reads do not wait for this, because it copies the file once more. */
+  async function speedUp({ blockFile: id, size }: Report, signal: AbortSignal): Promise<void> {
+    const whole = blockStore.peek(id);
+    if (whole === undefined || whole.directory.persistent) return;
+    const { directory, path } = whole;
+    const file = await directory.openFile(path, "r");
+    const isWanted = () => !signal.aborted && !whole.dropped && whole.path === path;
+    await useHugePages({ descriptor: file.fd, size }, isWanted).finally(() => file.close());
+  }
+
   server.handle(workerApi.reportReads, async (report, { connection }) => {
     const { blockFile, size, neighbors } = report;
     const nothing = { joined: undefined };
@@ -92,7 +103,9 @@ export function servePassthrough(
         logger.debug({ err, blockFile }, "failed to join stripes");
         return undefined;
       });
-    last = preparing;
+    last = preparing
+      .then((joined) => joined && loader.inBackground((signal) => speedUp(report, signal)))
+      .catch(() => undefined);
     const joined = await preparing;
     queued.delete(name);
     readBytes.set(name, joined ? 0 : needed - size / 2);

@@ -51,3 +51,19 @@ export function unlessQuorumLost<T>(
     throw error;
   });
 }
+
+/**
+ * Writes `chunk` and resolves when its buffer may be reused. Also resolves if the socket closes,
+ * because Node then never calls the write callback.
+ */
+export function write(response: ServerResponse, chunk: Uint8Array): Promise<void> {
+  const { socket } = response.req;
+  return new Promise((resolve) => {
+    const done = () => {
+      socket.off("close", done);
+      resolve();
+    };
+    socket.on("close", done);
+    response.write(chunk, done);
+  });
+}

@@ -8,6 +8,8 @@ import type { FileHandle, ReadRange } from "../client/file-system.ts";
 import { disposableBuffer, isDisposable } from "../lib/os/guarded-file.ts";
 import { Gather } from "../client/read/gather.ts";
 import { chunkTurn } from "./admission.ts";
+import { write } from "./exchange.ts";
+import { maySendInPlace, sendInPlace } from "./send-in-place.ts";
 
 /**
  * Chunks are large, because each read from a disk tier costs a round trip to the thread pool. Still
@@ -66,18 +68,22 @@ async function sendChunks(
   const buffers: Buffer[] = [];
   // A small chunk would retain a whole message.
   const gathers = chunkBytes === largeChunkBytes ? [new Gather(), new Gather()] : [];
+  /** The bytes that have been read or sent. */
+  let done = 0;
   const read = async (index: number): Promise<Uint8Array[]> => {
     const gather = gathers[index % 2];
     gather?.clear();
-    const done = index * chunkBytes;
-    const size = Math.max(0, Math.min(chunkBytes, length - done));
+    const size = Math.min(chunkBytes, length - done);
     if (size === 0) return [];
     const buffer = (buffers[index % 2] ??= allocate(size));
     const target = buffer.subarray(0, size);
     const leave = await chunkTurn(response.req, size);
     const count = await file.readInto(target, offset + done, gather).finally(leave);
     const filled = target.subarray(0, count);
-    if (isDisposable(buffer)) return count === 0 ? [] : (gather?.piecesOf(filled) ?? [filled]);
+    if (isDisposable(buffer)) {
+      done += size;
+      return count === 0 ? [] : (gather?.piecesOf(filled) ?? [filled]);
+    }
     // A disk read timed out, and may overwrite the buffer with unverified bytes at any time.
     buffers[index % 2] = allocate(size);
     return read(index);
@@ -85,7 +91,13 @@ async function sendChunks(
   let chunk = await read(0);
   if (!writeHead()) return;
   for (let index = 1; chunk.length > 0 && !response.req.socket.destroyed; index++) {
-    [, chunk] = await Promise.all([writeInSlices(response, chunk), read(index)]);
+    const writing = writeInSlices(response, chunk);
+    if (done < length && maySendInPlace(response, file, offset + done)) {
+      await writing;
+      const rest = { offset: offset + done, length: length - done, chunkBytes };
+      done += await sendInPlace(response, file, rest);
+    }
+    [, chunk] = await Promise.all([writing, read(index)]);
   }
   response.end();
   // Do not reuse the buffers after a disconnect: an interrupted write may still refer to one.
@@ -113,20 +125,4 @@ async function writeInSlices(response: ServerResponse, pieces: Uint8Array[]): Pr
     for (let at = 0; at < piece.length && !socket.destroyed; at += sliceBytes)
       await write(response, piece.subarray(at, at + sliceBytes));
   }
-}
-
-/**
- * Writes `chunk` and resolves when its buffer may be reused. Also resolves if the socket closes,
- * because Node then never calls the write callback.
- */
-export function write(response: ServerResponse, chunk: Uint8Array): Promise<void> {
-  const { socket } = response.req;
-  return new Promise((resolve) => {
-    const done = () => {
-      socket.off("close", done);
-      resolve();
-    };
-    socket.on("close", done);
-    response.write(chunk, done);
-  });
 }

@@ -8,7 +8,7 @@ import { type Chunk, defaultAheadBytes } from "../../../client/batch/read-files.
 import type { Logger } from "../../../lib/logger.ts";
 import { chunkTurn } from "../../admission.ts";
 import type { Gateway } from "../../context.ts";
-import { write } from "../../send-range.ts";
+import { write } from "../../exchange.ts";
 import type { Api } from "../api.ts";
 import { problemOf } from "../problem.ts";
 

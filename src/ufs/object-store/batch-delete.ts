@@ -4,11 +4,9 @@
  *
  * Invariant: only listed keys are deleted, since a versioned bucket adds a delete marker for any key.
  */
-import pMap from "p-map";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
-import { deleteResultOf, requireNoBatchError } from "../batch-delete.ts";
-import { requestConcurrency } from "../resilience/retries.ts";
+import { deleteConcurrently, deleteResultOf } from "../batch-delete.ts";
 import type { DirectoryToRemove, FileDeleteResult, OperationControl, TimeTest } from "../types.ts";
 import { below, compareKeys, noteKey, replacedKey } from "./keys.ts";
 import { removeObject } from "./removal.ts";
@@ -42,17 +40,13 @@ export async function removeObjects(
 ): Promise<readonly FileDeleteResult[]> {
   const plain = store.hasBatchDelete ? objects.filter(({ aside }) => aside?.must !== true) : [];
   const removed = await removeListed(store, plain, control, operation);
-  const results = await pMap(
-    objects,
-    async (object): Promise<FileDeleteResult> => {
-      if (removed.has(object)) return { aside: false };
-      await control.pace?.();
-      const removal = removeObject(store, object.key, { ...object, ...control }, object.operation);
-      return deleteResultOf(removal, object.operation);
-    },
-    requestConcurrency,
-  );
-  return requireNoBatchError(results);
+  const others = objects.filter((object) => !removed.has(object));
+  const results = await deleteConcurrently(others, control, (object) => {
+    const removal = removeObject(store, object.key, { ...object, ...control }, object.operation);
+    return deleteResultOf(removal, object.operation);
+  });
+  let index = 0;
+  return objects.map((object) => (removed.has(object) ? { aside: false } : results[index++]!));
 }
 
 /**

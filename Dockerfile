@@ -29,7 +29,6 @@ RUN [ "$(nats-server --version 2>/dev/null)" = "nats-server: v$NATS_VERSION" ] |
   && sha256sum --check --ignore-missing SHA256SUMS \
   && tar -xzf "$name.tar.gz" --no-same-owner \
   && install "$name/nats-server" /usr/local/bin \
-  && install -D -m 644 -t /usr/local/share/doc/nats-server "$name/LICENSE" \
   && rm -r "$name" "$name.tar.gz" SHA256SUMS)
 # A named volume inherits the owner of the directory that it is mounted on. OpenShift runs
 # containers with an arbitrary uid in group 0.
@@ -62,8 +61,9 @@ COPY --from=runtime-packages /opt/weir/node_modules ./node_modules
 COPY --from=build /opt/weir/dist ./dist
 COPY package.json LICENSE ./
 COPY deploy ./deploy
+COPY licenses ./licenses
 # A checkout that was made with a strict umask would be unreadable.
-RUN chmod -R a+rX package.json LICENSE deploy
+RUN chmod -R a+rX package.json LICENSE deploy licenses
 ENV WEIR_CONFIG=/etc/weir/weir.yaml
 # Kubernetes can verify runAsNonRoot only for a numeric user.
 USER 10001:10001

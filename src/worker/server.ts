@@ -321,7 +321,7 @@ export async function startWorker(
     masters,
     stageOutput: outputStager(masters, mounts, ufsOwner),
     readFile: (layout, signal, lost) => readWholeFile(layout, sources, signal, lost),
-    existsInNamespace: (path, owner) => existsInNamespace(masters, path, owner),
+    existsInNamespace: (...args) => existsInNamespace(masters, ...args),
     holeBytesOf: (layout, signal) => holeBytesOf(layout, sources.ask, signal),
     readRange: (layout, range, signal) => readRangeOf(layout, range, sources, signal),
     client,

@@ -17,12 +17,17 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import { inputTime } from "./stage-inputs.ts";
 import { requireNoLinks } from "./staging-paths.ts";
 
-const resolveTimeoutMs = 30_000;
+/** The default of `client.outageTimeoutMs`, because the lookup may wait for a mount's rate limit. */
+const resolveTimeoutMs = 300_000;
 
 export interface JobTreeOptions {
   readonly runner: JobRunner;
   /** Checks whether a path, given as Unicode text, exists in Weir for a job's owner. */
-  readonly existsInNamespace: (path: string, owner: JobOwner) => Promise<boolean>;
+  readonly existsInNamespace: (
+    path: string,
+    owner: JobOwner,
+    signal: AbortSignal,
+  ) => Promise<boolean>;
 }
 
 /**
@@ -52,7 +57,7 @@ export async function runInTree(
   // failure better than the program's own error does.
   if (isRerun) {
     const [inputs, startsIn] = [new Set(pathsOf(attempt.inputs)), startOf(attempt).directory];
-    const exists = (path: string) => options.existsInNamespace(path, options.owner);
+    const exists = (path: string) => options.existsInNamespace(path, options.owner, attempt.signal);
     const declared = [...attempt.inputs, ...attempt.outputs];
     const trees = declared.flatMap(({ path, isDirectory, glob }) =>
       isDirectory === true && glob === undefined ? `${path.slice(tree.length)}/` : [],
@@ -83,6 +88,7 @@ export async function existsInNamespace(
   masters: MasterConnection,
   text: string,
   { isAdmin, ...user }: JobOwner,
+  signal: AbortSignal,
 ): Promise<boolean> {
   const path = Buffer.from(text).toString("latin1");
   const request = { path, consistency: "linearizable", follow: false } as const;
@@ -90,6 +96,7 @@ export async function existsInNamespace(
     await masters.as(isAdmin ? "superuser" : user).call(masterApi.resolve, request, {
       deadlineMs: resolveTimeoutMs,
       idempotent: true,
+      signal,
     });
     return true;
   } catch (error) {

@@ -30,22 +30,16 @@ export function joinSignals(...sources: (AbortSignal | undefined)[]): {
   return { signal: controller.signal, unlink };
 }
 
-/**
- * Gives `run` a signal that, until it ends, aborts with `signal` or with a `TimeoutError`. The timeout
- * starts over if `isExcused` returns true when it expires.
- */
+/** Gives `run` a signal that, until it ends, aborts with `signal` or with a `TimeoutError`. */
 export async function withTimeout<T>(
   delayMs: number,
   signal: AbortSignal | undefined,
   run: (signal: AbortSignal) => Promise<T>,
-  isExcused?: () => boolean | undefined,
 ): Promise<T> {
   const controller = new AbortController();
   const unlink = linkAbort(signal, controller);
-  const end = (): void => {
-    if (isExcused?.() === true) timer.refresh();
-    else controller.abort(new DOMException(`timed out after ${delayMs} ms`, "TimeoutError"));
-  };
+  const end = () =>
+    controller.abort(new DOMException(`timed out after ${delayMs} ms`, "TimeoutError"));
   const timer = setTimeout(end, delayMs).unref();
   try {
     return await run(controller.signal);

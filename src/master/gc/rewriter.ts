@@ -3,7 +3,6 @@
  *
  * Invariant: a new block file is used only if it has as many replicas as the ones it replaces.
  */
-import { withTimeout } from "../../lib/abort.ts";
 import { backoffMs } from "../../lib/backoff.ts";
 import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -11,6 +10,7 @@ import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { spread } from "../../rpc/failure-domains.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
+import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import type { ByteRange } from "../state/content/extents.ts";
 import { blockFileOf, workerOf } from "../state/core/queries.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
@@ -19,7 +19,7 @@ import { diskNeed, hasDiskTier } from "../replication/disk-replicas.ts";
 const taskTimeoutMs = 120_000;
 const filesPerStep = 100;
 
-export interface BlockFileRewriter extends LeaderContext {
+export interface BlockFileRewriter extends LeaderContext, MountTimers {
   readonly run: (task: NewTask, placement: Placement, signal: AbortSignal) => Promise<TaskResult>;
   /** Returns the reachable workers. */
   readonly workers: () => readonly WorkerId[];
@@ -65,11 +65,14 @@ export async function rewriteToBlockFile(
   operation: string,
 ): Promise<readonly WorkerId[]> {
   const chain = chainOf(rewriter, target.layout, operation);
-  const { status, segments } = target.layout;
+  const { status, segments, ufs } = target.layout;
   const sources = segments.flatMap(({ block }) => block?.writeId ?? []);
   const toDisk = diskNeed(rewriter.reader, status.inode, sources);
   const task = { kind: "compact", ...target, chain, toDisk } as const;
-  const result = await withTimeout(taskTimeoutMs, rewriter.leaderTerm.signal, (signal) =>
+  // The task reads unchanged bytes from the file's object, and spilled ones from a staging object.
+  const object = ufs ?? segments.find(({ block }) => block?.staged)?.block?.staged;
+  const timeout = { mount: object?.mountId, timeoutMs: taskTimeoutMs };
+  const result = await withMountTimeout(rewriter, timeout, rewriter.leaderTerm.signal, (signal) =>
     rewriter.run(task, { only: chain[0], urgent: false }, signal),
   );
   if (result.kind !== "compacted") {

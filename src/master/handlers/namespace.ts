@@ -467,8 +467,9 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     // Each worker asks before it reports that it is ready.
     const dispatcher = parts.leading()?.dispatcher;
     if (dispatcher !== undefined) {
-      await recordRootDisks({ reader: metastore, dispatcher }, (commands, limit) =>
-        parts.proposer.propose(commands, limit),
+      await recordRootDisks(
+        { reader: metastore, dispatcher, clock: parts.clock },
+        (commands, limit) => parts.proposer.propose(commands, limit),
       );
     }
     return {

@@ -368,7 +368,7 @@ async function checkAgainstUfs(
       await checkDescendantKeys({ reader: parts.metastore, observer }, moved);
       if (ufs === undefined) continue;
       const { rootRights, disks } = await checkUfs(
-        { reader: parts.metastore, dispatcher },
+        { reader: parts.metastore, dispatcher, clock: parts.clock },
         ufs,
         signal,
       );

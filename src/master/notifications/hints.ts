@@ -9,12 +9,12 @@
  *    mount expires instead, and is compared with the UFS on its next access.
  */
 import pMap from "p-map";
-import { withTimeout } from "../../lib/abort.ts";
 import { backoffMs } from "../../lib/backoff.ts";
 import type { MountId } from "../../lib/ids.ts";
 import type { ObjectEvent } from "../../rpc/protocol/notifications.ts";
 import { execute, type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { hasCode } from "../../lib/errors.ts";
+import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import type { Mount } from "../state/core/model.ts";
 import { mountOf, mountsOf } from "../state/core/queries.ts";
 import { keyPathsOf } from "./key-paths.ts";
@@ -47,7 +47,9 @@ interface MountQueue {
   nextExpiryMs: number;
 }
 
-type Options = LeaderContext & CheckSources & { readonly clusterTimeMs: () => number };
+type Options = LeaderContext &
+  MountTimers &
+  CheckSources & { readonly clusterTimeMs: () => number };
 
 export class ChangeHints {
   readonly events = { queued: 0, coalesced: 0, ignored: 0, overflowed: 0 };
@@ -120,8 +122,12 @@ export class ChangeHints {
     const { sinceMs, attempts } = hint;
     queue.hints.delete(path);
     this.#runningCount++;
-    const { result, emptied } = await withTimeout(checkTimeoutMs, leaderTerm.signal, (signal) =>
-      checkPath(this.#options, { root, path, sinceMs }, signal),
+    const timeout = { mount: id, timeoutMs: checkTimeoutMs };
+    const { result, emptied } = await withMountTimeout(
+      this.#options,
+      timeout,
+      leaderTerm.signal,
+      (signal) => checkPath(this.#options, { root, path, sinceMs }, signal),
     ).catch((error: unknown) => {
       logger.debug({ mountId: id, error: String(error) }, "cannot check a notified key");
       // A forged event can name a key that the server never accepts.

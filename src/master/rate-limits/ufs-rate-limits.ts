@@ -69,18 +69,19 @@ export class UfsRateLimits {
     return this.#options.limitsOf(mount).length > 0;
   }
 
-  /** Returns whether work has recently waited for a limit of this mount, or of any. */
-  isThrottled(mount: MountId | "any"): boolean {
-    return this.#hasWaited("any", (id) => mount === "any" || id.mount === mount);
+  /** Returns whether work has waited for a limit of this mount, or of any, within `periodMs`. */
+  isThrottled(mount: MountId | "any", periodMs = recentMs): boolean {
+    return this.#hasWaited("any", periodMs, (id) => mount === "any" || id.mount === mount);
   }
 
   /** Like `isThrottled`, but only for the requests that a program waits for. */
   delaysLookups(mount: MountId): boolean {
-    return this.#hasWaited("demand", (id) => id.mount === mount && id.resource === "requests");
+    const matches = (id: LimitId) => id.mount === mount && id.resource === "requests";
+    return this.#hasWaited("demand", recentMs, matches);
   }
 
-  #hasWaited(work: "any" | "demand", matches: (id: LimitId) => boolean): boolean {
-    const sinceMs = this.#options.clock.monotonicMs() - recentMs;
+  #hasWaited(work: "any" | "demand", periodMs: number, matches: (id: LimitId) => boolean): boolean {
+    const sinceMs = this.#options.clock.monotonicMs() - periodMs;
     const all = [...this.#buckets.values()];
     return all.some((each) => matches(each) && each.bucket.waitedAtMs[work] > sinceMs);
   }

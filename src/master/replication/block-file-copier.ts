@@ -8,7 +8,6 @@
  * 2. Failed copies are retried with backoff.
  * 3. Every copy has a timeout, so a live worker with a hung disk cannot block other copies forever.
  */
-import { linkAbort } from "../../lib/abort.ts";
 import { backoffMs } from "../../lib/backoff.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
@@ -36,7 +35,8 @@ import { diskNeed } from "./disk-replicas.ts";
 import type { BlockFileName } from "../state/content/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Repetition } from "../runtime/repetition.ts";
-import { afterUnless, waitAtMost } from "../../lib/clock.ts";
+import { waitAtMost } from "../../lib/clock.ts";
+import { withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
 const maxConcurrent = 8;
@@ -576,30 +576,25 @@ export class BlockFileCopier {
     const { run, leaderTerm, clock } = this.#options;
     const { bytesPerSecond = Infinity } = task;
     const bytesPerMs = Math.min(slowBytesPerMs, bytesPerSecond / 2000);
-    const limitMs = minTimeoutMs + Math.ceil(bytes / bytesPerMs);
-    const limit = new AbortController();
-    const isThrottled = () => task.ufs && this.#options.rateLimits?.isThrottled(task.ufs.mountId);
-    const cancel = afterUnless(clock, limitMs, isThrottled, () => {
-      this.#excludedUntil.set(worker, clock.monotonicMs() + exclusionMs);
-      const reason = `it took longer than ${Math.ceil(limitMs / 1000)} s`;
-      limit.abort(new WeirError("DeadlineExceeded", `${operation}: ${reason}`));
-    });
-    const unlink = linkAbort(leaderTerm.signal, limit);
-    try {
-      const placement = {
-        only: worker,
-        urgent: false,
-        ...(callerSignal && { cancel: callerSignal }),
-      };
-      const result = await run(task, placement, limit.signal);
-      if (result.kind === "copied") return;
-      throw result.kind === "failed"
-        ? new WeirError(knownCode(result.code), `${operation}: ${result.message}`)
-        : new WeirError("Unavailable", `${operation}: unexpected result "${result.kind}"`);
-    } finally {
-      unlink();
-      cancel();
-    }
+    const timeoutMs = minTimeoutMs + Math.ceil(bytes / bytesPerMs);
+    const placement = {
+      only: worker,
+      urgent: false,
+      ...(callerSignal && { cancel: callerSignal }),
+    };
+    const timeout = { mount: task.ufs?.mountId, timeoutMs };
+    const result = await withMountTimeout(this.#options, timeout, leaderTerm.signal, (limit) =>
+      run(task, placement, limit).catch((thrown: unknown) => {
+        if (!limit.aborted || leaderTerm.signal.aborted) throw thrown;
+        this.#excludedUntil.set(worker, clock.monotonicMs() + exclusionMs);
+        const reason = `it took longer than ${Math.ceil(timeoutMs / 1000)} s`;
+        throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`);
+      }),
+    );
+    if (result.kind === "copied") return;
+    throw result.kind === "failed"
+      ? new WeirError(knownCode(result.code), `${operation}: ${result.message}`)
+      : new WeirError("Unavailable", `${operation}: unexpected result "${result.kind}"`);
   }
 }
 

@@ -27,8 +27,7 @@ import { batchesOf } from "../../lib/collections/batches.ts";
 import { allOf, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import { withTimeout } from "../../lib/abort.ts";
-import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
+import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 
 const tasksAtOnce = 2;
 const taskTimeoutMs = 60_000;
@@ -36,7 +35,7 @@ const taskTimeoutMs = 60_000;
 const promotionTimeoutMs = 5000;
 const refreshTimeoutMs = 2000;
 
-export interface BulkLoaderOptions extends Caches, RateLimited {
+export interface BulkLoaderOptions extends Caches, MountTimers {
   readonly reader: StateReader;
   readonly layouts: Pick<Layouts, "objectOf">;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
@@ -216,8 +215,12 @@ export class BulkLoader {
       return ufs === undefined ? [] : [{ inode: file.id, size: file.size, ufs }];
     });
     if (objects.length === 0) return [];
-    const task = withTimeout(
-      isPromotion ? promotionTimeoutMs : taskTimeoutMs,
+    const task = withMountTimeout(
+      this.#options,
+      // After a promotion's timeout, its caller sends a request of its own.
+      isPromotion
+        ? { mount: undefined, timeoutMs: promotionTimeoutMs }
+        : { mount: objects[0]!.ufs.mountId, timeoutMs: taskTimeoutMs },
       undefined,
       (limit) =>
         dispatcher.run(
@@ -225,7 +228,6 @@ export class BulkLoader {
           { only: worker, urgent: isPromotion, cancel: signal },
           limit,
         ),
-      () => !isPromotion && this.#options.rateLimits?.isThrottled(objects[0]!.ufs.mountId),
     );
     const result = await (group?.join(task) ?? task);
     if (result.kind !== "objectsLoaded") return [];

@@ -4,13 +4,17 @@ import { rootMountId, type WorkerId } from "../../lib/ids.ts";
 import type { LocalDisks } from "../../rpc/protocol/disks.ts";
 import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { StateReader } from "../metastore/types.ts";
+import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import { mountOf, mountTargetOf, workersOf } from "../state/core/queries.ts";
 import { disksWith } from "../state/mounts/disks.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 type ListTask = Omit<Extract<Task, { kind: "listDirectory" }>, "taskId">;
-type Leader = { readonly reader: StateReader; readonly dispatcher: TaskDispatcher };
+export type Leader = MountTimers & {
+  readonly reader: StateReader;
+  readonly dispatcher: TaskDispatcher;
+};
 
 /** How long to wait for a worker to say which disks it has. It may be down. */
 const surveyTimeoutMs = 3000;
@@ -81,17 +85,20 @@ async function runWithFailover(
 
 /** Asks workers to open the task's directory. The promise of a worker that cannot is rejected. */
 function survey(
-  { reader, dispatcher }: Leader,
+  leader: Leader,
   { kind, mount, path, findsDisks }: ListTask,
   signal: AbortSignal,
 ): Promise<{ worker: WorkerId; disks: LocalDisks }>[] {
+  const { reader, dispatcher } = leader;
   // Leave out the test write of a new mount.
   const target = mount.id === unmountedId ? { ...mount, readOnly: true } : mount;
   const probe = { kind, mount: target, path, after: undefined, limit: 0, findsDisks };
-  const limit = AbortSignal.any([signal, timeoutSignal(surveyTimeoutMs)]);
+  const timeout = { mount: mount.id, timeoutMs: surveyTimeoutMs };
   const live = workersOf(reader).filter(({ state }) => state === "live");
   return (live.length < 2 ? [] : live.slice(0, maxSurveyed)).map(async ({ id: worker }) => {
-    const result = await dispatcher.run(probe, { urgent: true, only: worker }, limit);
+    const result = await withMountTimeout(leader, timeout, signal, (limit) =>
+      dispatcher.run(probe, { urgent: true, only: worker }, limit),
+    );
     if (result.kind === "listed") return { worker, disks: result.disks ?? [] };
     if (result.kind === "failed" && result.code === "NotFound") return { worker, disks: [] };
     throw new Error(`Worker ${worker} cannot list the directory`);

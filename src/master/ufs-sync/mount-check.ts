@@ -18,9 +18,8 @@ import {
 } from "../state/mounts/layers.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LocalDisks } from "../../rpc/protocol/disks.ts";
-import { runListing } from "./disk-workers.ts";
+import { type Leader, runListing } from "./disk-workers.ts";
 import { failureOf } from "./ufs-lister.ts";
-import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { storedRightsOf } from "../state/mounts/ufs-rights.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
 import { withoutRateLimits } from "../../lib/ufs-rate-limits.ts";
@@ -63,7 +62,7 @@ export function ufsToCheck(reader: StateReader, command: Command): CheckedUfs | 
  * @throws WeirError the UFS's error; `Unavailable` if no worker is live or the check times out
  */
 export async function checkUfs(
-  leader: { readonly reader: StateReader; readonly dispatcher: TaskDispatcher },
+  leader: Leader,
   ufs: CheckedUfs,
   signal: AbortSignal,
 ): Promise<{ rootRights: Rights | undefined; disks: LocalDisks | undefined }> {

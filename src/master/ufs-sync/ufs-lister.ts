@@ -1,6 +1,5 @@
 /** Sends the observer's requests to a UFS, through a worker. */
-import { withTimeout } from "../../lib/abort.ts";
-import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
+import { sleep, sleepOn } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
@@ -21,7 +20,7 @@ import { runListing } from "./disk-workers.ts";
 import type { ReadRoute } from "./first-reads.ts";
 import { remainingNames, withRemaining } from "./remaining-entries.ts";
 import type { WaitPolicy } from "./wait-policy.ts";
-import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
+import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 
 /** Names per page. */
 export const pageLength = 1000;
@@ -96,12 +95,11 @@ export interface PathRequest extends ReadRoute {
   readonly hint?: LookupHint | undefined;
 }
 
-export interface UfsListerOptions extends RateLimited {
+export interface UfsListerOptions extends MountTimers {
   readonly reader: StateReader;
   readonly appliedIndex: () => number;
   readonly dispatcher: TaskDispatcher;
   readonly propose: Propose;
-  readonly clock: Clock;
   readonly clusterTimeMs: () => number;
   readonly waits: WaitPolicy;
   /**
@@ -454,8 +452,9 @@ export class UfsLister {
     }: { timeoutMs?: number; worker?: WorkerId | undefined } = {},
   ) {
     const atMs = this.#options.clusterTimeMs();
-    const result = await withTimeout(
-      timeoutMs,
+    const result = await withMountTimeout(
+      this.#options,
+      { mount: "mount" in task ? task.mount.id : undefined, timeoutMs },
       signal,
       (limit) =>
         task.kind === "listDirectory" && worker === undefined
@@ -465,7 +464,6 @@ export class UfsLister {
               { urgent: true, prefer: worker ? [worker] : [] },
               limit,
             ),
-      () => "mount" in task && this.#options.rateLimits?.delaysLookups(task.mount.id),
     );
     if (result.kind === "listed")
       for (const found of result.properties ?? []) this.#early.set(found.inode, { ...found, atMs });

@@ -1,16 +1,18 @@
 import assert from "node:assert/strict";
-import type { InodeId, SessionId, WorkerId } from "../../../src/lib/ids.ts";
+import { type InodeId, rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { Compactor } from "../../../src/master/gc/compactor.ts";
 import { firstRange } from "../../../src/master/gc/compaction-range.ts";
+import type { RateLimited } from "../../../src/master/rate-limits/ufs-rate-limits.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
 import { compactionThreshold } from "../../../src/master/state/content/compaction.ts";
 import type { WriteId } from "../../../src/lib/ids.ts";
 import type { Extent } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
-import { blockSizeBytes, commitCommand } from "../state/machine-fixture.ts";
+import { blockSizeBytes, commitCommand, entryOf, pageOf } from "../state/machine-fixture.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { LeaderFixture, ObservedMachine, obey } from "../support/leader-fixture.ts";
+import { lowRateLimit } from "../support/low-rate-limit.ts";
 
 type CompactTask = Extract<Task, { kind: "compact" }>;
 
@@ -21,7 +23,7 @@ describe("Compactor", function () {
   let able: WorkerId[];
   /** Compaction tasks sent to workers. */
   let tasks: CompactTask[];
-  let answer: (task: CompactTask) => TaskResult;
+  let answer: (task: CompactTask) => TaskResult | Promise<TaskResult>;
 
   beforeEach(() => {
     fixture = new LeaderFixture(ObservedMachine.start());
@@ -39,7 +41,7 @@ describe("Compactor", function () {
   });
   afterEach(() => fixture.end());
 
-  function start(): void {
+  function start(limits: RateLimited = {}): void {
     const { machine, locations } = fixture;
     const layouts = new Layouts({
       reader: machine.state,
@@ -48,6 +50,7 @@ describe("Compactor", function () {
       silentMs: () => 0,
     });
     new Compactor({
+      ...limits,
       reader: machine.state,
       propose: fixture.propose,
       layoutOf: (inode, offset, length) => layouts.layoutOf(inode, offset, length),
@@ -100,6 +103,32 @@ describe("Compactor", function () {
       await turn();
     }
   }
+
+  it("waits for a rate limit that delays its reads of the UFS beyond the timeout", async () => {
+    const { machine } = fixture;
+    const store = { uri: "file:///m", readOnly: false, options: {} };
+    const root = machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...store }).status!;
+    const size = 3 * compactionThreshold;
+    machine.done(pageOf(root.inode, [entryOf("a", { size })]));
+    const inode = machine.at("/m/a").id;
+    const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
+    for (let from = 0, baseVersion = 1; from < size; from += 500, baseVersion++) {
+      const extents = Array.from({ length: 250 }, (_, i) => from + 2 * i).map((fileOffset) => {
+        return { fileOffset, length: 1, writeId, blockIndex: fileOffset, offset: 0 };
+      });
+      const commit = { inode, writeId, size, extents, holders: able, baseVersion };
+      machine.done(commitCommand(commit), session);
+    }
+    const { rateLimits, waitFor } = lowRateLimit(fixture);
+    answer = async ({ taskId, chain, layout }) => {
+      await waitFor(layout.ufs!.mountId, 150);
+      return { kind: "compacted", taskId, holders: chain };
+    };
+    start({ rateLimits });
+    await until(() => tasks.length > 0);
+    await until(() => fixture.proposed.some(({ kind }) => kind === "compactContent"));
+    assert.equal(tasks.filter(({ from }) => from === tasks[0]!.from).length, 1);
+  });
 
   it("keeps the replica count and prefers current holders", async () => {
     const inode = scattered("/a", [able[1]!, able[2]!]);

@@ -8,6 +8,7 @@ import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { turn } from "../../support/manual-clock.ts";
 import { entryOf } from "../state/machine-fixture.ts";
 import { LeaderFixture } from "../support/leader-fixture.ts";
+import { lowRateLimit } from "../support/low-rate-limit.ts";
 import { syncDefaults } from "../support/sync-options.ts";
 
 describe("ChangeHints", () => {
@@ -21,12 +22,15 @@ describe("ChangeHints", () => {
   let asked: (string | undefined)[];
   let hold: Promise<void> | undefined;
   let isDown: boolean;
+  let limit: ReturnType<typeof lowRateLimit>;
 
   beforeEach(() => {
     fixture = new LeaderFixture();
     [objects, asked, hold, isDown] = [new Map<string, string>(), [], undefined, false];
     const { machine, dispatcher, propose, leaderTerm, clock } = fixture;
+    limit = lowRateLimit(fixture);
     const shared = {
+      rateLimits: limit.rateLimits,
       ...{ dispatcher, propose, leaderTerm, clock },
       reader: machine.state,
       appliedIndex: () => machine.index,
@@ -84,6 +88,15 @@ describe("ChangeHints", () => {
     notify(...Array.from({ length: 1000 }, () => "forged"));
     await run();
     assert.deepEqual([asked, fixture.proposed], [["forged"], []]);
+  });
+
+  it("lets a lookup keep its place in the queue of a rate limit", async () => {
+    await observer.load(root, never);
+    objects.set("a", "new");
+    hold = limit.waitFor(fixture.machine.inode(root).mountId, 40);
+    notify("a");
+    await run(50, 1000);
+    assert.deepEqual([asked, shown("a")], [[undefined, "a"], "new"]);
   });
 
   it("asks nothing about uncached, hidden or foreign keys", async () => {

@@ -29,6 +29,7 @@ describe("Prefetching a file whose attributes are not loaded", () => {
     const [promotable, lookedUp]: [InodeId[], InodeId[]] = [[], []];
     const loader = new BulkLoader({
       ...caches,
+      clock: fixture.clock,
       reader: machine.state,
       dispatcher,
       propose,

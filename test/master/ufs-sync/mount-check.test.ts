@@ -40,7 +40,7 @@ describe("the UFS check before mounting", () => {
     const { machine, dispatcher } = fixture;
     const wanted = ufsToCheck(machine.state, of);
     if (wanted === undefined) return;
-    await checkUfs({ reader: machine.state, dispatcher }, wanted, never);
+    await checkUfs({ reader: machine.state, dispatcher, clock: fixture.clock }, wanted, never);
   };
   const withWorker = (answer: (task: Task) => TaskResult) => {
     fixture.worker("w", (task) => {

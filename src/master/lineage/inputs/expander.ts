@@ -17,6 +17,7 @@ import {
 } from "../../../rpc/protocol/lineage/inputs.ts";
 import { type Actor, uidOf } from "../../../rpc/protocol/namespace.ts";
 import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loop.ts";
+import { type MountTimers, withMountTimeout } from "../../rate-limits/mount-timeout.ts";
 import type { LeaderTerm } from "../../runtime/leadership.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import { firstIdOf, inputGarbageRange } from "../../state/core/keys.ts";
@@ -41,6 +42,7 @@ const persistTimeoutMs = 600_000;
 
 export interface InputExpanderOptions
   extends Omit<LeaderContext, "leaderTerm">,
+    MountTimers,
     Omit<NamespaceViewOptions, "rest" | "notBeforeMs"> {
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
 }
@@ -183,18 +185,20 @@ export class InputExpander {
     }
     for (const file of awaited) {
       await view.rest();
-      await this.#untilPersisted(file);
+      const timeout = { mount: this.#unchanged(file).mountId, timeoutMs: persistTimeoutMs };
+      await withMountTimeout(this.#options, timeout, undefined, (limit) =>
+        this.#untilPersisted(file, limit),
+      );
     }
   }
 
-  async #untilPersisted(file: InputFile): Promise<void> {
-    const { reader, clock } = this.#options;
-    const endMs = clock.monotonicMs() + persistTimeoutMs;
+  async #untilPersisted(file: InputFile, limit: AbortSignal): Promise<void> {
+    const { reader } = this.#options;
     for (;;) {
       const inode = this.#unchanged(file);
       if (inode.persistence === "persisted") return;
       const error = writebackErrorOf(reader, inode);
-      if (error !== undefined || inode.persistence !== "pending" || clock.monotonicMs() > endMs) {
+      if (error !== undefined || inode.persistence !== "pending" || limit.aborted) {
         const reason = error ?? "its write-back has not finished";
         throw inputError("Unavailable", file.path, `it could not be persisted: ${reason}`);
       }

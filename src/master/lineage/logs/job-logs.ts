@@ -4,8 +4,6 @@
  *
  * Invariant: a log that came with a backup is never deleted, as the original cluster may need it.
  */
-import { joinSignals } from "../../../lib/abort.ts";
-import { timeoutSignal } from "../../../lib/clock.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { type LineageId, rootMountId } from "../../../lib/ids.ts";
@@ -13,6 +11,7 @@ import { plainText, quoteJobOutput } from "../../../lib/job-output.ts";
 import { isOwnedBy } from "../../../lib/reserved-names.ts";
 import type { LogPage, OutputStream } from "../../../rpc/protocol/lineage/job-logs.ts";
 import type { LineageAttempt } from "../../../rpc/protocol/namespace.ts";
+import { type MountTimers, withMountTimeout } from "../../rate-limits/mount-timeout.ts";
 import type { LeaderContext } from "../../runtime/leader-loop.ts";
 import type { StateEvent } from "../../state/core/context.ts";
 import type { Lineage } from "../../state/core/model.ts";
@@ -27,7 +26,9 @@ import { logPathsOf } from "../../state/lineage/records.ts";
 import { failureOf } from "../../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
 
-export interface JobLogsOptions extends Pick<LeaderContext, "reader" | "leaderTerm" | "logger"> {
+export interface JobLogsOptions
+  extends Pick<LeaderContext, "reader" | "leaderTerm" | "logger">,
+    MountTimers {
   readonly run: TaskDispatcher["run"];
 }
 
@@ -63,18 +64,14 @@ export class JobLogs {
     const operation = "Cannot read the job's log";
     if (!workersOf(reader).some(({ state }) => state === "live"))
       throw new WeirError("Unavailable", `${operation}: no worker is live`);
-    const timeout = timeoutSignal(readTimeoutMs);
-    const joined = joinSignals(signal, timeout);
-    const result = await run(
-      { kind: "readLog", path, offset },
-      { prefer: [worker], urgent: true },
-      joined.signal,
-    )
-      .finally(joined.unlink)
-      .catch((cause: unknown) => {
-        if (!timeout.aborted) throw cause;
+    const task = { kind: "readLog", path, offset } as const;
+    const timeout = { mount: rootMountId, timeoutMs: readTimeoutMs };
+    const result = await withMountTimeout(this.#options, timeout, signal, (limit) =>
+      run(task, { prefer: [worker], urgent: true }, limit).catch((cause: unknown) => {
+        if (!limit.aborted || signal.aborted) throw cause;
         throw new WeirError("Unavailable", `${operation}: no worker or UFS answers`, { cause });
-      });
+      }),
+    );
     if (result.kind !== "log") throw failureOf(result, operation);
     return { chunks: result.chunks, more: result.more };
   }

@@ -30,6 +30,11 @@ import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
  * Polling interval while waiting for another worker, for a write that requires all its replicas.
  */
 const othersPauseMs = 200;
+/**
+ * How often in a row the data is resent to a worker that drops out of the chain but responds. Each
+ * thread of the largest default pool may crash once before the main thread takes over.
+ */
+const maxResends = 8;
 /** A complete block file up to this size is sent with the open request. */
 const wholeBytes = 64 * 1024;
 /** A writer that has this much when it opens a block file is likely to write much more. */
@@ -125,8 +130,8 @@ export class BlockFileUpload {
   /** Set once the block file is closed for good. Further writes need a new write id. */
   #isSealed = false;
   #hasUnsyncedSealed = false;
-  /** Set while a worker that dropped out of the chain is on its second try. */
-  #isSecondTry = false;
+  /** The number of resends to healthy workers since a flush was last accepted. */
+  #resends = 0;
   /**
    * True while writing the file's first block file, which may grow larger than later ones. Cleared
    * once a block file with committed data reaches that size or runs out of space.
@@ -247,7 +252,9 @@ export class BlockFileUpload {
           this.#flowControl.taken(end - this.#sent);
           this.#sent = end;
         }
-        if (flush !== undefined) await this.#flushed(flush, endMs, spaceWait);
+        if (flush === undefined) return;
+        await this.#flushed(flush, { attempt, endMs, wait }, spaceWait);
+        this.#resends = 0;
         return;
       } catch (error) {
         if (hasCode(error, "NoSpace")) {
@@ -288,24 +295,28 @@ export class BlockFileUpload {
    * Flushes the data on all workers of the chain and checks that there are enough replicas.
    * @throws WeirError `Unavailable` or `NoSpace` if the caller should retry to get more replicas
    */
-  async #flushed(flush: Flush, endMs: number, spaceWait?: SpaceWait): Promise<void> {
+  async #flushed(flush: Flush, { attempt, endMs }: Retry, spaceWait?: SpaceWait): Promise<void> {
     if (this.#blockFile === undefined) return;
     const { writer, chain } = this.#blockFile;
     await writer.flush(flush);
     const required = this.#writeReplicas();
-    const wasSecondTry = this.#isSecondTry;
-    this.#isSecondTry = false;
     if (writer.workers.length >= required) return;
     const targets = this.#targets;
     const { clock, operationTimeoutMs } = targets;
     const isStrict = this.#isStrict();
     const dropped = chain.filter((each) => !writer.workers.includes(each));
-    if (wasSecondTry) targets.avoid(dropped);
-    // Near the deadline, accept fewer replicas rather than fail the write.
-    if (!isStrict && clock.monotonicMs() > endMs - operationTimeoutMs / 2) return;
+    const acceptFewer = (): void => {
+      if (dropped.length === 0) return;
+      targets.logger.warn({ inode: this.#inode, dropped }, "committing with fewer replicas");
+    };
+    // If retries approach the deadline, accept fewer replicas rather than fail the write.
+    if (!isStrict && attempt > 0 && clock.monotonicMs() > endMs - operationTimeoutMs / 2) {
+      if (this.#resends > 0) targets.avoid(dropped);
+      return acceptFewer();
+    }
     const [isFull, isHealthy] = await Promise.all([
       targets.isAnyFull(dropped),
-      !wasSecondTry && targets.isAnyHealthy(dropped),
+      this.#resends < maxResends && targets.isAnyHealthy(dropped),
     ]);
     if (isFull) {
       // Full tiers are normal under heavy writes. Wait for space instead of dropping a replica.
@@ -315,11 +326,14 @@ export class BlockFileUpload {
       }
     }
     // A stream can fail without its worker, as when a data thread ends on either side.
-    this.#isSecondTry = isHealthy && !isFull && !(await targets.hasOthers(chain));
-    if (!this.#isSecondTry) targets.avoid(dropped);
-    while (!this.#isSecondTry && !(await targets.hasOthers(chain)) && clock.monotonicMs() < endMs) {
-      if (!isStrict) return;
-      await sleep(othersPauseMs);
+    if (isHealthy && !isFull && !(await targets.hasOthers(chain))) this.#resends++;
+    else {
+      targets.avoid(dropped);
+      while (!(await targets.hasOthers(chain))) {
+        if (!isStrict) return acceptFewer();
+        if (clock.monotonicMs() >= endMs) break;
+        await sleep(othersPauseMs);
+      }
     }
     const reason = `only ${writer.workers.length} of ${required} required replicas were written`;
     throw new WeirError("Unavailable", `Cannot write inode ${this.#inode}: ${reason}`);

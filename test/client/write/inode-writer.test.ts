@@ -447,23 +447,45 @@ describe("the writer of a file", () => {
   });
 
   for (const isStrict of [false, true]) {
-    it(`resends to a healthy worker whose stream has failed (strict: ${isStrict})`, async () => {
+    it(`resends to a healthy worker whose streams fail (strict: ${isStrict})`, async () => {
       Object.assign(file, { isStrict, healthy: [1, 2] });
       file.blocks.unreliable.add(2 as WorkerId);
-      const examine = async () => file.blocks.unreliable.clear();
-      writer = new InodeWriter({ ...file.targets, examine }, file.status);
+      const examine = async () => {
+        if (file.chains.length === 3) file.blocks.unreliable.clear();
+      };
+      const operationTimeoutMs = 20_000;
+      writer = new InodeWriter({ ...file.targets, examine, operationTimeoutMs }, file.status);
       await writer.write(0, Buffer.from("x"));
       await writer.flush({ release: true, sync: false });
-      assert.deepEqual([file.content().toString(), file.chains], ["x", [2, 2]]);
+      assert.deepEqual([file.content().toString(), file.chains], ["x", [2, 2, 2, 2]]);
     });
   }
 
-  it("gives up on a healthy worker whose stream fails twice", async () => {
+  it("gives up on a healthy worker whose streams always fail, and says so", async () => {
     Object.assign(file, { holders: [1], healthy: [1, 2] });
     file.blocks.unreliable.add(2 as WorkerId);
+    const warnings: string[] = [];
+    const logger = { ...silentLogger, warn: (_: object, text: string) => void warnings.push(text) };
+    writer = new InodeWriter({ ...file.targets, logger, operationTimeoutMs: 500 }, file.status);
     await writer.write(0, Buffer.from("x"));
     await writer.flush({ release: true, sync: false });
-    assert.deepEqual([file.workers, file.chains], [[1], [2, 2]]);
+    assert.deepEqual([file.content().toString(), file.workers], ["x", [1]]);
+    assert.match(warnings.at(-1)!, /fewer replicas/);
+  });
+
+  it("replaces a failed worker even if the first attempt was slow", async () => {
+    Object.assign(file, { workers: [1, 2, 3], holders: [1, 3] });
+    file.blocks.unreliable.add(2 as WorkerId);
+    let nowMs = 0;
+    const clock = { ...systemClock, monotonicMs: () => nowMs };
+    const chain: typeof file.targets.chain = (request) => {
+      nowMs = 0.6 * file.targets.operationTimeoutMs;
+      return file.targets.chain(request);
+    };
+    writer = new InodeWriter({ ...file.targets, clock, chain }, file.status);
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: true, sync: false });
+    assert.deepEqual([file.content().toString(), file.chains], ["x", [2, 2]]);
   });
 
   it("returns to a healthy first worker whose stream has failed during a sync", async () => {

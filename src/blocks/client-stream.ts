@@ -48,6 +48,8 @@ export class ClientStream {
   #ended = false;
   /** Set while a chunk waits for the socket. The idle timeout applies then too. */
   #endSend: (() => void) | undefined;
+  /** The ping to the NATS server that was sent during the worker's current silence. */
+  #ping: { answeredAt?: number } | undefined;
 
   constructor(options: StreamOptions) {
     this.#options = options;
@@ -71,6 +73,7 @@ export class ClientStream {
   set expecting(value: boolean) {
     if (value && !this.#expecting) {
       this.#heardAt = performance.now();
+      this.#ping = undefined;
       this.#waitStartMs = startWait();
     }
     this.#expecting = value;
@@ -145,6 +148,7 @@ export class ClientStream {
 
   #receive(body: Uint8Array): void {
     this.#heardAt = performance.now();
+    this.#ping = undefined;
     const { operation, worker } = this.#options;
     try {
       const message = decodeMessage(body);
@@ -166,6 +170,30 @@ export class ClientStream {
     }
   }
 
+  /**
+   * Returns whether the worker has been silent for too long. On a slow link, this stream's messages
+   * may merely be queued behind those of others. A ping passes through the same queues, so the
+   * stream waits for its answer as long as the connection delivers anything.
+   */
+  #isOverdue(now: number): boolean {
+    const { connection, deadlineMs } = this.#options;
+    const silentMs = now - this.#heardAt;
+    if (silentMs < deadlineMs / 2) return false;
+    if (this.#ping === undefined) {
+      const ping: { answeredAt?: number } = (this.#ping = {});
+      // A broken connection fails the stream by itself.
+      connection.flush().then(
+        () => (ping.answeredAt = performance.now()),
+        () => undefined,
+      );
+    }
+    if (silentMs < deadlineMs) return false;
+    const { answeredAt } = this.#ping;
+    if (answeredAt === undefined) return now - connection.heardAt >= deadlineMs;
+    // The request may have reached the worker only just before the ping.
+    return now - answeredAt >= deadlineMs / 4;
+  }
+
   #tick(): void {
     const now = performance.now();
     const lateMs = now - this.#tickedAt - this.#tickMs;
@@ -173,9 +201,8 @@ export class ClientStream {
     // A late timer means that this process was paused. Do not count that time as silence from the
     // worker, whose messages may be waiting unread.
     if (lateMs > this.#tickMs) this.#heardAt += lateMs;
-    const silentMs = now - this.#heardAt;
-    if ((this.#expecting || this.#endSend !== undefined) && silentMs >= this.#options.deadlineMs) {
-      this.fail(this.unavailable(`it was silent for ${Math.round(silentMs)} ms`));
+    if ((this.#expecting || this.#endSend !== undefined) && this.#isOverdue(now)) {
+      this.fail(this.unavailable(`it was silent for ${Math.round(now - this.#heardAt)} ms`));
       return;
     }
     try {

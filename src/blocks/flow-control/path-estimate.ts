@@ -7,7 +7,7 @@
 
 /** Covers pauses of either process, which on a LAN are longer than a round trip. */
 const jitterMs = 20;
-/** Keeps queues far below the 10 s after which NATS disconnects a slow consumer. */
+/** Keeps queues far below the 10 s after which a request times out. */
 const longestHorizonMs = 2000;
 
 export class PathEstimate {

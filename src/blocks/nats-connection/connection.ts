@@ -15,7 +15,7 @@ import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
 import { connectTimeoutMs, type NatsAccess, natsOptions } from "./access.ts";
-import { coalesceWrites, connectInBulk, publishPieces } from "./transport.ts";
+import { coalesceWrites, connectInBulk, forgetPings, publishPieces } from "./transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
   /** The client name shown in the NATS server's monitoring. */
@@ -65,6 +65,8 @@ const isSubject = /^[^ \t\r\n]+$/;
 export class BlockConnection {
   /** The flow control budget, for all streams that receive data over this connection. */
   readonly credit: CreditPool;
+  /** When the latest message arrived, by `performance.now()`. */
+  heardAt = Number.NEGATIVE_INFINITY;
   readonly #options: ConnectBlocksOptions;
   readonly #closing = new AbortController();
   readonly #loop: Promise<void>;
@@ -423,6 +425,8 @@ export class BlockConnection {
   ): void {
     subscription.live = nats.subscribe(subscription.subject, {
       callback: (error, message) => {
+        this.heardAt = performance.now();
+        forgetPings(nats);
         if (error === null) subscription.callback(message);
         else this.#options.logger.warn({ err: error }, "NATS refused a subscription");
       },

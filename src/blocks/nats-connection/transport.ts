@@ -39,6 +39,14 @@ export function connectInBulk(options: BulkOptions): Promise<NatsConnection> {
   return NatsConnectionImpl.connect(options);
 }
 
+/**
+ * Forgets the unanswered pings, because a message has shown that the server is alive. On a slow
+ * link, pings and their answers queue behind data for longer than the library waits.
+ */
+export function forgetPings(nats: NatsConnection): void {
+  (nats as NatsConnectionImpl).protocol.heartbeats.pendings.length = 0;
+}
+
 const lineEnd = Buffer.from("\r\n");
 
 /**

@@ -36,6 +36,9 @@ export async function natsServerConfig(options: NatsServerOptions): Promise<stri
     "max_subscriptions: 16",
     "max_payload: 1MB",
     "max_control_line: 4KB",
+    // A reader's whole window must cross its link in this time. The server's pings need about as
+    // long to detect a dead client.
+    'write_deadline: "5m"',
   ];
   if (security !== undefined) {
     const { secrets, revoked, certFile, keyFile } = security;

@@ -13,6 +13,7 @@ import { sleep } from "../../../src/lib/clock.ts";
 import { checksummed } from "../../../src/lib/codec/chunk-checksums.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
+import { natsServerConfig } from "../../../src/security/nats-logins/config.ts";
 import { poolOf } from "../../support/block-connection.ts";
 import { startDelayProxy } from "../../support/servers/delay-proxy.ts";
 import { startNatsServer, type TestNatsServer } from "../../support/servers/nats-server.ts";
@@ -43,7 +44,10 @@ describe("flow control windows", function () {
   const opened: { close(): Promise<void> }[] = [];
   let nats: TestNatsServer;
 
-  before(async () => (nats = await startNatsServer()));
+  before(async () => {
+    const options = { clusterName, name: "test", listen: "127.0.0.1:-1", security: undefined };
+    nats = await startNatsServer({ config: await natsServerConfig(options) });
+  });
   after(() => nats.stop());
   afterEach(async () => {
     for (const each of opened.splice(0).reverse()) await each.close();
@@ -61,10 +65,10 @@ describe("flow control windows", function () {
   }
 
   /** By default, the stall timeout is too long to have any effect. */
-  function connect({ port = nats.port, stallMs = 600_000 } = {}) {
+  function connect({ port = nats.port, stallMs = 600_000, deadlineMs = 10_000 } = {}) {
     const url = `nats://127.0.0.1:${port}`;
     const pool = poolOf(() => ({ url }), { reads: new ReadWindow(stallMs) });
-    const client = createBlockClient(pool, { clusterName, logger });
+    const client = createBlockClient(pool, { clusterName, logger, deadlineMs });
     opened.push(pool, client);
     const seen = { bytes: 0, maxHeldBytes: 0 };
     const whole = { blockFile: stored, blockIndex: 0, blockLength: 4 * MiB, offset: 0 };
@@ -189,6 +193,35 @@ describe("flow control windows", function () {
     assert.ok(seen.bytes <= 18 * MiB, `they came after ${seen.bytes} bytes`);
     await bulk;
     assert.ok(seen.maxHeldBytes <= 10 * MiB, `${seen.maxHeldBytes} bytes were in flight`);
+  });
+
+  it("keeps its connections and streams while a window takes long to drain [slow]", async () => {
+    const { service } = await serve(w1);
+    const link = await LinkProxy.start("127.0.0.1", { host: "127.0.0.1", port: nats.port });
+    opened.push(link);
+    link.bytesPerSecond = 200_000;
+    const [reader, sender] = [connect({ port: link.port }), connect({ port: link.port })];
+    const writer = await sender.write();
+    // The server's default write deadline, the pings and the idle timeout all allow at most 15 s.
+    const slowPhase = sleep(16_000).then(() => (link.bytesPerSecond = Infinity));
+    await Promise.all([
+      times(3, () => reader.read(4 * MiB)),
+      writer.write(content).then(() => writer.close({ keep: true })),
+      slowPhase,
+    ]);
+    assert.equal(reader.seen.bytes, 12 * MiB);
+    assert.ok(service.blockFiles.get("2.1")!.bytes.equals(content));
+  });
+
+  it("notices a silent worker while the connection carries other streams", async () => {
+    const { service } = await serve(w1);
+    const { pool, read } = connect({ deadlineMs: 2000 });
+    const raw = await pool.connect(w2, 10_000);
+    raw.subscribe(`${workerSubject(clusterName, w2)}.>`, () => undefined);
+    await raw.subscribed(10_000);
+    // Until then, the other worker sends keep-alives.
+    service.readDelay = assert.rejects(read(KiB, {}, w2), { code: "Unavailable" });
+    await Promise.all([read(KiB), service.readDelay]);
   });
 
   it("grows on a link with a long delay, up to the limits", async () => {

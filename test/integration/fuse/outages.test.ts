@@ -1,12 +1,14 @@
-/** Tests that calls on a mount wait while masters or workers are paused, and then succeed. */
+/** Tests that calls on a mount succeed although masters or workers pause, or data threads crash. */
 import assert from "node:assert/strict";
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { mkdtemp, rm } from "node:fs/promises";
+import { existsSync } from "node:fs";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { buffer, text } from "node:stream/consumers";
+import { fileURLToPath } from "node:url";
 import { WeirClient } from "../../../src/client/client.ts";
 import { mountedAt } from "../../../src/fuse/mount-point.ts";
 import { sleep } from "../../../src/lib/clock.ts";
@@ -20,6 +22,9 @@ const sessionTimeoutMs = 8000;
 /** Longer than both timeouts, so that an outage outlasts them. */
 const outageMs = 9000;
 const size = 3_000_000;
+const crashPreload = fileURLToPath(
+  new URL("../../support/crash-data-threads.cjs", import.meta.url),
+);
 
 /** Writes a file under a lock, and after a line on its input writes more, syncs and closes it. */
 const writer = `
@@ -34,6 +39,9 @@ os.write(fd, b"b" * ${size})
 os.fsync(fd)
 os.close(fd)
 `;
+
+/** Like `writer`, but the first half is acknowledged before the wait. */
+const syncingWriter = writer.replace("print(", "os.fsync(fd)\nprint(");
 
 interface Program {
   readonly child: ChildProcessWithoutNullStreams;
@@ -87,6 +95,13 @@ describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function
   const isAnySilent = async () => (await client.replicas.workers()).some(isSilent);
   const untilAllRespond = () => eventually("all heartbeats", async () => !(await isAnySilent()));
 
+  /** Creating this file crashes a data thread of the named process. */
+  const triggerOf = (name: string) => join(directory, `crash-${name}`);
+  const crashable = (name: string) => ({
+    NODE_OPTIONS: `${process.env["NODE_OPTIONS"] ?? ""} --require ${JSON.stringify(crashPreload)}`,
+    CRASH_TRIGGER: triggerOf(name),
+  });
+
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-fuse-outages-"));
     const settings = {
@@ -97,7 +112,11 @@ describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function
     cluster = await LocalCluster.start({
       directory,
       startTimeoutMs: 60_000,
-      overrides: { master: { workerTimeoutMs: 600_000, sessionTimeoutMs } },
+      overrides: {
+        master: { workerTimeoutMs: 600_000, sessionTimeoutMs },
+        worker: { dataThreads: 2 },
+      },
+      environmentOf: crashable,
     });
     // Not with `beside`: the mount's short timeout would have to cover the cluster's start.
     mount = cluster.process("fuse", "fuse", [], settings);
@@ -116,6 +135,66 @@ describe("a mount during an outage [needs: fuse] [needs: root] [slow]", function
     await mount?.stop();
     await cluster?.close();
     await rm(directory, { recursive: true, force: true });
+  });
+
+  it("keeps all data and both replicas when data threads crash", async () => {
+    const remote = cluster.process("remote", "fuse", [], {
+      WEIR_FUSE_TRANSPORT: "kernel",
+      WEIR_FUSE_MOUNT_POINT: join(directory, "remote"),
+      WEIR_CLIENT_SHORT_CIRCUIT: "false",
+      WEIR_CLIENT_DATA_THREADS: "2",
+      WEIR_CLIENT_WRITE_TYPE: "MUST_CACHE",
+    });
+    let files = 0;
+    /** Repeats `work` until one victim has crashed: a thread that is starting gets no work. */
+    async function untilCrash(
+      victims: readonly ControlledProcess[],
+      work: (file: string, trigger: () => Promise<unknown>) => Promise<void>,
+    ): Promise<void> {
+      const paths = victims.map(({ name }) => triggerOf(name));
+      // Not `eventually`, which would retry after a failed assertion.
+      for (let tries = 0; tries < 100; tries++) {
+        await work(`file-${files++}`, () => Promise.all(paths.map((path) => writeFile(path, ""))));
+        const hasCrashed = !paths.every((path) => existsSync(path));
+        await Promise.all(paths.map((path) => rm(path, { force: true })));
+        if (hasCrashed) return;
+        await sleep(200);
+      }
+      assert.fail("no data thread has crashed");
+    }
+    remote.start();
+    try {
+      await remote.ready(60_000);
+      for (const victim of [remote, ...cluster.workers]) {
+        await untilCrash([victim], async (file, trigger) => {
+          const program = start("python3", "-c", syncingWriter, `remote/${file}`);
+          await once(program.child.stdout, "readable");
+          await trigger();
+          program.child.stdin.end("\n");
+          await assertSucceed(program);
+          const { segments } = await client.replicas.locations(`/${file}`);
+          for (const { locations } of segments) assert.equal(locations.length, 2);
+          await assertWritten(file);
+        });
+      }
+      const content = randomBytes(4 * size);
+      await writeFile(join(directory, "original"), content);
+      for (const victims of [[remote], cluster.workers]) {
+        await untilCrash(victims, async (file, trigger) => {
+          // With one replica, the read has no other worker to turn to.
+          await client.writeFile(`/${file}`, content, {
+            writeType: "MUST_CACHE",
+            writeReplicas: 1,
+          });
+          await trigger();
+          await assertSucceed(start("cmp", "original", `remote/${file}`));
+        });
+      }
+      for (const each of [remote, ...cluster.workers])
+        assert.match(await each.log(), /data thread failed/);
+    } finally {
+      await remote.stop();
+    }
   });
 
   it("waits for a quorum up to the limit, but lets killed programs exit", async () => {

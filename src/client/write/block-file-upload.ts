@@ -305,14 +305,15 @@ export class BlockFileUpload {
     const { clock, operationTimeoutMs } = targets;
     const isStrict = this.#isStrict();
     const dropped = chain.filter((each) => !writer.workers.includes(each));
-    const acceptFewer = (): void => {
+    const warnOfLoss = (): void => {
       if (dropped.length === 0) return;
       targets.logger.warn({ inode: this.#inode, dropped }, "committing with fewer replicas");
     };
     // If retries approach the deadline, accept fewer replicas rather than fail the write.
     if (!isStrict && attempt > 0 && clock.monotonicMs() > endMs - operationTimeoutMs / 2) {
       if (this.#resends > 0) targets.avoid(dropped);
-      return acceptFewer();
+      warnOfLoss();
+      return;
     }
     const [isFull, isHealthy] = await Promise.all([
       targets.isAnyFull(dropped),
@@ -330,7 +331,10 @@ export class BlockFileUpload {
     else {
       targets.avoid(dropped);
       while (!(await targets.hasOthers(chain))) {
-        if (!isStrict) return acceptFewer();
+        if (!isStrict) {
+          warnOfLoss();
+          return;
+        }
         if (clock.monotonicMs() >= endMs) break;
         await sleep(othersPauseMs);
       }

@@ -9,6 +9,7 @@
  */
 import type { BlockGet } from "../../blocks/types.ts";
 import { unitBytes } from "../../lib/codec/chunk-checksums.ts";
+import { type CachedRead, loadCachedRead } from "../../lib/os/cached-read.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 import { type BlockFile, unitIsIntact } from "../storage/block-file.ts";
 import type { BlockStore } from "../storage/block-store.ts";
@@ -27,6 +28,7 @@ export class SmallReads {
   readonly #store: BlockStore;
   readonly #files = new Map<string, OpenFile>();
   readonly #spares: Buffer[] = [];
+  #readCached: CachedRead | undefined;
 
   constructor(store: BlockStore) {
     this.#store = store;
@@ -47,8 +49,12 @@ export class SmallReads {
     const open = this.#open(blockFile);
     const buffer = this.#spares.pop() ?? Buffer.allocUnsafeSlow(2 * unitBytes);
     try {
-      const { bytesRead } = await (await open.file).read(buffer, 0, size, position);
-      if (bytesRead < size) return undefined;
+      const file = await open.file;
+      const { persistent, hangs } = blockFile.directory;
+      const readCached = persistent && !hangs && (this.#readCached ??= await loadCachedRead());
+      const isCached = readCached && readCached(file.fd, buffer.subarray(0, size), position);
+      if (!isCached && (await file.read(buffer, 0, size, position)).bytesRead < size)
+        return undefined;
       for (let at = 0; at < size; at += unitBytes) {
         const unit = buffer.subarray(at, Math.min(at + unitBytes, size));
         if (!unitIsIntact(block, (from + at) / unitBytes, unit)) return undefined;

@@ -67,10 +67,13 @@ export async function sendInPlace(
       leave();
     }
     offset += length;
+    // Node counts only its own writes as activity.
+    const { socket } = response.req;
+    if (socket.timeout) socket.setTimeout(socket.timeout);
     if (rest === undefined) continue;
     await write(response, rest);
     // An interrupted write may still refer to the buffer.
-    if (!response.req.socket.destroyed) recycle(rest);
+    if (!socket.destroyed) recycle(rest);
   }
   return offset - range.offset;
 }

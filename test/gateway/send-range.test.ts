@@ -2,12 +2,14 @@ import assert from "node:assert/strict";
 import { randomBytes, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { open, rm, writeFile } from "node:fs/promises";
-import { createServer } from "node:http";
+import { createServer, type ServerResponse } from "node:http";
 import { type AddressInfo, connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import type { FileHandle } from "../../src/client/file-system.ts";
+import { write } from "../../src/gateway/exchange.ts";
+import { sendInPlace } from "../../src/gateway/send-in-place.ts";
 import { sendRange } from "../../src/gateway/send-range.ts";
 import { sleep } from "../../src/lib/clock.ts";
 import { DiskCalls, defaultDiskLimits } from "../../src/lib/os/disk-calls.ts";
@@ -68,6 +70,36 @@ describe("sendRange", () => {
       assert.equal(rest.length, 0);
       assert.ok(copiedBytes <= 8 * MiB, `copied ${copiedBytes} bytes`);
     } finally {
+      server.close().closeAllConnections();
+      await tierFile.close();
+    }
+  });
+
+  it("counts data that is sent in place as progress, which defers the idle timeout", async () => {
+    const tierFile = await open(fileURLToPath(import.meta.url));
+    const server = createServer();
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    const socket = connect((server.address() as AddressInfo).port, "127.0.0.1");
+    try {
+      socket.write("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+      const [, response] = (await once(server, "request")) as [unknown, ServerResponse];
+      await write(response.writeHead(200, { "content-length": 10 }), Buffer.alloc(1));
+      let nextTimer: Promise<void> | undefined;
+      const file: Pick<FileHandle, "readInPlace"> = {
+        readInPlace: ({ offset: position, length }, take) => {
+          // Timers fire in the order of their deadlines, so the timeout comes first unless renewed.
+          response.setTimeout(20);
+          Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 30);
+          nextTimer = sleep(1);
+          return take({ descriptor: tierFile.fd, position, length });
+        },
+      };
+      const range = { offset: 1, length: 8, chunkBytes: MiB };
+      assert.equal(await sendInPlace(response, file as FileHandle, range), 8);
+      await nextTimer;
+      assert.equal(response.req.socket.destroyed, false);
+    } finally {
+      socket.destroy();
       server.close().closeAllConnections();
       await tierFile.close();
     }

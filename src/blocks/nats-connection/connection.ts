@@ -4,7 +4,8 @@
  *
  * Invariants
  * 1. Nothing is queued while NATS is down: sends fail with `Unavailable`.
- * 2. Block data is not buffered here: its sender waits until the socket has taken it.
+ * 2. Beyond `maxUnsentBytes`, block data is not buffered here: its sender waits until the socket has
+ *    taken it.
  */
 import { errors, type Msg, type NatsConnection, nuid, type Subscription } from "nats";
 import { backoffMs } from "../../lib/backoff.ts";
@@ -15,7 +16,13 @@ import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
 import { connectTimeoutMs, type NatsAccess, natsOptions } from "./access.ts";
-import { coalesceWrites, connectInBulk, forgetPings, publishPieces } from "./transport.ts";
+import {
+  coalesceWrites,
+  connectInBulk,
+  forgetPings,
+  publishPieces,
+  unsentBytes,
+} from "./transport.ts";
 
 export interface ConnectBlocksOptions extends NatsAccess {
   /** The client name shown in the NATS server's monitoring. */
@@ -51,6 +58,7 @@ export interface Inbox {
 }
 
 const largestChunkBytes = 512 * 1024;
+const maxUnsentBytes = 1024 * 1024;
 const retryMs = 200;
 /** The timeout doubles up to this, because a starved machine may need longer for a handshake. */
 const longestConnectMs = 8000;
@@ -121,6 +129,11 @@ export class BlockConnection {
 
   get connected(): boolean {
     return this.#nats !== undefined;
+  }
+
+  /** Whether so much waits for the socket that block data must not use `sendSoon`. */
+  get isBacklogged(): boolean {
+    return this.#nats !== undefined && unsentBytes(this.#nats) > maxUnsentBytes;
   }
 
   /** Why the server is unreachable. Undefined while connected, and during the first attempt. */

@@ -68,8 +68,17 @@ export function publishPieces(
 
 /** Lets the next messages share a write with those that follow soon; see coalescing.ts. */
 export function coalesceWrites(nats: NatsConnection): void {
-  const socket = ((nats as NatsConnectionImpl).protocol.transport as BulkTransport).socket;
-  if ((socket as Socket | undefined) !== undefined) coalesce(socket);
+  const socket = socketOf(nats);
+  if (socket !== undefined) coalesce(socket);
+}
+
+/** Returns the number of bytes that the socket has not taken yet. */
+export function unsentBytes(nats: NatsConnection): number {
+  return socketOf(nats)?.writableLength ?? 0;
+}
+
+function socketOf(nats: NatsConnection): Socket | undefined {
+  return ((nats as NatsConnectionImpl).protocol.transport as BulkTransport).socket;
 }
 
 function lengthOf(pieces: readonly Uint8Array[]): number {

@@ -115,7 +115,9 @@ export class GetServer {
         return;
       }
       const header = { kind: "chunk", offset, crc: crc32(bytes), last: true } as const;
-      this.#connection.sendSoon(inbox, encodeMessage(header, bytes));
+      // A reply that waits keeps its slot, so that the limits bound the memory.
+      if (this.#connection.isBacklogged) await this.#connection.sendChunk(inbox, header, bytes);
+      else this.#connection.sendSoon(inbox, encodeMessage(header, bytes));
     } finally {
       leave?.();
       this.#count(user, -1);

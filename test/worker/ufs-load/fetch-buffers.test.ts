@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { pooledBuffer } from "../../../src/lib/buffer-pool.ts";
 import type { MountId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -9,7 +10,7 @@ import { blockFileOf, blockSizeBytes as length, collect, never, openStore } from
 import { temporaryDirectory, twoTiers } from "../tools.ts";
 
 describe("a stored fetch", () => {
-  it("frees the buffers of its download, but not the bytes that readers got", async () => {
+  it("recycles the buffers of its download, but not the bytes that readers got", async () => {
     const [bucket, root] = await Promise.all([SyntheticBucket.start(), temporaryDirectory()]);
     const set = { files: 1, perDirectory: 1, fileBytes: length };
     const uri = `s3://${bucket.add(set)}`;
@@ -35,12 +36,9 @@ describe("a stored fetch", () => {
       const pieces: Uint8Array[] = [];
       for await (const piece of loader.read(request, never)) pieces.push(piece);
       await loader.settle();
+      assert.equal(pooledBuffer(length).fill(0).buffer, downloaded[0]!.buffer);
       for (const read of [Buffer.concat(pieces), await collect(loader.read(request, never))])
         assert.ok(read.equals(contentOf(0, 0, length)));
-      assert.deepEqual(
-        downloaded.map((chunk) => chunk.length).filter((n) => n >= 16_384),
-        [],
-      );
     } finally {
       for (const each of [loader, blockStore, real, bucket]) await each.close();
       await root.remove();

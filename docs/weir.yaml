@@ -121,8 +121,6 @@ worker:
   diskTimeoutMs: 30s
   # Rate limit for the daily checksum scan of all replicas. 0 disables it.
   scrubBytesPerSecond: 8MiB
-  # How long a verified file may be opened with FUSE passthrough although it has left the page cache.
-  trustVerifiedMs: 0
   # Whether this worker runs lineage jobs.
   jobs: true
   # Maximum number of concurrent jobs on this worker.

@@ -1,7 +1,7 @@
 /**
  * Has the workers load a file that is read densely, but not in order. A model loader jumps between
- * tensors, and its processes share the page cache, so each handle gets pieces that are too short to
- * open a read-ahead window. This therefore looks at the reads of all handles together. The bytes
+ * tensors, and its processes may each take a part of them, so the streams are too short to open a
+ * read-ahead window. This therefore looks at the reads of all handles together. The bytes
  * stay on the workers, because it is unknown which handle will want them.
  *
  * Invariants

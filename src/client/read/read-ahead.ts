@@ -14,6 +14,7 @@
  */
 import { copyBytes, recycle } from "../../lib/buffer-pool.ts";
 import { pageBytes } from "../../blocks/pages.ts";
+import { maxGetBytes } from "../../blocks/read/get.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { ReadRange } from "../file-system.ts";
 import type { Gather } from "./gather.ts";
@@ -187,6 +188,8 @@ class Stream {
   readAt = 0;
   readonly parts = new Set<Part>();
   readonly table: StreamTable;
+  /** The handle that made the last read. */
+  user: object | undefined;
   readonly #budget: ReadBudget;
 
   constructor(offset: number, table: StreamTable, budget: ReadBudget) {
@@ -374,7 +377,10 @@ export class ReadAhead {
     let found: Stream | undefined;
     for (const stream of this.#table.streams) {
       if (offset > Math.max(stream.end + jitter, stream.next)) continue;
-      if (offset < stream.end - jitter && !stream.holds(offset)) continue;
+      // Many handles that read small pieces at random would often come near each other's streams.
+      const isNear =
+        offset >= stream.end - jitter && (length > maxGetBytes || stream.user === this);
+      if (!isNear && !stream.holds(offset)) continue;
       if (!found || Math.abs(offset - stream.end) <= Math.abs(offset - found.end)) found = stream;
     }
     return found;
@@ -382,6 +388,7 @@ export class ReadAhead {
 
   #use(stream: Stream): void {
     const { streams, handles } = this.#table;
+    stream.user = this;
     streams.delete(stream);
     streams.add(stream);
     for (const oldest of streams) {
@@ -395,6 +402,7 @@ export class ReadAhead {
   #partFrom(position: number): Part | undefined {
     let found: Part | undefined;
     for (const { parts } of this.#table.streams) {
+      if (parts.size === 0) continue;
       for (const part of parts)
         if (part.end > position && !(found && found.end < part.end)) found = part;
     }

@@ -192,6 +192,13 @@ describe("read-ahead", () => {
     assert.equal(askedBytes(), 240 * MiB);
   });
 
+  it("does not take a small read for the continuation of another handle's", async () => {
+    const [budget, table] = [new ReadBudget(), new StreamTable()];
+    const [first, second] = [fileOf(64 * MiB, budget, table), fileOf(64 * MiB, budget, table)];
+    await first.read(MiB, 4 * KiB);
+    assert.equal(second.ahead.begin(MiB + 32 * KiB, 4 * KiB).stream.bytes, 4 * KiB);
+  });
+
   it("keeps shared parts until the last handle has left", async () => {
     const [budget, table] = [new ReadBudget(), new StreamTable()];
     const [first, second] = [fileOf(64 * MiB, budget, table), fileOf(64 * MiB, budget, table)];

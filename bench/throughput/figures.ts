@@ -12,7 +12,7 @@ export function pipeRow(name: string, pipe: number): Figure {
   return row(name, pipe, "s/GiB", "CPU time of both ends of a TLS stream between Node processes");
 }
 
-/** The CPU time of all processes. `pipe` is in CPU seconds per GiB. */
+/** The CPU time of all of Weir's processes. `pipe` is in CPU seconds per GiB. */
 export function allProcesses(name: string, cost: Cost, pipe: number, setup: string): Figure {
   const pipeSeconds = (pipe * cost.bytes) / gib;
   const shares = new Map<string, number>();
@@ -24,7 +24,9 @@ export function allProcesses(name: string, cost: Cost, pipe: number, setup: stri
     .sort((a, b) => b[1] - a[1])
     .map(([group, pipes]) => `${group} ${pipes.toFixed(2)}`);
   const pipes = totalSeconds(cost.processes) / pipeSeconds;
-  return row(name, pipes, "pipes", `${setup}; ${shown(pipes * pipe)} s/GiB; ${parts.join(", ")}`);
+  const machine = `whole machine ${(cost.machineSeconds / pipeSeconds).toFixed(2)}`;
+  const details = [setup, `${shown(pipes * pipe)} s/GiB`, parts.join(", "), machine];
+  return row(name, pipes, "pipes", details.join("; "));
 }
 
 /** The busiest thread among the processes of `owner`. A worker is charged by its own bytes. */
@@ -49,7 +51,11 @@ export function busiestThread(name: string, cost: Cost, pipe: number, owner: str
 
 /** The busiest thread of the worker that moved the most bytes, and that worker's NATS server. */
 export function busiestWorker(prefix: string, cost: Cost, pipe: number): Figure[] {
-  const [worker, bytes] = [...cost.workerBytes].sort((a, b) => b[1] - a[1])[0]!;
+  // Both replicas of a write store the same bytes, but only the first of a chain forwards them.
+  const load = (owner: string) => busiestThread(prefix, cost, pipe, owner).value;
+  const [worker, bytes] = [...cost.workerBytes].sort(
+    (a, b) => b[1] - a[1] || load(b[0]) - load(a[0]),
+  )[0]!;
   // Goroutines move between threads, so the busiest one says nothing about a Go program.
   const seconds = totalSeconds(cost.processes.filter(({ owner }) => owner === `${worker}-nats`));
   const setup = `all threads of the server of ${worker}, which moved ${shown(bytes / gib)} GiB`;

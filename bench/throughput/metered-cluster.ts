@@ -12,6 +12,7 @@ import { readPidFiles } from "../../src/lib/os/pid-file.ts";
 import { settledCounts } from "../../test/support/read-costs/pass.ts";
 import { s3KeyOf } from "../../test/support/s3-api.ts";
 import { keyOf, type SyntheticBucket } from "../../test/support/servers/synthetic-bucket.ts";
+import { busyMs } from "../process-figures.ts";
 import { WeirReader } from "../reads/systems.ts";
 import type { S3Server } from "../s3-api/load.ts";
 import { type CpuTimes, cpuTimes, usedSince } from "./cpu-times.ts";
@@ -20,6 +21,8 @@ import { type Files, runJob, runJobAndHold, type Transfer } from "./workload.ts"
 export interface Cost extends Transfer, CpuTimes {
   /** The bytes that each worker sent or stored, by its name. */
   readonly workerBytes: ReadonlyMap<string, number>;
+  /** The CPU time of the whole machine, which includes the workload and the kernel's threads. */
+  readonly machineSeconds: number;
 }
 
 export class MeteredCluster extends WeirReader {
@@ -106,11 +109,14 @@ export class MeteredCluster extends WeirReader {
     names.set(this.mount.pid!, "mount");
     const bytesBefore = await this.#workerCounters(metric);
     const before = await cpuTimes(names);
+    const busyBeforeMs = await busyMs();
     return async (transfer) => {
+      const machineSeconds = ((await busyMs()) - busyBeforeMs) / 1000;
       const after = await cpuTimes(names);
       const bytes = await this.#workerCounters(metric);
       return {
         ...transfer,
+        machineSeconds,
         processes: usedSince(before.processes, after.processes),
         threads: usedSince(before.threads, after.threads),
         workerBytes: new Map(workerNames.map((name, i) => [name, bytes[i]! - bytesBefore[i]!])),

@@ -63,6 +63,11 @@ export interface ReadCredit extends Omit<CreditShare, "take"> {
   /** Takes the credit that `choose` returns, which is at most what it is offered. */
   take(remaining: number, choose: (offered: number) => number): number;
   arrived(bytes: number, options: { readonly isMiss: boolean }): void;
+  /**
+   * Counts the `bytes` that a cancelled read may still have in flight against its connection, until
+   * `drained` settles. Other connections are not affected, because this one may be dead.
+   */
+  abandon(bytes: number, drained: Promise<void>): void;
 }
 
 export class ReadWindow {
@@ -124,6 +129,11 @@ export class ReadWindow {
         count(share.held, bytes);
         this.#setDue(read, isMiss ? 0 : Math.max(0, read.dueBytes - bytes));
         this.#startWaiting();
+      },
+      abandon: (bytes, drained) => {
+        link.heldBytes += bytes;
+        const release = () => (link.heldBytes -= bytes);
+        drained.then(release, release);
       },
       give: (bytes) => {
         share.give(bytes);

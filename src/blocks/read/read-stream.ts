@@ -161,6 +161,10 @@ export async function* readBlock(options: ReadOptions): AsyncIterable<Uint8Array
   } finally {
     for (const each of signals) each.removeEventListener("abort", onAbort);
     stream.end({ cancel: !finished });
+    // Reusing this credit at once would let a slow link's queue grow until nats-server stalls the
+    // worker for all readers. The answer to a ping arrives behind that queue.
+    const inFlightBytes = finished ? 0 : grantedTo - nextOffset;
+    if (inFlightBytes > smallestChunkBytes) share.abandon(inFlightBytes, connection.flush());
     share.close();
   }
   const rest = { offset: nextOffset, length: endOffset - nextOffset, verify: true };

@@ -72,8 +72,8 @@ describe("flow control windows", function () {
     opened.push(pool, client);
     const seen = { bytes: 0, maxHeldBytes: 0 };
     const whole = { blockFile: stored, blockIndex: 0, blockLength: 4 * MiB, offset: 0 };
-    const start = (length: number, more: Partial<BlockRead> = {}, worker = w1) =>
-      client.read(worker, { ...whole, length, cache: false, ...more }, { signal });
+    const start = (length: number, more: Partial<BlockRead> = {}, worker = w1, stop = signal) =>
+      client.read(worker, { ...whole, length, cache: false, ...more }, { signal: stop });
     const read = async (...request: Parameters<typeof start>) => {
       for await (const chunk of start(...request)) {
         seen.bytes += chunk.length;
@@ -211,6 +211,30 @@ describe("flow control windows", function () {
     ]);
     assert.equal(reader.seen.bytes, 12 * MiB);
     assert.ok(service.blockFiles.get("2.1")!.bytes.equals(content));
+  });
+
+  it("queues no more than a window for a slow reader that cancels its reads", async () => {
+    await serve(w1);
+    const link = await LinkProxy.start("127.0.0.1", { host: "127.0.0.1", port: nats.port });
+    opened.push(link);
+    const { pool, read } = connect({ port: link.port });
+    const tap = await connect().pool.connect(w1, 10_000);
+    let sentBytes = 0;
+    tap.subscribe(">", ({ data }) => (sentBytes += decodeMessage(data).payload.length));
+    await Promise.all([tap.subscribed(10_000), read(KiB)]);
+    link.bytesPerSecond = 50_000;
+    for (let round = 0; round < 8; round++) {
+      const cancel = new AbortController();
+      const before = sentBytes;
+      const cancelled = assert.rejects(read(4 * MiB, {}, w1, cancel.signal));
+      await until(() => sentBytes > before && sentBytes - before >= pool.credit.heldBytes);
+      cancel.abort();
+      await cancelled;
+    }
+    link.bytesPerSecond = Infinity;
+    assert.ok(sentBytes <= 11 * MiB, `${sentBytes} bytes were queued`);
+    await (await pool.connect(w1, 10_000)).flush();
+    assert.equal((await messagesOf(() => read(4 * MiB)))["grant"], undefined);
   });
 
   it("notices a silent worker while the connection carries other streams", async () => {

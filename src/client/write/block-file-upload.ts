@@ -90,6 +90,9 @@ interface Retry {
   readonly wait: OutageWait;
 }
 
+/** A flush has succeeded, but not on all workers of its chain. */
+class TooFewReplicas extends WeirError {}
+
 interface UploadParts {
   readonly inode: InodeId;
   /** The inode in the names of the block files. */
@@ -265,6 +268,9 @@ export class BlockFileUpload {
           lastError = error;
           continue;
         }
+        // The data could have been committed, so the retry must not fail for lack of time.
+        if (attempt === 0 && error instanceof TooFewReplicas && !this.#isStrict())
+          endMs = clock.monotonicMs() + operationTimeoutMs;
         if (attempt === 0) endMs = this.#withTimeForAnother(endMs);
         // If the deadline cut the last attempt short, the previous error is more informative.
         const isCutShort = hasCode(error, "DeadlineExceeded") && clock.monotonicMs() >= endMs;
@@ -340,7 +346,7 @@ export class BlockFileUpload {
       }
     }
     const reason = `only ${writer.workers.length} of ${required} required replicas were written`;
-    throw new WeirError("Unavailable", `Cannot write inode ${this.#inode}: ${reason}`);
+    throw new TooFewReplicas("Unavailable", `Cannot write inode ${this.#inode}: ${reason}`);
   }
 
   /** Converts ranges of the write log to extents of the current block file. */

@@ -488,6 +488,23 @@ describe("the writer of a file", () => {
     assert.deepEqual([file.content().toString(), file.chains], ["x", [2, 2]]);
   });
 
+  it("has a whole timeout to replace a failed worker after a slow first attempt", async () => {
+    Object.assign(file, { workers: [1, 2, 3], holders: [1, 3] });
+    file.blocks.unreliable.add(2 as WorkerId);
+    const operationTimeoutMs = 30_000;
+    let [nowMs, attempts] = [0, 0];
+    const clock = { ...systemClock, monotonicMs: () => nowMs };
+    const chain: typeof file.targets.chain = (request) => {
+      nowMs += [29_000, 12_000][attempts++] ?? 0;
+      if (attempts === 2) throw new WeirError("Internal", "Cannot choose workers: overloaded");
+      return file.targets.chain(request);
+    };
+    writer = new InodeWriter({ ...file.targets, clock, chain, operationTimeoutMs }, file.status);
+    await writer.write(0, Buffer.from("x"));
+    await writer.flush({ release: true, sync: false });
+    assert.deepEqual([file.content().toString(), file.chains], ["x", [2, 2]]);
+  });
+
   it("returns to a healthy first worker whose stream has failed during a sync", async () => {
     file.healthy = [1, 2];
     await writer.write(0, Buffer.from("first"));

@@ -88,8 +88,8 @@ export const blockMutants: readonly Mutant[] = [
   {
     name: "completes a strict write with too few holders",
     file: "src/client/write/block-file-upload.ts",
-    find: "      if (!isStrict) return;",
-    replace: "      return;",
+    find: "        if (!isStrict) {",
+    replace: "        if (true) {",
     suites: ["test/client/write/inode-writer.test.ts"],
   },
   {

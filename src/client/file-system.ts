@@ -260,7 +260,7 @@ export interface FileHandle {
   /**
    * Synchronous read: if the range is contiguous in an open file of a local memory tier, passes its
    * location to `take`, or the bytes of a small file. They are short only at end of file. Returns
-   * false if the caller must use `readInto`. Never throws.
+   * false if the caller must use `readInto`. Throws only the errors of `take`.
    */
   readInPlace(range: ReadRange, take: BytesTaker): boolean;
   /**

@@ -258,9 +258,9 @@ export interface FileHandle {
    */
   readInto(target: Uint8Array, offset: number, gather?: Gather): Promise<number>;
   /**
-   * Synchronous read: if the range is contiguous in an open file of a local memory tier, passes its
-   * location to `take`, or the bytes of a small file. They are short only at end of file. Returns
-   * false if the caller must use `readInto`. Throws only the errors of `take`.
+   * Synchronous read: if the range is contiguous in an open file of a local tier, and in memory,
+   * passes its location to `take`, or the bytes of a small file. They are short only at end of file.
+   * Returns false if the caller must use `readInto`. Throws only the errors of `take`.
    */
   readInPlace(range: ReadRange, take: BytesTaker): boolean;
   /**

@@ -1,5 +1,5 @@
 /**
- * Sends verified data of a local memory tier to a plain TCP socket with sendfile(2), which saves both
+ * Sends verified data of a local tier, if it is in memory or in the page cache, to a plain TCP socket with sendfile(2), which saves both
  * copies. See docs/internals/private-apis.md for the socket's descriptor.
  *
  * Invariant: sendfile is called only while Node has nothing queued for the socket.
@@ -9,6 +9,7 @@ import type { ServerResponse } from "node:http";
 import { TLSSocket } from "node:tls";
 import type { FileBytes, FileHandle, ReadRange } from "../client/file-system.ts";
 import { pooledBuffer, recycle } from "../lib/buffer-pool.ts";
+import { unitBytes } from "../lib/codec/chunk-checksums.ts";
 import { WeirError } from "../lib/errors.ts";
 import { shareEventLoop } from "../lib/event-loop.ts";
 import { type CLibrary, loadCLibrary } from "../lib/os/libc.ts";
@@ -17,11 +18,11 @@ import { write } from "./exchange.ts";
 
 let loading: Promise<ReturnType<CLibrary["declare"]> | undefined> | undefined;
 
-/** Returns whether `sendInPlace` is likely to send the byte at `offset`. */
+/** Returns whether `sendInPlace` is likely to send the bytes from `offset` on. */
 export function maySendInPlace(response: ServerResponse, file: FileHandle, offset: number) {
   if (descriptorOf(response) === undefined) return false;
   let isInMemory = false;
-  file.readInPlace({ offset, length: 1 }, (bytes) => {
+  file.readInPlace({ offset, length: unitBytes }, (bytes) => {
     isInMemory = "descriptor" in bytes;
     return false;
   });

@@ -20,8 +20,8 @@ import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { type PagePlace, type PageRange, workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { BytesTaker } from "../file-system.ts";
 import { callTimeoutMs, type ColocatedWorker } from "../short-circuit/colocated-workers.ts";
-import { LocalBlockFile } from "../short-circuit/local-block-file.ts";
-import { openForReading, type SharedDirectory } from "../short-circuit/shared-directory.ts";
+import type { LocalBlockFile } from "../short-circuit/local-block-file.ts";
+import { openBlockFile, type SharedDirectory } from "../short-circuit/shared-directory.ts";
 import { VerifiedBlockFile } from "../short-circuit/verified-block-file.ts";
 
 /** Memory for places, which suffices for 500,000 small files or 800 GiB of large ones. */
@@ -198,10 +198,8 @@ export class LocatedPages {
     this.#cancelSweep ??= this.#clock.after(sweepMs, () => this.#sweep());
     const known = this.#descriptors.get(key);
     if (known !== undefined) return known;
-    const { inMemory } = directory;
-    const opening = openForReading(directory, path).then(
-      (file) =>
-        (descriptor.file = new LocalBlockFile(file, { base: 0, length: Infinity, inMemory })),
+    const opening = openBlockFile(directory, path, { base: 0, length: Infinity }).then(
+      (file) => (descriptor.file = file),
       () => undefined,
     );
     const descriptor: Descriptor = { opening, views: new Map(), age: 0, wasUsed: true };

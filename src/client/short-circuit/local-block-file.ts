@@ -2,26 +2,38 @@
  * Reads a co-located worker's block file directly (a short-circuit read). Callers must verify the bytes; see verified-block-file.ts.
  */
 import { readSync } from "node:fs";
+import type { CachedRead } from "../../lib/os/cached-read.ts";
 import type { ReadableFile, TierFile } from "../../lib/os/guarded-file.ts";
 import type { BytesTaker } from "../file-system.ts";
 
 export type LocalFileHandle = ReadableFile & Pick<TierFile, "stat">;
 
+interface LocalBlockFileOptions {
+  /** The offset of the first readable byte in the file. */
+  readonly base: number;
+  readonly length: number;
+  readonly inMemory: boolean;
+  /** Lets the part of a disk's file that is in the page cache be read like a memory tier. */
+  readonly readCached?: CachedRead | undefined;
+}
+
 /** A block file on this machine open for reading. */
 export class LocalBlockFile {
   /** Number of readable bytes. */
   length: number;
+  readonly inMemory: boolean;
   readonly #file: LocalFileHandle;
   readonly #base: number;
-  readonly #inMemory: boolean;
+  readonly #readCached: CachedRead | undefined;
   #reads = 0;
   #retired = false;
 
-  constructor(file: LocalFileHandle, options: { base: number; length: number; inMemory: boolean }) {
+  constructor(file: LocalFileHandle, options: LocalBlockFileOptions) {
     this.#file = file;
     this.#base = options.base;
     this.length = options.length;
-    this.#inMemory = options.inMemory;
+    this.inMemory = options.inMemory;
+    this.#readCached = options.readCached;
   }
 
   get descriptor(): number {
@@ -35,10 +47,12 @@ export class LocalBlockFile {
     return size === length ? ino : undefined;
   }
 
-  /** Like `read`, but synchronous. Returns false unless the file is in a memory tier. */
+  /** Like `read`, but synchronous. Returns false if the bytes would have to come from a disk. */
   readNow(target: Uint8Array, position: number): boolean {
     const { length } = target;
-    if (this.#retired || !this.#inMemory || position + length > this.length) return false;
+    if (this.#retired || position + length > this.length) return false;
+    if (!this.inMemory)
+      return this.#readCached?.(this.#file.fd, target, this.#base + position) === true;
     return readSync(this.#file.fd, target, 0, length, this.#base + position) === length;
   }
 
@@ -47,7 +61,8 @@ export class LocalBlockFile {
     // Never read past `length`. Small block files can share one physical file, so the bytes that
     // follow may belong to another.
     if (this.#retired || position + target.length > this.length) return false;
-    if (this.#inMemory) return this.readNow(target, position);
+    if (this.readNow(target, position)) return true;
+    if (this.inMemory) return false;
     this.#reads++;
     try {
       const { bytesRead } = await this.#file.read(target, 0, target.length, this.#base + position);
@@ -63,11 +78,12 @@ export class LocalBlockFile {
   }
 
   /**
-   * Offers a range for a zero-copy read by passing its descriptor and offset to `take`. Returns
-   * false if the range is not available in a memory tier, or if `take` fails.
+   * Offers a range for a zero-copy read by passing its descriptor and offset to `take`. On a
+   * disk, `readNow` must just have read the range. Returns false if the range is not readable, or if
+   * `take` fails.
    */
   readInPlace(position: number, length: number, take: BytesTaker): boolean {
-    if (this.#retired || !this.#inMemory || position + length > this.length) return false;
+    if (this.#retired || position + length > this.length) return false;
     return take({ descriptor: this.#file.fd, position: this.#base + position, length });
   }
 

@@ -22,9 +22,9 @@ import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { LocalFile } from "../file-system.ts";
-import { LocalBlockFile } from "./local-block-file.ts";
+import type { LocalBlockFile } from "./local-block-file.ts";
 import { type MissedFile, reportReads } from "./rereads.ts";
-import { openForReading } from "./shared-directory.ts";
+import { openBlockFile } from "./shared-directory.ts";
 import { type ChecksumSource, VerifiedBlockFile } from "./verified-block-file.ts";
 import {
   callTimeoutMs,
@@ -317,12 +317,11 @@ export class LocalStorage {
     const { path, offset, length, firstBlock, blockSizeBytes } = address;
     const directory = shared.directoryOf(path);
     if (directory === undefined || blockSizeBytes === 0) return undefined;
-    const file = await openForReading(directory, path).catch(() => undefined);
-    if (file === undefined) return undefined;
+    const range = { base: offset, length };
+    const unverified = await openBlockFile(directory, path, range).catch(() => undefined);
+    if (unverified === undefined) return undefined;
     shared.leases++;
     this.sharing.renewAfter(shared, address.leaseMs / 3);
-    const { inMemory } = directory;
-    const unverified = new LocalBlockFile(file, { base: offset, length, inMemory });
     const source = { base: 0, length, firstBlock, blockSizeBytes, clock: this.#clock, ...checks };
     return new VerifiedBlockFile(unverified, source);
   }

@@ -5,7 +5,8 @@
  * 1. A byte is returned only if its unit matched its checksum within the last `verifiedMs`. Without
  *    that memory, every 4 KiB read would cost 64 KiB.
  * 2. A read that copies a whole unit always verifies it.
- * 3. The checksums of at most `maxBlocks` blocks are cached.
+ * 3. A read in place from a disk verifies all of its units, which also shows that the kernel has them.
+ * 4. The checksums of at most `maxBlocks` blocks are cached.
  */
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { pageBytes } from "../../blocks/pages.ts";
@@ -89,22 +90,26 @@ export class VerifiedBlockFile {
     const block = this.#blocks.get(Math.floor(position / blockSizeBytes));
     const offset = position % blockSizeBytes;
     if (block === undefined || offset + length > block.length) return false;
-    if (block.length < pageBytes && this.length < pageBytes) {
-      const from = unitStart(offset);
-      const to = Math.min(unitStart(offset + length - 1) + unitBytes, block.length);
-      if (!this.file.readNow(scratch.subarray(from, to), base + position - offset + from))
-        return false;
-      for (let at = from; at < to; at += unitBytes) {
-        if (!this.#verify(block, at, scratch.subarray(at, Math.min(at + unitBytes, to))))
-          return false;
+    const from = unitStart(offset);
+    const to = Math.min(unitStart(offset + length - 1) + unitBytes, block.length);
+    /** Reads the units from `start` to `end` into `scratch`. */
+    const verify = (start: number, end: number): boolean => {
+      const units = scratch.subarray(0, end - start);
+      if (!this.file.readNow(units, base + position - offset + start)) return false;
+      for (let at = 0; at < units.length; at += unitBytes) {
+        if (!this.#verify(block, start + at, units.subarray(at, at + unitBytes))) return false;
       }
-      return take(scratch.subarray(offset, offset + length));
-    }
-    for (let at = unitStart(offset); at < offset + length; at += unitBytes) {
-      if (this.#isVerified(block, at)) continue;
-      const unit = scratch.subarray(0, Math.min(unitBytes, block.length - at));
-      const isRead = this.file.readNow(unit, base + position - offset + at);
-      if (!isRead || !this.#verify(block, at, unit)) return false;
+      return true;
+    };
+    if (block.length < pageBytes && this.length < pageBytes)
+      return verify(from, to) && take(scratch.subarray(offset - from, offset - from + length));
+    // A shorter read from a disk is cheaper as a copy, which can trust a recent verification.
+    const { inMemory } = this.file;
+    if (!inMemory && length < unitBytes) return false;
+    for (let at = from; at < to; ) {
+      if (inMemory && this.#isVerified(block, at)) at += unitBytes;
+      else if (verify(at, Math.min(to, at + scratch.length))) at += scratch.length;
+      else return false;
     }
     return this.file.readInPlace(base + position, length, take);
   }

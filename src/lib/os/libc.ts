@@ -1,4 +1,5 @@
 /** Calls the C library for system calls that Node lacks. */
+import { promisify } from "node:util";
 import { toWeirError, WeirError } from "../errors.ts";
 
 export interface CLibrary {
@@ -7,6 +8,8 @@ export interface CLibrary {
    * of each variadic argument's C type before its value.
    */
   declare(declaration: string): (...args: unknown[]) => number;
+  /** Like `declare`, but the function runs on one of libuv's threads, and cannot be variadic. */
+  declareAsync(declaration: string): (...args: unknown[]) => Promise<number>;
   /** Returns the errno of the last call. */
   errno(): number;
 }
@@ -16,7 +19,12 @@ export async function loadCLibrary(): Promise<CLibrary> {
   try {
     const { default: koffi } = await import("koffi");
     const library = koffi.load(null);
-    return { declare: (declaration) => library.func(declaration), errno: () => koffi.errno() };
+    return {
+      declare: (declaration) => library.func(declaration),
+      declareAsync: (declaration) =>
+        promisify(library.func(declaration).async) as ReturnType<CLibrary["declareAsync"]>,
+      errno: () => koffi.errno(),
+    };
   } catch (cause) {
     const { message } = toWeirError(cause, "Cannot call the C library");
     throw new WeirError("NotSupported", message, { cause });

@@ -1,5 +1,5 @@
 /** The system calls for memory mappings, which Node lacks. They run on libuv's threads. */
-import { promisify } from "node:util";
+import { loadCLibrary } from "./libc.ts";
 
 export const protection = { none: 0, read: 1 };
 export const mapFlag = { shared: 0x1, private: 0x2, fixed: 0x10, anonymous: 0x20 };
@@ -14,15 +14,12 @@ export async function memoryMaps(): Promise<MemoryMaps | undefined> {
 }
 
 async function load() {
-  const { default: koffi } = await import("koffi");
-  const library = koffi.load(null);
-  const inPool = (prototype: string) =>
-    promisify(library.func(prototype).async) as (...args: number[]) => Promise<number>;
+  const library = await loadCLibrary();
   return {
-    mmap: inPool("intptr_t mmap(intptr_t, size_t, int, int, int, long)"),
-    mprotect: inPool("int mprotect(intptr_t, size_t, int)"),
-    madvise: inPool("int madvise(intptr_t, size_t, int)"),
-    munmap: inPool("int munmap(intptr_t, size_t)"),
-    pageBytes: library.func("int getpagesize()")() as number,
+    mmap: library.declareAsync("intptr_t mmap(intptr_t, size_t, int, int, int, long)"),
+    mprotect: library.declareAsync("int mprotect(intptr_t, size_t, int)"),
+    madvise: library.declareAsync("int madvise(intptr_t, size_t, int)"),
+    munmap: library.declareAsync("int munmap(intptr_t, size_t)"),
+    pageBytes: library.declare("int getpagesize()")(),
   };
 }

@@ -282,6 +282,65 @@ def restart():
     check()
 
 
+def moved_by_threads(counter):
+    """Returns `rchar` or `wchar` of the serving process without its main thread."""
+    pid = server()
+    paths = (f"/proc/{pid}/io", f"/proc/{pid}/task/{pid}/io")
+    total, main = [int(read(path).split(counter + b":")[1].split()[0]) for path in paths]
+    return total - main
+
+
+def restart_with_threads():
+    # The child is forked first, as in `restart`.
+    script = 'read _; "$@" fuse restart "$0" >/dev/null'
+    command = subprocess.Popen(["sh", "-c", script, mount, *weir], cwd=home, stdin=subprocess.PIPE)
+    piece, batch = 256 << 10, 96
+    content = os.urandom(2 * batch * piece)
+    write("source", content)
+    source = open(os.open("source", os.O_RDONLY | os.O_DIRECT), "rb", buffering=0)
+    target = open("target", "wb", buffering=0)
+    written = []
+
+    def read_piece():
+        at = source.seek(source.tell() % len(content))
+        assert source.read(piece) == content[at : at + piece], at
+
+    def write_piece():
+        written.append(os.urandom(piece))
+        assert target.write(written[-1]) == piece
+
+    def assert_threads_move_data():
+        # Only sockets count: the FUSE device is written to in a read, and read from in a write.
+        for step, counter in ((write_piece, b"wchar"), (read_piece, b"rchar")):
+            start = moved_by_threads(counter)
+            # One batch may have been read ahead already, or may miss a thread that is starting.
+            for _ in range(4):
+                for _ in range(batch):
+                    step()
+                os.fsync(target.fileno())
+                if (moved := moved_by_threads(counter) - start) > batch * piece / 2:
+                    break
+            else:
+                raise AssertionError(f"{counter} of the threads grew by {moved}")
+
+    def repeat(step):
+        while not stopping.wait(0.05):
+            step()
+
+    assert_threads_move_data()
+    stopping = threading.Event()
+    load = [background(repeat, step) for step in (read_piece, write_piece)]
+    old = server()
+    command.communicate(b"\n")
+    assert command.returncode == 0 and server() != old
+    stopping.set()
+    for each in load:
+        each.result(60)
+    assert_threads_move_data()
+    target.close()
+    assert read(f"{other}/target") == b"".join(written)
+
+
 os.mkdir(f"{mount}/{place}")
 os.chdir(f"{mount}/{place}")
 globals()[name]()

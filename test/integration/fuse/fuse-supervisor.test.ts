@@ -36,14 +36,22 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-supervised-"));
+    const transports = {
+      one: "kernel,allow_other",
+      two: "kernel",
+      threads: "kernel",
+      native: "native",
+    };
+    const withThreads = { WEIR_CLIENT_DATA_THREADS: "2", WEIR_CLIENT_SHORT_CIRCUIT: "false" };
     const beside = (started: LocalCluster) =>
-      Object.entries({ one: "kernel,allow_other", two: "kernel", native: "native" }).map(
-        ([name, transport]) => {
-          const args = ["--mount", at(name), "-o", `transport=${transport}`, "--keep-dead-mount"];
-          mounts.set(name, started.process(name, "fuse", args));
-          return mounts.get(name)!;
-        },
-      );
+      Object.entries(transports).map(([name, transport]) => {
+        const args = ["--mount", at(name), "-o", `transport=${transport}`, "--keep-dead-mount"];
+        mounts.set(
+          name,
+          started.process(name, "fuse", args, name === "threads" ? withThreads : {}),
+        );
+        return mounts.get(name)!;
+      });
     cluster = await LocalCluster.start({
       directory,
       masters: 1,
@@ -117,6 +125,9 @@ describe("a supervised mount [needs: fuse] [needs: root]", function () {
     scenario("crash_in_flight"));
 
   it("fails no call and loses nothing in a restart under load", () => scenario("restart"));
+
+  it("continues large reads and writes on data threads after a restart", () =>
+    scenario("restart_with_threads", "threads"));
 
   it("keeps the old process if the new one cannot start, and fails calls while there is none", async () => {
     const config = await readFile(cluster.configPath);

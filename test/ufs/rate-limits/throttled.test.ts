@@ -39,6 +39,19 @@ describe("A UFS with rate limits", function () {
     assert.deepEqual(mounts.unhealthy(), []);
   });
 
+  it("times out a hung lookup while other work keeps waiting for the limit", async () => {
+    const cluster = new LimitedCluster({ maxBytesPerSecond: "100kB" }, { uri: "file:///a" });
+    const hung = Object.assign(new MemoryUfs(), {
+      stat: () => new Promise<never>(() => undefined),
+    });
+    const ufs = cluster.addMounts(async () => hung).use(cluster.mount);
+    const writing = write(ufs, 20).catch(() => undefined);
+    const lookup = assert.rejects(ufs.stat("g"), { code: "DeadlineExceeded" });
+    assert((await cluster.secondsOf(Promise.race([lookup, writing]))) <= 11);
+    await lookup;
+    assert(cluster.leader.isThrottled(cluster.mount.id));
+  });
+
   it("paces the steps of one listing or rename", async () => {
     const cluster = new LimitedCluster({ maxRequestsPerSecond: "1" });
     const bucket = new MemoryBucket(() => cluster.clock.wallMs());

@@ -24,13 +24,13 @@ const maxJobs = 4;
 /** A job that runs for longer is considered hung. */
 const budgetMs = 15 * 60_000;
 
-const marks = { default: "*", required: "+", rotating: "~", nightly: " " };
+const marks = { default: "*", required: "+", alternating: "/", rotating: "~", nightly: " " };
 const usage = `Usage: npm test [-- SUITE …]           default: the suites marked with *
        npm run test:full [SUITE …]     default: all other suites
 ${suites.map((s) => `  ${marks[s.schedule ?? "nightly"]} ${s.name.padEnd(16)}${s.summary}`).join("\n")}
 
-  --share N                run as CI does: the suites marked with +, and of those marked with ~
-                           the share N modulo ${shareCount}
+  --share N                run as CI does: the suites marked with +, one file of those marked
+                           with /, and of those marked with ~ the share N modulo ${shareCount}
   --match PATTERN          run only the files whose "SUITE: PATH" matches this regular expression
   --list                   list the files with their recorded durations, and run nothing
   --record                 record the durations of the files that pass

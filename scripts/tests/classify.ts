@@ -29,13 +29,12 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/fuse/bucket-attributes.",
   ],
   counts: [
-    "integration/reads/counts/",
     "integration/cluster/idle.",
     "integration/fuse/leased-reads.",
     "integration/fuse/small-writes.",
-    "integration/fuse/workday-counts.",
     "integration/ufs/writeback-batches.",
   ],
+  "long-counts": ["integration/reads/counts/", "integration/fuse/workday-counts."],
   access: [
     "integration/security/permissions/",
     "integration/security/block-tokens.",

@@ -3,7 +3,7 @@ import type { Group } from "./groups.ts";
 import type { Suite } from "./suites.ts";
 
 /** The number of shares into which the rotating suites are divided. */
-export const shareCount = 18;
+export const shareCount = 21;
 /** Long enough to amortise the start of a process, and short enough to keep all cores busy. */
 const batchSeconds = 30;
 
@@ -20,8 +20,9 @@ export function secondsOf(groups: readonly Group[]): number {
 }
 
 /**
- * Returns the groups of a CI run: those that always run, and the share `share % shareCount` of the
- * rotating ones. Each rotating group is in exactly one share, and all shares take about as long.
+ * Returns the groups of a CI run: those that always run, one of the alternating ones, and the share
+ * `share % shareCount` of the rotating ones. Each rotating group is in exactly one share, and all
+ * shares take about as long.
  */
 export function groupsInShare(groups: readonly Group[], share: number): Group[] {
   const shares = Array.from({ length: shareCount }, (): Group[] => []);
@@ -29,9 +30,14 @@ export function groupsInShare(groups: readonly Group[], share: number): Group[] 
   for (const group of rotating.toSorted((a, b) => b.seconds - a.seconds)) {
     shares.reduce((a, b) => (secondsOf(b) < secondsOf(a) ? b : a)).push(group);
   }
-  const own = shares[share % shareCount]!;
-  return groups.filter((group) =>
-    group.suite.schedule === "rotating" ? own.includes(group) : group.suite.schedule !== undefined,
+  const index = share % shareCount;
+  const alternating = groups.filter(({ suite }) => suite.schedule === "alternating");
+  const own = [...shares[index]!, alternating[index % alternating.length]];
+  return groups.filter(
+    (group) =>
+      group.suite.schedule === "default" ||
+      group.suite.schedule === "required" ||
+      own.includes(group),
   );
 }
 

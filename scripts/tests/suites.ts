@@ -7,10 +7,11 @@ export interface Suite {
   /**
    * - `default`: in `npm test`. The suite may need only what `npm start` needs.
    * - `required`: in every CI run.
+   * - `alternating`: each CI run has one of its files.
    * - `rotating`: each CI run has a share of its files.
    * - Absent: only in the nightly workflow, because it installs much or occupies the machine.
    */
-  readonly schedule?: "default" | "required" | "rotating";
+  readonly schedule?: "default" | "required" | "alternating" | "rotating";
   /** Shell commands to run instead of test files, by title. Each counts as one test. */
   readonly commands?: Readonly<Record<string, string>>;
   /** What the whole suite needs. Tests and commands state further needs in their titles. */
@@ -57,6 +58,11 @@ export const suites: readonly Suite[] = [
     schedule: "required",
   },
   { name: "counts", summary: "limits on requests, bytes and log entries", schedule: "required" },
+  {
+    name: "long-counts",
+    summary: "such limits for reads of buckets and for real programs",
+    schedule: "alternating",
+  },
   { name: "mount", summary: "FUSE mounts, with both transports", schedule: "required" },
   { name: "access", summary: "permissions, users and tokens", schedule: "required" },
   {

@@ -5,8 +5,11 @@ import { groupsInShare, jobsOf, secondsOf, shareCount } from "../../scripts/test
 import { precompile } from "../../scripts/tests/precompile.ts";
 import { suites } from "../../scripts/tests/suites.ts";
 
-/** Of CI's 35 minutes, a new machine needs the rest to install packages and to build. */
-const testMinutes = 30;
+/**
+ * Of CI's 35 minutes, the rest is for installing packages and building, and for a machine that is
+ * slower than the one that recorded the durations.
+ */
+const testMinutes = 25;
 const cores = 2;
 
 describe("the plan of a CI run", function () {
@@ -42,6 +45,15 @@ describe("the plan of a CI run", function () {
   it("puts every rotating file in exactly one share", () => {
     const rotates = ({ suite }: Group) => suite.schedule === "rotating";
     assert.deepEqual(namesOf(runs.flat().filter(rotates)), namesOf(groups.filter(rotates)));
+  });
+
+  it("has one alternating file in each run, and each of them in any three successive shares", () => {
+    const alternates = ({ suite }: Group) => suite.schedule === "alternating";
+    for (const [share, run] of runs.entries()) {
+      assert.equal(run.filter(alternates).length, 1);
+      const three = [0, 1, 2].flatMap((step) => groupsInShare(groups, share + step));
+      assert.deepEqual(namesOf(three.filter(alternates)), namesOf(groups.filter(alternates)));
+    }
   });
 
   it("puts every file of a run in exactly one process", () => {

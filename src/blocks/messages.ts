@@ -198,5 +198,5 @@ export function inboxRoot(clusterName: string): string {
 
 /** Returns the stream id, which is the last two tokens of its inbox subject. */
 export function streamOfInbox(subject: string): string {
-  return subject.split(".").slice(-2).join(".");
+  return subject.slice(subject.lastIndexOf(".", subject.lastIndexOf(".") - 1) + 1);
 }

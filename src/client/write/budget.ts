@@ -62,8 +62,8 @@ export class WriteBudget {
 
   /**
    * Returns the length at which a writer closes its block file and starts another. The limit is
-   * higher for the first one, because a file stays cached after write-back only if it fits in a
-   * single block file.
+   * higher for the first one, because a file of several block files must be copied to stay cached
+   * after write-back.
    */
   blockFileBytes({ isFirst }: { readonly isFirst: boolean }): number {
     return isFirst ? this.#tierBytes / 2 : Math.min(this.#tierBytes / 8, maxStreamedBlockFileBytes);

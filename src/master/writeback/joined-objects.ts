@@ -1,9 +1,11 @@
 /**
- * Keeps the object of a multipart upload cached after its write-back. A file that one write produced
- * stays cached by itself, because its object takes over the block file. An object of several parts
- * cannot, so the owners of its stripes copy them from the parts before those are collected.
+ * Keeps a new object cached after its write-back. A file that one write produced stays cached by
+ * itself, because its object takes over the block file. That is impossible after a multipart upload,
+ * or if the writer paused, changed workers or went back to fill in a header. The owners of the
+ * object's stripes then copy them from the block files before those are collected.
  */
 import pMap from "p-map";
+import { stripeBytes } from "../../blocks/pages.ts";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
@@ -58,8 +60,13 @@ export class JoinedObjects {
   #objectOf({ status, segments, ufs: former, cache }: FileLayout) {
     const { reader, layouts } = this.#options;
     const file = inodeOf(reader, status.inode);
-    if (file?.upload === undefined || file.form !== "source" || file.nlink === 0) return undefined;
-    if (file.version !== status.version || former !== undefined) return undefined;
+    if (file?.form !== "source" || file.nlink === 0) return undefined;
+    // For a small file, the task would cost as much as a later miss. Holes would be stored as zeros.
+    const isDense = segments.every(({ block }) => block !== undefined);
+    if (file.upload === undefined && (file.size < stripeBytes || !isDense)) return undefined;
+    if (file.version !== status.version) return undefined;
+    // After a partial change, the rest would have to come from the UFS.
+    if (former && segments.some(({ block }) => block?.writeId === former.writeId)) return undefined;
     if (file.writeType === "THROUGH" || cache === false) return undefined;
     const [object, ufs] = [storedObjectOf(file), layouts.objectOf(file)];
     const isAdopted = segments[0]?.block?.writeId === object?.writeId;

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
+import { readSync } from "node:fs";
 import { open, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import fc from "fast-check";
@@ -10,6 +11,7 @@ import {
   verifiedMs,
 } from "../../../src/client/short-circuit/verified-block-file.ts";
 import { unitBytes } from "../../../src/lib/codec/chunk-checksums.ts";
+import type { CachedRead } from "../../../src/lib/os/cached-read.ts";
 import { crcsOf } from "../../../src/worker/short-circuit/checksums.ts";
 import { blockOf } from "../../../src/worker/storage/data-files.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
@@ -30,10 +32,10 @@ describe("a verified block file", () => {
     await root.remove();
   });
 
-  async function opened(length = content.length) {
+  async function opened(length = content.length, readCached?: CachedRead) {
     const path = join(root.path, "file");
     await writeFile(path, content);
-    const place = { base: 0, length, inMemory: true };
+    const place = { base: 0, length, inMemory: readCached === undefined, readCached };
     files.push(new LocalBlockFile(await open(path), place));
     const crcs = (i: number) =>
       crcsOf(blockOf(content.subarray(i * blockSizeBytes, (i + 1) * blockSizeBytes)));
@@ -85,6 +87,21 @@ describe("a verified block file", () => {
     assert.deepEqual(await outcomes(), [true, true, true]);
     clock.advance(verifiedMs);
     assert.deepEqual(await outcomes(), [false, false, false]);
+  });
+
+  it("reads a disk in place only from the page cache, and verifies it every time", async () => {
+    let isCached = true;
+    const { local, flip } = await opened(content.length, (descriptor, target, position) => {
+      return isCached && readSync(descriptor, target, 0, target.length, position) > 0;
+    });
+    const inPlace = () => local.readInPlace(0, unitBytes, (bytes) => "descriptor" in bytes);
+    assert.equal(inPlace(), true);
+    isCached = false;
+    assert.equal(inPlace(), false);
+    assert.equal(await local.read(Buffer.alloc(unitBytes), 0), true);
+    isCached = true;
+    await flip(7);
+    assert.equal(inPlace(), false);
   });
 
   it("passes on a copy of a small file, which it verifies every time", async () => {

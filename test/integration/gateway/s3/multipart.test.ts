@@ -277,6 +277,28 @@ describe("the completion of an S3 multipart upload", function () {
     });
   }
 
+  it("shares its way of staying cached with a file that was not written in order", async () => {
+    const { admin } = world;
+    const persisted = async () => {
+      const { inode, version } = await admin.stat("/async-through/archive");
+      await admin.inodes.waitPersisted(inode, version);
+    };
+    await admin.writeFile("/async-through/archive", Buffer.from("old"));
+    await persisted();
+    const file = await admin.open("/async-through/archive", "r+");
+    await file.write(100, content.subarray(100));
+    await file.write(0, content.subarray(0, 100));
+    await file.close();
+    await persisted();
+    const loaded = await total("loaded");
+    await eventually("the file is cached", async () => {
+      const { segments } = await admin.replicas.locations("/async-through/archive");
+      return segments.every(({ locations }) => locations.length > 0);
+    });
+    await assertContent({ Bucket: "async-through", Key: "archive" });
+    assert.equal(await total("loaded"), loaded);
+  });
+
   it("writes the joined parts back", () => assertContent({ Bucket: "through", Key: "key" }));
 
   it("survives a restart of the leader and the loss of a worker", async () => {

@@ -1,6 +1,6 @@
 /**
- * Sends verified data of a local tier, if it is in memory or in the page cache, to a plain TCP socket with sendfile(2), which saves both
- * copies. See docs/internals/private-apis.md for the socket's descriptor.
+ * Sends verified data of a local tier to a plain TCP socket with sendfile(2), if it is in memory or
+ * in the page cache. See docs/internals/private-apis.md for the socket's descriptor.
  *
  * Invariant: sendfile is called only while Node has nothing queued for the socket.
  */

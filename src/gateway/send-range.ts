@@ -70,12 +70,13 @@ async function sendChunks(
   const gathers = chunkBytes === largeChunkBytes ? [new Gather(), new Gather()] : [];
   /** The bytes that have been read or sent. */
   let done = 0;
-  const read = async (index: number): Promise<Uint8Array[]> => {
+  const read = async (index: number, maxBytes = chunkBytes): Promise<Uint8Array[]> => {
     const gather = gathers[index % 2];
     gather?.clear();
-    const size = Math.min(chunkBytes, length - done);
+    const bufferBytes = Math.min(chunkBytes, length - done);
+    const size = Math.min(maxBytes, bufferBytes);
     if (size === 0) return [];
-    const buffer = (buffers[index % 2] ??= allocate(size));
+    const buffer = (buffers[index % 2] ??= allocate(bufferBytes));
     const target = buffer.subarray(0, size);
     const leave = await chunkTurn(response.req, size);
     const count = await file.readInto(target, offset + done, gather).finally(leave);
@@ -85,19 +86,22 @@ async function sendChunks(
       return count === 0 ? [] : (gather?.piecesOf(filled) ?? [filled]);
     }
     // A disk read timed out, and may overwrite the buffer with unverified bytes at any time.
-    buffers[index % 2] = allocate(size);
-    return read(index);
+    buffers[index % 2] = allocate(bufferBytes);
+    return read(index, maxBytes);
   };
   let chunk = await read(0);
   if (!writeHead()) return;
   for (let index = 1; chunk.length > 0 && !response.req.socket.destroyed; index++) {
     const writing = writeInSlices(response, chunk);
+    let maxBytes = chunkBytes;
     if (done < length && maySendInPlace(response, file, offset + done)) {
       await writing;
       const rest = { offset: offset + done, length: length - done, chunkBytes };
       done += await sendInPlace(response, file, rest);
+      // A disk tier refuses a short chunk, so end the copy where a whole one starts.
+      maxBytes -= (offset + done) % chunkBytes;
     }
-    [, chunk] = await Promise.all([writing, read(index)]);
+    [, chunk] = await Promise.all([writing, read(index, maxBytes)]);
   }
   response.end();
   // Do not reuse the buffers after a disconnect: an interrupted write may still refer to one.

@@ -12,6 +12,7 @@ import { write } from "../../src/gateway/exchange.ts";
 import { sendInPlace } from "../../src/gateway/send-in-place.ts";
 import { sendRange } from "../../src/gateway/send-range.ts";
 import { sleep } from "../../src/lib/clock.ts";
+import { unitBytes } from "../../src/lib/codec/chunk-checksums.ts";
 import { DiskCalls, defaultDiskLimits } from "../../src/lib/os/disk-calls.ts";
 import { openGuarded } from "../../src/lib/os/guarded-file.ts";
 
@@ -32,7 +33,7 @@ class HangingDisk extends DiskCalls {
 }
 
 describe("sendRange", () => {
-  it("sends data of a memory tier in place, in order with the rest, to a slow client too", async () => {
+  it("sends data of a local tier in place, in order with the rest, to a slow client too", async () => {
     const content = randomBytes(24 * MiB);
     const path = join(tmpdir(), `send-range-${randomUUID()}`);
     await writeFile(path, content);
@@ -45,10 +46,12 @@ describe("sendRange", () => {
         return content.copy(target, 0, offset);
       },
       readInPlace: ({ offset: position, length }, take) =>
+        length >= unitBytes &&
         (position < 9 * MiB || position >= 11 * MiB) &&
         take({ descriptor: tierFile.fd, position, length }),
     };
-    const range = { offset: 12_345, length: 23 * MiB };
+    // The first aligned chunk is so short that a disk tier refuses it.
+    const range = { offset: MiB - 12_345, length: 23 * MiB };
     const server = createServer((_, response) => {
       const writeHead = () => Boolean(response.writeHead(200, { "content-length": range.length }));
       void sendRange(response, file as FileHandle, range, writeHead);

@@ -191,7 +191,7 @@ export class KernelServer implements DeviceListener {
     this.#options.onGone();
   }
 
-  /** Serves a read. Data in a local memory tier is sent to the kernel at once. */
+  /** Serves a read. Local data that is in memory is sent to the kernel at once. */
   #read(header: Header, body: ReadBody): void {
     const { device, service, activity } = this.#options;
     let size = 0;

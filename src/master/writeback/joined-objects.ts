@@ -21,7 +21,7 @@ const tasksPerObject = 4;
 /** Few, so that the copies leave task slots for write-back. */
 const objectsAtOnce = 2;
 /** Further objects are not cached. */
-const maxWaiting = 1000;
+const maxWaiting = { objects: 1000, segments: 100_000 };
 const taskTimeoutMs = 120_000;
 
 export interface JoinedObjectsOptions {
@@ -42,7 +42,9 @@ export class JoinedObjects {
 
   /** Call with the first layout page of an upload to the UFS, once its result is applied. */
   uploaded(layout: FileLayout): void {
-    if (this.#objectOf(layout) === undefined || this.#waiting.length >= maxWaiting) return;
+    if (this.#objectOf(layout) === undefined || this.#waiting.length >= maxWaiting.objects) return;
+    const segments = this.#waiting.reduce((sum, each) => sum + each.segments.length, 0);
+    if (segments >= maxWaiting.segments) return;
     this.#waiting.push(layout);
     if (this.#runners < objectsAtOnce) void this.#run();
   }

@@ -57,6 +57,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
   browser: ["docs/site."],
   python: ["python/"],
   "scale-out": ["scale-out/"],
+  versions: ["versions/"],
   tooling: ["scripts/"],
   scenarios: ["scenarios/"],
 };

@@ -122,6 +122,11 @@ export const suites: readonly Suite[] = [
     summary: "the UFS contract and ordinary use on every store, past its page sizes",
     schedule: "rotating",
   },
+  {
+    name: "versions",
+    summary: "old runs, recovery and mounts of the past on versioned buckets of MinIO and Ceph",
+    schedule: "rotating",
+  },
   { name: "azure", summary: "Azure Blob containers on Azurite" },
   { name: "gcs", summary: "Google Cloud Storage buckets on fake-gcs-server, built with Go" },
   { name: "hdfs", summary: "WebHDFS mounts on a real namenode and datanode" },

@@ -318,7 +318,7 @@ export interface Move {
 export interface ReadOptions {
   readonly offset: number;
   readonly length: number;
-  /** Read the file only if it has this fingerprint. */
+  /** Read the file only if it has this fingerprint. A pinned one selects a version of an object. */
   readonly fingerprint?: string | undefined;
   readonly signal?: AbortSignal | undefined;
   /**

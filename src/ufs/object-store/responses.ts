@@ -66,7 +66,8 @@ export function objectFingerprint(
   const etag = fingerprintOf(object?.ETag ?? "");
   if (object === undefined || isUsableEtag(etag)) return etag;
   const origin = object.Metadata?.[originKey];
-  if (origin !== undefined) return origin;
+  // Anybody who can write the object sets its metadata, and must not be able to pin a version.
+  if (origin !== undefined) return fingerprintOf(origin);
   return `${etag}-${object.ContentLength ?? 0}-${timestampOf(object.LastModified).sec}`;
 }
 

@@ -5,6 +5,7 @@
 import type { PutObjectCommandInput, S3Client } from "@aws-sdk/client-s3";
 import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
+import { pinFingerprint, unpinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
 import { requireExpected } from "../conditions.ts";
 import {
@@ -59,6 +60,7 @@ import { copySource, toPage } from "./responses.ts";
 import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import type { Body } from "./short-reads.ts";
 import { upload } from "./upload.ts";
+import { versionError } from "./version-errors.ts";
 
 /** Maximum source size for CopyObject. */
 const maxCopyBytes = 5 * 1024 ** 3;
@@ -196,10 +198,10 @@ export class Bucket extends ObjectStore {
     return true;
   }
 
-  async get(
-    key: string,
-    { offset, length, fingerprint, signal, buffered = false, onAttributes }: ReadOptions,
-  ): Promise<Download | undefined> {
+  async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {
+    const { offset, length, signal, buffered = false, onAttributes } = wanted;
+    const { fingerprint, versionId: VersionId } =
+      wanted.fingerprint === undefined ? {} : unpinFingerprint(wanted.fingerprint);
     const range = `bytes=${offset}-${offset + length - 1}`;
     const etag = conditionOf(fingerprint);
     const ifMatch = etag === undefined ? undefined : `"${etag}"`;
@@ -207,7 +209,8 @@ export class Bucket extends ObjectStore {
     // size and mtime.
     const mustCompare = fingerprint !== undefined && etag === undefined;
     try {
-      const input = this.adapt({ Bucket: this.#name, Key: key, Range: range, IfMatch: ifMatch });
+      const object = { Bucket: this.#name, Key: key, VersionId };
+      const input = this.adapt({ ...object, Range: range, IfMatch: ifMatch });
       const command = () => new this.#sdk.GetObjectCommand(input);
       const response = await this.#direct.send(getRequest(input, { buffered }), command, signal);
       const body = response.Body as Body;
@@ -221,12 +224,12 @@ export class Bucket extends ObjectStore {
       return {
         chunks: body,
         length: response.ContentLength ?? 0,
-        fingerprint: print,
+        fingerprint: VersionId === undefined ? print : pinFingerprint(print, VersionId),
         head: response,
       };
     } catch (thrown) {
       if (httpStatusOf(thrown) === 416) return undefined;
-      throw thrown;
+      throw VersionId === undefined ? thrown : versionError(thrown, key, VersionId);
     }
   }
 

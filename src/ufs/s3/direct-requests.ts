@@ -64,7 +64,7 @@ export function getRequest(
     method: "GET",
     isShortRead: buffered,
     key: input.Key,
-    query: { "x-id": "GetObject" },
+    query: defined({ "x-id": "GetObject", versionId: input.VersionId }),
     headers: defined({ range: input.Range, "if-match": input.IfMatch }),
     stream: (status, headers, Body) =>
       status < 300 ? Object.assign(headOf(headers), { Body }) : undefined,

@@ -1,4 +1,6 @@
 /** Formats quantities for display. An unknown quantity is shown as a dash. */
+import { durationText } from "../../src/lib/units.ts";
+
 type Quantity = number | null | undefined;
 
 export const dash = "–";
@@ -27,12 +29,8 @@ export function formatPercent(share: Quantity): string {
 
 export function formatDuration(ms: Quantity): string {
   if (ms == null) return dash;
-  if (ms < 1000) return `${Math.round(ms)} ms`;
-  const minutes = Math.floor(ms / 60_000);
-  if (minutes === 0) return `${Math.floor(ms / 1000)} s`;
-  if (minutes < 60) return `${minutes} min`;
-  const hours = Math.floor(minutes / 60);
-  return hours < 48 ? `${hours} h ${minutes % 60} min` : `${Math.floor(hours / 24)} days`;
+  // Fractions of a second would make ages flicker with each refresh.
+  return durationText(ms < 1000 ? Math.round(ms) : ms - (ms % 1000));
 }
 
 export function formatAgo(timeMs: number): string {

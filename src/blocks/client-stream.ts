@@ -6,6 +6,7 @@
 import { knownCode, WeirError } from "../lib/errors.ts";
 import { endWait, startWait } from "../lib/waits.ts";
 import type { WorkerId } from "../lib/ids.ts";
+import { durationText } from "../lib/units.ts";
 import type { BlockConnection, Inbox } from "./nats-connection/connection.ts";
 import {
   decodeMessage,
@@ -202,7 +203,7 @@ export class ClientStream {
     // worker, whose messages may be waiting unread.
     if (lateMs > this.#tickMs) this.#heardAt += lateMs;
     if ((this.#expecting || this.#endSend !== undefined) && this.#isOverdue(now)) {
-      this.fail(this.unavailable(`it was silent for ${Math.round(now - this.#heardAt)} ms`));
+      this.fail(this.unavailable(`it was silent for ${durationText(now - this.#heardAt)}`));
       return;
     }
     try {

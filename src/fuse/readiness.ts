@@ -1,5 +1,6 @@
 /** The readiness check of a FUSE mount. */
 import { hasCode } from "../lib/errors.ts";
+import { durationText } from "../lib/units.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 
@@ -21,6 +22,6 @@ export async function whyUnusable(masters: MasterConnection): Promise<string | u
   } catch (error) {
     return hasCode(error, "Unauthenticated")
       ? "the masters reject the certificate or token of this process"
-      : `no leader responds within ${deadlineMs} ms`;
+      : `no leader responds within ${durationText(deadlineMs)}`;
   }
 }

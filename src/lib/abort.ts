@@ -3,6 +3,7 @@
  * that: Node 20 records each derived signal in its sources forever, and fails after 2^24 of them.
  */
 import { setMaxListeners } from "node:events";
+import { durationText } from "./units.ts";
 
 /** Makes `controller` abort when `signal` does, until the returned function is called. */
 export function linkAbort(
@@ -39,7 +40,7 @@ export async function withTimeout<T>(
   const controller = new AbortController();
   const unlink = linkAbort(signal, controller);
   const end = () =>
-    controller.abort(new DOMException(`timed out after ${delayMs} ms`, "TimeoutError"));
+    controller.abort(new DOMException(`timed out after ${durationText(delayMs)}`, "TimeoutError"));
   const timer = setTimeout(end, delayMs).unref();
   try {
     return await run(controller.signal);

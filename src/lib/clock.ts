@@ -1,4 +1,5 @@
 /** Injectable clock and random number generator, so that simulations can replace them. */
+import { durationText } from "./units.ts";
 
 export interface Clock {
   /** Returns monotonic time in milliseconds from an arbitrary origin. */
@@ -52,7 +53,7 @@ export function sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
 export function timeoutSignal(delayMs: number): AbortSignal {
   const controller = new AbortController();
   const end = () =>
-    controller.abort(new DOMException(`timed out after ${delayMs} ms`, "TimeoutError"));
+    controller.abort(new DOMException(`timed out after ${durationText(delayMs)}`, "TimeoutError"));
   setTimeout(end, delayMs).unref();
   return controller.signal;
 }

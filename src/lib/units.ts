@@ -58,15 +58,46 @@ export function parseIntervalMs(text: string): number | undefined {
   return /^(-1|\d{1,12})$/.test(text) ? Number(text) : interval.parse(text);
 }
 
-/** Formats a duration in the largest unit that divides it evenly. */
+/** Weeks are accepted, but not shown: people think of a retention time as 7 or 28 days. */
+const shownUnits = Object.entries(timeUnits).filter(([unit]) => unit !== "w");
+
+/** Formats a setting exactly, so that `duration` parses the result: `90 min`, `7 d`. */
 export function spanText(durationMs: number): string {
-  const [unit, scale] = Object.entries(timeUnits).findLast(([, each]) => durationMs % each === 0)!;
+  if (durationMs === 0) return "0 s";
+  const [unit, scale] = shownUnits.findLast(([, each]) => durationMs % each === 0)!;
   return `${durationMs / scale} ${unit}`;
+}
+
+/**
+ * Formats a duration for people, rounded to at most two units: `1.2 ms`, `14 ms`, `2.31 s`, `90 s`,
+ * `3 min 5 s`, `2 h 30 min`, `7 days`. A negative one counts as 0.
+ */
+export function durationText(durationMs: number): string {
+  if (durationMs <= 0) return "0 s";
+  if (durationMs < 10) return `${Number(durationMs.toFixed(1))} ms`;
+  if (durationMs < 999.5) return `${Math.round(durationMs)} ms`;
+  if (durationMs < 119_500) return `${Number((durationMs / 1000).toPrecision(3))} s`;
+  const { s, min, h, d } = timeUnits;
+  // Rounding comes first, because it may reach the next larger unit.
+  const step = durationMs < h ? s : durationMs < d ? min : h;
+  let left = Math.round(durationMs / step) * step;
+  const parts = Object.entries({ d, h, min, s }).flatMap(([unit, scale]) => {
+    const amount = Math.floor(left / scale);
+    left -= amount * scale;
+    const name = unit !== "d" ? unit : amount === 1 ? "day" : "days";
+    return amount === 0 ? [] : `${amount} ${name}`;
+  });
+  return parts.join(" ");
+}
+
+/** Like `durationText`, for how long a condition has lasted, where fractions of a second are noise. */
+export function ageText(ageMs: number): string {
+  return durationText(Math.round(ageMs / 1000) * 1000);
 }
 
 /** Compares one clock with another, as in "2 min ahead of". A negative offset is "behind". */
 export function clockOffsetText(offsetMs: number): string {
   const sizeMs = Math.abs(offsetMs);
   const stepMs = sizeMs < 100_000 ? 1000 : 60_000;
-  return `${spanText(Math.round(sizeMs / stepMs) * stepMs)} ${offsetMs > 0 ? "ahead of" : "behind"}`;
+  return `${durationText(Math.round(sizeMs / stepMs) * stepMs)} ${offsetMs > 0 ? "ahead of" : "behind"}`;
 }

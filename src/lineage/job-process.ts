@@ -12,6 +12,7 @@ import { constants } from "node:os";
 import type { Readable } from "node:stream";
 import { finished } from "node:stream/promises";
 import { closeOnExec, openPipe, type Pipe } from "../lib/os/pipe.ts";
+import { durationText } from "../lib/units.ts";
 import type { OutputTails } from "./output-tails.ts";
 import type { JobUser } from "./runner.ts";
 
@@ -161,7 +162,7 @@ function isInheritable(fd: number): boolean {
 
 /** Returns the text appended to standard error after a timeout. */
 export function timeoutNote(timeoutMs: number): string {
-  return `Ended after ${timeoutMs} ms, its timeout`;
+  return `Ended after ${durationText(timeoutMs)}, its timeout`;
 }
 
 function killGroup(child: ChildProcess, signalName: NodeJS.Signals): void {

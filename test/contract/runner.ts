@@ -186,7 +186,7 @@ export function testRunner(name: string, make: () => JobRunner): void {
       const script = 'trap "" TERM; echo busy >&2; while :; do sleep 0.1; done';
       const outcome = await run(shell(script), { timeoutMs: 1000 });
       assert.equal(outcome.exitCode, 124);
-      assert.match(outcome.stderrTail, /busy\n[^]*Ended after 1000 ms, its timeout/);
+      assert.match(outcome.stderrTail, /busy\n[^]*Ended after 1 s, its timeout/);
     });
 
     it("stops a cancelled job and fails it regardless of its exit status", async () => {

@@ -10,6 +10,7 @@
  *    quarter, and so on. The rest stays available for streams nearer the end of a chain.
  */
 import { Overloaded } from "../../lib/fair-queue.ts";
+import { durationText } from "../../lib/units.ts";
 
 /**
  * A sender may pause until it has this much credit, so a receiver must grant more to any stream
@@ -178,7 +179,7 @@ export class CreditPool {
       const timer = setTimeout(() => {
         leave(
           new Overloaded(
-            `Cannot open a block stream: too many are open (${this.#openFrom(0)}); gave up after waiting ${options.waitMs} ms`,
+            `Cannot open a block stream: too many are open (${this.#openFrom(0)}); gave up after waiting ${durationText(options.waitMs)}`,
           ),
         );
       }, options.waitMs);

@@ -4,7 +4,8 @@ import type { ProcessInfo, Setting } from "../../client/monitoring/processes.ts"
 import type { TierConfig } from "../../lib/config/config.ts";
 import { dayMs } from "../../security/tls/certificates.ts";
 import { bytesText } from "../../lib/bytes-text.ts";
-import { countOf, durationText } from "../format/output.ts";
+import { durationText } from "../../lib/units.ts";
+import { countOf } from "../format/output.ts";
 import type { Results } from "./report.ts";
 
 export interface Inspected extends Pick<ListedProcess, "id" | "kind"> {

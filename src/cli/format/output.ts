@@ -64,15 +64,6 @@ export function sheet(fields: readonly (readonly [string, string | number | unde
   return shown.map(([name, value]) => `${name.padEnd(width)}  ${String(value)}\n`).join("");
 }
 
-/** Formats a duration: `14 ms`, `2.31 s`, `3 min 5 s`. */
-export function durationText(durationMs: number): string {
-  if (durationMs < 10) return `${durationMs.toFixed(1)} ms`;
-  if (durationMs < 1000) return `${durationMs.toFixed(0)} ms`;
-  if (durationMs < 120_000) return `${(durationMs / 1000).toFixed(2)} s`;
-  const seconds = Math.round(durationMs / 1000);
-  return `${Math.floor(seconds / 60)} min ${seconds % 60} s`;
-}
-
 /** Formats a throughput: `412 MB/s`. */
 export function rateText(byteCount: number, durationMs: number): string {
   return `${bytesText((byteCount / Math.max(durationMs, 0.001)) * 1000)}/s`;

@@ -1,7 +1,8 @@
 /** Sums the lines of a mount's access log by operation, process and path, in bounded memory. */
 import type { AccessLine } from "../../lib/access-log.ts";
+import { durationText } from "../../lib/units.ts";
 import type { Problem } from "../../rpc/protocol/problems.ts";
-import { countOf, durationText, table } from "../format/output.ts";
+import { countOf, table } from "../format/output.ts";
 import { problemsText } from "../format/problems-text.ts";
 
 /** `ms` is the sum of the other four times. */

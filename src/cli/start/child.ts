@@ -13,6 +13,7 @@ import { sleep, systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
 import { removePidFile, writePidFile } from "../../lib/os/pid-file.ts";
+import { durationText } from "../../lib/units.ts";
 import { inheritedEnvironment } from "./settings.ts";
 
 export interface ChildSpec {
@@ -107,7 +108,7 @@ export class SupervisedChild {
       if (readiness !== undefined) return readiness;
       if (this.#failures >= attemptsToBecomeReady) throw this.#failure("it exited immediately");
       if (performance.now() > endMs) {
-        throw this.#failure(`it was not ready within ${timeoutMs / 1000} s`);
+        throw this.#failure(`it was not ready within ${durationText(timeoutMs)}`);
       }
       await sleep(20, signal);
     }
@@ -128,7 +129,7 @@ export class SupervisedChild {
     child.kill(signal);
     child.kill("SIGCONT");
     const cancel = systemClock.after(graceMs, () => {
-      this.#onEvent(`${this.name} did not exit within ${graceMs / 1000} s and was killed`);
+      this.#onEvent(`${this.name} did not exit within ${durationText(graceMs)} and was killed`);
       child.kill("SIGKILL");
     });
     await ended(child);
@@ -171,7 +172,7 @@ export class SupervisedChild {
     if (!this.#shouldRun) return;
     this.#failures = performance.now() - startedMs > stableAfterMs ? 1 : this.#failures + 1;
     const delayMs = backoffMs(this.#failures - 1, firstBackoffMs, longestBackoffMs);
-    this.#onEvent(`${this.name} exited (${exitReason}); restarting in ${delayMs} ms`);
+    this.#onEvent(`${this.name} exited (${exitReason}); restarting in ${durationText(delayMs)}`);
     this.#cancelRestart = systemClock.after(delayMs, () => {
       this.#spawn().catch((error: unknown) => {
         this.#onEvent(`${this.name} cannot start: ${String(error)}`);

@@ -48,6 +48,7 @@ import { readSettings, withSecurity } from "./settings.ts";
 import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
 import { StopChannel } from "./stop-channel.ts";
 import { nodeArguments } from "../../lib/package.ts";
+import { durationText } from "../../lib/units.ts";
 
 export interface LocalClusterOptions {
   readonly home: string;
@@ -301,7 +302,7 @@ async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
         const seen = `leader ${view.leader ?? "none"}, ${live} workers, ${mounted ? "mounted" : "not mounted"}`;
         throw new WeirError(
           "Unavailable",
-          `Cannot bring the cluster up: after ${readyTimeoutMs / 1000} s it has ${seen}. Logs: ${parts.layout.logs}`,
+          `Cannot bring the cluster up: after ${durationText(readyTimeoutMs)} it has ${seen}. Logs: ${parts.layout.logs}`,
         );
       }
       await sleep(20, signal);

@@ -1,6 +1,7 @@
 /** Formats the tour's output: each step with its findings or its failure, and a summary. */
-import { durationText, type Output, paint } from "../format/output.ts";
+import { type Output, paint } from "../format/output.ts";
 import { StepFailure } from "./step.ts";
+import { durationText } from "../../lib/units.ts";
 
 export interface StepRecord {
   readonly number: number;

@@ -5,6 +5,7 @@ import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
+import { ageText } from "../../lib/units.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
@@ -90,7 +91,7 @@ export async function untilPersisted(
     const isLate = isStuck && waitedMs + pauseMs >= attemptTimeoutMs;
     // The upload may be assigned to a silent worker, or need the data that it holds.
     if (isLate && (await wait.isOver())) {
-      const reason = `it is still queued after ${Math.round(waitedMs / 1000)} s${detail}`;
+      const reason = `it is still queued after ${ageText(waitedMs)}${detail}`;
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
     const startMs = startWait();

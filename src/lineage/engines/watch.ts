@@ -5,6 +5,7 @@
  */
 import { sleepOn, systemClock, timeoutSignal } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
+import { durationText } from "../../lib/units.ts";
 import type { OutputSink } from "../runner.ts";
 import type { EngineState } from "./engine.ts";
 import type { Mailbox } from "./mailbox.ts";
@@ -54,10 +55,12 @@ export async function untilEnd(
     }
     if (!hasBegun) {
       if (phaseMs > queueTimeoutMs)
-        return lost(`it did not start within ${queueTimeoutMs} ms (worker.engine.queueTimeoutMs)`);
+        return lost(
+          `it did not start within ${durationText(queueTimeoutMs)} (worker.engine.queueTimeoutMs)`,
+        );
     } else if (silentMs > heartbeatTimeoutMs) {
       return lost(
-        `it sent no heartbeat for ${heartbeatTimeoutMs} ms (worker.engine.heartbeatTimeoutMs)`,
+        `it sent no heartbeat for ${durationText(heartbeatTimeoutMs)} (worker.engine.heartbeatTimeoutMs)`,
       );
     } else if (lifetimeMs !== undefined && phaseMs > lifetimeMs) {
       return lost("it is still running long after its timeout");

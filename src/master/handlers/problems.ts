@@ -3,7 +3,7 @@
  * stored, so a problem disappears together with its cause.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import { clockOffsetText } from "../../lib/units.ts";
+import { ageText, clockOffsetText } from "../../lib/units.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { Mount } from "../state/core/model.ts";
@@ -270,7 +270,7 @@ function findUnreachableUfs(sources: ProblemSources): Problem[] {
     const state =
       longest === undefined
         ? `cannot be listed by worker ${failure.worker}`
-        : `has not answered worker ${longest.worker} for ${Math.round(longest.forMs / 1000)} s`;
+        : `has not answered worker ${longest.worker} for ${ageText(longest.forMs)}`;
     return newProblem({
       kind: "unreachableUfs",
       mountId: mount.id,

@@ -7,6 +7,7 @@ import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import { cpuStarvation, cpuUse } from "../../lib/os/cpu-starvation.ts";
+import { ageText } from "../../lib/units.ts";
 import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import type { MemberStatus } from "../../raft/host/members.ts";
 import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
@@ -66,7 +67,7 @@ export class MasterChecks {
   async #diskProblems(): Promise<Problem[]> {
     const ageMs = this.#options.journal.oldestWriteAgeMs();
     if (ageMs >= hungWriteMs) {
-      return [this.#failingDisk(`a write has been waiting for ${Math.round(ageMs / 1000)} s`)];
+      return [this.#failingDisk(`a write has been waiting for ${ageText(ageMs)}`)];
     }
     this.#measuring ??= this.#measure().then((problems) => {
       this.#measured = problems;

@@ -4,6 +4,7 @@
  */
 import type { InodeId, LineageId, WritebackOpId } from "../../lib/ids.ts";
 import { withoutJobOutput } from "../../lib/job-output.ts";
+import { ageText } from "../../lib/units.ts";
 import {
   maxExamples,
   newProblem,
@@ -165,7 +166,6 @@ function report(
 }
 
 function detailOf({ attempts, forMs, error }: Described): string {
-  const seconds = Math.max(0, Math.round(forMs / 1000));
-  const age = seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`;
+  const age = ageText(forMs);
   return `${error} (${attempts} failed ${attempts === 1 ? "attempt" : "attempts"} in ${age})`;
 }

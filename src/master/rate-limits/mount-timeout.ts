@@ -5,6 +5,7 @@
 import { linkAbort } from "../../lib/abort.ts";
 import { afterUnless, type Clock } from "../../lib/clock.ts";
 import type { MountId } from "../../lib/ids.ts";
+import { durationText } from "../../lib/units.ts";
 import type { RateLimited } from "./ufs-rate-limits.ts";
 
 export interface MountTimers extends RateLimited {
@@ -25,7 +26,7 @@ export async function withMountTimeout<T>(
   const unlink = linkAbort(signal, limit);
   const hasWaited = () => mount !== undefined && rateLimits?.isThrottled(mount, timeoutMs);
   const cancel = afterUnless(clock, timeoutMs, hasWaited, () =>
-    limit.abort(new DOMException(`timed out after ${timeoutMs} ms`, "TimeoutError")),
+    limit.abort(new DOMException(`timed out after ${durationText(timeoutMs)}`, "TimeoutError")),
   );
   try {
     return await run(limit.signal);

@@ -36,6 +36,7 @@ import type { BlockFileName } from "../state/content/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Repetition } from "../runtime/repetition.ts";
 import { waitAtMost } from "../../lib/clock.ts";
+import { durationText } from "../../lib/units.ts";
 import { withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
@@ -587,7 +588,7 @@ export class BlockFileCopier {
       run(task, placement, limit).catch((thrown: unknown) => {
         if (!limit.aborted || leaderTerm.signal.aborted) throw thrown;
         this.#excludedUntil.set(worker, clock.monotonicMs() + exclusionMs);
-        const reason = `it took longer than ${Math.ceil(timeoutMs / 1000)} s`;
+        const reason = `it took longer than ${durationText(timeoutMs)}`;
         throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`);
       }),
     );

@@ -13,6 +13,7 @@ import type { Configuration, Member, NodeId } from "../types.ts";
 import type { Driver } from "./driver.ts";
 import type { Members, MemberStatus } from "./members.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
+import { durationText } from "../../lib/units.ts";
 import { admitted, bootstrap, type Bootstrap } from "./network/handshake.ts";
 import type { Peer } from "./network/link.ts";
 
@@ -243,7 +244,9 @@ export class MemberChanges {
         },
       };
       const cancel = clock.after(changeTimeoutMs, () => {
-        waiting.reject(unknownOutcome(`the change did not commit within ${changeTimeoutMs} ms`));
+        waiting.reject(
+          unknownOutcome(`the change did not commit within ${durationText(changeTimeoutMs)}`),
+        );
       });
       this.#waiting.add(waiting);
     });

@@ -13,6 +13,7 @@ import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts"
 import type { Logger } from "../../lib/logger.ts";
 import { RpcClient } from "../tcp/client.ts";
 import type { SessionId } from "../../lib/ids.ts";
+import { durationText } from "../../lib/units.ts";
 import type { Method } from "../tcp/method.ts";
 import type { Actor, Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
@@ -205,7 +206,7 @@ export class MasterConnection {
     const tooLate = (failure: WeirError) =>
       new WeirError(
         ["NotLeader", "Unauthenticated"].includes(failure.code) ? "Unavailable" : failure.code,
-        `Cannot finish "${method.name}" within ${Math.round(Math.max(options.deadlineMs, elapsedMs()))} ms: ${reasons(failure)}`,
+        `Cannot finish "${method.name}" within ${durationText(Math.max(options.deadlineMs, elapsedMs()))}: ${reasons(failure)}`,
         { cause: failure, outcome: mayBeApplied ? "unknown" : "notApplied" },
       );
     for (;;) {

@@ -14,6 +14,7 @@ import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { endWait, startWait } from "../../lib/waits.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { durationText } from "../../lib/units.ts";
 import { FrameConnection } from "./connection.ts";
 import { PingLimit } from "./ping-limit.ts";
 import { authenticate, type Method, type StreamMethod } from "./method.ts";
@@ -143,7 +144,7 @@ class PendingCall<S> implements Pending {
   late(): void {
     const { name } = this.#method;
     const link = this.#link;
-    const reason = `Cannot call "${name}" at ${link.address}: no answer within ${String(this.#deadlineMs)} ms`;
+    const reason = `Cannot call "${name}" at ${link.address}: no answer within ${durationText(this.#deadlineMs)}`;
     link.cancel(this.#id, new WeirError("DeadlineExceeded", reason, { outcome: link.outcome }));
   }
 
@@ -366,7 +367,7 @@ class Link {
     this.#onSilent = callbacks.onSilent;
     const giveUp = () => {
       if (!socket.connecting) return;
-      const reason = `no answer within ${String(connectTimeoutMs)} ms`;
+      const reason = `no answer within ${durationText(connectTimeoutMs)}`;
       this.close(new WeirError("Unavailable", `Cannot connect to ${address}: ${reason}`));
     };
     // Poll for I/O first: if this process was stalled, the connection may be waiting for it.

@@ -22,6 +22,7 @@ import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type Leave, Overloaded } from "../../lib/fair-queue.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { durationText } from "../../lib/units.ts";
 import { FrameConnection } from "./connection.ts";
 import { authenticate, type Method, type StreamMethod } from "./method.ts";
 import {
@@ -502,7 +503,7 @@ class ServedConnection {
     owner: { onPart: (bytes: number) => void; onKnown: () => void; onClose: () => void },
   ) {
     const late = setTimeout(() => {
-      const reason = `it sent no whole frame within ${String(firstFrameTimeoutMs)} ms`;
+      const reason = `it sent no whole frame within ${durationText(firstFrameTimeoutMs)}`;
       this.#connection.close(new WeirError("ProtocolError", `Cannot take a connection: ${reason}`));
     }, firstFrameTimeoutMs);
     this.socket = socket;
@@ -807,7 +808,7 @@ class ServedConnection {
   #late(call: ServedCall): void {
     const error = new WeirError(
       "DeadlineExceeded",
-      `Cannot answer "${call.method}" within ${String(call.deadlineMs)} ms`,
+      `Cannot answer "${call.method}" within ${durationText(call.deadlineMs)}`,
       { outcome: "unknown" },
     );
     if (this.#finish(call, error)) this.#refuse(call.id, error);

@@ -8,6 +8,7 @@
 import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { ageText } from "../../lib/units.ts";
 import { isPartialOutage, isUnreachable } from "../errors.ts";
 
 /** Number of consecutive failures that mark a UFS as unhealthy. */
@@ -49,7 +50,7 @@ export class CircuitBreaker {
     if (now === undefined) return;
     throw new WeirError(
       "Unavailable",
-      `${operation}: the UFS has not responded for ${Math.round(now.forMs / 1000)} s (${now.reason}); Weir keeps probing it and resumes as soon as it responds`,
+      `${operation}: the UFS has not responded for ${ageText(now.forMs)} (${now.reason}); Weir keeps probing it and resumes as soon as it responds`,
     );
   }
 

@@ -47,6 +47,7 @@ import type {
   WriteOptions,
 } from "../types.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
+import { durationText } from "../../lib/units.ts";
 
 export interface GuardLimits {
   /** Timeout for a short call, such as a stat, a mkdir or one page of a listing. */
@@ -423,7 +424,7 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   #timeoutError(operation: string, limitMs: number): WeirError {
-    const detail = `the UFS did not respond within ${limitMs / 1000} s`;
+    const detail = `the UFS did not respond within ${durationText(limitMs)}`;
     return new WeirError("DeadlineExceeded", `${operation}: ${detail}`, { outcome: "unknown" });
   }
 

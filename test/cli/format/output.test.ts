@@ -1,13 +1,8 @@
 import assert from "node:assert/strict";
 import { modeText } from "../../../src/cli/commands/fs/file-text.ts";
 import { bytesText } from "../../../src/lib/bytes-text.ts";
-import {
-  countOf,
-  countText,
-  durationText,
-  outputTo,
-  table,
-} from "../../../src/cli/format/output.ts";
+import { durationText } from "../../../src/lib/units.ts";
+import { countOf, countText, outputTo, table } from "../../../src/cli/format/output.ts";
 
 describe("human-readable values", () => {
   it("have three digits and a unit", () => {
@@ -25,6 +20,18 @@ describe("human-readable values", () => {
       "2.31 s",
       "3 min 5 s",
     ]);
+    const [hour, day] = [3_600_000, 86_400_000];
+    const texts = new Map([
+      [-5, "0 s"],
+      [999.7, "1 s"],
+      [30_000, "30 s"],
+      [119_700, "2 min"],
+      [hour - 400, "1 h"],
+      [2.5 * hour + 7000, "2 h 30 min"],
+      [day + 6 * hour, "1 day 6 h"],
+      [7 * day - 39_000, "7 days"],
+    ]);
+    for (const [durationMs, text] of texts) assert.equal(durationText(durationMs), text);
     assert.deepEqual([7, 1234, 1_234_567].map(countText), ["7", "1,234", "1,234,567"]);
     assert.deepEqual(
       [0, 1, 2000].map((count) => countOf(count, "file")),

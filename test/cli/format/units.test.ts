@@ -28,7 +28,8 @@ describe("numeric arguments", () => {
         assert.equal(parseDuration(spanText(durationMs)), durationMs);
       }),
     );
-    assert.equal(spanText(604_800_000), "1 w");
+    assert.equal(spanText(604_800_000), "7 d");
+    assert.equal(spanText(0), "0 s");
     assert.equal(spanText(5_400_000), "90 min");
   });
 });

@@ -137,7 +137,7 @@ describe("RPC server with foreign peers", function () {
     }
     assert(!known.isClosed);
     assert.equal(said.length, 2);
-    assert.match(said[0]!, /it sent no whole frame within 5000 ms/);
+    assert.match(said[0]!, /it sent no whole frame within 5 s/);
   });
 
   it("drops the oldest of too many silent connections, logs once, and keeps serving", async () => {

@@ -3,7 +3,7 @@ import type { Command } from "commander";
 import { sleep } from "../../../lib/clock.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
-import { spanText } from "../../../lib/units.ts";
+import { durationText, spanText } from "../../../lib/units.ts";
 import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
@@ -18,7 +18,7 @@ import {
   addGroup,
   withClient,
 } from "../../context.ts";
-import { printResult, durationText, type Output, sheet, table } from "../../format/output.ts";
+import { printResult, type Output, sheet, table } from "../../format/output.ts";
 import { integerUpTo } from "../../format/units.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 

@@ -5,14 +5,8 @@ import type { PageCache } from "../../bench/page-cache.ts";
 import { type BenchResult, type BenchSettings, runBench } from "../../bench/run.ts";
 import { type CliContext, examplesText, outputOf } from "../../context.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import {
-  countOf,
-  countText,
-  durationText,
-  printResult,
-  rateText,
-  table,
-} from "../../format/output.ts";
+import { durationText } from "../../../lib/units.ts";
+import { countOf, countText, printResult, rateText, table } from "../../format/output.ts";
 import { integerUpTo, parseSize } from "../../format/units.ts";
 import { withProgress } from "../../progress/progress.ts";
 

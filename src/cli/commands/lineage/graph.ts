@@ -4,8 +4,9 @@ import { estimateOf, graphOf, planOf } from "../../../api/lineage.ts";
 import type { LineageNode } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import type { CliContext, CommonOptions, AddCommand } from "../../context.ts";
-import { printResult, countOf, durationText, type Output, table } from "../../format/output.ts";
+import { printResult, countOf, type Output, table } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
+import { durationText } from "../../../lib/units.ts";
 
 type ShownNode = Omit<LineageNode, "state"> & { readonly state: string };
 

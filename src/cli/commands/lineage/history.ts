@@ -2,8 +2,9 @@
 import { diffOf, runOf } from "../../../api/history.ts";
 import type { LineageRun, RunDiff } from "../../../api/schemas/history.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import { durationText } from "../../../lib/units.ts";
 import { type AddCommand, type CliContext, type CommonOptions, withClient } from "../../context.ts";
-import { durationText, printResult, table } from "../../format/output.ts";
+import { printResult, table } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
 import { withProgress } from "../../progress/progress.ts";
 

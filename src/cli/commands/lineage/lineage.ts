@@ -15,14 +15,8 @@ import {
 } from "../../context.ts";
 import { withPaths } from "../../attempt.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import {
-  printResult,
-  countOf,
-  durationText,
-  sheet,
-  table,
-  type Output,
-} from "../../format/output.ts";
+import { durationText } from "../../../lib/units.ts";
+import { printResult, countOf, sheet, table, type Output } from "../../format/output.ts";
 import { parsePath, showPath } from "../../paths.ts";
 import { printPlan, registerLineageGraph } from "./graph.ts";
 import { registerHistory } from "./history.ts";

@@ -13,6 +13,7 @@ import { parsePath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
 import { collectPairs, ufsOptions } from "./ufs-options.ts";
 import { redactUri } from "../../../lib/redact-uri.ts";
+import { ageText } from "../../../lib/units.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
 
@@ -263,8 +264,7 @@ function healthText(unhealthy: Mount["unhealthy"], problems: readonly Problem[] 
     return problems.length === 0 ? "ok" : `${kinds}: see weir status`;
   }
   const workers = unhealthy.map(({ worker }) => String(worker)).join(", ");
-  const seconds = String(Math.round(worst.forMs / 1000));
-  return `unreachable from worker ${workers} for ${seconds} s: ${worst.reason}`;
+  return `unreachable from worker ${workers} for ${ageText(worst.forMs)}: ${worst.reason}`;
 }
 
 function withUfsOptions(command: Command): Command {

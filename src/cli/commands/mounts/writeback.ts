@@ -3,6 +3,7 @@ import type { Command } from "commander";
 import { conflictOf, operationOf } from "../../../api/storage.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
+import { durationText } from "../../../lib/units.ts";
 import {
   type CliContext,
   type CommonOptions,
@@ -12,7 +13,7 @@ import {
   type AddCommand,
   addGroup,
 } from "../../context.ts";
-import { printResult, countOf, durationText, table } from "../../format/output.ts";
+import { printResult, countOf, table } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
 import { forEachOperand } from "../../attempt.ts";
 

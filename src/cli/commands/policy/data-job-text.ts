@@ -1,7 +1,8 @@
 /** Formats the status of data jobs, and of migration policy runs. */
 import type { Timestamp, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { countOf, countText, durationText, joinParts } from "../../format/output.ts";
+import { durationText } from "../../../lib/units.ts";
+import { countOf, countText, joinParts } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 
 type Progress = Pick<

@@ -10,17 +10,10 @@ import {
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import {
-  countText,
-  durationText,
-  type Output,
-  printResult,
-  sheet,
-  joinParts,
-} from "../../format/output.ts";
+import { countText, type Output, printResult, sheet, joinParts } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
 import { replicasText } from "../fs/file-text.ts";
-import { spanText } from "../../../lib/units.ts";
+import { durationText, spanText } from "../../../lib/units.ts";
 
 /** The command-line name of each policy key. */
 export const keyNames: Readonly<Record<PolicyKey, string>> = {

@@ -6,8 +6,8 @@ import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import pMap from "p-map";
-import { durationText } from "../../format/output.ts";
 import { expectEqual, leaderOf, type Step, type TourContext, withoutRestarts } from "../step.ts";
+import { durationText } from "../../../lib/units.ts";
 
 const directory = "/tour/files";
 const paths = Array.from({ length: 300 }, (_, index) => `${directory}/${index}.txt`);

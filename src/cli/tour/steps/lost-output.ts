@@ -6,7 +6,7 @@ import { createHash, randomUUID } from "node:crypto";
 import { join } from "node:path";
 import { locationsOf } from "../../../api/files.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
-import { durationText } from "../../format/output.ts";
+import { durationText } from "../../../lib/units.ts";
 import type { SupervisedChild } from "../../start/child.ts";
 import { workerTiers } from "../../start/local-config.ts";
 import { removeTree } from "../../start/remove-tree.ts";

@@ -9,7 +9,8 @@ import type { AddressInfo } from "node:net";
 import parseRange from "range-parser";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { sleep } from "../../../lib/clock.ts";
-import { durationText, rateText } from "../../format/output.ts";
+import { durationText } from "../../../lib/units.ts";
+import { rateText } from "../../format/output.ts";
 import { expectEqual, readAndCheck, type Step } from "../step.ts";
 
 const mountPath = "/tour/slow";

@@ -9,6 +9,16 @@ export async function localUsers(): Promise<Users> {
   return usersOf(await readUserFiles());
 }
 
+/** Returns this machine's user names by uid. The map is empty if they cannot be read. */
+export async function localUserNames(): Promise<Map<number, string>> {
+  const uids = await localUsers().then(
+    ({ uidOfName }) => [...uidOfName],
+    () => [],
+  );
+  // Of several names for one uid, the first wins.
+  return new Map(uids.reverse().map(([name, uid]) => [uid, name]));
+}
+
 /** Parses chown(1) syntax: `USER`, `USER:GROUP`, `:GROUP`, or `USER:` for the primary group. */
 export function parseOwnership(
   text: string,

@@ -3,6 +3,12 @@ import * as z from "zod";
 import { apiPath } from "./common.ts";
 import { count, epochMs, idText, pageLimit, positive, shownPath, totalBytes } from "./fields.ts";
 
+const trashFile = z.object({
+  path: shownPath,
+  kind: z.string().describe("file, symlink or another file type"),
+  bytes: totalBytes,
+});
+
 export const trashEntry = z.object({
   id: positive.describe("Tells deletions of the same path apart"),
   path: shownPath.describe("The path at the time of the deletion"),
@@ -11,8 +17,10 @@ export const trashEntry = z.object({
   directories: count,
   bytes: totalBytes,
   uid: count.describe("The user who deleted it"),
+  user: z.string().optional().describe("The name of that user, if the cluster knows it"),
   deletedAtMs: epochMs,
   remainingMs: count.describe("Time until the first of its files is deleted for good"),
+  contents: z.array(trashFile).optional().describe("The first files inside a directory, by path"),
 });
 export type TrashEntry = z.infer<typeof trashEntry>;
 
@@ -21,6 +29,13 @@ export const trashQuery = z.strictObject({
   path: apiPath.default("/"),
   limit: pageLimit,
   offset: z.coerce.number().int().min(0).default(0),
+  files: z.coerce
+    .number()
+    .int()
+    .min(0)
+    .max(10_000)
+    .default(0)
+    .describe("How many of the files inside each directory to list"),
 });
 export const trashList = z.object({
   entries: z.array(trashEntry).describe("Newest first"),

@@ -2,6 +2,8 @@
 import { decode } from "../../lib/codec/schema.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { TrashItem } from "../../rpc/protocol/trash.ts";
+import type { StateReader } from "../metastore/types.ts";
+import { allAccounts } from "../reads/accounts.ts";
 import { keysOf } from "../reads/listings.ts";
 import { trashKey, trashRange } from "../state/core/keys.ts";
 import { clockOf } from "../state/core/queries.ts";
@@ -33,8 +35,21 @@ export function serveTrash(server: MasterServer, master: MasterParts): void {
       // Only the fields of a `TrashItem` are sent.
       items.push({ ...record, inode: node.id, parent: origin.parent, remainingMs });
       pathBytes += record.path.length;
-      if (items.length === maxItems || pathBytes > maxPathBytes) return { items, more: true };
+      if (items.length === maxItems || pathBytes > maxPathBytes)
+        return { items: await withUserNames(metastore, items), more: true };
     }
-    return { items, more: false };
+    return { items: await withUserNames(metastore, items), more: false };
   });
+}
+
+async function withUserNames(reader: StateReader, items: TrashItem[]): Promise<TrashItem[]> {
+  const unnamed = new Set(items.map(({ uid }) => uid));
+  // Admins act as uid 0 without an account.
+  const names = new Map([[0, "root"]]);
+  unnamed.delete(0);
+  for await (const { user } of unnamed.size === 0 ? [] : allAccounts(reader)) {
+    if (unnamed.delete(user.uid)) names.set(user.uid, user.name);
+    if (unnamed.size === 0) break;
+  }
+  return items.map((item) => ({ ...item, user: names.get(item.uid) }));
 }

@@ -11,6 +11,7 @@ import {
   name,
   optional,
   struct,
+  text,
   unsigned,
 } from "../../lib/codec/schema.ts";
 import { method } from "../tcp/method.ts";
@@ -44,6 +45,8 @@ export const trashItem = struct({
   /** The directory that contained it. */
   parent: inodeId,
   remainingMs: unsigned(),
+  /** The name of a user of the cluster who has the `uid`, or "root". */
+  user: appended(text),
 });
 export type TrashItem = Infer<typeof trashItem>;
 

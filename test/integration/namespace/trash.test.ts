@@ -55,6 +55,7 @@ describe("The trash of a cluster [needs: s3]", function () {
       entries.map(({ path, files, directories }) => [path, files, directories]),
       [["/local/tree", 5, 3]],
     );
+    assert.equal(entries[0]!.user, "root");
     assert.equal((await admin.policies.usage("/local")).kept?.inodes, 8);
     await assert.rejects(admin.mounts.remove("/local"), { code: "Busy" });
 
@@ -86,8 +87,13 @@ describe("The trash of a cluster [needs: s3]", function () {
     assert.deepEqual(await keysOf(parts.weir, "bucket"), []);
     assert.ok((await keysOf(direct, Bucket)).every((key) => key.startsWith(".weir-tmp-")));
 
-    const listed = await gateway.fetch("/api/v1/trash?path=/bucket");
-    assert.equal(trashList.parse(await listed.json()).total, 1);
+    const listed = await gateway.fetch("/api/v1/trash?path=/bucket&files=2");
+    const { total, entries } = trashList.parse(await listed.json());
+    assert.equal(total, 1);
+    assert.deepEqual(
+      entries[0]!.contents?.map(({ path }) => path),
+      ["/bucket/tree/a", "/bucket/tree/below/b"],
+    );
     const json = { path: "/bucket/tree" };
     const restored = await gateway.fetch("/api/v1/trash/restore", { method: "POST", json });
     assert.deepEqual(await restored.json(), { done: 6, left: 0 });
@@ -158,13 +164,19 @@ describe("The trash of a cluster [needs: s3]", function () {
   it("lets an ordinary user restore part of a tree, and overwrites only with --force", async () => {
     const { admin, cluster } = parts;
     await admin.mkdir("/home", { mode: 0o777 });
-    await admin.policies.set("/home", { trashSeconds: 3600 });
+    await admin.policies.set("/home", { trashSeconds: 7 * 86_400 });
     const config = await configOfUser(cluster, { uid: 15_001 });
     const user = await WeirClient.connect({ config, logger: silentLogger, name: "user" });
     try {
       await user.mkdir("/home/tree/below/deep", { parents: true, mode: 0o700 });
       for (const name of names) await user.writeFile(`/home/tree/${name}`, Buffer.from(name));
       await user.remove("/home/tree", { recursive: true });
+      const { stdout } = await weir(cluster.configPath, "trash", "ls", "/home/tree");
+      assert.match(stdout, /^\d+ +\S+ +user-15001 +3 +20 B +7 days +\/home\/tree\/$/m);
+      assert.deepEqual(
+        stdout.match(/(?<= B +)\/home\/tree\/.+/g),
+        names.map((name) => `/home/tree/${name}`),
+      );
       assert.deepEqual(await user.trash.restore("/home/tree/below/b"), { done: 1, left: 0 });
       await user.writeFile("/home/tree/a", Buffer.from("other"));
       await assert.rejects(user.trash.restore("/home/tree"), { code: "AlreadyExists" });

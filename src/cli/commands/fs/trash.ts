@@ -1,15 +1,21 @@
 /** `weir trash`: lists, restores and empties deleted files. */
 import type { Command } from "commander";
+import { fromApiPath } from "../../../api/paths.ts";
+import type { TrashEntry } from "../../../api/schemas/trash.ts";
 import { trashEntryOf } from "../../../api/trash.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
+import { durationText } from "../../../lib/units.ts";
 import { withPaths } from "../../attempt.ts";
 import { addGroup, type CliContext, type CommonOptions, commandsBelow } from "../../context.ts";
-import { countOf, durationText, printResult, table } from "../../format/output.ts";
+import { countOf, countText, printResult, table } from "../../format/output.ts";
 import { parseNumber } from "../../format/units.ts";
 import { parsePath, showPath } from "../../paths.ts";
+import { localUserNames } from "../../users.ts";
 import { timeText } from "../policy/data-job-text.ts";
 
 type Selection = CommonOptions & { readonly id?: number };
+
+const shownFiles = 100;
 
 const itemsText = (count: number) => countOf(count, "file or directory", "files and directories");
 
@@ -23,27 +29,28 @@ export function registerTrash(program: Command, context: CliContext): void {
   command("ls [path]", "List the deleted files and trees at and below a path, newest first", [
     "ls",
     "ls /data",
-  ]).action((path: string | undefined, options: CommonOptions) =>
-    withPaths(context, options, ["list the trash of", path ?? "/"], async (client, output) => {
-      const entries = await client.trash.list(parsePath(path ?? "/"));
-      printResult(output, entries.map(trashEntryOf), (all) =>
-        all.length === 0
-          ? "The trash is empty"
-          : table(
-              ["ID", "DELETED", "UID", "FILES", "SIZE", "KEPT FOR", "PATH"],
-              entries.map(({ top }, i) => [
-                top.id,
-                timeText(top.deletedAt),
-                top.uid,
-                all[i]!.files,
-                bytesText(all[i]!.bytes),
-                durationText(all[i]!.remainingMs),
-                showPath(top.path) + (top.kind === "directory" ? "/" : ""),
-              ]),
-            ),
-      );
-    }),
-  );
+    "ls /data/raw --all",
+  ])
+    .option("-a, --all", "List all files inside each deleted directory")
+    .addHelpText(
+      "after",
+      `\nWith a path, the first ${shownFiles} files of each directory are listed.`,
+    )
+    .action((path: string | undefined, options: CommonOptions & { all?: true }) =>
+      withPaths(context, options, ["list the trash of", path ?? "/"], async (client, output) => {
+        const maxFiles = options.all ? Infinity : path === undefined ? 0 : shownFiles;
+        const found = await client.trash.list(parsePath(path ?? "/"));
+        const accounts = await localUserNames();
+        const entries = found.map((each) => ({
+          ...trashEntryOf(each, maxFiles),
+          user: each.top.user ?? accounts.get(each.top.uid),
+        }));
+        const headings = ["ID", "DELETED", "BY", "FILES", "SIZE", "EXPIRES IN", "PATH"];
+        printResult(output, entries, (all) =>
+          all.length === 0 ? "The trash is empty" : table(headings, all.flatMap(rowsOf)),
+        );
+      }),
+    );
 
   command("restore <path>", "Undo the last deletion of a path, or the last deletions below it", [
     "restore /data/raw",
@@ -78,4 +85,26 @@ export function registerTrash(program: Command, context: CliContext): void {
         });
       }),
     );
+}
+
+/** Returns the row of an entry, and one for each listed file inside it. */
+function rowsOf(entry: TrashEntry): string[][] {
+  const { id, deletedAtMs, user, uid, files, bytes, remainingMs, path, kind, contents } = entry;
+  const inside = (size: string, text: string) => ["", "", "", "", size, "", `  ${text}`];
+  const unlisted = files - (contents?.length ?? files);
+  return [
+    [
+      String(id),
+      timeText({ sec: Math.floor(deletedAtMs / 1000), nsec: 0 }),
+      user ?? String(uid),
+      countText(files),
+      bytesText(bytes),
+      durationText(remainingMs),
+      showPath(fromApiPath(path)) + (kind === "directory" ? "/" : ""),
+    ],
+    ...(contents ?? []).map((each) =>
+      inside(bytesText(each.bytes), showPath(fromApiPath(each.path))),
+    ),
+    ...(unlisted > 0 ? [inside("", `and ${countText(unlisted)} more; use --all`)] : []),
+  ];
 }

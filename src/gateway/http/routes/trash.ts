@@ -14,9 +14,10 @@ export function trashRoutes(api: Api): void {
       querystring: schemas.trashQuery,
       response: { 200: schemas.trashList },
     }),
-    async ({ client, query: { path, offset, limit } }) => {
+    async ({ client, query: { path, offset, limit, files } }) => {
       const all = await client.trash.list(fromApiPath(path));
-      return { entries: all.slice(offset, offset + limit).map(trashEntryOf), total: all.length };
+      const entries = all.slice(offset, offset + limit).map((each) => trashEntryOf(each, files));
+      return { entries, total: all.length };
     },
   );
 

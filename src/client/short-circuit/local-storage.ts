@@ -22,7 +22,6 @@ import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { LocalFile } from "../file-system.ts";
-import type { LocalBlockFile } from "./local-block-file.ts";
 import { type MissedFile, reportReads } from "./rereads.ts";
 import { openBlockFile } from "./shared-directory.ts";
 import { type ChecksumSource, VerifiedBlockFile } from "./verified-block-file.ts";

@@ -1,4 +1,5 @@
 /** Opens a UFS by its URI. */
+import { asOfOption } from "../lib/as-of.ts";
 import { interval, parseIntervalMs } from "../lib/units.ts";
 import { timeoutSignal } from "../lib/clock.ts";
 import { openAzure } from "./azure/azure.ts";
@@ -33,6 +34,7 @@ export const knownOptions = {
       "sseKmsKeyId",
       "storageClass",
       queueOption,
+      asOfOption,
       "attributes",
       "uid",
       "gid",
@@ -77,6 +79,8 @@ interface OpenOptions {
   readonly readOnly: boolean;
   readonly options: Readonly<Record<string, string>>;
   readonly warn?: Warn;
+  /** The UFS is opened to test its settings, so checks that cost requests run too. */
+  readonly isTrial?: boolean | undefined;
   /** Encrypts hidden objects in a bucket, and authenticates objects' ACLs on local files. */
   readonly hiddenKey?: HiddenKey | undefined;
   /** Receives the dates of an object store's responses. */
@@ -107,7 +111,7 @@ export function preloadLibraries(schemes: readonly string[]): void {
 }
 
 /**
- * Opens a UFS without contacting a remote server.
+ * Opens a UFS. Unless it is a trial, no remote server is contacted.
  * @throws WeirError `InvalidArgument` for a bad URI or option; `NotFound`, `NotDirectory` or
  *   `PermissionDenied` for an unusable local directory
  */

@@ -27,7 +27,7 @@ export function readOnlyView(
     readOnly: true,
     list: (path, options) => ufs.list(path, options),
     listTree: async (path, options) => ufs.listTree?.(path, options),
-    stat: (path, hint, start) => ufs.stat(path, hint, start),
+    stat: (...all) => ufs.stat(...all),
     propertiesOf: async (path) => ufs.propertiesOf?.(path),
     intendedOwnerOf: async (path, fingerprint) => ufs.intendedOwnerOf?.(path, fingerprint),
     clientPropertiesOf: async (path, of) => ufs.clientPropertiesOf?.(path, of),

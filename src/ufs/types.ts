@@ -494,8 +494,13 @@ export interface UnderFileSystem {
    * @throws WeirError `NotSupported` if the server cannot list trees
    */
   listTree?(path: string, options: TreeOptions): Promise<readonly TreeDirectory[] | undefined>;
-  /** Returns a path's status, or undefined if it is missing. */
-  stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined>;
+  /** Returns a path's status, or undefined if it is missing. In the past, that can take a scan. */
+  stat(
+    path: string,
+    hint?: StatHint,
+    start?: StartRequest,
+    control?: Pick<ListOptions, "onProgress">,
+  ): Promise<UfsStat | undefined>;
   /** Returns the properties of a file, for a `write` to another UFS; undefined if it is missing. */
   propertiesOf?(path: string): Promise<PortableProperties | undefined>;
   /**

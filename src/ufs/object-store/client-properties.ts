@@ -65,7 +65,9 @@ export async function readClientProperties(
 ): Promise<FoundProperties | undefined> {
   const head = await store.describe(key, operation);
   if (head === undefined) return undefined;
-  const tags = head.TagCount ? await store.properties.tagsOf(key, operation) : undefined;
+  const tags = head.TagCount
+    ? await store.properties.tagsOf(key, operation, head.pinnedVersion)
+    : undefined;
   return { fingerprint: objectFingerprint(head), properties: clientPropertiesIn(head, tags) };
 }
 

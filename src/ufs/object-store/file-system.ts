@@ -75,7 +75,7 @@ import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
 import { type Head, objectFingerprint, type ObjectHead } from "./responses.ts";
 import { statKey } from "./stat.ts";
-import type { ObjectStore } from "./store.ts";
+import type { ObjectStore, ScanControl } from "./store.ts";
 import { sweepPrefix } from "./sweep.ts";
 import { readClientProperties, withChange, writeClientProperties } from "./client-properties.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
@@ -100,9 +100,12 @@ export class ObjectFileSystem implements UnderFileSystem {
   async list(path: string, options: ListOptions): Promise<UfsPage> {
     const operation = cannot(this, "list", path);
     const { key } = await this.#locate(path, operation);
-    const page = await listBelow(this.#store, key, options, operation);
+    const page = await listBelow(this.#storeFor(options), key, options, operation);
     if (page !== undefined) return page;
-    if (path !== "" && (await this.stat(path))?.kind !== "directory") {
+    if (
+      path !== "" &&
+      (await this.stat(path, undefined, undefined, options))?.kind !== "directory"
+    ) {
       throw new WeirError("NotFound", `${operation}: there is no such directory`);
     }
     return { entries: [], last: true };
@@ -111,12 +114,22 @@ export class ObjectFileSystem implements UnderFileSystem {
   async listTree(path: string, options: TreeOptions) {
     const operation = cannot(this, "list", path);
     const { key } = await this.#locate(path, operation);
-    return listTreeBelow(this.#store, { key, path }, options, operation);
+    return listTreeBelow(this.#storeFor(options), { key, path }, options, operation);
   }
 
-  async stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined> {
+  async stat(
+    path: string,
+    hint?: StatHint,
+    start?: StartRequest,
+    control: ScanControl = {},
+  ): Promise<UfsStat | undefined> {
     const operation = cannot(this, "stat", path);
-    return statKey(this.#store, await this.#locate(path, operation), hint, operation, start);
+    const location = await this.#locate(path, operation);
+    return statKey(this.#storeFor(control), location, hint, operation, start);
+  }
+
+  #storeFor(control: ScanControl): ObjectStore {
+    return this.#store.withControl?.(control) ?? this.#store;
   }
 
   async propertiesOf(path: string): Promise<PortableProperties | undefined> {

@@ -103,7 +103,7 @@ export interface PropertyRequests {
   /** Returns all properties of an object, including those that need further requests. */
   of(object: ObjectHead, operation: string): Promise<ObjectProperties>;
   /** Returns undefined if the object is missing or the credentials cannot read tags. */
-  tagsOf(key: string, operation: string): Promise<Tags | undefined>;
+  tagsOf(key: string, operation: string, versionId?: string): Promise<Tags | undefined>;
   /** Replaces the tags. Warns and returns false if the credentials cannot write them. */
   setTags(key: string, tags: Tags, operation: string): Promise<boolean>;
 }

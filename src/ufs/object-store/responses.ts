@@ -1,10 +1,13 @@
 /** Converts the responses of an object store to UFS types and fingerprints. */
+import { pinFingerprint } from "../../lib/pinned-fingerprints.ts";
 import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
 import type { TimeTest, UfsListEntry, UfsStat, UfsTimestamp } from "../types.ts";
 import { defaultFileMode, fromMetadata, targetOf, timestampOf, toMetadata } from "./keys.ts";
 
 /** The description of an object. Other stores translate theirs to S3's field names. */
-export type Head = Omit<HeadObjectCommandOutput, "$metadata"> & Pick<UfsStat, "lacksMetadata">;
+export type Head = Omit<HeadObjectCommandOutput, "$metadata"> &
+  Pick<UfsStat, "lacksMetadata"> &
+  Pick<ListedObject, "pinnedVersion">;
 
 /** The mount options that determine an object's mode and owner. */
 export interface AttributeOptions {
@@ -19,6 +22,8 @@ export interface ListedObject {
   readonly size: number;
   readonly etag: string;
   readonly modified: Date | undefined;
+  /** In a view of the past: the id of this version, which becomes a part of its fingerprint. */
+  readonly pinnedVersion?: string | undefined;
 }
 
 /** An object's key and its HEAD response. */
@@ -61,8 +66,14 @@ const originKey = "weir-copy-of";
  * size and modification time are appended. The time is in whole seconds, as in HEAD responses.
  */
 export function objectFingerprint(
-  object: Pick<Head, "ETag" | "ContentLength" | "LastModified" | "Metadata"> | undefined,
+  object:
+    | Pick<Head, "ETag" | "ContentLength" | "LastModified" | "Metadata" | "pinnedVersion">
+    | undefined,
 ): string {
+  if (object?.pinnedVersion !== undefined) {
+    const { pinnedVersion, ...plain } = object;
+    return pinFingerprint(objectFingerprint(plain), pinnedVersion);
+  }
   const etag = fingerprintOf(object?.ETag ?? "");
   if (object === undefined || isUsableEtag(etag)) return etag;
   const origin = object.Metadata?.[originKey];
@@ -91,8 +102,14 @@ export function listedFingerprint({
   etag,
   size,
   modified,
-}: Pick<ListedObject, "size" | "etag" | "modified">): string {
-  return objectFingerprint({ ETag: etag, ContentLength: size, LastModified: modified });
+  pinnedVersion,
+}: Omit<ListedObject, "key">): string {
+  return objectFingerprint({
+    ETag: etag,
+    ContentLength: size,
+    LastModified: modified,
+    pinnedVersion,
+  });
 }
 
 /** Returns whether an object's fingerprint matches `fingerprint`, which may be a bare ETag. */
@@ -176,8 +193,8 @@ export function fileEntry(
   object: ListedObject,
   options: AttributeOptions,
 ): UfsListEntry {
-  const { etag: ETag, size: ContentLength, modified } = object;
+  const { etag: ETag, size: ContentLength, modified, pinnedVersion } = object;
   // A listing can have fractions of a second that a HEAD request does not show.
   const LastModified = modified && new Date(1000 * timestampOf(modified).sec);
-  return { name, ...statOf({ ETag, ContentLength, LastModified }, options) };
+  return { name, ...statOf({ ETag, ContentLength, LastModified, pinnedVersion }, options) };
 }

@@ -6,7 +6,13 @@ import pMap from "p-map";
 import type { WeirError } from "../../lib/errors.ts";
 import { requirePermit } from "../errors.ts";
 import { requestConcurrency } from "../resilience/retries.ts";
-import type { Conditional, OperationControl, ReadOptions, WriteOptions } from "../types.ts";
+import type {
+  Conditional,
+  ListOptions,
+  OperationControl,
+  ReadOptions,
+  WriteOptions,
+} from "../types.ts";
 import { below } from "./keys.ts";
 import type { StoreOptions } from "./options.ts";
 import type { ObjectProperties, PropertyRequests } from "./properties.ts";
@@ -45,6 +51,8 @@ export interface PutOptions
     Pick<WriteOptions, "size" | "aside" | "contentId"> {
   readonly properties: ObjectProperties;
 }
+
+export type ScanControl = Pick<ListOptions, "onProgress" | "pace">;
 
 export type PutCondition = "ifNoneMatch" | "ifMatch";
 
@@ -120,6 +128,12 @@ export abstract class ObjectStore {
   mayHaveDirectories(): boolean {
     return false;
   }
+
+  /**
+   * For a store that may need any number of requests to list one key: returns a view that reports
+   * progress and waits for the rate limit between them.
+   */
+  withControl?(control: ScanControl): ObjectStore;
 
   /** Identifies the server, if `unsafeNames` depends on that and matters for this UFS path. */
   learnNames?(path: string, operation: string): Promise<void>;

@@ -145,8 +145,8 @@ export class GuardedUfs implements UnderFileSystem {
   }
 
   stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined> {
-    return this.#lookup(cannot(this, "stat", path), undefined, (ufs) =>
-      ufs.stat(path, hint, start),
+    return this.#lookup(cannot(this, "stat", path), undefined, (ufs, _, onProgress) =>
+      ufs.stat(path, hint, start, { onProgress }),
     );
   }
 

@@ -16,7 +16,7 @@ import {
   s3Error,
 } from "../errors.ts";
 import type { StoreClock } from "../object-store/clock.ts";
-import { below, mtimeName, timestampOf, toMetadata } from "../object-store/keys.ts";
+import { below, mtimeName, timestampOf } from "../object-store/keys.ts";
 import { partBytesOf, smallestPartBytes } from "../object-store/parts.ts";
 import type { ObjectProperties } from "../object-store/properties.ts";
 import {
@@ -42,6 +42,7 @@ import {
 } from "../object-store/store.ts";
 import type { Conditional, OperationControl, ReadOptions } from "../types.ts";
 import { ConditionProbe } from "./condition-probe.ts";
+import { describeObject } from "./describe.ts";
 import { DirectSender } from "./direct.ts";
 import {
   deleteRequest,
@@ -166,32 +167,24 @@ export class Bucket extends ObjectStore {
 
   readonly #adaptPut = (input: PutObjectCommandInput) => this.adapt(encrypted(input, this.options));
 
-  async head(key: string, operation: string, signal?: AbortSignal): Promise<Head | undefined> {
+  async head(
+    key: string,
+    operation: string,
+    signal?: AbortSignal,
+    VersionId?: string,
+  ): Promise<Head | undefined> {
     try {
-      const input = this.adapt({ Bucket: this.#name, Key: key });
+      const input = this.adapt({ Bucket: this.#name, Key: key, VersionId });
       const command = () => new this.#sdk.HeadObjectCommand(input);
-      return (await this.#direct.send(headRequest(key), command, signal)) ?? undefined;
+      return (await this.#direct.send(headRequest(key, VersionId), command, signal)) ?? undefined;
     } catch (thrown) {
       if (isNoSuchObject(thrown)) return undefined;
       throw s3Error(thrown, operation, signal);
     }
   }
 
-  /**
-   * Fetches an object's metadata with HEAD. If that is refused (403, or 400 for SSE-C encryption),
-   * falls back to a listing. A listing has no owner or mode, so only the superuser gets access.
-   */
-  override async describe(key: string, operation: string): Promise<Head | undefined> {
-    try {
-      return await this.head(key, operation);
-    } catch (thrown) {
-      if (![400, 403].includes(httpStatusOf((thrown as Error).cause) ?? 0)) throw thrown;
-      const [listed] = (await this.list({ prefix: key, limit: 1 }, operation)).keys;
-      if (listed?.key !== key) throw thrown;
-      const { etag: ETag, size: ContentLength, modified: LastModified } = listed;
-      const Metadata = toMetadata({ mode: key.endsWith("/") ? 0o700 : 0o600, uid: 0, gid: 0 });
-      return { ETag, ContentLength, LastModified, Metadata, lacksMetadata: true };
-    }
+  override describe(key: string, operation: string): Promise<Head | undefined> {
+    return describeObject(this, key, operation);
   }
 
   override describesDownloads(): boolean {

@@ -72,12 +72,12 @@ export function getRequest(
 }
 
 /** The output is null for a missing object. */
-export function headRequest(key: string): DirectRequest<Head | null> {
+export function headRequest(key: string, versionId?: string): DirectRequest<Head | null> {
   return {
     method: "HEAD",
     isShortRead: true,
     key,
-    query: {},
+    query: defined({ versionId }),
     decode: (status, headers) =>
       status === 200 ? headOf(headers) : status === 404 ? null : undefined,
   };

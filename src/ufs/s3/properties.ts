@@ -84,12 +84,12 @@ export class BucketProperties {
    */
   async of({ key, head }: ObjectHead, operation: string): Promise<ObjectProperties> {
     const { sdk, client, bucket } = this.#options;
-    const object = { Bucket: bucket, Key: key };
+    const object = { Bucket: bucket, Key: key, VersionId: head.pinnedVersion };
     // MinIO has no ACLs, and shows the number of tags even to those who may not read them.
     const isMinio = this.#options.isMinio();
     const isUntagged = isMinio && !head.TagCount && head.lacksMetadata !== true;
     const [tags, acl] = await Promise.all([
-      isUntagged ? {} : this.tagsOf(key, operation),
+      isUntagged ? {} : this.tagsOf(key, operation, head.pinnedVersion),
       this.#hasAcls && !isMinio
         ? client
             .send(new sdk.GetObjectAclCommand(object))
@@ -115,10 +115,10 @@ export class BucketProperties {
     await this.setTags(key, Object.fromEntries(new URLSearchParams(Tagging)), operation);
   }
 
-  async tagsOf(key: string, operation: string): Promise<Tags | undefined> {
+  async tagsOf(key: string, operation: string, VersionId?: string): Promise<Tags | undefined> {
     const { sdk, client, bucket } = this.#options;
     const found = await client
-      .send(new sdk.GetObjectTaggingCommand({ Bucket: bucket, Key: key }))
+      .send(new sdk.GetObjectTaggingCommand({ Bucket: bucket, Key: key, VersionId }))
       .catch(this.#warnIfRejected("Cannot read the tags", key, operation));
     const pairs = (found?.TagSet ?? []).map(({ Key = "", Value = "" }) => [Key, Value] as const);
     return found && Object.fromEntries(pairs);

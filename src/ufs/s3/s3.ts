@@ -1,16 +1,22 @@
 /** A UFS on an S3 bucket or prefix. */
+import { asOfOption } from "../../lib/as-of.ts";
 import { mountRefusal } from "../errors.ts";
 import { maxHoleBytes } from "../holes.ts";
 import type { StoreClock } from "../object-store/clock.ts";
 import { type HiddenKey, withEncryption } from "../object-store/encrypting-store.ts";
 import { ObjectFileSystem } from "../object-store/file-system.ts";
 import type { UnderFileSystem, Warn } from "../types.ts";
+import { requireHistory } from "./as-of/check.ts";
+import { asOfStore } from "./as-of/store.ts";
 import { clientOf } from "./client.ts";
 import { measureClock } from "./middleware.ts";
 import { bucketOptionsOf } from "./options.ts";
 import { SeaweedAwareBucket } from "./seaweedfs.ts";
 
-/** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
+/**
+ * Opens the UFS. Contacts it only for the trial of an as-of mount.
+ * @throws WeirError `InvalidArgument` for bad options; as `requireHistory`
+ */
 export async function openS3(
   { bucket, prefix }: { readonly bucket: string; readonly prefix: string },
   options: Readonly<Record<string, string>>,
@@ -18,11 +24,13 @@ export async function openS3(
   warn: Warn = () => undefined,
   {
     readOnly,
+    isTrial,
     hiddenKey,
     storeClock,
     onRequest,
   }: {
     readOnly?: boolean;
+    isTrial?: boolean | undefined;
     hiddenKey?: HiddenKey | undefined;
     storeClock?: StoreClock | undefined;
     onRequest?: (() => void) | undefined;
@@ -32,6 +40,7 @@ export async function openS3(
   const sdk = await import("@aws-sdk/client-s3");
   const max = maxHoleBytes(options, mountRefusal(uri));
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
+  const asOfMs = asOfMsOf(options[asOfOption], { uri, readOnly });
   const client = await clientOf(sdk, options, uri, bucketOptions);
   const s3Bucket = new SeaweedAwareBucket(
     { sdk, client, bucket, root: prefix, nowMs, warn, onRequest },
@@ -39,7 +48,27 @@ export async function openS3(
     storeClock,
   );
   if (storeClock !== undefined) measureClock(client, storeClock);
+  if (asOfMs !== undefined) {
+    const connection = { sdk, client, bucket };
+    if (isTrial === true) {
+      await requireHistory(connection, s3Bucket, { uri, asOfMs }).catch((thrown: unknown) => {
+        s3Bucket.close();
+        throw thrown;
+      });
+    }
+    return new ObjectFileSystem(uri, asOfStore(connection, s3Bucket, asOfMs), max);
+  }
   const store = withEncryption(s3Bucket, hiddenKey, options, mountRefusal(uri));
   if (readOnly !== true) s3Bucket.scheduleSweeps();
   return new ObjectFileSystem(uri, store, max);
+}
+
+/** Accepts only an exact instant, because every worker parses the option by itself. */
+function asOfMsOf(
+  text: string | undefined,
+  { uri, readOnly }: { readonly uri: string; readonly readOnly: boolean | undefined },
+): number | undefined {
+  if (text === undefined) return undefined;
+  if (readOnly === true && new Date(text).toJSON() === text) return Date.parse(text);
+  throw mountRefusal(uri)(`the option ${asOfOption} is reserved; use weir fs mount --as-of`);
 }

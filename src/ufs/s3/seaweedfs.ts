@@ -64,8 +64,8 @@ export class SeaweedAwareBucket extends Bucket {
       await this.hasBelow(this.root, operation);
   }
 
-  override async head(key: string, operation: string, signal?: AbortSignal) {
-    const head = await super.head(key, operation, signal);
+  override async head(...[key, ...rest]: Parameters<Bucket["head"]>) {
+    const head = await super.head(key, ...rest);
     return head && this.#isSeaweed && key.endsWith("/") ? markerOf(head) : head;
   }
 

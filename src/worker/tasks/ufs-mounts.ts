@@ -17,8 +17,10 @@ import type { Throttle } from "../../ufs/rate-limits/throttle.ts";
 import { throttledView } from "../../ufs/rate-limits/throttled.ts";
 import type { Throttles } from "./throttles.ts";
 
-/** The settings needed to open one UFS. */
-export type UfsTarget = Pick<MountTarget, "uri" | "readOnly" | "options" | "disks">;
+/** The settings needed to open one UFS. `isTrial` is set if it is opened only to test them. */
+export type UfsTarget = Pick<MountTarget, "uri" | "readOnly" | "options" | "disks"> & {
+  readonly isTrial?: boolean;
+};
 
 export interface UfsMountsOptions {
   /** Fetches all mounts, and the key for their hidden objects, from a master. */
@@ -102,7 +104,8 @@ export class UfsMounts {
 
   /** Opens a UFS that need not be mounted, calls `use`, and closes it. */
   async useOnce<T>(target: MountTarget, use: (ufs: UnderFileSystem) => Promise<T>): Promise<T> {
-    const ufs = this.#build(target, { callMs: onceLimitMs, ...this.#options.limits }).views.demand;
+    const limits = { callMs: onceLimitMs, ...this.#options.limits };
+    const ufs = this.#build({ ...target, isTrial: true }, limits).views.demand;
     try {
       return await use(ufs);
     } finally {
@@ -159,7 +162,10 @@ export class UfsMounts {
     await Promise.allSettled([...this.#mounted.values()].map(({ views }) => views.demand.close()));
   }
 
-  #build(target: MountTarget, limits: Partial<GuardLimits> | undefined): Omit<Mounted, "key"> {
+  #build(
+    target: MountTarget & UfsTarget,
+    limits: Partial<GuardLimits> | undefined,
+  ): Omit<Mounted, "key"> {
     const { uri, readOnly, layers, writeLayer, disks } = target;
     const throttleOf = (layer?: string) => this.#options.throttles.of(target.id, layer);
     const viewsBy = (viewOf: (view: View) => UnderFileSystem) => ({

@@ -1,0 +1,70 @@
+/** Checks that a bucket can be shown as of a time, before it is mounted. */
+import { sleep } from "../../../lib/clock.ts";
+import { WeirError } from "../../../lib/errors.ts";
+import { httpStatusOf, mountRefusal } from "../../errors.ts";
+import { below } from "../../object-store/keys.ts";
+import type { Bucket } from "../bucket.ts";
+import { type Connection, listVersions, versioningOf } from "./versions.ts";
+
+/**
+ * A version can appear a little after its time, because stores round that and take it before the
+ * upload ends. A mount waits until its time is this old.
+ */
+const settleMs = 2000;
+/** How far a time may be ahead of the store's `Date`, which is rounded down, to count as "now". */
+const aheadMs = 2000;
+/** A policy may deny single objects, so the permission is tested on several. */
+const testedVersions = 8;
+
+/**
+ * Resolves once the view no longer changes, which takes up to 4 s for the present.
+ * @throws WeirError `InvalidArgument` without versioning or for a time in the future;
+ *   `PermissionDenied`, naming the missing permission; the bucket's other errors
+ */
+export async function requireHistory(
+  connection: Connection,
+  bucket: Bucket,
+  { uri, asOfMs }: { readonly uri: string; readonly asOfMs: number },
+): Promise<void> {
+  const [operation, refuse] = [`Cannot use ${uri}`, mountRefusal(uri)];
+  const range = { prefix: below(bucket.root), limit: testedVersions };
+  const { versions } = await listVersions(connection, range, operation).catch(
+    needs("s3:ListBucketVersions"),
+  );
+  const { status, nowMs } = await versioningOf(connection, operation).catch(
+    needs("s3:GetBucketVersioning"),
+  );
+  if (status === undefined)
+    throw refuse("the bucket has no versioning, so it keeps no past; enable it for later mounts");
+  // A write would replace the version "null", and an older version would take its place in the view.
+  if (status !== "Enabled")
+    throw refuse("the bucket's versioning is suspended, so its past can change; enable it again");
+  if (asOfMs > nowMs + aheadMs) {
+    const [asOf, now] = [asOfMs, nowMs].map((ms) => new Date(ms).toISOString());
+    throw refuse(`${asOf} is in the future; the store's clock shows ${now}`);
+  }
+  const heads = versions
+    .filter(({ isDeleteMarker }) => !isDeleteMarker)
+    .map(({ key, pinnedVersion }) => bucket.head(key, operation, undefined, pinnedVersion));
+  const refusals = (await Promise.allSettled(heads)).flatMap((each) =>
+    each.status === "rejected" && isForbidden(each.reason) ? [each.reason] : [],
+  );
+  if (refusals.length > 0 && refusals.length === heads.length)
+    needs("s3:GetObjectVersion")(refusals[0]);
+  if (asOfMs + settleMs > nowMs) await sleep(asOfMs + settleMs - nowMs);
+}
+
+/** Wrong keys and a wrong clock have the status 403 too, but other names. */
+function isForbidden(thrown: unknown): thrown is WeirError {
+  if (!(thrown instanceof WeirError) || httpStatusOf(thrown.cause) !== 403) return false;
+  return ["AccessDenied", "Unknown", "403"].includes((thrown.cause as Error).name);
+}
+
+/** Returns a rejection handler that names the permission for a forbidden request. */
+function needs(permission: string) {
+  return (thrown: unknown): never => {
+    if (!isForbidden(thrown)) throw thrown;
+    const hint = `an as-of mount needs the permission ${permission}`;
+    throw new WeirError(thrown.code, `${thrown.message}; ${hint}`, { cause: thrown.cause });
+  };
+}

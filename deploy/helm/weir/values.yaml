@@ -166,6 +166,7 @@ datasets:
   #   team:
   #     allowedUris: ["s3://photos"]
   #     allowWorkerIdentity: false # lets Datasets without credentials use the workers' identity
+  #     allowAsOf: false # lets those Datasets read old versions too
   #     allowShared: false
   #     allowPin: false
   namespaces: {}

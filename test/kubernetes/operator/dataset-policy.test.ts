@@ -41,6 +41,7 @@ describe("The policy for Datasets", () => {
   const namespaces = {
     team: { ...lists, allowedOwners: ["7:8"] },
     trusted: { ...lists, allowWorkerIdentity: true, allowShared: true, allowPin: true },
+    archive: { ...lists, allowWorkerIdentity: true, allowAsOf: true },
     other: { allowedUris: ["s3://other"] },
     removed: null,
   };
@@ -124,6 +125,14 @@ describe("The policy for Datasets", () => {
     refuses("team", { options, shared: true }, /allowShared/);
     refuses("team", { options, pin: {} }, /allowPin/);
     for (const namespace of ["weir", "trusted"]) allows(namespace, { shared: true, pin: {} });
+  });
+
+  it("allows old versions with the team's own credentials, and otherwise on request", () => {
+    const asOf = "2026-03-01T14:30:00Z";
+    allows("team", { options, asOf });
+    refuses("trusted", { asOf }, /allowAsOf/);
+    for (const namespace of ["weir", "archive"]) allows(namespace, { asOf });
+    refuses("trusted", { options: { asOf } }, /"asOf" option/);
   });
 
   it("lets no option choose another server, queue, account or identity", () => {

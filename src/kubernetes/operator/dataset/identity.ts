@@ -14,6 +14,8 @@ export interface Identity {
   readonly name: string;
   readonly cluster: ClusterName;
   readonly uri: string;
+  /** The value of the mount option of that name. */
+  readonly asOf?: string;
   /** Applies to the mount, the token and the claim. */
   readonly readOnly: boolean;
   readonly owner: Owner;
@@ -30,8 +32,10 @@ export function identityOf({ metadata: { namespace, name }, spec }: Dataset): Id
   const cluster = { namespace: spec.clusterNamespace ?? namespace, name: spec.cluster };
   const uid = namespace === cluster.namespace ? clusterNamespaceUid : uidOf(namespace);
   const { uri, owner = { uid, gid: uid } } = spec;
-  const readOnly = spec.readOnly || spec.immutable === true;
-  return { namespace, name, cluster, uri, readOnly, owner };
+  const readOnly = spec.readOnly || spec.immutable === true || spec.asOf !== undefined;
+  // This must not throw. The mount is refused if Kubernetes has accepted an invalid time.
+  const time = spec.asOf !== undefined && { asOf: new Date(spec.asOf).toJSON() ?? spec.asOf };
+  return { namespace, name, cluster, uri, ...time, readOnly, owner };
 }
 
 /** Returns a namespace's own uid. Objects record it, so it must survive a new installation. */

@@ -1,6 +1,7 @@
 /** Mounts a Dataset's UFS in Weir, keeps its options current, and unmounts it without loss. */
 import { dirname } from "node:path/posix";
 import type { WeirClient } from "../../../client/client.ts";
+import { asOfOption } from "../../../lib/as-of.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
@@ -36,7 +37,10 @@ export async function findMount(
   dataset: Identity,
 ): Promise<MountInfo | undefined> {
   const mounts = await client.mounts.all();
-  return mounts.find(({ path, uri }) => path === pathOf(dataset) && uri === dataset.uri);
+  return mounts.find(
+    ({ path, uri, options }) =>
+      path === pathOf(dataset) && uri === dataset.uri && options[asOfOption] === dataset.asOf,
+  );
 }
 
 /**
@@ -49,13 +53,14 @@ export async function ensureMount(
   { options: chosen, version }: ChosenOptions,
 ): Promise<MountInfo> {
   const { resource, status } = pass;
-  const { immutable = false, shared } = resource.spec;
+  const { shared } = resource.spec;
   const dataset = identityOf(resource);
-  const { uri, readOnly, owner } = dataset;
+  const { uri, asOf, readOnly, owner } = dataset;
+  const immutable = resource.spec.immutable === true || asOf !== undefined;
   const path = pathOf(dataset);
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
   const ids = /^(s3|gs|az):/.test(uri) && { uid: String(owner.uid), gid: String(owner.gid) };
-  const options = { ...chosen, ...ids };
+  const options = { ...chosen, ...ids, ...(asOf !== undefined && { [asOfOption]: asOf }) };
   let mount = await findMount(client, dataset);
   if (mount === undefined) {
     await client.mkdir(dirname(path), { parents: true });

@@ -3,6 +3,7 @@
  * without these checks a Dataset could take any user's files or the workers' cloud identity. Pure.
  */
 import * as z from "zod";
+import { asOfOption } from "../../../lib/as-of.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { queueOption } from "../../../lib/s3-limits.ts";
 import { isUriWithin } from "../../../lib/ufs-uri.ts";
@@ -18,6 +19,7 @@ const rulesSchema = z.object({
   allowedEndpoints: list,
   allowedHdfsUsers: list,
   allowWorkerIdentity: flag,
+  allowAsOf: flag,
   allowShared: flag,
   allowPin: flag,
 });
@@ -37,14 +39,15 @@ export interface Access {
   /** HDFS believes this name without a password, even for its superuser. */
   readonly hdfsUser?: string | undefined;
   readonly usesWorkerIdentity?: boolean;
+  readonly isAsOf?: boolean;
   readonly isShared?: boolean;
   readonly isPinned?: boolean;
 }
 
 type Options = Readonly<Record<string, string | undefined>>;
 
-/** These would override the Dataset's `owner`, or select other credentials of the workers. */
-const reservedOptions = ["uid", "gid", "profile"];
+/** These would override the Dataset's `owner` or `asOf`, or select other credentials of the workers. */
+const reservedOptions = ["uid", "gid", asOfOption, "profile"];
 
 /** Reads the policy from the cluster's ConfigMap. A missing list allows nothing. */
 export function datasetPolicyOf(data: Options): DatasetPolicy {
@@ -55,7 +58,7 @@ export function datasetPolicyOf(data: Options): DatasetPolicy {
  * Returns the access that a Dataset asks for with the options from its spec and Secret.
  * @throws WeirError `NotPermitted` for an option that no policy can allow
  */
-export function accessOf({ uri, shared, pin }: DatasetSpec, options: Options): Access {
+export function accessOf({ uri, asOf, shared, pin }: DatasetSpec, options: Options): Access {
   const { account, region = "" } = options;
   // The region becomes a part of the host name.
   const refused = /^[\w-]*$/.test(region)
@@ -72,6 +75,7 @@ export function accessOf({ uri, shared, pin }: DatasetSpec, options: Options): A
     queue: options[queueOption],
     hdfsUser: /^s?webhdfs:/.test(uri) ? options["user"] : undefined,
     usesWorkerIdentity: !hasOwnIdentity(uri, options),
+    isAsOf: asOf !== undefined,
     isShared: shared,
     isPinned: pin !== undefined,
   };
@@ -108,7 +112,7 @@ export function refusalOf(
     );
   const rules = isTeam
     ? teamRulesOf(policy, namespace)
-    : { ...policy, allowWorkerIdentity: true, allowShared: true, allowPin: true };
+    : { ...policy, allowWorkerIdentity: true, allowAsOf: true, allowShared: true, allowPin: true };
   if (rules === undefined) return refuse(`use a Dataset in the namespace "${namespace}"`, section);
 
   // A team could create a symbolic link in its directory, and then mount that link.
@@ -116,7 +120,7 @@ export function refusalOf(
   const ids = `${owner.uid}:${owner.gid}`;
   const isEndpoint = (url: string | undefined) =>
     url === undefined || rules.allowedEndpoints.some((each) => isSameUrl(url, each));
-  const { hdfsUser, usesWorkerIdentity, isShared, isPinned } = access;
+  const { hdfsUser, usesWorkerIdentity, isAsOf, isShared, isPinned } = access;
   const checks: [setting: keyof Rules, action: string, isAllowed: boolean][] = [
     ["allowedUris", `mount ${uri}`, rules.allowedUris.some((each) => covers(uri, each))],
     ["allowedOwners", `use the owner "${ids}"`, rules.allowedOwners.includes(ids)],
@@ -133,6 +137,12 @@ export function refusalOf(
         ? "turn off the option confined"
         : "use the workers' identity instead of credentials from secretName",
       rules.allowWorkerIdentity || usesWorkerIdentity !== true,
+    ],
+    // With the team's own credentials, the bucket decides who may read old versions.
+    [
+      "allowAsOf",
+      "read old versions with the workers' identity",
+      rules.allowAsOf || isAsOf !== true || usesWorkerIdentity !== true,
     ],
     ["allowShared", "share the Dataset", rules.allowShared || isShared !== true],
     ["allowPin", "pin the Dataset", rules.allowPin || isPinned !== true],

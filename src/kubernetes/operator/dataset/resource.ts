@@ -17,6 +17,8 @@ export interface DatasetSpec {
   readonly secretName?: string;
   readonly readOnly: boolean;
   readonly immutable?: boolean;
+  /** An RFC 3339 time. */
+  readonly asOf?: string;
   readonly shared: boolean;
   readonly owner?: Owner;
   readonly preload?: { readonly pattern?: string; readonly bytesPerSecond?: number };

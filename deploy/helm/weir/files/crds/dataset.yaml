@@ -19,6 +19,7 @@ spec:
         - { name: Nodes, type: integer, jsonPath: .status.nodes }
         - { name: Cluster, type: string, jsonPath: .spec.cluster, priority: 1 }
         - { name: URI, type: string, jsonPath: .spec.uri, priority: 1 }
+        - { name: As-Of, type: string, jsonPath: .spec.asOf, priority: 1 }
         - { name: Age, type: date, jsonPath: .metadata.creationTimestamp }
       schema:
         openAPIV3Schema:
@@ -38,11 +39,13 @@ spec:
                 # A field's own rule does not run when the field is added or removed.
                 - rule: >-
                     has(self.clusterNamespace) == has(oldSelf.clusterNamespace) &&
-                    has(self.owner) == has(oldSelf.owner)
-                  message: clusterNamespace and owner cannot be changed; delete the Dataset and create it again
+                    has(self.owner) == has(oldSelf.owner) && has(self.asOf) == has(oldSelf.asOf)
+                  message: clusterNamespace, owner and asOf cannot be changed; delete the Dataset and create it again
                 # The claim's access mode is fixed.
                 - rule: self.readOnly || self.immutable == oldSelf.immutable
                   message: immutable can be changed only on a Dataset with readOnly
+                - rule: "!has(self.asOf) || self.uri.startsWith('s3://')"
+                  message: asOf needs a versioned S3 bucket
               properties:
                 cluster:
                   description: The name of the WeirCluster or Helm release.
@@ -92,6 +95,12 @@ spec:
                   description: Declares that the storage changes only before an explicit sync, so that pods can cache all its metadata. Implies readOnly.
                   type: boolean
                   default: false
+                asOf:
+                  description: Shows a versioned S3 bucket as it was at this time, such as 2026-03-01T14:30:00Z. Implies immutable.
+                  type: string
+                  format: date-time
+                  maxLength: 40
+                  x-kubernetes-validations: [*immutable]
                 shared:
                   description: Lets other Weir users in, as far as the files' modes allow.
                   type: boolean

@@ -1,5 +1,6 @@
 /** Converts mounts, write-back operations and conflicts to their JSON form. */
 import { withAbsolutePaths } from "../client/admin/writeback.ts";
+import { asOfOption } from "../lib/as-of.ts";
 import type { ConflictInfo } from "../rpc/protocol/conflicts.ts";
 import type { WritebackEntry } from "../rpc/protocol/master/storage.ts";
 import type { MountInfo } from "../rpc/protocol/namespace.ts";
@@ -10,9 +11,12 @@ import type { CacheSavings, Mount } from "./schemas/mounts.ts";
 import type { Conflict, WritebackOperation } from "./schemas/writeback.ts";
 
 export function mountOf(mount: MountInfo): Mount {
+  const { [asOfOption]: asOf, ...options } = mount.options;
   return {
     path: toApiPath(mount.path),
-    ...pick(mount, "id", "uri", "readOnly", "options", "writeLayer"),
+    ...pick(mount, "id", "uri", "readOnly", "writeLayer"),
+    options,
+    ...(asOf !== undefined && { asOf }),
     immutable: mount.immutable ?? false,
     shared: mount.shared ?? true,
     pendingWriteback: mount.pendingOps ?? 0,

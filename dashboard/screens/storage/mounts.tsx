@@ -5,7 +5,7 @@ import { Name, PathLink } from "../../components/names.tsx";
 import { Badge, Loaded, Notice } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { Savings } from "./savings.tsx";
-import { formatDuration, plural } from "../../lib/format.ts";
+import { formatDuration, formatTime, plural } from "../../lib/format.ts";
 import { printable } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 
@@ -18,8 +18,7 @@ const columns: Column<Mount>[] = [
   },
   {
     title: "Access",
-    cell: ({ immutable, readOnly, shared }) =>
-      `${immutable ? "Immutable" : readOnly ? "Read-only" : "Read-write"}${shared ? "" : ", private"}`,
+    cell: (mount) => `${accessOf(mount)}${mount.shared ? "" : ", private"}`,
   },
   {
     title: "Write-back",
@@ -32,6 +31,11 @@ const columns: Column<Mount>[] = [
       unhealthy.length > 0 ? <Badge tone="bad">Failing</Badge> : <Badge tone="good">Healthy</Badge>,
   },
 ];
+
+function accessOf({ asOf, immutable, readOnly }: Mount): string {
+  if (asOf !== undefined) return `As of ${formatTime(asOf)}`;
+  return immutable ? "Immutable" : readOnly ? "Read-only" : "Read-write";
+}
 
 export function Mounts() {
   const list = useApi<MountList>("/mounts");

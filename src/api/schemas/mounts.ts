@@ -17,6 +17,7 @@ export const mount = z.object({
   path: shownPath,
   ...shownUfs,
   immutable: z.boolean().describe("A data set: read-only, and changed only by an explicit sync"),
+  asOf: z.string().optional().describe("The time at which it shows its bucket, in ISO 8601"),
   shared: z.boolean().describe("If false, only its owner and admins have access"),
   pendingWriteback: count.describe("Queued and running write-back operations"),
   unhealthy: z
@@ -69,7 +70,16 @@ export const newMount = z.strictObject({
   uri: uri.optional(),
   ...givenUfs,
   immutable: mount.shape.immutable.default(false),
-  shared: mount.shape.shared.default(true),
+  asOf: z.iso
+    .datetime({ offset: true, error: "expected a time with a zone, such as 2026-03-01T14:30:00Z" })
+    .optional()
+    .describe("Show a versioned S3 bucket as it was at this time. Implies `immutable`."),
+  shared: z
+    .boolean()
+    .optional()
+    .describe(
+      "If false, only its owner and admins have access. Default: true, but false with `asOf`.",
+    ),
   overlap: overlap.default(false),
   layers: z
     .array(z.strictObject({ name: z.string(), uri, ...givenUfs }))

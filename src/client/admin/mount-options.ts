@@ -1,4 +1,6 @@
 /** User-facing mount options and their conversion to master commands. */
+import { asOfOption } from "../../lib/as-of.ts";
+import { WeirError } from "../../lib/errors.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 
 export interface MountOptions {
@@ -9,10 +11,18 @@ export interface MountOptions {
    * can cache all of it. Implies `readOnly`. Default: false.
    */
   readonly immutable?: boolean;
+  /**
+   * Show a versioned S3 bucket as it was at this time, by the store's clock. Implies `immutable`, and
+   * cannot be changed later. `MountInfo.options.asOf` reports it. Default: the live bucket.
+   */
+  readonly asOf?: Date | undefined;
   /** UFS-specific options. Credentials among them cannot be read back. Default: none. */
   readonly options?: Readonly<Record<string, string>>;
-  /** If false, only `owner` and the superuser can access the mount. Default: true. */
-  readonly shared?: boolean;
+  /**
+   * If false, only `owner` and the superuser can access the mount. Default: true, but false with
+   * `asOf`, because old versions carry old permissions.
+   */
+  readonly shared?: boolean | undefined;
   /** Owner of a mount that is not shared. Default: the caller. */
   readonly owner?: { readonly uid: number; readonly gid: number };
   /**
@@ -72,10 +82,22 @@ export interface LayerChange {
 type Fields = Omit<CommandOf<"mount">, "kind" | "parent" | "name">;
 
 export function mountFields(uri: string, mountOptions: MountOptions): Fields {
-  const { readOnly = false, immutable, options = {}, shared, owner, overlap } = mountOptions;
-  const changes = immutable === true ? { readOnly: true, immutable } : { readOnly };
-  const access = shared === false && { shared, ...(owner && { owner }) };
+  const { readOnly = false, asOf, owner, overlap } = mountOptions;
+  const options = { ...mountOptions.options, ...(asOf && { [asOfOption]: isoTimeOf(asOf) }) };
+  const isPast = asOfOption in options;
+  const immutable = isPast || mountOptions.immutable === true;
+  const changes = immutable ? { readOnly: true, immutable } : { readOnly };
+  const { shared = !isPast } = mountOptions;
+  const access = shared ? isPast && { shared } : { shared, ...(owner && { owner }) };
   return { uri, ...changes, options, ...access, ...(overlap === true && { overlap }) };
+}
+
+function isoTimeOf(time: Date): string {
+  if (time instanceof Date && !Number.isNaN(time.getTime())) return time.toISOString();
+  throw new WeirError(
+    "InvalidArgument",
+    `Cannot mount as of "${String(time)}": expected a valid Date`,
+  );
 }
 
 export function unionFields({ layers, writeLayer, ...mountOptions }: UnionOptions): Fields {

@@ -16,6 +16,7 @@ import {
   ufsSpecOf,
   ufsSpecOfCommand,
 } from "../state/mounts/layers.ts";
+import { validateSameTime } from "../state/mounts/as-of.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LocalDisks } from "../../rpc/protocol/disks.ts";
 import { type Leader, runListing } from "./disk-workers.ts";
@@ -50,7 +51,7 @@ export function ufsToCheck(reader: StateReader, command: Command): CheckedUfs | 
     withoutRateLimits(ufsSpecOf(mount)),
   );
   const becomesWritable = mount.readOnly && !after.readOnly;
-  if (validateLayers(after) !== undefined) return undefined;
+  if ((validateSameTime(mount, after) ?? validateLayers(after)) !== undefined) return undefined;
   if (command.acceptDisks === true) return after;
   if (isSame && !becomesWritable) return undefined;
   return mount.disks === undefined ? after : { ...after, disks: mount.disks };

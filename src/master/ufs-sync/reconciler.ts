@@ -9,6 +9,7 @@
  * 3. A page rejected as stale, because of a concurrent change through Weir, is listed again.
  * 4. A sync of a loaded directory that finds no difference proposes nothing (freshness.ts).
  * 5. A response never undoes that to a later request (response-order.ts).
+ * 6. In an as-of mount, nothing changes once it is loaded, and a loaded directory gains no names.
  */
 import pMap from "p-map";
 import { backoffMs } from "../../lib/backoff.ts";
@@ -26,6 +27,7 @@ import { abortable } from "../runtime/signals.ts";
 import { arrivalKey, baseKey, inodeKey } from "../state/core/keys.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, mountOf, primaryLinkOf } from "../state/core/queries.ts";
+import { isInAsOfMount } from "../state/mounts/as-of.ts";
 import { isInDataSet } from "../state/mounts/data-sets.ts";
 import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
 import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
@@ -120,6 +122,7 @@ export class Reconciler {
   async list(run: SyncRun, signal: AbortSignal, fetched?: Listing): Promise<SyncEnd> {
     const { reader, freshness, flights, lister, order } = this.#options;
     const { directory, startedAtMs } = run;
+    if (this.#isFinal(directory)) return "whole";
     let { after } = run;
     let retries = 0;
     const syncPage = async (): Promise<SyncEnd | undefined> => {
@@ -195,6 +198,11 @@ export class Reconciler {
     if (isStale) return undefined;
     if (withSelf) freshness.noteRights(directory, startedAtMs, listing.self);
     return { upTo: listing.upTo, digest };
+  }
+
+  #isFinal(directory: InodeId): boolean {
+    const { reader } = this.#options;
+    return inodeOf(reader, directory)?.loaded === true && isInAsOfMount(reader, directory);
   }
 
   /**
@@ -297,6 +305,7 @@ export class Reconciler {
   async #one(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
     // A UFS would find Weir's hidden files, which its listings omit.
     if (name !== "" && (!isValidName(name) || name.startsWith(temporaryPrefix))) return "known";
+    if (this.#isFinal(run.directory)) return "known";
     const { order } = this.#options;
     const request = { only: name, hint: run.hint, withSelf: run.withSelf };
     for (let retries = 0; ; retries++) {
@@ -445,13 +454,14 @@ export class Reconciler {
     const difference: Difference = { entries: [], missing: [] };
     const inexact: string[] = [];
     const guessed: string[] = [];
+    const addsOnly = run.addsOnly === true || isInAsOfMount(reader, run.directory);
     await reader.readAhead(
       known.flatMap(({ name, child }) => [inodeKey(child), baseKey(run.directory, name)]),
     );
     for (const { name, child } of known) {
       let entry = listed.get(name);
       const isHidden = entry?.kind === "directory" && inodeOf(reader, child)?.kind === "file";
-      if (run.addsOnly === true && !isHidden) {
+      if (addsOnly && !isHidden) {
         listed.delete(name);
         continue;
       }
@@ -591,8 +601,10 @@ export class Reconciler {
   ): Promise<boolean> {
     const { reader, order } = this.#options;
     const { directory, startedAtMs, counts } = run;
-    const { hasMarker, self } = listing;
+    const { hasMarker } = listing;
     const known = inodeOf(reader, directory);
+    const hasFinalRights = known?.attributesPending !== true && isInAsOfMount(reader, directory);
+    const self = hasFinalRights ? undefined : listing.self;
     const hasSameMarker = hasMarker === undefined || hasMarker === known?.hasMarker;
     const isSame =
       hasSameMarker && !(known && self && showsOtherRights(reader, known, known.link, self));

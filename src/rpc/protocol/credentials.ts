@@ -1,6 +1,7 @@
 /**
  * Protects credentials in UFS options: encrypts them at rest and redacts them in journal output.
  */
+import { asOfOption } from "../../lib/as-of.ts";
 import type { ClusterSecret } from "../../lib/config/cluster-secret.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
@@ -31,6 +32,7 @@ const shownOptions: ReadonlySet<string> = new Set([
   "sseKmsKeyId",
   "storageClass",
   queueOption,
+  asOfOption,
   "attributes",
   "uid",
   "gid",

@@ -3,6 +3,7 @@ import { type Command, InvalidArgumentError, Option } from "commander";
 import type { Mount } from "../../../api/schemas/mounts.ts";
 import { mountOf } from "../../../api/storage.ts";
 import type { MountChanges } from "../../../client/admin/mount-options.ts";
+import { expectedTime, parseTimeMs } from "../../../lib/as-of.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { withPaths } from "../../attempt.ts";
@@ -25,6 +26,8 @@ interface UfsFlags {
 interface MountFlags extends CommonOptions, UfsFlags {
   readonly readOnly?: true;
   readonly immutable?: true;
+  readonly asOf?: Date;
+  readonly shared?: true;
   readonly private?: true;
   readonly overlap?: true;
   readonly layer?: Record<string, string>;
@@ -54,6 +57,7 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
       [
         "mount /data file:///srv/data --read-only",
         "mount /images s3://training/images --immutable",
+        "mount /images-march s3://training/images --as-of 2026-03-01T14:30:00Z",
         "mount /photos s3://photos --option endpoint=http://127.0.0.1:7480 --option-file photos.options",
         "mount /photos s3://photos --option accessKey=@env:ACCESS_KEY --option secretKey=@env:SECRET_KEY",
         "mount /open s3://public-data --read-only --option anonymous=true",
@@ -74,6 +78,17 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
     .option("--read-only", "Reject all changes under the mount")
     .option("--immutable", immutableHelp)
     .option(
+      "--as-of <time>",
+      'Show a versioned S3 bucket as it was, as a private data set: a date, an ISO 8601 time (local without a zone), "2h ago" or now',
+      parseTime,
+    )
+    .addOption(
+      new Option(
+        "--shared",
+        "With --as-of, allow access to all users, subject to the file permissions of that time",
+      ).conflicts("private"),
+    )
+    .option(
       "--private",
       "Allow access only to you and the superuser (default: file permissions apply)",
     )
@@ -87,8 +102,9 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
       return withPaths(context, options, ["mount", source, "at", path], async (client, output) => {
         const immutable = options.immutable === true;
         const readOnly = immutable || options.readOnly === true;
-        const shared = options.private !== true;
-        const rights = { readOnly, immutable, shared, overlap: options.overlap === true };
+        const { asOf } = options;
+        const shared = options.private ? false : options.shared;
+        const rights = { readOnly, immutable, asOf, shared, overlap: options.overlap === true };
         const given = ufsOptions(context, options.option ?? {}, options.optionFile);
         if ((uri === undefined) === (options.layer === undefined)) {
           throw new WeirError(
@@ -109,7 +125,8 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
           await client.mounts.add(parsePath(path), uri, { ...rights, options: given });
         }
         const mount = output.json && mountOf(await client.mounts.get(parsePath(path)));
-        printResult(output, mount, () => `Mounted ${source} at ${path}`);
+        const time = asOf === undefined ? "" : ` as of ${asOf.toISOString()}`;
+        printResult(output, mount, () => `Mounted ${source}${time} at ${path}`);
       });
     });
   withUfsOptions(
@@ -245,8 +262,9 @@ function mountsText(mounts: readonly Mount[], problems: readonly Problem[]): str
   );
 }
 
-function accessText({ immutable, readOnly, shared }: Mount): string {
-  const changes = immutable ? "immutable" : readOnly ? "read-only" : "read-write";
+function accessText({ asOf, immutable, readOnly, shared }: Mount): string {
+  const live = immutable ? "immutable" : readOnly ? "read-only" : "read-write";
+  const changes = asOf === undefined ? live : `as of ${asOf}`;
   return shared ? changes : `${changes}, private`;
 }
 
@@ -278,6 +296,12 @@ function withUfsOptions(command: Command): Command {
       "--option-file <file>",
       "Read key=value options from a file, which hides secrets from ps",
     );
+}
+
+function parseTime(text: string): Date {
+  const timeMs = parseTimeMs(text, Date.now());
+  if (timeMs === undefined) throw new InvalidArgumentError(`expected ${expectedTime}`);
+  return new Date(timeMs);
 }
 
 function collectNames(name: string, before: readonly string[] = []): readonly string[] {

@@ -63,9 +63,10 @@ export function mountRoutes(api: Api, { quorum }: Gateway): void {
         const expected = 'expected either "uri", or "layers" with an optional "writeLayer"';
         throw new WeirError("InvalidArgument", `Cannot mount at "${path}": ${expected}`);
       }
+      const options = { ...body, asOf: body.asOf === undefined ? undefined : new Date(body.asOf) };
       const adding = layers
-        ? mounts.addUnion(path, { ...body, layers })
-        : mounts.add(path, uri!, body);
+        ? mounts.addUnion(path, { ...options, layers })
+        : mounts.add(path, uri!, options);
       if (!(await isAccepted(reply, adding))) return reply;
       return reply.code(201).send(mountOf(await mounts.get(path)));
     },

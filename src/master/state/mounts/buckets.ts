@@ -1,4 +1,5 @@
 /** Finds the object stores behind a mount or a file. */
+import { unpinFingerprint } from "../../../lib/pinned-fingerprints.ts";
 import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, Mount } from "../core/model.ts";
@@ -36,6 +37,6 @@ export function bucketHolding(
 export function ufsEtagOf(reader: PointReader, file: Inode): string | undefined {
   if (file.source === undefined || file.persistedVersion !== file.version) return undefined;
   const bucket = bucketHolding(reader, file);
-  const { fingerprint } = file.source;
+  const { fingerprint } = unpinFingerprint(file.source.fingerprint);
   return bucket && fingerprint.slice(bucket.name === undefined ? 0 : bucket.name.length + 1);
 }

@@ -2,9 +2,11 @@
  * Commands for cluster bootstrap and the mount table.
  *
  * Invariants
- * 1. A writable mount shares no UFS object with another mount, unless `--overlap` was given.
+ * 1. A writable mount shares no UFS object with another mount, unless `--overlap` was given
+ *    or the other mount shows the past.
  * 2. The root of a private mount grants no permissions to its group or to others.
  */
+import { isAsOf } from "../../../lib/as-of.ts";
 import {
   type InodeId,
   type MountId,
@@ -78,6 +80,7 @@ import {
   ufsSpecAfter,
   ufsSpecOfCommand,
 } from "./layers.ts";
+import { validateSameTime } from "./as-of.ts";
 import { disksWith } from "./disks.ts";
 import { privateMode } from "./private-mounts.ts";
 import { moveToRemoved } from "../tree-ops/removal.ts";
@@ -153,7 +156,8 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
   if (command.overlap !== true) requireNoOverlap(context, spec);
   const id = allocateId(context, "Mount") as MountId;
   const above = defaultRootRights(context, parent, covered && inodeOf(context.state, covered));
-  const isPrivate = command.shared === false;
+  // Old versions carry old permissions, which may have been revoked since.
+  const isPrivate = !(command.shared ?? !isAsOf(spec));
   const { uid, gid } = isPrivate ? (command.owner ?? superuser) : above;
   const root = createInode(
     context,
@@ -190,6 +194,8 @@ export function mount(context: Context, command: CommandOf<"mount">): ResultOf<"
 
 /** Returns the value of `Mount.immutable`. */
 function requireReadOnlyIf(immutable: boolean | undefined, spec: UfsSpec): true | undefined {
+  if (isAsOf(spec) && immutable !== true)
+    refuse("InvalidArgument", "an as-of mount is always read-only and immutable");
   if (immutable !== true) return undefined;
   if (!spec.readOnly) refuse("InvalidArgument", "an immutable mount cannot be writable");
   return true;
@@ -229,7 +235,9 @@ export function updateMount(context: Context, command: CommandOf<"updateMount">)
     refuse("InvalidArgument", `"${mount.uri}" is not a union mount and has no layers`);
   }
   const spec = ufsSpecAfter(mount, command);
-  requireValid(validateLayers(spec) ?? validateEncryption(mount, spec));
+  requireValid(
+    validateSameTime(mount, spec) ?? validateLayers(spec) ?? validateEncryption(mount, spec),
+  );
   const immutable = requireReadOnlyIf(command.immutable ?? mount.immutable, spec);
   if (spec.readOnly && !mount.readOnly) requireNoPendingWrites(context, mount);
   if (command.overlap !== true && widensAccess(spec, mount)) {

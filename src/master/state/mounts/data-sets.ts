@@ -16,6 +16,7 @@ import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { inodeOf, mountOf, pathOf } from "../core/queries.ts";
+import { isInAsOfMount } from "./as-of.ts";
 
 /** Returns the root of the data set that an inode belongs to, if any. */
 export function dataSetOf(
@@ -60,6 +61,8 @@ export function withDataSets<T extends Page>(reader: PointReader, wasLoaded: boo
 
 /** Returns the error for reading a file of a data set whose object was changed or deleted. */
 export function changedInDataSet(reader: PointReader, file: InodeId): WeirError {
-  const reason = 'it has changed in the UFS of an immutable mount; run "weir fs sync" on it';
+  const reason = isInAsOfMount(reader, file)
+    ? "its version has expired, or was deleted from the bucket"
+    : 'it has changed in the UFS of an immutable mount; run "weir fs sync" on it';
   return new WeirError("Conflict", `Cannot read ${quoted(pathOf(reader, file) ?? "")}: ${reason}`);
 }

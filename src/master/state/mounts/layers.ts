@@ -2,12 +2,14 @@
  * Updates, validates and compares the UFS settings of mounts and of union mount layers. The
  * functions have no side effects, so the leader can also use them to check a command in advance.
  */
+import { isAsOf } from "../../../lib/as-of.ts";
 import { encryptHiddenOption } from "../../../lib/reserved-names.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { Mount } from "../core/model.ts";
 import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
 import { validateRateLimits } from "../../../lib/ufs-rate-limits.ts";
+import { validateAsOf } from "./as-of.ts";
 
 /** The UFS settings of a mount. */
 export type UfsSpec = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;
@@ -76,6 +78,8 @@ export function validateEncryption(before: UfsSpec, after: UfsSpec): string | un
 /** Returns an error message if the UFS settings are invalid. */
 export function validateLayers(spec: UfsSpec): string | undefined {
   const { uri, readOnly, options, layers, writeLayer } = spec;
+  const asOfError = validateAsOf(spec);
+  if (asOfError !== undefined) return asOfError;
   if (layers === undefined) return validateUri(uri, readOnly) ?? validateRateLimits(options);
   if (layers.length < 2 || layers.length > maxLayers) {
     return `it has ${layers.length} layers, expected 2 to ${maxLayers}`;
@@ -155,7 +159,8 @@ export function overlapWithin(spec: UfsSpec): string | undefined {
 }
 
 function overlapOfTwo(one: SingleUfs, other: SingleUfs): string | undefined {
-  if (one.readOnly && other.readOnly) return undefined;
+  // No write changes the past.
+  if ((one.readOnly && other.readOnly) || isAsOf(one) || isAsOf(other)) return undefined;
   const place = normalizedUfsLocation(one.uri, one.options);
   const otherPlace = normalizedUfsLocation(other.uri, other.options);
   if (place === otherPlace) {

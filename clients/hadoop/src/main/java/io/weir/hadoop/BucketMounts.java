@@ -135,8 +135,9 @@ final class BucketMounts {
       options = info.getAsJsonObject("options");
       String uri = info.get("uri").getAsString() + "/";
       String root = "s3://" + bucket + "/";
-      // A union shows other files than the bucket has, and may write elsewhere.
-      boolean isOwn = uri.startsWith(root) && !info.has("layers") && isOnSameStore();
+      // A union or an as-of mount shows other files than the bucket has.
+      boolean isLive = !info.has("layers") && !info.has("asOf");
+      boolean isOwn = uri.startsWith(root) && isLive && isOnSameStore();
       prefix = isOwn ? withSlashes(uri.substring(root.length())) : null;
     }
 

@@ -1,13 +1,16 @@
-/** Converts the runs of a job, and their differences, to their JSON form. */
-import { metricsOf, type RunDifferences } from "../client/lineage/history/diff.ts";
-import type { RunInfo } from "../rpc/protocol/lineage/history.ts";
+/** Converts checkouts, tags and the differences between runs to their JSON form. */
+import type { RunDifferences } from "../client/lineage/history/diff.ts";
+import type { Checkout, Tagged } from "../client/lineage/history/runs.ts";
+import { summaryOf } from "../client/lineage/history/summaries.ts";
 import { toApiPath } from "./paths.ts";
-import type { LineageRun, RunDiff } from "./schemas/history.ts";
+import type { CheckoutResult, RunDiff, TagResult } from "./schemas/history.ts";
 
-export function runOf({ id, name, argv, params, run, outputs, source }: RunInfo): LineageRun {
-  const { finishedAtMs, durationMs, tags } = run;
-  const values = { argv: [...argv], params, metrics: metricsOf(run), tags: [...tags] };
-  return { id, name, finishedAtMs, durationMs, ...values, outputs, restoredFrom: source };
+export function checkoutOf({ run, steps, warnings }: Checkout): CheckoutResult {
+  return { finished: true, run: summaryOf(run), steps: [...steps], warnings: [...warnings] };
+}
+
+export function taggedOf({ run, kept, warnings }: Tagged): TagResult {
+  return { ...summaryOf(run), kept: kept.map(({ id }) => id), warnings: [...warnings] };
 }
 
 /** @param options.showsEnvironment Include the values of variables, which may be secrets. */
@@ -15,12 +18,13 @@ export function diffOf(found: RunDifferences, { showsEnvironment = false } = {})
   const files = (side: RunDifferences["inputs"]) =>
     side.map(({ path, change }) => ({ path: toApiPath(path), change }));
   const variables = found.environment.map(({ name, ...values }) => ({
-    name: `env.${name}`,
+    name,
     ...(showsEnvironment && values),
   }));
   return {
     from: found.from,
     to: found.to,
+    upstream: [...found.upstream],
     code: [...found.code],
     parameters: [...found.parameters, ...variables],
     inputs: files(found.inputs),

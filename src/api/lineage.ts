@@ -23,7 +23,7 @@ export function jobOf(lineage: LineageInfo): LineageJob {
     ...pick(job, "timeoutMs", "captureStdout", "directory", "cpuMillis", "memoryBytes"),
     ...pick(job, "params", "keepRuns", "keepMs"),
     metrics: job.metrics && toApiPath(job.metrics),
-    restoredFrom: lineage.history?.source,
+    restoredFrom: lineage.history?.original ?? lineage.history?.source,
     shell: job.shell ?? false,
     deterministic: job.deterministic ?? true,
     labels: job.labels ?? {},

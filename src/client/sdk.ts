@@ -57,8 +57,10 @@ export type {
   MountOptions,
   UnionOptions,
 } from "./admin/mount-options.ts";
-import { metricsOf, type RunDifferences } from "./lineage/history/diff.ts";
-import type { Metrics, RunInfo } from "../rpc/protocol/lineage/history.ts";
+import type { RunDifferences } from "./lineage/history/diff.ts";
+import { type RunOrder, sortRuns } from "./lineage/history/parameters.ts";
+import type { Checkout } from "./lineage/history/runs.ts";
+import { type RunSummary, summariesOf, summaryOf } from "./lineage/history/summaries.ts";
 export type { JobFreshness, LogEntry, Problem, ReadLogOptions, RecoveryWait, ReproStep };
 
 export type { FileRange };
@@ -167,14 +169,7 @@ export interface LineageOptions {
   readonly force?: boolean | undefined;
 }
 
-/** A version of a job that succeeded. `source` is the run whose outputs it copied, if any. */
-export interface Run extends Omit<RunInfo, "run"> {
-  /** Milliseconds since 1970. */
-  readonly finishedAtMs: number;
-  readonly durationMs: number;
-  readonly tags: readonly string[];
-  readonly metrics: Metrics;
-}
+export type Run = RunSummary;
 
 /** Selects jobs together with their upstream jobs. Default: all jobs. */
 export interface JobSelection {
@@ -655,19 +650,19 @@ export class Weir {
   }
 
   /**
-   * Returns the runs of a job, newest first, given its id, its name or the path of an output.
-   * @throws WeirError `NotFound`
+   * Returns the runs of a job, by default newest first, given its id, its name or an output's path.
+   * @throws WeirError `NotFound`; `InvalidArgument` if no run has the value to sort by
    */
-  async lineageRuns(job: number | string): Promise<Run[]> {
+  async lineageRuns(job: number | string, order: RunOrder = {}): Promise<Run[]> {
     const { runs, jobs } = this.#client;
     const isPath = typeof job === "string" && job.startsWith("/");
     const found = isPath ? runs.ofPath(fromText(job)) : runs.of(await jobs.resolve(job));
-    return (await found).map(decodeRun);
+    return sortRuns(summariesOf(await found), order);
   }
 
   /**
-   * Compares two runs, given by id or tag. Without `to`, compares an earlier run with its job's
-   * latest, and the latest with the one before it.
+   * Compares two runs, given by id or tag, and their upstream runs. Without `to`, compares a run
+   * with its job's current one, and the current one with the one that it replaced.
    * @throws WeirError `NotFound`
    */
   async diffRuns(from: number | string, to?: number | string): Promise<RunDifferences> {
@@ -676,22 +671,34 @@ export class Weir {
   }
 
   /**
-   * Puts the outputs of a run, given by id or tag, back at their paths. Returns the job's latest run.
-   * @throws WeirError `NotFound` if they are no longer kept; `AlreadyExists` if that would replace
+   * Puts the outputs of a run, given by id or tag, back at their paths. Begins with its upstream
+   * runs, unless `only` is set.
+   * @throws WeirError `NotFound` if outputs cannot be restored; `AlreadyExists` if that would replace
    *   other content, unless `force` is set
    */
-  checkoutRun(run: number | string, options: { readonly force?: boolean } = {}): Promise<Run> {
-    return this.#client.runs.checkout(run, options).then(decodeRun);
+  async checkoutRun(
+    run: number | string,
+    options: { readonly force?: boolean; readonly only?: boolean } = {},
+  ): Promise<Omit<Checkout, "run"> & { readonly run: Run }> {
+    const done = await this.#client.runs.checkout(run, options);
+    return { ...done, run: summaryOf(done.run) };
   }
 
-  /** Keeps a run and its outputs until `untagRun`. @throws WeirError `NotFound`, `AlreadyExists` */
-  tagRun(run: number | string, tag: string): Promise<Run> {
-    return this.#client.runs.tag(run, tag).then(decodeRun);
+  /**
+   * Keeps a run and its outputs until `untagRun`, and its upstream runs unless `only` is set.
+   * @throws WeirError `NotFound`, `AlreadyExists`
+   */
+  async tagRun(
+    run: number | string,
+    tag: string,
+    options: { readonly only?: boolean } = {},
+  ): Promise<Run> {
+    return summaryOf((await this.#client.runs.tag(run, tag, options)).run);
   }
 
   /** @throws WeirError `NotFound` */
   untagRun(tag: string): Promise<Run> {
-    return this.#client.runs.untag(tag).then(decodeRun);
+    return this.#client.runs.untag(tag).then(summaryOf);
   }
 
   /** Returns the jobs upstream and downstream of a file, in dependency order. */
@@ -790,11 +797,6 @@ async function definitionOf({
 /** Converts the paths in a response from latin1 strings of bytes to text. */
 function decodePaths<T extends { readonly path: string }>(items: readonly T[]): T[] {
   return items.map((item) => ({ ...item, path: toText(item.path) }));
-}
-
-function decodeRun({ run, ...info }: RunInfo): Run {
-  const { finishedAtMs, durationMs, tags } = run;
-  return { ...info, finishedAtMs, durationMs, tags, metrics: metricsOf(run) };
 }
 
 function decodeLineage(lineage: LineageInfo): LineageInfo {

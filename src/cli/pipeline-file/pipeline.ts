@@ -73,6 +73,7 @@ const jobSchema = options.extend({
   in: paths.default([]),
   out: paths.refine((made) => made.length > 0, expectedPaths),
   metrics: path.optional(),
+  params: oneOrMore(z.string()).default([]),
   run: z.union(
     [z.string().min(1), z.array(plain.transform(String)).min(1)],
     "expected a shell command, such as sort {in} > {out}, or a list of a program and its arguments",
@@ -161,7 +162,8 @@ function expand(
       const checked = check(jobSchema, withDefaultOutput(definition), ["jobs", key]);
       if (checked === undefined) return [];
       const found = jobOf({ key, name: prefix + name }, checked, defaults);
-      return { ...found, job: { ...found.job, params: template.paramsOf(body) } };
+      const uses = { defaults: top.defaults, listed: checked.params, place: ["jobs", key] };
+      return { ...found, job: { ...found.job, params: template.paramsOf(body, uses) } };
     }),
   );
   return { jobs, errors: [...template.errors, ...errors] };

@@ -1,4 +1,5 @@
 /** Substitutes `${params.NAME}` and `${item}` in a pipeline file, and expands `foreach`. */
+import { isPlainValue } from "../../client/lineage/history/parameters.ts";
 
 /** A path of keys into the YAML document. */
 export type Place = readonly PropertyKey[];
@@ -92,21 +93,28 @@ export class Template {
   }
 
   /**
-   * Returns the parameters to which a job's definition refers, if any. Leaves out `env`, whose
-   * values may be secrets, and `foreach`, which concerns the other jobs of the loop too.
+   * Returns the parameters to which a job's definition and the defaults refer, and those that it
+   * lists, if any. A value in `env` may be a secret, so it counts only if it is a number or boolean.
+   * Leaves out `foreach`, which concerns the other jobs of the loop too.
    */
-  paramsOf(definition: unknown): Record<string, string> | undefined {
-    const text = JSON.stringify({ ...(definition as Scope), env: undefined, foreach: undefined });
-    const used = [...text.matchAll(reference)].flatMap(([found, path = ""]) => {
-      if (!path.startsWith("params.")) return [];
-      const value = this.#fillText(found, [], {});
-      return [
-        [
-          path.slice("params.".length),
-          typeof value === "string" ? value : JSON.stringify(value),
-        ] as const,
-      ];
-    });
+  paramsOf(
+    definition: unknown,
+    { defaults, listed, place }: { defaults: unknown; listed: readonly string[]; place: Place },
+  ): Record<string, string> | undefined {
+    const usedIn = (part: unknown) =>
+      [...JSON.stringify(part).matchAll(reference)].flatMap(([found, path = ""]) => {
+        if (!path.startsWith("params.")) return [];
+        const value = this.#fillText(found, place, {});
+        const text = typeof value === "string" ? value : JSON.stringify(value);
+        return [[path.slice("params.".length), text] as const];
+      });
+    const { env: sharedEnv, ...shared } = isScope(defaults) ? defaults : ({} as Scope);
+    const { env, ...own } = definition as Scope;
+    const used = [
+      ...usedIn({ ...shared, ...own, foreach: undefined }),
+      ...usedIn([sharedEnv, env]).filter(([, value]) => isPlainValue(value)),
+      ...usedIn(listed.map((name) => `\${params.${name}}`)),
+    ];
     return used.length === 0 ? undefined : Object.fromEntries(used);
   }
 

@@ -63,6 +63,28 @@ export async function describeExisting(
   return pMap(found, describe, { concurrency });
 }
 
+/**
+ * Returns the path of a file at these outputs that no job produced and that differs from a result.
+ * @param hashesOf Returns the hashes of the result's files by path. Called only if needed.
+ */
+export async function firstForeignFile(
+  files: FileReader,
+  outputs: readonly string[],
+  hashesOf: () => Promise<ReadonlyMap<string, string | undefined>>,
+): Promise<string | undefined> {
+  let hashes: ReadonlyMap<string, string | undefined> | undefined;
+  const syncs = (await listOutputs(files, outputs, [])).map((each) => each !== undefined);
+  for (const output of syncs.includes(true) ? await listOutputs(files, outputs, syncs) : []) {
+    for (const [below, { kind }] of output?.entries ?? []) {
+      if (kind !== "file") continue;
+      const path = output!.path + below;
+      const hash = (hashes ??= await hashesOf()).get(path);
+      if (hash === undefined || hash !== (await hashOf(files.readFile(path)))) return path;
+    }
+  }
+  return undefined;
+}
+
 /** Lists the entries of each output that belong to no job, within one limit for all outputs. */
 function listOutputs(files: FileReader, outputs: readonly string[], syncs: readonly boolean[]) {
   const visited = new Set<FileStatus["inode"]>();

@@ -19,13 +19,18 @@ import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lin
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
 import { declareInput, selectorOf } from "./inputs.ts";
-import { describeExisting, type FileReader } from "./existing-outputs.ts";
+import { describeExisting, type FileReader, firstForeignFile } from "./existing-outputs.ts";
 import type { Watch } from "./logs/watch.ts";
 import { parseOutput, placeOutput, requireRecordable } from "./outputs.ts";
 import { placeholdersOf } from "./trace-placeholders.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
-import { definitionOf, type JobDefinition, recipeOf } from "./incremental-runs/definition.ts";
+import {
+  declaredPath,
+  definitionOf,
+  type JobDefinition,
+  recipeOf,
+} from "./incremental-runs/definition.ts";
 
 /** The longest deadline of one call. A wait for jobs, which may run longer, repeats the call. */
 export const jobsTimeoutMs = 24 * 3_600_000;
@@ -72,6 +77,20 @@ export class Lineages {
   ): Promise<(ExistingOutput | undefined)[]> {
     const known = recorded?.outputs.map(({ existing }) => existing) ?? [];
     return describeExisting(this.#asOwnerOf(recorded).#files, outputs, { force, known });
+  }
+
+  /**
+   * Returns the path of a file that a checkout of `run` could replace only by force. Directories
+   * are checked only if `whole` names a version that has the run's outputs, and thus its manifest.
+   */
+  foreignFile(run: LineageInfo, whole: LineageId | undefined): Promise<string | undefined> {
+    const outputs = run.outputs.filter(({ kind }) => kind === undefined || whole !== undefined);
+    return firstForeignFile(this.#asOwnerOf(run).#files, outputs.map(declaredPath), async () => {
+      const hashes = new Map<string, string | undefined>();
+      for await (const { path, hash } of whole === undefined ? outputs : this.manifest(whole))
+        hashes.set(path, hash);
+      return hashes;
+    });
   }
 
   /** A job's owner decides where its output paths lead, so they must not get an admin's rights. */

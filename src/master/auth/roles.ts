@@ -94,6 +94,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   lineages: viewers,
   lineageManifest: viewers,
   lineageRuns: viewers,
+  findRuns: viewers,
   inspectRun: viewers,
   findRunTag: viewers,
   lineageCode: viewers,

@@ -70,10 +70,27 @@ export class OutputCleanup {
     if (current === undefined || run === undefined) return true;
     const { historyRuns, historyAgeMs } = this.#policy;
     const { keepRuns = historyRuns, keepMs = historyAgeMs } = lineageOf(reader, current)!.job;
-    if (nowMs - (run.replacedAtMs ?? nowMs) >= keepMs) return true;
-    const newer = runs.filter(
-      (each) => each > id && each !== current && tagsOf(lineageOf(reader, each)!).length === 0,
-    );
-    return newer.length >= keepRuns;
+    const { source, original = id } = record.history!;
+    // A copy has proved that its source was whole, and one kept set of these outputs is enough.
+    const copied = source && lineageOf(reader, source);
+    const isSame = copied && (copied.history?.original ?? source) === original;
+    if (isSame && keptOutputsOf(reader, copied).length === copied.outputs.length) return true;
+    // Both limits count from the last time that these outputs, or a copy of them, were replaced.
+    let { replacedAtMs = nowMs } = run;
+    const newer = new Set<LineageId>();
+    for (const each of runs.filter((each) => each > id && each !== current)) {
+      const { history } = lineageOf(reader, each)!;
+      const other = history?.original ?? each;
+      if (other === original) {
+        replacedAtMs = history?.run?.replacedAtMs ?? replacedAtMs;
+        newer.clear();
+      } else if (!this.#isTagged(each) && !this.#isTagged(other)) newer.add(other);
+    }
+    newer.delete(lineageOf(reader, current)!.history?.original ?? current);
+    return nowMs - replacedAtMs >= keepMs || newer.size >= keepRuns;
+  }
+
+  #isTagged(id: LineageId): boolean {
+    return tagsOf(lineageOf(this.#reader, id) ?? {}).length > 0;
   }
 }

@@ -1,6 +1,10 @@
 /** `weir lineage log`, `diff`, `checkout` and `tag`: the earlier runs of a job. */
-import { diffOf, runOf } from "../../../api/history.ts";
+import { InvalidArgumentError } from "commander";
+import { checkoutOf, diffOf, taggedOf } from "../../../api/history.ts";
 import type { LineageRun, RunDiff } from "../../../api/schemas/history.ts";
+import { type RunOrder, sortRuns } from "../../../client/lineage/history/parameters.ts";
+import { labelOf } from "../../../client/lineage/history/upstream.ts";
+import { summariesOf, summaryOf } from "../../../client/lineage/history/summaries.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { durationText } from "../../../lib/units.ts";
 import { type AddCommand, type CliContext, type CommonOptions, withClient } from "../../context.ts";
@@ -10,25 +14,41 @@ import { withProgress } from "../../progress/progress.ts";
 
 /** Limit on the columns for parameters, and on those for metrics. `--json` has them all. */
 const maxColumns = 6;
+const maxCellLength = 40;
+
+interface ChangeOptions extends CommonOptions {
+  readonly only?: true;
+  readonly force?: true;
+  readonly delete?: true;
+}
 
 export function registerHistory(command: AddCommand, context: CliContext): void {
-  command("log <path|job>", "List the runs of a job, with their parameters and metrics", [
-    "log /model",
-    "log train",
-  ]).action((subject: string, options: CommonOptions) =>
-    withClient(context, options, async (client, output) => {
-      const found = /^(\/|weir:\/\/)/.test(subject)
-        ? await client.runs.ofPath(parsePath(subject))
-        : await client.runs.of(await client.jobs.resolve(subject));
-      const runs = found.map(runOf);
-      printResult(output, runs, () =>
-        runs.length === 0 ? "The job has not run yet" : logTable(runs),
-      );
-    }),
-  );
+  const warn = (warnings: readonly string[]) => {
+    for (const warning of warnings) context.stderr.write(`weir: warning: ${printable(warning)}\n`);
+  };
+  command(
+    "log <path|job>",
+    "List the runs of a job, with their metrics and the parameters of all upstream runs",
+    ["log /model", "log evaluate --sort accuracy", "log train --sort loss --ascending --limit 1"],
+  )
+    .option("--sort <name>", "Sort by a metric or parameter, largest first")
+    .option("--ascending", "List the smallest or oldest first")
+    .option("--limit <n>", "List only the first n runs", parseLimit)
+    .action((subject: string, options: CommonOptions & RunOrder) =>
+      withClient(context, options, async (client, output) => {
+        const found = /^(\/|weir:\/\/)/.test(subject)
+          ? await client.runs.ofPath(parsePath(subject))
+          : await client.runs.of(await client.jobs.resolve(subject));
+        const all = summariesOf(found, { showsNumbers: true });
+        const runs = sortRuns(all, options);
+        printResult(output, runs, () =>
+          runs.length === 0 ? "The job has not run yet" : logTable(runs, { ...options, all }),
+        );
+      }),
+    );
   command(
     "diff <run> [run]",
-    "Compare the code, parameters, files and metrics of two runs; by default, with the latest run",
+    "Compare the code, parameters, files and metrics of two runs and their upstream runs; by default, with the current run",
     ["diff 3 7", "diff baseline", "diff train"],
   ).action((from: string, to: string | undefined, options: CommonOptions) =>
     withClient(context, options, async (client, output) => {
@@ -36,51 +56,59 @@ export function registerHistory(command: AddCommand, context: CliContext): void 
       printResult(output, diff, () => diffText(diff));
     }),
   );
-  command("checkout <run>", "Put the outputs of a run, by id or tag, back at their paths", [
-    "checkout 3",
-    "checkout baseline --force",
-  ])
+  command(
+    "checkout <run>",
+    "Put the outputs of a run, by id or tag, and of its upstream runs back at their paths",
+    ["checkout 3", "checkout baseline --force", "checkout 3 --only"],
+  )
     .option("--force", "Replace files that the job did not produce, or that were modified since")
-    .action((run: string, options: CommonOptions & { readonly force?: true }) =>
+    .option("--only", "Leave the upstream jobs as they are")
+    .action((run: string, options: ChangeOptions) =>
       withClient(context, options, async (client, output) => {
-        const now = await withProgress(context, options, { label: "Restoring" }, () =>
-          client.runs.checkout(run, { force: options.force }),
+        const done = await withProgress(context, options, { label: "Restoring" }, () =>
+          client.runs.checkout(run, options),
         );
-        printResult(output, runOf(now), () => `Checked out ${run}; the latest run is ${now.id}`);
+        const lines = done.steps.map(({ id, job, result }) =>
+          result === "restored"
+            ? `Checked out run ${id} of ${job}`
+            : `Run ${id} of ${job} is already in place`,
+        );
+        printResult(output, checkoutOf(done), () => printable(lines.join("\n")));
+        if (!output.json) warn(done.warnings);
       }),
     );
-  command("tag <run> [name]", "Name a run, and keep its outputs until the tag is deleted", [
-    "tag 3 baseline",
-    "tag train best",
-    "tag --delete baseline",
-  ])
+  command(
+    "tag <run> [name]",
+    "Name a run, and keep its outputs and those of its upstream runs until the tag is deleted",
+    ["tag 3 baseline", "tag train best --only", "tag --delete baseline"],
+  )
+    .option("--only", "Do not keep the upstream runs")
     .option("--delete", "Delete the tag; the run may be omitted")
-    .action((run: string, name: string | undefined, options: CommonOptions & { delete?: true }) =>
+    .action((run: string, name: string | undefined, options: ChangeOptions) =>
       withClient(context, options, async (client, output) => {
         if (options.delete === true) {
-          const untagged = runOf(await client.runs.untag(name ?? run, run));
-          printResult(output, untagged, () => `Deleted the tag of run ${untagged.id}`);
+          const untagged = summaryOf(await client.runs.untag(name ?? run, run));
+          printResult(output, untagged, () => `Deleted the tag ${name ?? run}`);
           return;
         }
         if (name === undefined) throw new WeirError("InvalidArgument", "expected a run and a name");
-        const tagged = await withProgress(context, options, { label: "Tagging" }, async () =>
-          runOf(await client.runs.tag(run, name)),
+        const done = await withProgress(context, options, { label: "Tagging" }, () =>
+          client.runs.tag(run, name, options),
         );
-        printResult(
-          output,
-          tagged,
-          () => `Tagged run ${tagged.id} as ${name}${warnings[tagged.outputs]}`,
-        );
+        const lines = [
+          ...done.kept.map((each) => `Kept upstream run ${each.id} of ${labelOf(each)}`),
+          `Tagged run ${done.run.id} of ${labelOf(done.run)} as ${name}`,
+        ];
+        printResult(output, taggedOf(done), () => printable(lines.join("\n")));
+        if (!output.json) warn(done.warnings);
       }),
     );
 }
 
-const warnings = {
-  kept: "",
-  current: ". Its outputs are kept only if they are unchanged when the next run replaces them",
-  partial: ". Only some of its outputs are kept",
-  gone: ". Its outputs are no longer kept",
-} as const;
+function parseLimit(text: string): number {
+  if (/^[1-9]\d{0,8}$/.test(text)) return Number(text);
+  throw new InvalidArgumentError("Expected a number of runs, 1 or more.");
+}
 
 type Value = LineageRun["metrics"][string] | undefined;
 
@@ -94,28 +122,50 @@ function printable(text: string): string {
   return text.replace(/[^\P{Cc}\n\t]/gu, "?");
 }
 
-export function logTable(runs: readonly LineageRun[]): string {
-  const keysOf = (field: "params" | "metrics") =>
-    [...new Set(runs.flatMap((run) => Object.keys(run[field])))].slice(0, maxColumns);
-  const [params, metrics] = [keysOf("params"), keysOf("metrics")];
+/** @param options.all The job's whole history, which decides the columns. */
+export function logTable(
+  runs: readonly LineageRun[],
+  { sort, all = runs }: { readonly sort?: string | undefined; all?: readonly LineageRun[] } = {},
+): string {
+  const cellOf = (run: LineageRun, field: "params" | "metrics", key: string) =>
+    valueText(Object.hasOwn(run[field], key) ? run[field][key] : undefined);
+  // The sorted column comes first, and then those that tell the runs apart.
+  const keysOf = (field: "params" | "metrics") => {
+    const differs = (key: string) => new Set(all.map((run) => cellOf(run, field, key))).size > 1;
+    const keys = [...new Set(all.flatMap((run) => Object.keys(run[field])))];
+    const sorted = keys.filter((key) => sort === key || sort === `${field}.${key}`);
+    return [...new Set([...sorted, ...keys.filter(differs), ...keys])];
+  };
+  const keys = (["metrics", "params"] as const).map((field) =>
+    keysOf(field).map((key) => ({ field, key })),
+  );
+  const columns = keys.flatMap((each) => each.slice(0, maxColumns));
   const text = table(
-    ["RUN", "FINISHED", "DURATION", "OUTPUTS", "TAGS", ...params, ...metrics],
+    ["RUN", "FINISHED", "DURATION", "OUTPUTS", "TAGS", ...columns.map(({ key }) => key)],
     runs.map((run) => [
       run.id,
       new Date(run.finishedAtMs).toISOString().replace(/\.\d+/, ""),
-      run.restoredFrom === undefined ? durationText(run.durationMs) : `copy of ${run.restoredFrom}`,
+      durationText(run.durationMs),
       run.outputs,
-      run.tags.join(",") || "-",
-      ...params.map((key) => valueText(run.params[key])),
-      ...metrics.map((key) => valueText(run.metrics[key])),
+      [...run.tags, ...run.keptFor.map((tag) => `(${tag})`)].join(",") || "-",
+      ...columns.map(({ field, key }) => shortened(cellOf(run, field, key))),
     ]),
   );
-  return printable(text);
+  const hidden = keys.flat().length - columns.length;
+  return printable(hidden === 0 ? text : `${text.trimEnd()}\n${hidden} more in --json`);
+}
+
+function shortened(text: string): string {
+  const line = [...text.replace(/\s+/g, " ")];
+  return line.length > maxCellLength
+    ? `${line.slice(0, maxCellLength - 1).join("")}…`
+    : line.join("");
 }
 
 export function diffText({
   from,
   to,
+  upstream,
   code,
   parameters,
   inputs,
@@ -133,6 +183,10 @@ export function diffText({
     all.map(({ path, change }) => [kind, change, path]),
   );
   const sections = [
+    ...section(
+      ["UPSTREAM JOB", ...runs],
+      upstream.map((each) => [each.name, valueText(each.from), valueText(each.to)]),
+    ),
     ...section(
       ["PARAMETER", ...runs],
       parameters.map((each) => [each.name, valueText(each.from), valueText(each.to)]),

@@ -1,8 +1,9 @@
 /** `weir lineage`: manages the recorded jobs, from which lost files are recomputed. */
 import { type Command, Option } from "commander";
 import { attemptsOf, jobOf } from "../../../api/lineage.ts";
+import { type RunSummary, summaryOf } from "../../../client/lineage/history/summaries.ts";
 import { declaredPath, warningsOf } from "../../../client/lineage/incremental-runs/definition.ts";
-import { WeirError } from "../../../lib/errors.ts";
+import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import { plainText } from "../../../lib/job-output.ts";
 import type { Job, LineageInfo, RecoveryBound } from "../../../rpc/protocol/namespace.ts";
 import {
@@ -75,9 +76,11 @@ export function registerLineage(program: Command, context: CliContext): void {
           const found = await client.lineages.get(id);
           // The values may be secrets, so only this command prints them, and the REST API never.
           const { environment } = found.job;
-          const value = { ...jobOf(found), ...attemptsOf(found), environment };
+          const traced = await client.runs.get(id).catch(undefinedOn("NotFound"));
+          const run = traced && summaryOf(traced);
+          const value = { ...jobOf(found), ...attemptsOf(found), environment, run };
           const state = output.json ? undefined : (await client.jobs.states([id])).get(id);
-          printResult(output, value, () => lineageSheet(found, state));
+          printResult(output, value, () => lineageSheet(found, state, run));
         } else await listFiles({ client, context, output }, id, options);
       }),
     );
@@ -115,9 +118,10 @@ export function registerLineage(program: Command, context: CliContext): void {
       withClient(context, options, async (client, output) => {
         const id = await client.jobs.resolve(job);
         const cascade = options.cascade === true;
-        const removed = await withProgress(context, options, { label: "Removing" }, () =>
-          client.lineages.delete(id, { cascade }),
-        );
+        const removed = await withProgress(context, options, { label: "Removing" }, async () => [
+          ...(await client.runs.removeCopies(id)),
+          ...(await client.lineages.delete(id, { cascade })),
+        ]);
         printResult(output, { ids: removed }, () => `Removed lineage ${removed.join(", ")}`);
       }),
     );
@@ -169,12 +173,17 @@ export function printLineage(output: Output, lineage: LineageInfo, text?: string
   printResult(output, value, () => text ?? lineageSheet(lineage));
 }
 
-export function lineageSheet(lineage: LineageInfo, state: string = lineage.state): string {
+export function lineageSheet(
+  lineage: LineageInfo,
+  state: string = lineage.state,
+  run?: RunSummary,
+): string {
   const head = sheet([
     ["lineage", lineage.id],
     ["state", state],
     ...warningsOf(lineage).map((warning) => ["warning", warning] as const),
     ...versionRows(lineage),
+    ...(run === undefined ? [] : runRows(run)),
     ["owner", lineage.owner.isAdmin ? "admin" : `uid ${lineage.owner.uid}`],
     ["job", lineage.job.argv.join(" ")],
     ...jobRows(lineage.job),
@@ -210,11 +219,31 @@ function versionRows({ id, name, replaces, replacedBy, diverged, history }: Line
   if (name !== undefined) rows.push(["name", name]);
   if (replaces !== undefined) rows.push(["replaces", replaces]);
   if (replacedBy !== undefined) rows.push(["next version", replacedBy]);
-  if (history?.source !== undefined) rows.push(["copy of run", history.source]);
-  for (const tag of history?.run?.tags ?? []) rows.push(["tag", tag]);
+  const original = history?.original ?? history?.source;
+  if (original !== undefined) rows.push(["copy of run", original]);
   if (diverged !== undefined)
     rows.push(["rerun", `gave a different result; keep it with weir lineage accept ${id}`]);
   return rows;
+}
+
+/** Returns display rows for the run that a version is or copies. */
+function runRows({ finishedAtMs, durationMs, tags, keptFor, upstream, ...run }: RunSummary) {
+  const rows = (title: string, values: readonly string[]) =>
+    values.map((value) => [title, value] as const);
+  const pairs = (values: object) => Object.entries(values).map((pair) => pair.join("="));
+  return [
+    ...rows("ran", [
+      `for ${durationText(durationMs)}, until ${new Date(finishedAtMs).toISOString()}`,
+    ]),
+    ...rows("tag", tags),
+    ...rows("kept for tag", keptFor),
+    ...rows(
+      "upstream",
+      upstream.map(({ id, job }) => `run ${id} of ${job}`),
+    ),
+    ...rows("parameter", pairs(run.params)),
+    ...rows("metric", pairs(run.metrics)),
+  ];
 }
 
 /** Returns display rows for the job's timeout and any optional settings. */

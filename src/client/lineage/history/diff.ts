@@ -1,9 +1,14 @@
-/** Compares two runs: their code, parameters, inputs, outputs and metrics. */
+/** Compares the code, parameters, files and metrics of two runs and of their upstream runs. */
 import { inflateSync } from "node:zlib";
 import { createTwoFilesPatch, FILE_HEADERS_ONLY } from "diff";
-import type { Metrics } from "../../../rpc/protocol/lineage/history.ts";
+import pMap from "p-map";
+import { groupBy } from "../../../lib/collections/groups.ts";
+import type { LineageId } from "../../../lib/ids.ts";
+import type { Metrics, RunInfo } from "../../../rpc/protocol/lineage/history.ts";
 import { changedCode, type CodeFile } from "../../../rpc/protocol/lineage/job-code.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
+import { declaredParameters, qualified } from "./parameters.ts";
+import { labelOf, type TracedRun } from "./upstream.ts";
 
 export type Change = "added" | "removed" | "modified";
 
@@ -13,12 +18,15 @@ interface Difference<T> {
   readonly to: T | undefined;
 }
 
+/** The names of an upstream job's values begin with the job and a colon. */
 export interface RunDifferences {
   readonly from: number;
   readonly to: number;
+  /** The upstream jobs whose runs differ, in dependency order. */
+  readonly upstream: readonly Difference<number>[];
   readonly code: readonly { path: string; change: Change; patch: string | undefined }[];
   readonly parameters: readonly Difference<string>[];
-  /** The values may be secrets. */
+  /** Variables, named `env.NAME`. The values may be secrets. */
   readonly environment: readonly Difference<string>[];
   readonly inputs: readonly { path: string; change: Change }[];
   readonly outputs: readonly { path: string; change: Change }[];
@@ -27,35 +35,94 @@ export interface RunDifferences {
 }
 
 /** A run's record, and its code files with their content. */
-export interface RunWithCode extends LineageInfo {
+interface RunWithCode extends LineageInfo {
   readonly files: readonly CodeFile[];
 }
 
 const maxPatchedBytes = 512 * 1024;
 /** Time for all patches of one comparison. They are computed on the event loop. */
 const patchesMs = 1000;
+const concurrency = 8;
 
 export function metricsOf(run: { readonly metrics: string | undefined } | undefined): Metrics {
   return JSON.parse(run?.metrics ?? "{}") as Metrics;
 }
 
-export function differencesOf(from: RunWithCode, to: RunWithCode): RunDifferences {
-  const compare = <T>(valuesOf: (run: RunWithCode) => Readonly<Record<string, T>>) => {
-    const [before, after] = [from, to].map((run) => new Map(Object.entries(valuesOf(run))));
-    const names = [...new Set([...before!.keys(), ...after!.keys()])];
-    return names.map((name) => ({ name, from: before!.get(name), to: after!.get(name) }));
+/** @param load Returns a run's record and code. */
+export async function compareRuns(
+  from: TracedRun,
+  to: TracedRun,
+  load: (id: LineageId) => Promise<RunWithCode>,
+): Promise<RunDifferences> {
+  const jobs = new Map([...from.ancestors, ...to.ancestors].map((run) => [run.job, run]));
+  const [older, newer] = [from, to].map((run) => new Map(run.ancestors.map((at) => [at.job, at])));
+  const upstream = [...jobs]
+    .map(([job, run]) => ({ run, sides: [older!.get(job), newer!.get(job)] as const }))
+    .filter(({ sides }) => sides[0]?.id !== sides[1]?.id);
+  const pairs = await pMap(
+    [{ run: to, sides: [from, to] as const }, ...upstream],
+    async ({ run, sides: [before, after] }) => {
+      if (before === undefined || after === undefined) return [];
+      const [a, b] = await Promise.all([load(before.id), load(after.id)]);
+      return [{ run, before: { ...a, run: before.run }, after: { ...b, run: after.run } }];
+    },
+    { concurrency },
+  );
+  const endMs = performance.now() + patchesMs;
+  const parts = pairs.flat().map(({ run, before, after }) => ({
+    run,
+    ...differencesOf(before, after, endMs),
+  }));
+  const named = <T>(valuesOf: (part: (typeof parts)[number]) => Difference<T>[]) =>
+    parts.flatMap((part) =>
+      valuesOf(part).map((each) => ({ ...each, name: qualified(each.name, part.run, to) })),
+    );
+  // Several jobs may share a script or an input.
+  const byPath = <T extends { path: string }>(files: T[]) =>
+    [...groupBy(files, ({ path }) => path).values()].map((same) => same[0]!);
+  const [before, after] = declaredParameters([from, to]);
+  const declared = compareValues(before!, after!).filter(isChanged);
+  return {
+    from: from.id,
+    to: to.id,
+    upstream: upstream.map(({ run, sides }) => ({
+      name: labelOf(run),
+      from: sides[0]?.id,
+      to: sides[1]?.id,
+    })),
+    code: byPath(parts.flatMap(({ code }) => code)),
+    parameters: [
+      ...declared.map((each) => ({ ...each, name: `params.${each.name}` })),
+      ...named(({ settings }) => settings),
+    ],
+    environment: named(({ environment }) => environment),
+    inputs: byPath(parts.flatMap(({ inputs }) => inputs)),
+    outputs: byPath(parts.flatMap(({ outputs }) => outputs)),
+    metrics: named(({ metrics }) => metrics),
   };
-  const changed = <T>(valuesOf: (run: RunWithCode) => Readonly<Record<string, T>>) =>
-    compare(valuesOf).filter((each) => each.from !== each.to);
-  const changedFiles = (valuesOf: (run: RunWithCode) => (readonly [string, string])[]) =>
+}
+
+function compareValues<T>(...sides: Readonly<Record<string, T>>[]): Difference<T>[] {
+  const [before, after] = sides.map((values) => new Map(Object.entries(values)));
+  const names = [...new Set([...before!.keys(), ...after!.keys()])];
+  return names.map((name) => ({ name, from: before!.get(name), to: after!.get(name) }));
+}
+
+function isChanged({ from, to }: Difference<unknown>): boolean {
+  return from !== to;
+}
+
+type Side = RunWithCode & Pick<RunInfo, "run">;
+
+function differencesOf(from: Side, to: Side, endMs: number) {
+  const changed = <T>(valuesOf: (run: Side) => Readonly<Record<string, T>>) =>
+    compareValues(valuesOf(from), valuesOf(to)).filter(isChanged);
+  const changedFiles = (valuesOf: (run: Side) => (readonly [string, string])[]) =>
     changed((run) => Object.fromEntries(valuesOf(run))).map((each) => ({
       path: each.name,
       change: changeOf(each.from, each.to),
     }));
-  const endMs = performance.now() + patchesMs;
   return {
-    from: from.id,
-    to: to.id,
     code: changedCode(from.job.code, to.job.code).map((path) => {
       const [before, after] = [from, to].map(({ files }) =>
         files.find((each) => each.path === path),
@@ -66,13 +133,15 @@ export function differencesOf(from: RunWithCode, to: RunWithCode): RunDifference
         patch: patchOf(path, [before, after], endMs),
       };
     }),
-    parameters: changed(parametersOf),
-    environment: changed(({ job }) => ({ ...job.environment, WEIR_SOURCE_LINES: "" })),
+    settings: changed(settingsOf),
+    environment: changed(({ job }) => ({ ...job.environment, WEIR_SOURCE_LINES: "" })).map(
+      (each) => ({ ...each, name: `env.${each.name}` }),
+    ),
     inputs: changedFiles(({ inputs, history }) =>
       inputs.map(({ path }, index) => [path, history?.inputDigests?.[index] ?? ""]),
     ),
     outputs: changedFiles(({ outputs }) => outputs.map(({ path, hash = "" }) => [path, hash])),
-    metrics: compare(({ history }) => metricsOf(history?.run)),
+    metrics: compareValues(metricsOf(from.run), metricsOf(to.run)),
   };
 }
 
@@ -81,18 +150,17 @@ function changeOf(before: unknown, after: unknown): Change {
   return after === undefined ? "removed" : "modified";
 }
 
-function parametersOf({ job }: LineageInfo): Record<string, string> {
-  const { argv, shell, params = {}, directory, cpuMillis, memoryBytes, deterministic } = job;
+function settingsOf({ job }: LineageInfo): Record<string, string> {
+  const { argv, shell, directory, cpuMillis, memoryBytes, deterministic } = job;
   const words = argv.map((each) =>
     shell !== true && /\s|^$/.test(each) ? JSON.stringify(each) : each,
   );
   const settings = { command: words.join(" "), directory, cpuMillis, memoryBytes, deterministic };
-  return Object.fromEntries([
-    ...Object.entries(params).map(([key, value]) => [`params.${key}`, value] as const),
-    ...Object.entries(settings).flatMap(([key, value]) =>
+  return Object.fromEntries(
+    Object.entries(settings).flatMap(([key, value]) =>
       value === undefined || value === true ? [] : [[key, String(value)] as const],
     ),
-  ]);
+  );
 }
 
 function patchOf(path: string, files: readonly (CodeFile | undefined)[], endMs: number) {

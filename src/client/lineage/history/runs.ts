@@ -1,50 +1,88 @@
-/** Lists, compares, tags and checks out the runs of a job. A run is a version that succeeded. */
+/**
+ * Lists, compares, tags and checks out the runs of a job, each with the runs that led to it. A run
+ * is a version that succeeded, together with the later versions that only copied its outputs.
+ */
 import { pagesOf } from "../../../lib/collections/pages.ts";
-import { hasCode, undefinedOn, WeirError } from "../../../lib/errors.ts";
+import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
-import type { RunInfo } from "../../../rpc/protocol/lineage/history.ts";
+import { holderOf, type RunInfo } from "../../../rpc/protocol/lineage/history.ts";
+import { forceHint } from "../../../rpc/protocol/lineage/job-outputs.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { LineageInfo } from "../../../rpc/protocol/namespace.ts";
-import { fromText } from "../../path-names.ts";
+import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
 import { definitionOf } from "../incremental-runs/definition.ts";
 import { plainPath } from "../incremental-runs/producers.ts";
-import type { Lineages } from "../lineages.ts";
-import { differencesOf, type RunDifferences } from "./diff.ts";
+import { jobsTimeoutMs, type Lineages } from "../lineages.ts";
+import { compareRuns, type RunDifferences } from "./diff.ts";
+import { type TagOptions, Tags } from "./tags.ts";
+import { labelOf, trace, type TracedRun } from "./upstream.ts";
 
-/** The id or tag of a run, or the name of a job, which stands for its latest run. */
+/** The id or tag of a run, or the name of a job, which stands for its current run. */
 export type RunReference = number | string;
 
 export interface CheckoutOptions {
   /** Replaces files that the job did not produce, or that were modified since. */
   readonly force?: boolean | undefined;
-  /** Stops waiting. The checkout continues. */
+  /** Leaves the upstream jobs as they are. */
+  readonly only?: boolean | undefined;
+  /** Stops waiting. The present job's checkout continues, and a repeated call does the rest. */
   readonly signal?: AbortSignal | undefined;
+  /** Called as each run is in place. */
+  readonly onStep?: ((step: CheckoutStep) => void) | undefined;
+}
+
+export interface CheckoutStep {
+  readonly id: LineageId;
+  /** The job's name, or else the path of its first output. */
+  readonly job: string;
+  readonly result: "restored" | "unchanged";
+}
+
+export interface Checkout {
+  readonly run: TracedRun;
+  /** In dependency order. The last is the run itself. */
+  readonly steps: readonly CheckoutStep[];
+  /** The ways in which the files still differ from those that led to the run, as Unicode text. */
+  readonly warnings: readonly string[];
+}
+
+export interface Tagged {
+  readonly run: TracedRun;
+  /** The upstream runs that are kept with it, in dependency order. */
+  readonly kept: readonly RunInfo[];
+  readonly warnings: readonly string[];
 }
 
 export class Runs {
   readonly #paths: Paths;
   readonly #lineages: Lineages;
+  readonly #tags: Tags;
 
   constructor(paths: Paths, lineages: Lineages) {
     this.#paths = paths;
     this.#lineages = lineages;
+    this.#tags = new Tags({
+      paths,
+      lineages,
+      tagByCopy: (record, tag, signal) => this.#copy(record.id, record, { signal }, tag),
+    });
   }
 
   /** Returns the runs of the job of which `lineage` is a version, newest first. */
-  async of(lineage: LineageId): Promise<RunInfo[]> {
+  async of(lineage: LineageId): Promise<TracedRun[]> {
     const fetch = (before?: LineageId) =>
       this.#paths.read(masterApi.lineageRuns, { lineage, before });
     const all: RunInfo[] = [];
     for await (const { runs } of pagesOf(fetch, ({ next }) => next)) all.push(...runs);
-    return all;
+    return trace(this.#paths, all);
   }
 
   /**
    * Returns the runs of the job that produces a path, even if the file was removed or modified.
    * @throws WeirError `NotFound` if the caller can see no such job
    */
-  async ofPath(path: string): Promise<RunInfo[]> {
+  async ofPath(path: string): Promise<TracedRun[]> {
     const status = await this.#paths.stat(path).catch(undefinedOn("NotFound", "NotDirectory"));
     let id = status?.lineageId;
     if (id !== undefined) return this.of(id);
@@ -58,114 +96,179 @@ export class Runs {
     );
   }
 
-  /** @throws WeirError `NotFound` if there is no such run in a history that the caller may see */
-  async get(reference: RunReference): Promise<RunInfo> {
+  /**
+   * Returns a run. The id of a copy gives the run that it copied.
+   * @throws WeirError `NotFound` if there is no such run in a history that the caller may see
+   */
+  async get(reference: RunReference): Promise<TracedRun> {
     const text = String(reference);
-    let lineage = /^\d{1,15}$/.test(text) ? (Number(text) as LineageId) : await this.#tagged(text);
-    let run: RunInfo | undefined;
-    if (lineage === undefined) {
-      ({ lineage } = await this.#paths.read(masterApi.findLineage, { name: text, outputs: [] }));
-      [run] = lineage === undefined ? [] : await this.of(lineage);
-    } else {
-      const request = { lineage, before: (lineage + 1) as LineageId };
-      const { runs } = await this.#paths.read(masterApi.lineageRuns, request);
-      run = runs.find(({ id }) => id === lineage);
+    let id = /^\d{1,15}$/.test(text)
+      ? (Number(text) as LineageId)
+      : (await this.#tags.find(text)).lineage;
+    const isName = id === undefined;
+    id ??= (await this.#paths.read(masterApi.findLineage, { name: text, outputs: [] })).lineage;
+    if (id !== undefined) {
+      const { committed, replaces = id } = await this.#lineages.get(id);
+      const { job } = await this.#jobOf(id);
+      const links = [{ job, run: isName && committed !== true ? replaces : id }];
+      const { run } = (await this.#paths.read(masterApi.findRuns, { links })).found[0]!;
+      if (run !== undefined) return (await trace(this.#paths, [run]))[0]!;
     }
-    if (run !== undefined) return run;
     const reason = "expected the id or tag of a run, as in weir lineage log, or a job that has run";
     throw new WeirError("NotFound", `Cannot find the run "${fromText(text)}": ${reason}`);
   }
 
-  async #tagged(tag: string): Promise<LineageId | undefined> {
-    return (await this.#paths.read(masterApi.findRunTag, { tag })).lineage;
-  }
-
   /**
-   * Compares two runs. Without `to`, compares an earlier run with its job's latest, and the latest
-   * with the one before it.
+   * Compares two runs and their upstream runs. Without `to`, compares a run with its job's current
+   * one, and the current one with the one that it replaced.
    * @throws WeirError `NotFound`
    */
   async diff(from: RunReference, to?: RunReference): Promise<RunDifferences> {
-    const { id } = await this.get(from);
-    let pair = [id, to === undefined ? undefined : (await this.get(to)).id];
-    if (to === undefined) {
-      const [latest, previous] = await this.of(id);
-      pair = [latest?.id === id ? previous?.id : id, latest?.id];
+    const run = await this.get(from);
+    let [before, after] = [run, to === undefined ? undefined : await this.get(to)];
+    if (after === undefined) {
+      const lastUse = ({ versions }: RunInfo) => versions.at(-1)!.id;
+      const [current, previous] = (await this.of(run.id)).sort((a, b) => lastUse(b) - lastUse(a));
+      if (previous === undefined) {
+        throw new WeirError("NotFound", `Cannot compare run ${run.id}: its job has no other run`);
+      }
+      [before, after] = [current!.id === run.id ? previous : run, current!];
     }
-    const [before, after] = await Promise.all(
-      pair.map(async (lineage) => {
-        if (lineage === undefined) {
-          throw new WeirError("NotFound", `Cannot compare run ${id}: its job has no other run`);
-        }
-        const { files } = await this.#paths.read(masterApi.lineageCode, { lineage });
-        return { ...(await this.#lineages.get(lineage)), files };
-      }),
-    );
-    return differencesOf(before!, after!);
+    return compareRuns(before, after, async (lineage) => {
+      const { files } = await this.#paths.read(masterApi.lineageCode, { lineage });
+      return { ...(await this.#lineages.get(lineage)), files };
+    });
   }
 
   /**
-   * Puts a run's outputs back at their paths, and makes its definition the job's. That adds a run
-   * to the history, unless the outputs are there already. Waits until they are in the UFS, and
-   * returns the job's latest run.
-   * @throws WeirError `NotFound` if the outputs are no longer kept; `AlreadyExists` if other content
-   *   is in the way
+   * Puts the outputs of a run and its upstream runs back at their paths, in dependency order, and
+   * makes their definitions those of their jobs. Skips runs that are in place, so a call can be
+   * repeated after an interruption. Waits until the outputs are in the UFS.
+   * @throws WeirError `NotFound` if outputs cannot be restored; `AlreadyExists` if other content is
+   *   in the way
    */
-  async checkout(reference: RunReference, options: CheckoutOptions = {}): Promise<RunInfo> {
-    const { id } = await this.get(reference);
-    const newest = await this.#newest(id);
-    const isCopy = newest.history?.copies === "checkout" && newest.history.source === id;
-    if (isCopy && newest.committed !== true && newest.state === "running") {
-      return this.#finish(newest.id, options);
+  async checkout(reference: RunReference, options: CheckoutOptions = {}): Promise<Checkout> {
+    const run = await this.get(reference);
+    const all = [...(options.only === true ? [] : run.ancestors), run];
+    const steps: CheckoutStep[] = [];
+    const explained = (at: RunInfo) => (error: unknown) => {
+      throw checkoutError(error, { run, at, steps });
+    };
+    for (const each of all) await this.#requireRestorable(each, options).catch(explained(each));
+    for (const each of all) {
+      const result = await this.#restore(each, options).catch(explained(each));
+      steps.push({ id: each.id, job: labelOf(each), result });
+      options.onStep?.(steps.at(-1)!);
     }
-    const isInPlace = (isCopy || newest.id === id) && (await this.#isIntact(newest, options));
-    return isInPlace ? this.get(newest.id) : this.#copy(id, newest, options);
+    const now = await this.get(run.id);
+    const warnings = [...gapsOf(now)];
+    for (const each of now.ancestors.filter(({ outputs }) => outputs !== "current")) {
+      warnings.push(`"${labelOf(each)}" is not at run ${each.id}, which led to run ${run.id}`);
+    }
+    for (const each of all) warnings.push(...(await this.#changedInputs(each, options)));
+    return { run: now, steps, warnings };
+  }
+
+  /** Fails for the reasons that can be known before any job is changed. */
+  async #requireRestorable(run: RunInfo, { force }: CheckoutOptions): Promise<void> {
+    const record = await this.#lineages.get(run.id);
+    requireOutputsOrRerun(run, record);
+    if (force === true) return;
+    const whole = run.versions.find(({ outputs }) => outputs === "kept" || outputs === "current");
+    const path = await this.#lineages.foreignFile(record, whole?.id ?? run.twin);
+    if (path === undefined) return;
+    const reason = `"${path}" was not produced by this job, or was modified since; ${forceHint}`;
+    throw new WeirError("AlreadyExists", `Cannot check out run ${run.id}: ${reason}`);
+  }
+
+  /** Checks out one run. */
+  async #restore(run: RunInfo, options: CheckoutOptions): Promise<CheckoutStep["result"]> {
+    const newest = await this.#newest(run.id);
+    const isOwn = (id: LineageId | undefined) => run.versions.some((each) => each.id === id);
+    const isCopy = newest.history?.copies === "checkout" && isOwn(newest.history.original);
+    if (isCopy && newest.committed !== true && newest.state === "running") {
+      await this.#finish(newest.id, options);
+    } else if (isOwn(newest.id) && (await this.#isIntact(newest, options))) return "unchanged";
+    else await this.#copy(run.id, newest, options);
+    return "restored";
+  }
+
+  /** Describes the inputs that differ from those that a checked-out run read. */
+  async #changedInputs(run: RunInfo, { signal }: CheckoutOptions): Promise<string[]> {
+    const request = { lineage: (await this.#newest(run.id)).id, maxAgeMs: 0 };
+    const found = await this.#paths.masters
+      .call(masterApi.inputChanges, request, {
+        deadlineMs: jobsTimeoutMs,
+        idempotent: true,
+        signal,
+      })
+      // The checkout has succeeded, and `weir lineage status` explains unusable inputs.
+      .catch((error: unknown) => (hasCode(error, "Cancelled") ? Promise.reject(error) : undefined));
+    const inputs = new Set(found?.changes.map(({ input }) => toText(input)));
+    return [...inputs].map(
+      (input) => `"${input}" differs from the input that run ${run.id} of "${labelOf(run)}" read`,
+    );
   }
 
   /**
-   * Tags a run, which keeps its record and outputs until it is untagged. The outputs of a job's
-   * latest run are ordinary files that anything may change, so a copy takes their place.
-   * The tag appears only once the outputs are in the UFS and kept.
+   * Tags a run, which keeps its record and outputs, and those of its upstream runs, until it is
+   * untagged. The outputs of a job's current run are ordinary files that anything may change, so a
+   * copy takes their place. The tag appears only once all outputs are in the UFS and kept.
    * @throws WeirError `AlreadyExists` if another of the owner's runs has the tag; `NotFound` if an
-   *   output is gone or was changed; `NotEmpty` for the latest run of a job with a pending update;
+   *   output is gone or was changed; `NotEmpty` for the current run of a job with a pending update;
    *   `JobFailed` if the outputs cannot be copied or kept
    */
-  async tag(reference: RunReference, tag: string, signal?: AbortSignal): Promise<RunInfo> {
-    const { id } = await this.get(reference);
-    const operation = `Cannot tag run ${id}`;
-    const inspect = () => this.#paths.read(masterApi.inspectRun, { lineage: id });
-    for (;;) {
-      const { obstacle, unpersisted } = await inspect();
-      if (obstacle !== undefined) throw new WeirError("NotFound", `${operation}: ${obstacle}`);
-      if (unpersisted.length === 0) break;
-      await this.#lineages.persistFiles(unpersisted, signal);
-    }
-    const record = await this.#lineages.get(id);
-    if (record.isSuperseded === true) {
-      await this.#paths.execute({ kind: "tagRun", lineage: id, tag, isRemoved: false }, operation);
-    } else await this.#copy(id, record, { signal }, tag);
-    // An entry of a directory could be removed until the moment at which the directory was kept.
-    const { obstacle } = await inspect();
-    if (obstacle === undefined) return this.get(id);
-    await this.untag(tag, id);
-    throw new WeirError("NotFound", `${operation}: ${obstacle}`);
+  async tag(reference: RunReference, tag: string, options: TagOptions = {}): Promise<Tagged> {
+    const run = await this.get(reference);
+    const kept = await this.#tags.add(run, tag, options);
+    const warnings = options.only === true ? [] : gapsOf(run);
+    return { run: await this.get(run.id), kept, warnings };
   }
 
   /**
-   * Removes a tag. An admin must name the run to remove another user's tag.
+   * Removes a tag, and releases the upstream runs that it keeps. An admin must name the run to
+   * remove another user's tag. Returns the run that had the tag or, after an interrupted `tag`, the
+   * first upstream run.
    * @throws WeirError `NotFound`
    */
-  async untag(tag: string, reference?: RunReference): Promise<RunInfo> {
-    const { id } = await this.get(reference ?? tag);
-    const command = { kind: "tagRun", lineage: id, tag, isRemoved: true } as const;
-    await this.#paths.execute(command, `Cannot untag run ${id}`);
-    return this.get(id);
+  async untag(tag: string, reference?: RunReference): Promise<TracedRun> {
+    const run =
+      reference === undefined || reference === tag ? undefined : await this.get(reference);
+    const [id] = await this.#tags.remove(tag, run);
+    return this.get(id!);
+  }
+
+  /**
+   * Deletes the copies of a replaced run, so that none of them takes its place when it is deleted.
+   * Returns their ids.
+   * @throws WeirError `NotEmpty` if the run is tagged, or one of its copies is current
+   */
+  async removeCopies(id: LineageId): Promise<LineageId[]> {
+    const run = await this.get(id).catch(undefinedOn("NotFound"));
+    if (run?.id !== id || run.versions.length === 1) return [];
+    const [, ...copies] = run.versions;
+    const current = copies.find(({ outputs }) => outputs === "current");
+    const [tag] = run.run.tags.map((each) => holderOf(each) ?? each);
+    const refusal = (reason: string) =>
+      new WeirError("NotEmpty", `Cannot remove run ${id}: ${reason}`);
+    if (tag !== undefined) {
+      throw refusal(`a tag keeps it; remove the tag first, with weir lineage tag --delete ${tag}`);
+    }
+    if (current !== undefined) {
+      throw refusal(`it is current; to remove the whole job, use weir lineage rm ${current.id}`);
+    }
+    for (const copy of copies.toReversed()) await this.#lineages.delete(copy.id);
+    return copies.map((copy) => copy.id);
   }
 
   /** Returns the newest version of a run's job, which may not have run yet. */
   async #newest(id: LineageId): Promise<LineageInfo> {
-    const { newest } = await this.#paths.read(masterApi.lineageRuns, { lineage: id, before: id });
-    return this.#lineages.get(newest ?? id);
+    return this.#lineages.get((await this.#jobOf(id)).newest ?? id);
+  }
+
+  /** Returns the first and the newest version of a job, without any of its runs. */
+  #jobOf(lineage: LineageId) {
+    return this.#paths.read(masterApi.lineageRuns, { lineage, before: 0 as LineageId });
   }
 
   /** Returns whether a version's outputs are at their paths and readable. Recovers lost ones. */
@@ -196,7 +299,7 @@ export class Runs {
     return this.#finish(id, options);
   }
 
-  async #finish(id: LineageId, { signal }: CheckoutOptions): Promise<RunInfo> {
+  async #finish(id: LineageId, { signal }: CheckoutOptions): Promise<void> {
     try {
       await this.#lineages.run(id, signal);
     } catch (error) {
@@ -209,6 +312,42 @@ export class Runs {
     // The copy cannot be recomputed, so it is not safe until it is in the UFS.
     const { outputs } = await this.#lineages.get(id);
     for (const { path } of outputs) await this.#lineages.checkpoint(path);
-    return this.get(id);
   }
+}
+
+/** Refuses a run whose outputs are gone only if running it again could not bring them back. */
+function requireOutputsOrRerun({ id, outputs }: RunInfo, { job }: LineageInfo): void {
+  if (outputs === "current" || outputs === "kept" || job.deterministic !== false) return;
+  const hint = "Hint: to keep those of a run, use weir lineage tag";
+  const reason = `its outputs are no longer kept, and its job is not deterministic. ${hint}`;
+  throw new WeirError("NotFound", `Cannot check out run ${id}: ${reason}`);
+}
+
+/** Describes the upstream runs that a checkout or tag cannot cover. */
+function gapsOf({ id, dropped, shadowed }: TracedRun): string[] {
+  return [
+    ...dropped.map((each) => `run ${each} led to run ${id}, but is no longer in the history`),
+    ...shadowed.map(
+      (each) =>
+        `run ${each.id} of "${labelOf(each)}" is left out, because another run of that job also led to run ${id}`,
+    ),
+  ];
+}
+
+/** Adds to the error of a checkout where it stopped, and which runs it had restored. */
+function checkoutError(
+  cause: unknown,
+  { run, at, steps }: { run: RunInfo; at: RunInfo; steps: readonly CheckoutStep[] },
+): unknown {
+  const restored = steps.filter(({ result }) => result === "restored").map(({ id }) => id);
+  if (hasCode(cause, "Cancelled") || (at === run && restored.length === 0)) return cause;
+  const { code, message, outcome } = toWeirError(cause, "Cannot restore it");
+  const where =
+    at === run ? "" : ` with its upstream job "${fromText(labelOf(at))}" (--only leaves it out)`;
+  const done = restored.length === 0 ? "" : ` after restoring run ${restored.join(", ")}`;
+  const reason = message.charAt(0).toLowerCase() + message.slice(1);
+  return new WeirError(code, `Cannot check out run ${run.id}${where}${done}: ${reason}`, {
+    cause,
+    outcome,
+  });
 }

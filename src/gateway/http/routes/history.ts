@@ -1,8 +1,11 @@
 /** Routes for the earlier runs of jobs. Ordinary users see only their own. */
-import { diffOf, runOf } from "../../../api/history.ts";
+import { checkoutOf, diffOf, taggedOf } from "../../../api/history.ts";
 import { fromApiPath } from "../../../api/paths.ts";
 import * as schemas from "../../../api/schemas/history.ts";
 import { waitQuery } from "../../../api/schemas/lineage.ts";
+import { sortRuns } from "../../../client/lineage/history/parameters.ts";
+import type { CheckoutStep } from "../../../client/lineage/history/runs.ts";
+import { summariesOf, summaryOf } from "../../../client/lineage/history/summaries.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { Api } from "../api.ts";
 import { describeIn } from "./describe.ts";
@@ -13,11 +16,11 @@ const describe = describeIn("lineage");
 export function historyRoutes(api: Api): void {
   api.get(
     "/lineage/runs",
-    describe("listRuns", "List the runs of a job, newest first", {
+    describe("listRuns", "List the runs of a job, by default newest first", {
       querystring: schemas.runsQuery,
       response: { 200: schemas.lineageRuns },
     }),
-    async ({ client, query: { path, job } }) => {
+    async ({ client, query: { path, job, ...order } }) => {
       if ((path === undefined) === (job === undefined)) {
         throw new WeirError("InvalidArgument", 'Cannot list runs: expected either "path" or "job"');
       }
@@ -25,7 +28,7 @@ export function historyRoutes(api: Api): void {
         job === undefined
           ? await client.runs.ofPath(fromApiPath(path!))
           : await client.runs.of(await client.jobs.resolve(job));
-      return { runs: runs.map(runOf) };
+      return { runs: sortRuns(summariesOf(runs), order) };
     },
   );
 
@@ -35,7 +38,7 @@ export function historyRoutes(api: Api): void {
       params: schemas.runParams,
       response: { 200: schemas.lineageRun },
     }),
-    async ({ client, params }) => runOf(await client.runs.get(params.run)),
+    async ({ client, params }) => summaryOf(await client.runs.get(params.run)),
   );
 
   api.get(
@@ -50,27 +53,30 @@ export function historyRoutes(api: Api): void {
 
   api.post(
     "/lineage/runs/:run/checkout",
-    describe("checkoutRun", "Put a run's outputs back at their paths", {
+    describe("checkoutRun", "Put the outputs of a run and its upstream runs back at their paths", {
       params: schemas.runParams,
       querystring: waitQuery,
       body: schemas.checkoutRequest,
       response: { 200: schemas.checkoutResult },
     }),
-    async ({ client, params, query, body: { force } }, reply) => {
-      const run = await waitFor(reply, query.waitMs, (signal) =>
-        client.runs.checkout(params.run, { force, signal }),
+    async ({ client, params, query, body }, reply) => {
+      const steps: CheckoutStep[] = [];
+      const done = await waitFor(reply, query.waitMs, (signal) =>
+        client.runs.checkout(params.run, { ...body, signal, onStep: (step) => steps.push(step) }),
       );
-      return { finished: run !== undefined, run: run && runOf(run) };
+      return done === undefined ? { finished: false, steps, warnings: [] } : checkoutOf(done);
     },
   );
 
   api.put(
     "/lineage/runs/:run/tags/:tag",
-    describe("tagRun", "Tag a run, which keeps it until the tag is removed", {
+    describe("tagRun", "Tag a run, which keeps it and its upstream runs until the tag is removed", {
       params: schemas.tagParams,
-      response: { 200: schemas.lineageRun },
+      querystring: schemas.tagQuery,
+      response: { 200: schemas.tagResult },
     }),
-    async ({ client, params }) => runOf(await client.runs.tag(params.run, params.tag)),
+    async ({ client, params, query }) =>
+      taggedOf(await client.runs.tag(params.run, params.tag, query)),
   );
 
   api.delete(
@@ -79,6 +85,6 @@ export function historyRoutes(api: Api): void {
       params: schemas.tagParams,
       response: { 200: schemas.lineageRun },
     }),
-    async ({ client, params }) => runOf(await client.runs.untag(params.tag, params.run)),
+    async ({ client, params }) => summaryOf(await client.runs.untag(params.tag, params.run)),
   );
 }

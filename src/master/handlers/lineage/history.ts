@@ -1,17 +1,23 @@
 /** RPC handlers that list and inspect a job's runs, find a tag, and return a run's code. */
+import { decode } from "../../../lib/codec/schema.ts";
+import type { LineageId } from "../../../lib/ids.ts";
+import { holderOf, pageRuns } from "../../../rpc/protocol/lineage/history.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { uidOf } from "../../../rpc/protocol/namespace.ts";
 import { inspectRun } from "../../lineage/run-inspection.ts";
 import { maySee, viewerOf, visibleLineage } from "../../lineage/visibility.ts";
 import type { TimeSlice } from "../../runtime/time-slice.ts";
+import { runHoldRange } from "../../state/core/keys.ts";
+import { storedId } from "../../state/core/model.ts";
 import { lineageOf } from "../../state/core/queries.ts";
 import { codeFilesOf } from "../../state/job-code.ts";
-import { versionsOf } from "../../state/lineage/outputs.ts";
-import { runByTag, runInfoOf, runsOf } from "../../state/lineage/runs.ts";
+import { Experiments } from "../../state/lineage/experiments.ts";
+import { originOf, versionsOf } from "../../state/lineage/outputs.ts";
+import { runByTag } from "../../state/lineage/runs.ts";
 import { type MasterParts, type MasterServer, readBarrier } from "../context.ts";
 
-/** Runs per page. Each may have a long command and many metrics. */
-const pageRuns = 16;
+/** More holds than a tag can have: one for each upstream job. */
+const maxHolds = 100_000;
 
 export function serveHistory(server: MasterServer, parts: MasterParts, time: TimeSlice): void {
   const { metastore } = parts;
@@ -20,11 +26,30 @@ export function serveHistory(server: MasterServer, parts: MasterParts, time: Tim
     const { lineage, before = Number.MAX_SAFE_INTEGER, caller } = request;
     await readBarrier(parts, "linearizable", { signal });
     const record = visibleLineage(metastore, viewerOf(principal, caller), lineage);
-    const ids = runsOf(metastore, lineage, record).filter((id) => id < before);
+    const job = originOf(lineage, record);
+    const experiments = new Experiments(metastore, job);
+    const ids = experiments.ids.filter((id) => id < before);
     const page = ids.slice(-pageRuns).reverse();
-    const runs = page.flatMap((id) => runInfoOf(metastore, id) ?? []);
+    const runs = page.map((id) => experiments.describe(id)!);
     const { current, pending: newest = current } = versionsOf(metastore, lineage, record) ?? {};
-    return { runs, next: ids.length > pageRuns ? page.at(-1) : undefined, newest };
+    return { runs, next: ids.length > pageRuns ? page.at(-1) : undefined, newest, job };
+  });
+
+  server.handle(masterApi.findRuns, async ({ links, caller }, { signal, principal }) => {
+    await readBarrier(parts, "linearizable", { signal });
+    const viewer = viewerOf(principal, caller);
+    const found = [];
+    let last: { job: LineageId; experiments: Experiments } | undefined;
+    for (const { job, run } of links.slice(0, pageRuns)) {
+      if (last?.job !== job) {
+        await time.rest(signal);
+        last = { job, experiments: new Experiments(metastore, job) };
+      }
+      const { owner } = last.experiments;
+      const isVisible = owner !== undefined && maySee(viewer, { owner });
+      found.push({ run: isVisible ? last.experiments.describe(run) : undefined });
+    }
+    return { found };
   });
 
   server.handle(masterApi.inspectRun, async ({ lineage, caller }, { signal, principal }) => {
@@ -33,12 +58,20 @@ export function serveHistory(server: MasterServer, parts: MasterParts, time: Tim
     return inspectRun(metastore, lineage, record, () => time.rest(signal));
   });
 
-  server.handle(masterApi.findRunTag, async ({ tag, caller }, { signal, principal }) => {
+  server.handle(masterApi.findRunTag, async ({ tag, of, caller }, { signal, principal }) => {
     await readBarrier(parts, "linearizable", { signal });
-    const owner = { uid: uidOf(caller) ?? 0, isAdmin: caller === "superuser" };
-    const lineage = runByTag(metastore, owner, tag);
-    const record = lineage && lineageOf(metastore, lineage);
-    return { lineage: record && maySee(viewerOf(principal, caller), record) ? lineage : undefined };
+    const viewer = viewerOf(principal, caller);
+    const owner =
+      of === undefined
+        ? { uid: uidOf(caller) ?? 0, isAdmin: caller === "superuser" }
+        : visibleLineage(metastore, viewer, of).owner;
+    const rows = await metastore.iterate(runHoldRange(owner, tag), maxHolds);
+    const held = rows.map(([key, value]) => decode(storedId, value, key) as LineageId);
+    const lineage = holderOf(tag) === undefined ? runByTag(metastore, owner, tag) : undefined;
+    // All these versions have one owner, so one check covers them.
+    const first = lineage ?? held[0];
+    const isVisible = first !== undefined && maySee(viewer, lineageOf(metastore, first));
+    return isVisible ? { lineage, held } : { lineage: undefined, held: [] };
   });
 
   server.handle(masterApi.lineageCode, async ({ lineage, caller }, { signal, principal }) => {

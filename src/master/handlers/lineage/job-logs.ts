@@ -1,8 +1,11 @@
 /** RPC handlers that read the logs of jobs. Only a job's owner and admins may. */
 import { WeirError } from "../../../lib/errors.ts";
+import type { WriteId } from "../../../lib/ids.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { logSourceOf } from "../../lineage/logs/watches.ts";
 import { maySee, viewerOf, visibleLineage } from "../../lineage/visibility.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import type { Lineage } from "../../state/core/model.ts";
 import { lineageOf } from "../../state/core/queries.ts";
 import { confirmedLeader, type MasterParts, type MasterServer } from "../context.ts";
 
@@ -14,7 +17,7 @@ export function serveJobLogs(server: MasterServer, parts: MasterParts): void {
     // A watch has only attempts that its viewer may see.
     const source =
       (watch === undefined ? undefined : watches.sourceOf(viewer, watch, epoch)) ??
-      logSourceOf(visibleLineage(parts.metastore, viewer, lineage), epoch);
+      sourceOf(parts.metastore, visibleLineage(parts.metastore, viewer, lineage), epoch);
     if (source === undefined) {
       const reason = `lineage ${lineage} has no such attempt. Hint: weir lineage show lists them`;
       throw new WeirError("NotFound", `Cannot read the log of attempt ${epoch}: ${reason}`);
@@ -29,4 +32,14 @@ export function serveJobLogs(server: MasterServer, parts: MasterParts): void {
     const { watches } = await parts.leader(signal);
     return watches.page(viewerOf(principal, request.caller), request);
   });
+}
+
+/** An attempt that only copied outputs has the log of the attempt that computed them. */
+function sourceOf(reader: PointReader, record: Lineage, epoch: WriteId) {
+  const own = logSourceOf(record, epoch);
+  const id = record.committed ? record.history?.original : undefined;
+  const original = own !== undefined && own.logPath === undefined && id && lineageOf(reader, id);
+  if (!original) return own;
+  const first = original.attempts.find(({ exitCode, error }) => exitCode === 0 && !error);
+  return (first && logSourceOf(original, first.epoch)) ?? own;
 }

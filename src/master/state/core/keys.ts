@@ -557,6 +557,10 @@ export function jobNameKey(owner: { uid: number; isAdmin: boolean }, name: strin
 export function runTagKey(owner: { uid: number; isAdmin: boolean }, tag: string): string {
   return `runTag/${id(owner.isAdmin ? 0 : owner.uid)}/${Buffer.from(tag).toString("latin1")}`;
 }
+/** The `runTagKey`s of a tag's holds on upstream runs. */
+export function runHoldRange(owner: { uid: number; isAdmin: boolean }, tag: string) {
+  return prefixRange(runTagKey(owner, `${tag}/`));
+}
 /**
  * Marks a job version that a newer one has replaced, until the reaper has archived or deleted its
  * record.

@@ -14,6 +14,9 @@ import { assert } from "../../../lib/assert.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import {
+  holderOf,
+  holdOf,
+  maxHoldsPerRun,
   maxRuns,
   maxTagsPerRun,
   noHistory,
@@ -27,6 +30,7 @@ import { inodeOf, lineageOf } from "../core/queries.ts";
 import { hasRoomToRetain } from "../retention/charges.ts";
 import { releaseRetained } from "../retention/release.ts";
 import { retain } from "../retention/retain.ts";
+import { originalOf, provenanceOf } from "./experiments.ts";
 import { discard } from "./hidden-outputs.ts";
 import { releaseInputs } from "./input-commands.ts";
 import { jobVersions } from "./output-rows.ts";
@@ -72,7 +76,8 @@ export function initialHistory(
     refuse("InvalidArgument", `the outputs differ from those of run ${checkout}`);
   }
   const history = { ...run.history!, run: undefined, isArchived: undefined, tagsReplaced };
-  return { inputs: run.inputs, history: { ...history, copies: "checkout", source: checkout } };
+  const copied = { source: checkout, original: originalOf(context.state, checkout, run) };
+  return { inputs: run.inputs, history: { ...history, copies: "checkout", ...copied } };
 }
 
 function requireRun(context: Context, id: LineageId): Lineage {
@@ -98,14 +103,27 @@ export function addRun(
     patchRun(context, previous, { replacedAtMs: clusterTimeMs });
   const finishedAtMs = Math.max(0, wallTime.sec * 1000 + Math.floor(wallTime.nsec / 1e6));
   const run = { finishedAtMs, durationMs, metrics, tags: [], replacedAtMs: undefined };
-  patchHistory(context, id, { run });
-  // The warning applies to a copy as much as to the run that made the outputs.
+  const provenance = provenanceOf(state, record);
   const source = record.history?.source && lineageOf(state, record.history.source);
+  // A copy stands in for its original once that has been dropped, so it takes over the times.
+  const original = (provenance.original && lineageOf(state, provenance.original)) ?? source;
+  const times = original?.history?.run ?? run;
+  patchHistory(context, id, {
+    ...provenance,
+    run: { ...run, finishedAtMs: times.finishedAtMs, durationMs: times.durationMs },
+  });
+  // The warning applies to a copy as much as to the run that made the outputs.
   if (source) patchLineage(context, id, { unrecordedCode: source.unrecordedCode });
   setRuns(context, id, [...earlier, id]);
   if (earlier.length < maxRuns) return;
   const untagged = earlier.filter((each) => tagsOf(lineageOf(state, each)!).length === 0);
-  for (const each of untagged.slice(0, 1 - maxRuns)) dropRun(context, each);
+  // Copies without outputs go first, so that checkouts do not push experiments out of the history.
+  const isSpent = (each: LineageId) => {
+    const { isArchived, original } = lineageOf(state, each)!.history!;
+    return isArchived === true && original !== undefined && earlier.includes(original);
+  };
+  const order = [...new Set([...untagged.filter(isSpent), ...untagged])];
+  for (const each of order.slice(0, 1 - maxRuns)) dropRun(context, each);
 }
 
 /** Removes a run from the history. If it is superseded, the reaper deletes it with its outputs. */
@@ -123,8 +141,10 @@ export function dropRun(context: Context, id: LineageId): void {
 export function requireUntagged({ state }: Context, id: LineageId): void {
   const [tag] = tagsOf(lineageOf(state, id)!);
   if (tag === undefined) return;
-  const hint = `remove the tag first, with weir lineage tag --delete ${tag}`;
-  refuse("NotEmpty", `run ${id} is tagged "${tag}"; ${hint}`);
+  const name = holderOf(tag) ?? tag;
+  const hint = `remove the tag first, with weir lineage tag --delete ${name}`;
+  const relation = name === tag ? "is" : "led to the run";
+  refuse("NotEmpty", `run ${id} ${relation} tagged "${name}"; ${hint}`);
 }
 
 /**
@@ -204,12 +224,20 @@ function unkeptPathOf(context: Context, id: LineageId): string | undefined {
 }
 
 function requireFreeTag({ state }: Context, id: LineageId, tag: string): void {
-  requireValid(validateTag(tag));
+  const holder = holderOf(tag);
+  const isHold = holder !== undefined && tag === holdOf(holder, id);
+  requireValid(validateTag(isHold ? holder : tag));
   const record = lineageOf(state, id)!;
   const tags = tagsOf(record);
   const tagged = runByTag(state, record.owner, tag);
   if (tagged !== undefined) refuse("AlreadyExists", `run ${tagged} is already tagged "${tag}"`);
-  if (tags.length >= maxTagsPerRun) refuse("TooLarge", `a run has at most ${maxTagsPerRun} tags`);
+  const alike = tags.filter((each) => (holderOf(each) !== undefined) === isHold).length;
+  if (isHold && alike >= maxHoldsPerRun) {
+    refuse("TooLarge", `a run is kept for at most ${maxHoldsPerRun} tags of downstream runs`);
+  }
+  if (!isHold && alike >= maxTagsPerRun) {
+    refuse("TooLarge", `a run has at most ${maxTagsPerRun} tags`);
+  }
   const hasTags = (each: LineageId) => tagsOf(lineageOf(state, each)!).length > 0;
   if (tags.length === 0 && runsOf(state, id, record).filter(hasTags).length >= maxRuns) {
     refuse("TooLarge", `a job has at most ${maxRuns} tagged runs`);

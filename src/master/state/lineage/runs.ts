@@ -1,6 +1,5 @@
 /** Queries on the history of a job: its runs, their tags and their kept outputs. */
 import type { LineageId } from "../../../lib/ids.ts";
-import type { RunInfo } from "../../../rpc/protocol/lineage/history.ts";
 import type { JobOwner, LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { runTagKey } from "../core/keys.ts";
@@ -38,27 +37,6 @@ export function keptOutputsOf(reader: PointReader, { outputs }: Lineage): Inode[
 export function isPresent(reader: PointReader, id: LineageId, { inode }: LineageOutput): boolean {
   const node = inodeOf(reader, inode);
   return node?.lineageId === id && (isKept(node) || isReachable(reader, inode));
-}
-
-/** Describes a run, or returns undefined if the version is not in its job's history. */
-export function runInfoOf(reader: PointReader, id: LineageId): RunInfo | undefined {
-  const record = lineageOf(reader, id);
-  const run = record?.history?.run;
-  if (record?.committed !== true || run === undefined) return undefined;
-  const { name, job, history, isSuperseded } = record;
-  const present = record.outputs.filter((output) => isPresent(reader, id, output)).length;
-  const some = present === record.outputs.length ? "kept" : "partial";
-  const earlier = present === 0 || history?.isArchived === true ? "gone" : some;
-  const outputs = isSuperseded === true ? earlier : "current";
-  return {
-    id,
-    name,
-    argv: job.argv,
-    params: job.params ?? {},
-    run,
-    outputs,
-    source: history?.source,
-  };
 }
 
 /**

@@ -3,6 +3,7 @@ import {
   boolean,
   type Infer,
   list,
+  name,
   optional,
   struct,
   text,
@@ -15,6 +16,10 @@ import { lineageId } from "../ids.ts";
 /** A job's history has at most this many runs without a tag, and as many with one. */
 export const maxRuns = 100;
 export const maxTagsPerRun = 16;
+/** A run can be upstream of this many tags. */
+export const maxHoldsPerRun = 1000;
+/** Runs per response. Each may have a long command and many metrics. */
+export const pageRuns = 16;
 /** Limit on the JSON text of a run's metrics, which every master stores. */
 export const maxMetricsBytes = 16 * 1024;
 
@@ -31,6 +36,14 @@ const run = struct({
   replacedAtMs: optional(unsigned()),
 });
 
+/** Names a run in a way that outlasts its record, as long as a copy of it is in the history. */
+export const runLink = struct({
+  /** The first version of its job. */
+  job: lineageId,
+  run: lineageId,
+});
+export type RunLink = Infer<typeof runLink>;
+
 /** What a version of a job adds to the job's history. */
 export const versionHistory = struct({
   /** A hash of the definition and code. It is compared only with other versions of the same job. */
@@ -45,6 +58,10 @@ export const versionHistory = struct({
   copies: optional(word("matching", "checkout")),
   /** The run whose outputs are or were copied. */
   source: optional(lineageId),
+  /** The version that computed those outputs. `source` may be a copy of it, or have equal ones. */
+  original: optional(lineageId),
+  /** The runs of the owner's jobs whose outputs the original read. Set with `run`. */
+  upstream: optional(list(runLink)),
   /** The tag that the commit of this checkout gives to the run that it copies and replaces. */
   tagsReplaced: optional(text),
   /** Set from the first success until the version is dropped from the history. */
@@ -59,22 +76,49 @@ export const noHistory: VersionHistory = {
   inputDigests: undefined,
   copies: undefined,
   source: undefined,
+  original: undefined,
+  upstream: undefined,
   tagsReplaced: undefined,
   run: undefined,
   isArchived: undefined,
 };
 
+/** `partial`: some outputs had been removed or modified before the run was replaced. */
+const outputState = word("current", "kept", "partial", "gone");
+
+/** A version that computed a result, together with the later versions that only copied it. */
 export const runInfo = struct({
   id: lineageId,
+  /** The first version of its job. */
+  job: lineageId,
+  /** The job's present name and first output. */
   name: optional(text),
+  path: name,
   argv: list(text),
+  /** The values may be secrets. */
+  environment: textMap,
   params: textMap,
+  /** Has the tags and holds of all `versions`. */
   run,
-  /** `partial`: some outputs had been removed or modified before the run was replaced. */
-  outputs: word("current", "kept", "partial", "gone"),
-  source: optional(lineageId),
+  /** The best state among `versions`, and at least `kept` if there is a `twin`. */
+  outputs: outputState,
+  /** The run itself, and then its copies. */
+  versions: list(struct({ id: lineageId, outputs: outputState, tags: list(text) })),
+  /** A version of another run that still has the same outputs. */
+  twin: optional(lineageId),
+  upstream: list(runLink),
 });
 export type RunInfo = Infer<typeof runInfo>;
+
+/** Returns the hold of `tag` on version `id`: a tag that keeps it as an upstream run. */
+export function holdOf(tag: string, id: number): string {
+  return `${tag}/${id}`;
+}
+
+/** Returns the tag to which a hold belongs, or undefined for a tag that is no hold. */
+export function holderOf(tag: string): string | undefined {
+  return /^(.*)\/\d+$/.exec(tag)?.[1];
+}
 
 /** Returns the reason why a tag is invalid, or undefined if it is valid. */
 export function validateTag(tag: string): string | undefined {

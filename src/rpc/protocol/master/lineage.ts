@@ -15,7 +15,7 @@ import {
   unsigned,
 } from "../../../lib/codec/schema.ts";
 import { inodeId as inode, writeId } from "../ids.ts";
-import { runInfo } from "../lineage/history.ts";
+import { runInfo, runLink } from "../lineage/history.ts";
 import { inputChanges } from "../lineage/inputs.ts";
 import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "../lineage/status.ts";
 import { method } from "../../tcp/method.ts";
@@ -88,7 +88,15 @@ export const lineageMethods = {
       next: optional(unsigned<LineageId>()),
       /** The job's newest version, which may not have run yet. */
       newest: optional(unsigned<LineageId>()),
+      /** The job's first version. */
+      job: unsigned<LineageId>(),
     }),
+  ),
+  /** Describes up to `pageRuns` runs. Leaves out those that are dropped or not the caller's. */
+  findRuns: method(
+    "findRuns",
+    struct({ links: list(runLink), caller: optionalCaller }),
+    struct({ found: list(struct({ run: optional(runInfo) })) }),
   ),
   /** Returns why a run's outputs cannot be kept whole, or else some of their unpersisted files. */
   inspectRun: method(
@@ -96,11 +104,11 @@ export const lineageMethods = {
     struct({ lineage: unsigned<LineageId>(), caller: optionalCaller }),
     struct({ obstacle: optional(text), unpersisted: list(inode) }),
   ),
-  /** Finds the caller's run with this tag. */
+  /** Finds the version with this tag and those held for it, among the caller's or those of `of`'s owner. */
   findRunTag: method(
     "findRunTag",
-    struct({ tag: text, caller: optionalCaller }),
-    struct({ lineage: optional(unsigned<LineageId>()) }),
+    struct({ tag: text, caller: optionalCaller, of: appended(unsigned<LineageId>()) }),
+    struct({ lineage: optional(unsigned<LineageId>()), held: list(unsigned<LineageId>()) }),
   ),
   /** Returns the code files of a version, with their content. */
   lineageCode: method(

@@ -1,4 +1,5 @@
 /** A data table. On a phone, each row becomes a list of labelled values. */
+import { ArrowDown, ArrowUp } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 
 export interface Column<Row> {
@@ -6,6 +7,10 @@ export interface Column<Row> {
   readonly cell: (row: Row) => ComponentChildren;
   /** `number` aligns right, `text` wraps, and `actions` hides the title. */
   readonly kind?: "number" | "text" | "actions";
+  /** Makes the title a button. `direction` is set for the column by which the rows are sorted. */
+  readonly sort?:
+    | { readonly direction: "ascending" | "descending" | undefined; readonly toggle: () => void }
+    | undefined;
 }
 
 interface TableProps<Row> {
@@ -26,9 +31,17 @@ export function Table<Row>({ label, columns, rows, rowKey, empty }: TableProps<R
       <table aria-label={label}>
         <thead>
           <tr>
-            {columns.map(({ title, kind }) => (
-              <th scope="col" class={kind}>
-                {kind === "actions" ? <span class="sr-only">{title}</span> : title}
+            {columns.map(({ title, kind, sort }) => (
+              <th scope="col" class={kind} aria-sort={sort?.direction}>
+                {sort === undefined ? (
+                  <span class={kind === "actions" ? "sr-only" : undefined}>{title}</span>
+                ) : (
+                  <button class="sort" onClick={sort.toggle}>
+                    {title}
+                    {sort.direction === "ascending" && <ArrowUp />}
+                    {sort.direction === "descending" && <ArrowDown />}
+                  </button>
+                )}
               </th>
             ))}
           </tr>

@@ -85,9 +85,13 @@ describe("The dashboard's view of a pipeline [needs: browser]", function () {
   it("lists runs with their metrics, compares them, and checks one out", async () => {
     const ids: number[] = [];
     for (const depth of [1, 2, 3]) {
+      const params = { lr: String(1 / 10 ** depth) };
+      const fit = shellJob(`echo ${params.lr}`, { params });
+      await ui.client.jobs.run({ name: "fit", inputs: [], outputs: ["/fitted"], job: fit });
       const metrics = { accuracy: 1 - 0.3 / depth, test: { loss: (depth - 2) ** 2 + 0.25 } };
       const json = {
         name: "tune",
+        inputs: ["/fitted"],
         outputs: ["/metrics.json"],
         metrics: "/metrics.json",
         params: { depth: String(depth) },
@@ -108,24 +112,36 @@ describe("The dashboard's view of a pipeline [needs: browser]", function () {
     await call(ui.gateway, `/lineage/runs/${ids[0]}/tags/baseline`, { method: "PUT" });
     await ui.tab.visit(`/lineage?job=${ids[2]}&around=${ids[2]}`);
     const row = (text: string) => ui.page.locator("[aria-label=Runs] tbody tr", { hasText: text });
-    await ui.see("[aria-label=Runs] thead", "Rundepthaccuracytest.lossOutputs");
+    await ui.see("[aria-label=Runs] thead", "RunOutputslrdepthaccuracytest.loss");
     const cells = await row("baseline").locator("td").allTextContents();
-    assert.deepEqual(cells.slice(1, 5), ["1", "0.7", "1.25", "Kept"]);
+    assert.deepEqual(cells.slice(1, 6), ["Kept", "0.1", "1", "0.7", "1.25"]);
     await ui.see(".trends", "accuracy0.9 +0.05");
+    const rates = () => ui.page.locator("[aria-label=Runs] td[data-title=lr]").allTextContents();
+    await ui.press("test.loss", "[aria-label=Runs] thead");
+    await ui.see("th[aria-sort=descending]", "test.loss");
+    assert.deepEqual(await rates(), ["0.001", "0.1", "0.01"]);
+    await ui.press("test.loss", "[aria-label=Runs] thead");
+    await ui.see("th[aria-sort=ascending]", "test.loss");
+    assert.deepEqual(await rates(), ["0.01", "0.001", "0.1"]);
     assert.deepEqual(await inspect(ui.page, "lineage-history"), []);
 
     await row("baseline").getByRole("button", { name: "Compare" }).click();
     await ui.see("dialog tr", "accuracy0.70.9+0.2");
     await ui.see("dialog tr", "depth13");
+    await ui.see("dialog tr", "lr0.10.001");
     await ui.see(".patch .good", '"accuracy":0.9');
     assert.deepEqual(await inspect(ui.page, "lineage-comparison"), []);
     await ui.press("Close");
 
     await row("baseline").getByRole("button", { name: "Check out" }).click();
+    await ui.see("dialog p", /checked out first: #\d+ of fit/);
     await ui.press("Check out", "dialog");
-    await row("Current")
-      .filter({ hasText: `from #${ids[0]}` })
-      .waitFor();
+    await row("Current").filter({ hasText: "baseline" }).waitFor();
+    await ui.see(".outcome", /Checked out run \d+ of fit, run \d+ of tune/);
+    assert.deepEqual(await inspect(ui.page, "lineage-checkout"), []);
+    assert.deepEqual(await rates(), ["0.01", "0.001", "0.1"]);
+    await ui.see(".trends", "accuracy0.9 +0.05");
+    assert.equal(await call(ui.gateway, "/files/content?path=/fitted"), "0.1\n");
     assert.match(await call(ui.gateway, "/files/content?path=/metrics.json"), /"accuracy":0\.7/);
   });
 });

@@ -1,4 +1,4 @@
-/** The runs of one job with their parameters and metrics, and the difference between two runs. */
+/** The runs of one job with their metrics and upstream parameters, and the difference between two. */
 import "./history.css";
 import { useState } from "preact/hooks";
 import type {
@@ -11,17 +11,34 @@ import { Action, Dialog } from "../../components/actions.tsx";
 import { Group } from "../../components/inspector.tsx";
 import { Card } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";
-import { Badge, Loaded } from "../../components/status.tsx";
+import { Badge, Loaded, Notice } from "../../components/status.tsx";
 import { type Column, Table } from "../../components/table.tsx";
 import { api } from "../../lib/api.ts";
 import { dash, formatCount, formatDuration, formatTime, plural } from "../../lib/format.ts";
 import { printable } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 import { useUser } from "../../lib/session.ts";
+import { Store, useStore } from "../../lib/store.ts";
 import { usePages } from "./lists.tsx";
 
 type Value = LineageRun["metrics"][string] | undefined;
 
+interface Order {
+  readonly part: "params" | "metrics" | "id";
+  readonly key: string;
+  readonly ascending: boolean;
+}
+
+interface Outcome {
+  readonly id: number;
+  readonly restored: readonly string[];
+  readonly warnings: readonly string[];
+}
+
+const newestFirst: Order = { part: "id", key: "", ascending: false };
+// A checkout gives the job a new id, which replaces the component and its state.
+const lastOrder = new Store<(Order & { readonly name: string }) | undefined>(undefined);
+const lastOutcome = new Store<Outcome | undefined>(undefined);
 const maxColumns = 12;
 const maxTrends = 4;
 const maxChanges = 50;
@@ -35,8 +52,11 @@ const outputStates = {
 export function History({ job, name }: { job: number; name: string }) {
   const history = useApi<LineageRuns>("/lineage/runs", { query: { job }, intervalMs: 5000 });
   const runs = history.data?.runs ?? [];
-  const { rows, pager } = usePages(runs, 10);
+  const chosen = useStore(lastOrder);
+  const order = chosen?.name === name ? chosen : newestFirst;
+  const { rows, pager } = usePages(sorted(runs, order), 10);
   const [compared, setCompared] = useState<{ from: number; to: number }>();
+  const outcome = useStore(lastOutcome);
   const canChange = useUser().role !== "read-only";
   if (runs.length === 0 && !history.error) return null;
 
@@ -48,18 +68,29 @@ export function History({ job, name }: { job: number; name: string }) {
   const params = namesIn("params").sort((a, b) => Number(differs(b)) - Number(differs(a)));
   const metrics = namesIn("metrics");
   const hidden = [params, metrics].flatMap((names) => names.slice(maxColumns)).length;
+  const sortBy = (part: Order["part"], key = ""): Column<LineageRun>["sort"] => {
+    const isSorted = order.part === part && order.key === key;
+    return {
+      direction: isSorted ? (order.ascending ? "ascending" : "descending") : undefined,
+      toggle: () =>
+        (lastOrder.value = { name, part, key, ascending: isSorted && !order.ascending }),
+    };
+  };
   const column = (part: "params" | "metrics") => (key: string) =>
     ({
       title: printable(key),
       kind: "number",
+      sort: sortBy(part, key),
       cell: (run) => <span class={part}>{formatMetric(valueOf(run[part], key))}</span>,
     }) satisfies Column<LineageRun>;
   const actions = (run: LineageRun) => {
-    const latest = runs[0]!;
-    const [from, to] = run === latest ? [runs[1]?.id, run.id] : [run.id, latest.id];
+    const lastUse = ({ id, copies }: LineageRun) => copies.at(-1) ?? id;
+    const [current, previous] = runs.toSorted((a, b) => lastUse(b) - lastUse(a));
+    const [from, to] = run === current ? [previous?.id, run.id] : [run.id, current!.id];
+    const isInPlace = [run, ...run.upstream].every(({ outputs }) => outputs === "current");
     return (
       <>
-        {canChange && run.outputs === "kept" && <Checkout run={run} />}
+        {canChange && !isInPlace && <Checkout run={run} />}
         {from !== undefined && <button onClick={() => setCompared({ from, to })}>Compare</button>}
       </>
     );
@@ -74,7 +105,7 @@ export function History({ job, name }: { job: number; name: string }) {
         </>
       }
       description={
-        `${plural(runs.length, "run")}, newest first` +
+        `${plural(runs.length, "run")}, with the parameters of their upstream runs` +
         (hidden > 0 ? `. Compare runs to see ${plural(hidden, "more value")}.` : "")
       }
       actions={pager}
@@ -82,16 +113,29 @@ export function History({ job, name }: { job: number; name: string }) {
       <Loaded resource={history}>
         {() => (
           <div class="history">
+            {outcome &&
+              runs.some(({ id, outputs }) => id === outcome.id && outputs === "current") && (
+                <div class="outcome">
+                  <Notice
+                    tone={outcome.warnings.length > 0 ? "warn" : "info"}
+                    title={printable(
+                      `Checked out ${outcome.restored.join(", ") || `run ${outcome.id}`}`,
+                    )}
+                  >
+                    {printable(outcome.warnings.join("; "))}
+                  </Notice>
+                </div>
+              )}
             <Trends runs={runs} names={metrics} />
             <Table
               label="Runs"
               rows={rows}
               rowKey={({ id }) => id}
               columns={[
-                { title: "Run", cell: (run) => <RunLabel run={run} /> },
+                { title: "Run", sort: sortBy("id"), cell: (run) => <RunLabel run={run} /> },
+                { title: "Outputs", cell: ({ outputs }) => <Badge {...outputStates[outputs]} /> },
                 ...params.slice(0, maxColumns).map(column("params")),
                 ...metrics.slice(0, maxColumns).map(column("metrics")),
-                { title: "Outputs", cell: ({ outputs }) => <Badge {...outputStates[outputs]} /> },
                 { title: "Actions", kind: "actions", cell: actions },
               ]}
             />
@@ -108,6 +152,24 @@ function valueOf(values: LineageRun["metrics"], key: string): Value {
   return Object.hasOwn(values, key) ? values[key] : undefined;
 }
 
+/** In both directions, numbers come first, then texts, and then the runs without the value. */
+function sorted(runs: readonly LineageRun[], { part, key, ascending }: Order): LineageRun[] {
+  const rows = runs.map((run) => {
+    const value = part === "id" ? run.id : valueOf(run[part], key);
+    const text = String(value ?? "");
+    const isNumber = text.trim() !== "" && Number.isFinite(Number(text));
+    return { run, text, rank: isNumber ? 0 : value === undefined ? 2 : 1 };
+  });
+  // In a text such as "--lr 0.05", the first number decides if the rest is equal.
+  const number = /\d+(\.\d+)?(e[-+]?\d+)?/;
+  const compare = (a: string, b: string) =>
+    Number(a) - Number(b) ||
+    a.replace(number, "").localeCompare(b.replace(number, "")) ||
+    Number(number.exec(a)?.[0] ?? 0) - Number(number.exec(b)?.[0] ?? 0);
+  rows.sort((a, b) => a.rank - b.rank || (ascending ? 1 : -1) * compare(a.text, b.text));
+  return rows.map(({ run }) => run);
+}
+
 function formatMetric(value: Value): string {
   if (typeof value !== "number")
     return printable(String(value ?? dash)).replace(/(?<=^.{39}).{2,}/u, "…");
@@ -115,7 +177,7 @@ function formatMetric(value: Value): string {
 }
 
 function RunLabel({ run }: { run: LineageRun }) {
-  const { id, tags, finishedAtMs, durationMs, restoredFrom } = run;
+  const { id, tags, finishedAtMs, durationMs, keptFor } = run;
   return (
     <>
       <div class="row">
@@ -123,9 +185,10 @@ function RunLabel({ run }: { run: LineageRun }) {
         {tags.map((tag) => (
           <span class="tag">{printable(tag)}</span>
         ))}
-        <span class="muted small">
-          {restoredFrom === undefined ? formatDuration(durationMs) : `from #${restoredFrom}`}
-        </span>
+        {keptFor.map((tag) => (
+          <span class="tag muted">for {printable(tag)}</span>
+        ))}
+        <span class="muted small">{formatDuration(durationMs)}</span>
       </div>
       <div class="muted small">{formatTime(finishedAtMs)}</div>
     </>
@@ -175,16 +238,38 @@ function changeOf(from: Value, to: Value): string {
   return (to > from ? "+" : "−") + formatMetric(Math.abs(to - from));
 }
 
-function Checkout({ run: { id } }: { run: LineageRun }) {
-  const run = async ({ force }: Record<string, string>) => {
-    const request = { method: "POST", body: { force: force !== undefined } } as const;
-    for (let finished = false; !finished; ) {
-      ({ finished } = await api<CheckoutResult>(`/lineage/runs/${id}/checkout`, request));
+function Checkout({ run: { id, upstream } }: { run: LineageRun }) {
+  const run = async ({ force, only }: Record<string, string>) => {
+    const body = { force: force !== undefined, only: only !== undefined };
+    const restored = new Set<string>();
+    for (;;) {
+      const path = `/lineage/runs/${id}/checkout`;
+      const { finished, steps, warnings } = await api<CheckoutResult>(path, {
+        method: "POST",
+        body,
+      });
+      for (const step of steps)
+        if (step.result === "restored") restored.add(`run ${step.id} of ${step.job}`);
+      if (!finished) continue;
+      lastOutcome.value = { id, restored: [...restored], warnings };
+      return;
     }
   };
+  const replaced = upstream.filter(({ outputs }) => outputs !== "current");
   const body = (
     <div class="stack">
       <p>Its outputs replace the current ones, and the jobs that read them become stale.</p>
+      {replaced.length > 0 && (
+        <>
+          <p>
+            These upstream runs are checked out first:{" "}
+            {printable(replaced.map((each) => `#${each.id} of ${each.job}`).join(", "))}.
+          </p>
+          <label>
+            <input type="checkbox" name="only" /> Leave the upstream jobs as they are
+          </label>
+        </>
+      )}
       <label>
         <input type="checkbox" name="force" /> Also overwrite files that the job did not produce
       </label>
@@ -212,13 +297,21 @@ function Comparison({ from, to, onClose }: { from: number; to: number; onClose: 
   return (
     <Dialog wide title={`Changes from run ${from} to run ${to}`} onClose={onClose}>
       <Loaded resource={diff}>
-        {({ metrics, parameters, code, inputs, outputs }) => (
+        {({ upstream, metrics, parameters, code, inputs, outputs }) => (
           <div class="stack comparison">
-            {[metrics, parameters, code, inputs, outputs].flat().length === 0 && (
+            {[upstream, metrics, parameters, code, inputs, outputs].flat().length === 0 && (
               <p class="muted">The runs do not differ.</p>
             )}
             {values("Metric", metrics)}
             {values("Parameter", parameters)}
+            {values(
+              "Upstream job",
+              upstream.map(({ name, from, to }) => ({
+                name,
+                from: from && `#${from}`,
+                to: to && `#${to}`,
+              })),
+            )}
             <Changes title="Code" files={code} />
             <Changes title="Inputs" files={inputs} />
             <Changes title="Outputs" files={outputs} />

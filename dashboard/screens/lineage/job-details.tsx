@@ -88,6 +88,7 @@ export function JobDetails({
             <Facts
               facts={{
                 Id: id,
+                "Copy of run": rest.restoredFrom,
                 Checkpoints: rest.checkpoint,
                 "Working directory": rest.workingDirectory && <Name text={rest.workingDirectory} />,
                 Owner: uid === undefined ? "admin" : `uid ${uid}`,

@@ -101,19 +101,25 @@ export class Template {
     definition: unknown,
     { defaults, listed, place }: { defaults: unknown; listed: readonly string[]; place: Place },
   ): Record<string, string> | undefined {
+    const entryOf = (name: string) => {
+      const value = valueAt(this.#params, name.split("."));
+      if (value === undefined || value === null) return [];
+      return [[name, typeof value === "string" ? value : JSON.stringify(value)] as const];
+    };
     const usedIn = (part: unknown) =>
-      [...JSON.stringify(part).matchAll(reference)].flatMap(([found, path = ""]) => {
-        if (!path.startsWith("params.")) return [];
-        const value = this.#fillText(found, place, {});
-        const text = typeof value === "string" ? value : JSON.stringify(value);
-        return [[path.slice("params.".length), text] as const];
-      });
+      [...JSON.stringify(part).matchAll(reference)].flatMap(([, path = ""]) =>
+        path.startsWith("params.") ? entryOf(path.slice("params.".length)) : [],
+      );
+    for (const name of listed.filter((each) => entryOf(each).length === 0)) {
+      const message = `"${name}" is not a parameter: declare it under the file's "params"`;
+      this.errors.push({ place: [...place, "params"], message });
+    }
     const { env: sharedEnv, ...shared } = isScope(defaults) ? defaults : ({} as Scope);
     const { env, ...own } = definition as Scope;
     const used = [
       ...usedIn({ ...shared, ...own, foreach: undefined }),
       ...usedIn([sharedEnv, env]).filter(([, value]) => isPlainValue(value)),
-      ...usedIn(listed.map((name) => `\${params.${name}}`)),
+      ...listed.flatMap(entryOf),
     ];
     return used.length === 0 ? undefined : Object.fromEntries(used);
   }

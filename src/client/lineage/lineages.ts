@@ -367,6 +367,11 @@ export class Lineages {
   async invalidate(lineage: LineageId): Promise<readonly LineageId[]> {
     const { owner, isSuperseded } = await this.get(lineage);
     if (isSuperseded === true) {
+      // A run is still the job's current one if a copy has taken its place.
+      const request = { lineage, before: 0 as LineageId };
+      const { newest } = await this.#paths.read(masterApi.lineageRuns, request);
+      if (newest && (await this.get(newest)).history?.original === lineage)
+        return this.invalidate(newest);
       const reason = "a newer version has replaced it";
       throw new WeirError("NotFound", `Cannot invalidate lineage ${lineage}: ${reason}`);
     }

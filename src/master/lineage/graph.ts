@@ -107,7 +107,8 @@ export function nodeOf(
     path: outputs[0]!.path,
     outputs: outputs.length,
     parents: parents.filter((parent) => maySee(viewer, lineageOf(reader, parent))),
-    durationMs: last?.durationMs,
+    // A copy is shown with the time that its result took to compute.
+    durationMs: (record.history?.original && record.history.run?.durationMs) ?? last?.durationMs,
   };
 }
 
@@ -154,6 +155,10 @@ function parentsOf(reader: PointReader, id: LineageId, record: Lineage): Lineage
   const replaced = record.inputs.filter((input) => isReplaced(reader, input));
   const producers = [
     ...producersOf(reader, originalOf(reader, record)),
+    // The original may have been archived, and then no longer has its expansion.
+    ...(record.history?.copies === "checkout" ? (record.history.upstream ?? []) : []).map(
+      ({ run }) => run,
+    ),
     ...replaced.flatMap(({ path }) => producerAt(reader, path) ?? []),
   ];
   const parents = new Set(producers.flatMap((each) => currentVersionOf(reader, each)));

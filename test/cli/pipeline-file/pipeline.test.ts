@@ -20,6 +20,22 @@ const refusal = (text: string): string => {
 };
 
 describe("a pipeline file", () => {
+  it("records the parameters that a job uses, but texts in env only if they are listed", () => {
+    const file = (listed: string) => `
+params: { lr: 0.1, seed: 7, optimizer: adam, token: hunter2, rows: all, unused: 1 }
+defaults: { env: { SEED: "\${params.seed}" } }
+jobs:
+  train:
+    out: /model
+    env: { LR: "\${params.lr}", O: "\${params.optimizer}", TOKEN: "\${params.token}" }
+    params: ${listed}
+    run: train \${params.rows}
+`;
+    const [train] = parse(file("optimizer"));
+    assert.deepEqual(train!.job.params, { rows: "all", seed: "7", lr: "0.1", optimizer: "adam" });
+    assert.throws(() => parse(file("[optimiser]")), /line 8: .*"optimiser" is not a parameter/);
+  });
+
   it("is parsed into jobs in dependency order", () => {
     const jobs = parse(`
 defaults: { timeout: 2min, env: { LC_ALL: C, N: 1 }, labels: { of: logs } }

@@ -53,7 +53,7 @@ describe("The outputs of a run", function () {
     const pending = await api.client.lineages.record(update);
     await refusesTag(id, new RegExp(`weir lineage rm ${pending}`));
     await api.client.lineages.run(pending);
-    assert.equal((await api.client.runs.tag(id, "after")).outputs, "kept");
+    assert.equal((await api.client.runs.tag(id, "after")).run.outputs, "kept");
   });
 
   it("cannot be tagged if they were modified, or have another link", async () => {

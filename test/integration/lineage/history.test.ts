@@ -91,23 +91,18 @@ describe("The history of jobs", function () {
     assert.deepEqual(await repro(1), ["reused", "reused"]);
   });
 
-  it("lists runs with parameters and metrics, and keeps the outputs of three", async () => {
-    await eventually("the expiry", async () => (await runs("train")).at(-1)!.outputs === "gone");
+  it("lists the runs that computed a result, with parameters and metrics", async () => {
     const log = await json<LineageRun[]>("lineage", "log", "/p/model");
     assert.deepEqual(
-      log.map(({ outputs, metrics }) => [outputs, metrics["test.lines"]]),
+      log.map(({ outputs, params, metrics }) => [outputs, params, metrics["test.lines"]]),
       [
-        ["current", 1],
-        ["kept", 1],
-        ["kept", 1],
-        ["kept", 2],
-        ["gone", 1],
+        ["kept", { n: "1" }, 1],
+        ["kept", { n: "2" }, 2],
+        ["current", { n: "1" }, 1],
       ],
     );
     assert.ok(Math.abs(log[0]!.finishedAtMs - Date.now()) < 3_600_000);
-    const params = (await runs("prepare")).map((run) => run.params);
-    assert.deepEqual(params.slice(-2), [{ n: "2" }, { n: "1" }]);
-    assert.match((await cli("lineage", "log", "train")).stdout, /RUN .*test\.lines\n.*copy of/);
+    assert.match((await cli("lineage", "log", "train")).stdout, /RUN .*test\.lines +n\n/);
   });
 
   it("compares code, parameters, inputs and metrics", async () => {
@@ -123,10 +118,14 @@ describe("The history of jobs", function () {
   it("checks out a tagged run with its permissions after all workers were wiped", async () => {
     const model = await read("/p/model");
     await api.client.setAttributes("/p/model", { mode: 0o600 });
-    assert.equal((await json<LineageRun>("lineage", "tag", "train", "best")).outputs, "kept");
+    assert.equal((await json<LineageRun>("lineage", "tag", "train", "best")).outputs, "current");
     assert.deepEqual(await stale(), []);
     await api.client.remove("/p/model");
     for (const n of [4, 5, 6, 7]) await repro(n);
+    await eventually("the outputs of three runs and the tagged one", async () => {
+      const states = (await runs("train")).map(({ outputs }) => outputs);
+      return states.join() === "current,kept,kept,kept,kept,gone,gone,gone";
+    });
     await untilWritten();
     await api.cluster.replaceWorkers();
     await json("lineage", "checkout", "best");
@@ -134,9 +133,9 @@ describe("The history of jobs", function () {
       [await read("/p/model"), (await api.client.stat("/p/model")).mode & 0o777],
       [model, 0o600],
     );
-    assert.deepEqual(await stale(), ['changed input "/p/parts"']);
+    assert.deepEqual(await stale(), []);
     const { run } = await api.ok<CheckoutResult>("POST /lineage/runs/best/checkout", {});
-    assert.equal(run!.id, (await runs("train"))[0]!.id);
+    assert.equal(run!.id, (await runs("train")).find(({ outputs }) => outputs === "current")!.id);
   });
 
   it("replaces other content only with --force", async () => {
@@ -202,8 +201,8 @@ describe("The history of jobs", function () {
       const { lineage } = await masters.call(masterApi.findRunTag, { tag: "best" }, options);
       const request = { lineage: lineage!, before: undefined } as const;
       const page = await masters.call(masterApi.lineageRuns, request, options);
-      const { run, outputs } = page.runs.find(({ id }) => id === lineage)!;
-      assert.deepEqual([run.tags, outputs], [["best"], "kept"]);
+      const { tags, outputs } = page.runs.find(({ id }) => id === lineage)!.versions[0]!;
+      assert.deepEqual([tags, outputs], [["best"], "kept"]);
       assert.equal(page.runs.length, (await runs("train")).length);
     } finally {
       masters.close();

@@ -2,6 +2,7 @@
  * Lists, compares, tags and checks out the runs of a job, each with the runs that led to it. A run
  * is a version that succeeded, together with the later versions that only copied its outputs.
  */
+import pMap from "p-map";
 import { pagesOf } from "../../../lib/collections/pages.ts";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { LineageId } from "../../../lib/ids.ts";
@@ -53,6 +54,8 @@ export interface Tagged {
   readonly kept: readonly RunInfo[];
   readonly warnings: readonly string[];
 }
+
+const concurrency = 8;
 
 export class Runs {
   readonly #paths: Paths;
@@ -154,31 +157,46 @@ export class Runs {
     const explained = (at: RunInfo) => (error: unknown) => {
       throw checkoutError(error, { run, at, steps });
     };
-    for (const each of all) await this.#requireRestorable(each, options).catch(explained(each));
+    const check = (each: RunInfo) => this.#requireRestorable(each, options).catch(explained(each));
+    await pMap(all, check, { concurrency });
     for (const each of all) {
       const result = await this.#restore(each, options).catch(explained(each));
       steps.push({ id: each.id, job: labelOf(each), result });
       options.onStep?.(steps.at(-1)!);
     }
     const now = await this.get(run.id);
-    const warnings = [...gapsOf(now)];
+    const warnings = gapsOf(now);
     for (const each of now.ancestors.filter(({ outputs }) => outputs !== "current")) {
       warnings.push(`"${labelOf(each)}" is not at run ${each.id}, which led to run ${run.id}`);
     }
-    for (const each of all) warnings.push(...(await this.#changedInputs(each, options)));
-    return { run: now, steps, warnings };
+    const inputs = await pMap(all, (each) => this.#changedInputs(each, options), { concurrency });
+    return { run: now, steps, warnings: [...warnings, ...inputs.flat()] };
   }
 
   /** Fails for the reasons that can be known before any job is changed. */
   async #requireRestorable(run: RunInfo, { force }: CheckoutOptions): Promise<void> {
     const record = await this.#lineages.get(run.id);
-    requireOutputsOrRerun(run, record);
+    await this.#requireOutputsOrRerun(run, record);
     if (force === true) return;
     const whole = run.versions.find(({ outputs }) => outputs === "kept" || outputs === "current");
-    const path = await this.#lineages.foreignFile(record, whole?.id ?? run.twin);
+    const path = await this.#lineages.foreignFile(record, whole?.id ?? run.wholeTwin);
     if (path === undefined) return;
     const reason = `"${path}" was not produced by this job, or was modified since; ${forceHint}`;
     throw new WeirError("AlreadyExists", `Cannot check out run ${run.id}: ${reason}`);
+  }
+
+  /** Refuses a run whose outputs are gone only if running it again could not bring them back. */
+  async #requireOutputsOrRerun(run: RunInfo, { job }: LineageInfo): Promise<void> {
+    if (job.deterministic !== false || run.wholeTwin !== undefined) return;
+    for (const { id: lineage, outputs } of run.versions) {
+      if (outputs === "kept") return;
+      if (outputs !== "current") continue;
+      const { changes } = await this.#paths.read(masterApi.outputChanges, { lineage });
+      if (changes.every(({ change }) => change === "added")) return;
+    }
+    const hint = "Hint: to keep those of a run, use weir lineage tag";
+    const reason = `its outputs are no longer kept, and its job is not deterministic. ${hint}`;
+    throw new WeirError("NotFound", `Cannot check out run ${run.id}: ${reason}`);
   }
 
   /** Checks out one run. */
@@ -313,14 +331,6 @@ export class Runs {
     const { outputs } = await this.#lineages.get(id);
     for (const { path } of outputs) await this.#lineages.checkpoint(path);
   }
-}
-
-/** Refuses a run whose outputs are gone only if running it again could not bring them back. */
-function requireOutputsOrRerun({ id, outputs }: RunInfo, { job }: LineageInfo): void {
-  if (outputs === "current" || outputs === "kept" || job.deterministic !== false) return;
-  const hint = "Hint: to keep those of a run, use weir lineage tag";
-  const reason = `its outputs are no longer kept, and its job is not deterministic. ${hint}`;
-  throw new WeirError("NotFound", `Cannot check out run ${id}: ${reason}`);
 }
 
 /** Describes the upstream runs that a checkout or tag cannot cover. */

@@ -54,12 +54,17 @@ export class Tags {
       throw new WeirError("AlreadyExists", `${operation}: ${reason}`);
     }
     const upstream = only === true ? [] : [...run.ancestors];
-    const own = before.lineage ?? (await this.#versionToKeep(run, operation));
+    const own = before.lineage ?? (await this.#versionToKeep(candidatesOf(run), operation));
     const held: LineageId[] = [];
     for (const each of upstream) {
       const refusal = `${operation} with its upstream run ${each.id} of "${fromText(labelOf(each))}"`;
       const hint = ". Hint: check the run out first, or tag it alone with --only";
-      held.push(await this.#versionToKeep(each, refusal, hint));
+      // A hold may go to another run with the same outputs, but a tag names this very run.
+      const ids = [
+        ...candidatesOf(each),
+        ...(each.wholeTwin === undefined ? [] : [each.wholeTwin]),
+      ];
+      held.push(await this.#versionToKeep(ids, refusal, hint));
     }
     const isNew = (id: LineageId) => !before.held.includes(id);
     try {
@@ -92,16 +97,8 @@ export class Tags {
     return lineage === undefined ? [...held] : [lineage, ...held];
   }
 
-  /**
-   * Chooses the version whose outputs to keep for a run, and fails if there is none. Prefers one
-   * that is tagged already, then one that is kept, because the current one must be copied.
-   */
-  async #versionToKeep(run: RunInfo, operation: string, hint = ""): Promise<LineageId> {
-    const rank = ({ tags, outputs }: RunInfo["versions"][number]) =>
-      tags.length > 0 ? 0 : ["kept", "current", "partial", "gone"].indexOf(outputs) + 1;
-    const ids = run.versions.toSorted((a, b) => rank(a) - rank(b)).map(({ id }) => id);
-    // A hold may go to another run with the same outputs, but a tag names this very run.
-    if (hint !== "" && run.twin !== undefined) ids.push(run.twin);
+  /** Returns the first of these versions whose outputs can be kept, and fails if there is none. */
+  async #versionToKeep(ids: LineageId[], operation: string, hint = ""): Promise<LineageId> {
     let refusal: WeirError | undefined;
     for (const id of ids) {
       const { obstacle } = await this.#inspect(id);
@@ -150,4 +147,11 @@ export class Tags {
     const command = { kind: "tagRun", lineage, tag, isRemoved: true } as const;
     return this.#context.paths.execute(command, `Cannot untag run ${lineage}`);
   }
+}
+
+/** Orders a run's versions: tagged ones, then kept ones, because the current one must be copied. */
+function candidatesOf({ versions }: RunInfo): LineageId[] {
+  const rank = ({ tags, outputs }: RunInfo["versions"][number]) =>
+    tags.length > 0 ? 0 : ["kept", "current", "partial", "gone"].indexOf(outputs) + 1;
+  return versions.toSorted((a, b) => rank(a) - rank(b)).map(({ id }) => id);
 }

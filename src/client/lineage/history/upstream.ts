@@ -12,7 +12,7 @@ import { inDependencyOrder } from "../incremental-runs/producers.ts";
 export interface TracedRun extends RunInfo {
   /** One run of each upstream job, in dependency order. */
   readonly ancestors: readonly RunInfo[];
-  /** Further runs of those jobs. They led to the run too, on a longer path. */
+  /** Runs of those jobs with other results. They led to the run too, on a longer path. */
   readonly shadowed: readonly RunInfo[];
   /** Upstream runs that have left the history. Their own upstream runs are unknown. */
   readonly dropped: readonly LineageId[];
@@ -56,7 +56,10 @@ function traced(run: RunInfo, known: ReadonlyMap<LineageId, RunInfo | undefined>
       else reached.set(parent.id, parent);
     }
   }
-  const shadowed = [...reached.values()].filter((each) => nearest.get(each.job) !== each);
+  const shadowed = [...reached.values()].filter((each) => {
+    const winner = nearest.get(each.job)!;
+    return winner !== each && !winner.twins.includes(each.id);
+  });
   nearest.delete(run.job);
   const parentsOf = ({ upstream }: RunInfo) =>
     upstream.flatMap(({ job }) => nearest.get(job) ?? []);

@@ -115,7 +115,7 @@ function dependsOn(job: SurveyedJob, other: SurveyedJob): boolean {
 
 interface Catalog {
   readonly defined: Set<SurveyedJob>;
-  /** Recorded jobs by the ids of their current and pending versions. */
+  /** Recorded jobs by the ids of their current and pending versions, and of a copy's original. */
   readonly byId: Map<LineageId, SurveyedJob>;
   readonly producers: Producers<SurveyedJob>;
 }
@@ -127,7 +127,7 @@ async function catalogOf(
   const catalog: Catalog = { defined: new Set(), byId: new Map(), producers: new Producers() };
   const add = (record: LineageInfo | undefined, wanted: JobDefinition, own: boolean) => {
     const job: SurveyedJob = { record, wanted, own, parents: [], reasons: [] };
-    for (const id of [record?.id, record?.replaces])
+    for (const id of [record?.id, record?.replaces, record?.history?.original])
       if (id !== undefined) catalog.byId.set(id, job);
     catalog.producers.add(job, wanted.outputs);
     return job;

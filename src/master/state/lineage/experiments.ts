@@ -52,6 +52,7 @@ interface Version {
   readonly id: LineageId;
   readonly record: Lineage;
   readonly original: LineageId;
+  readonly result: string;
 }
 
 const bestFirst = ["current", "kept", "partial", "gone"] as const;
@@ -62,7 +63,7 @@ export class Experiments {
   readonly #job: LineageId;
   /** Oldest first. */
   readonly #versions: readonly Version[];
-  /** The run in which each version is shown, as its versions, oldest first. */
+  /** The versions of each run, oldest first, by their original. */
   readonly #runs: ReadonlyMap<LineageId, readonly Version[]>;
 
   /** @param job The id of the job's first version. */
@@ -72,7 +73,7 @@ export class Experiments {
     this.#versions = (reader.read(jobVersions, jobVersionsKey(job))?.runs ?? []).flatMap((id) => {
       const record = lineageOf(reader, id);
       if (record?.committed !== true || record.history?.run === undefined) return [];
-      return { id, record, original: originalOf(reader, id, record) };
+      return { id, record, original: originalOf(reader, id, record), result: resultOf(record) };
     });
     this.#runs = groupBy(this.#versions, ({ original }) => original);
   }
@@ -91,17 +92,15 @@ export class Experiments {
     const original = this.#versions.find(({ id }) => id === version)?.original ?? version;
     const versions = this.#runs.get(original);
     if (versions === undefined) return undefined;
-    const { id, record } = versions[0]!;
+    const { id, record, result } = versions[0]!;
     const { name, job, history } = record;
     const states = versions.map((each) => this.#stateOf(each));
     // A job that ran again with an unchanged result has the same outputs in another run.
-    const result = resultOf(record);
-    const twin = this.#versions.findLast(
-      (each) =>
-        each.original !== original &&
-        ["current", "kept"].includes(this.#stateOf(each)) &&
-        resultOf(each.record) === result,
+    const twins = this.#versions.filter(
+      (each) => each.original !== original && each.result === result,
     );
+    const whole = twins.filter((each) => ["current", "kept"].includes(this.#stateOf(each)));
+    const twin = whole.find((each) => tagsOf(each.record).length > 0) ?? whole.at(-1);
     const newest = this.#versions.at(-1)!.record;
     return {
       id,
@@ -123,7 +122,8 @@ export class Experiments {
         outputs: states[i]!,
         tags: tagsOf(each.record),
       })),
-      twin: twin?.id,
+      twins: twins.map((each) => each.id),
+      wholeTwin: twin?.id,
       upstream: history!.upstream ?? [],
     };
   }

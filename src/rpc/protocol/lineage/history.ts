@@ -100,12 +100,14 @@ export const runInfo = struct({
   params: textMap,
   /** Has the tags and holds of all `versions`. */
   run,
-  /** The best state among `versions`, and at least `kept` if there is a `twin`. */
+  /** The best state among `versions`, and at least `kept` if there is a `wholeTwin`. */
   outputs: outputState,
   /** The run itself, and then its copies. */
   versions: list(struct({ id: lineageId, outputs: outputState, tags: list(text) })),
-  /** A version of another run that still has the same outputs. */
-  twin: optional(lineageId),
+  /** The versions of the job's other runs that gave the same result. */
+  twins: list(lineageId),
+  /** One of `twins` that still has all its outputs. */
+  wholeTwin: optional(lineageId),
   upstream: list(runLink),
 });
 export type RunInfo = Infer<typeof runInfo>;

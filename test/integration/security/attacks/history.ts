@@ -39,8 +39,11 @@ export const attacks: Attack[] = [
     goal: "check out or tag another user's run",
     async run(scene) {
       const { id } = await keptRun(scene);
-      const tags = await attempt(scene, async ({ runs }) => (await runs.tag(id, "x")).id === id);
-      return tags || attempt(scene, async ({ runs }) => (await runs.checkout(id)).source === id);
+      const tags = await attempt(
+        scene,
+        async ({ runs }) => (await runs.tag(id, "x")).run.id === id,
+      );
+      return tags || attempt(scene, async ({ runs }) => (await runs.checkout(id)).run.id === id);
     },
   },
 ];

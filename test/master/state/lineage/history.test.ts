@@ -5,7 +5,8 @@ import { Reuse } from "../../../../src/master/lineage/reuse.ts";
 import { isVisible } from "../../../../src/master/state/access/visibility.ts";
 import { runTagKey } from "../../../../src/master/state/core/keys.ts";
 import { inodeOf, lineageOf } from "../../../../src/master/state/core/queries.ts";
-import { runInfoOf, runsOf } from "../../../../src/master/state/lineage/runs.ts";
+import { Experiments } from "../../../../src/master/state/lineage/experiments.ts";
+import { runsOf } from "../../../../src/master/state/lineage/runs.ts";
 import { maxRuns } from "../../../../src/rpc/protocol/lineage/history.ts";
 import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { checkRows } from "../../../support/check-rows.ts";
@@ -26,7 +27,13 @@ describe("the history of a job", () => {
     ids.push(id);
     return id;
   };
-  const states = () => ids.map((id) => runInfoOf(machine.state, id)?.outputs);
+  const states = () =>
+    ids.map(
+      (id) =>
+        new Experiments(machine.state, ids[0]!)
+          .describe(id)
+          ?.versions.find((each) => each.id === id)?.outputs,
+    );
   const tag = (lineage: LineageId, name: string, isRemoved = false) =>
     ({ kind: "tagRun", lineage, tag: name, isRemoved }) as const;
   const codeOf = (command: Parameters<Machine["run"]>[0]) => {

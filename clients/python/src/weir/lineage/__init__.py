@@ -2,7 +2,7 @@
 
 from weir.lineage.api import JobFunction, Lineage
 from weir.lineage.graph import Graph, Node
-from weir.lineage.history import Diff, Run
+from weir.lineage.history import Diff, Run, Runs, Upstream
 from weir.lineage.options import JobOptions
 from weir.lineage.results import Attempt, Job, JobStatus, Reason, Status, Step
 from weir.lineage.script import In, Out
@@ -21,6 +21,8 @@ __all__ = [
     "Out",
     "Reason",
     "Run",
+    "Runs",
     "Status",
     "Step",
+    "Upstream",
 ]

@@ -16,7 +16,16 @@ from weir.client import Client
 from weir.errors import WeirError
 from weir.lineage.function_edits import SCRIPT_SUFFIX, edited_functions, remember_functions
 from weir.lineage.graph import Graph, Node
-from weir.lineage.history import Diff, Run, RunReference, diff_of, run_of, run_reference, run_route
+from weir.lineage.history import (
+    Diff,
+    Run,
+    RunReference,
+    Runs,
+    diff_of,
+    run_of,
+    run_reference,
+    run_route,
+)
 from weir.lineage.options import JobOptions, Paths, job_settings, listed
 from weir.lineage.output import live_output, text_of
 from weir.lineage.results import (
@@ -184,31 +193,65 @@ class Lineage:
         """Deletes a job's record and keeps its outputs. `cascade` is as for `weir lineage rm`."""
         self.client.request("DELETE", _route(job), params={"cascade": cascade})
 
-    def log(self, path: StrPath | None = None, *, job: JobReference | None = None) -> list[Run]:
-        """Returns the runs of a job, or of the job that produces a path, newest first."""
-        answer = self.client.request("GET", "/lineage/runs", params=self._selection(path, job))
-        return [run_of(each) for each in answer["runs"]]
+    def log(
+        self,
+        path: StrPath | None = None,
+        *,
+        job: JobReference | None = None,
+        sort: str | None = None,
+        ascending: bool = False,
+        limit: int | None = None,
+    ) -> Runs:
+        """Returns the runs of a job, or of the job that produces a path, newest first.
+
+        Each has the parameters of its upstream runs too. `to_pandas()` gives a data frame.
+
+        Args:
+            sort: A metric or parameter, largest first unless `ascending` is set.
+        """
+        order = {"sort": sort, "ascending": ascending, "limit": limit}
+        params = {key: value for key, value in order.items() if value is not None}
+        answer = self.client.request(
+            "GET", "/lineage/runs", params=params | self._selection(path, job)
+        )
+        return Runs(map(run_of, answer["runs"]))
 
     def diff(self, run: RunReference, other: RunReference | None = None) -> Diff:
-        """Compares two runs, given by id or tag. A job's name stands for its latest run.
+        """Compares two runs, given by id or tag. A job's name stands for its current run.
 
-        Without `other`, compares an earlier run with the latest, and the latest with the previous.
+        Without `other`, compares a run with the current one, and that with the one it replaced.
         """
         params = {} if other is None else {"to": run_reference(other)}
         return diff_of(self.client.request("GET", f"{run_route(run)}/diff", params=params))
 
-    def checkout(self, run: RunReference, *, force: bool = False) -> Run:
-        """Puts a run's outputs back at their paths, and returns the job's new latest run.
+    def checkout(self, run: RunReference, *, force: bool = False, only: bool = False) -> Run:
+        """Puts the outputs of a run and its upstream runs back at their paths. Returns the run.
+
+        Prints the restored runs, unless `quiet` is set, and warns of inputs that still differ.
 
         Args:
             force: Replace files that the job did not produce, or that were modified since.
+            only: Leave the upstream jobs as they are.
         """
-        *_, last = self._poll(f"{run_route(run)}/checkout", {"force": force})
-        return run_of(last["run"])
+        for answer in self._poll(f"{run_route(run)}/checkout", {"force": force, "only": only}):
+            for step in answer["steps"]:
+                if step["result"] == "restored" and not self.quiet:
+                    print(f"Checked out run {step['id']} of {step['job']!r}", file=sys.stderr)
+        for text in answer["warnings"]:
+            warnings.warn(text, stacklevel=2)
+        return run_of(answer["run"])
 
-    def tag(self, run: RunReference, name: str) -> Run:
-        """Names a run, and keeps its outputs until `untag`."""
-        return run_of(self.client.request("PUT", f"{run_route(run)}/tags/{quote(name, safe='')}"))
+    def tag(self, run: RunReference, name: str, *, only: bool = False) -> Run:
+        """Names a run, and keeps its outputs and those of its upstream runs until `untag`.
+
+        Args:
+            only: Do not keep the upstream runs.
+        """
+        route = f"{run_route(run)}/tags/{quote(name, safe='')}"
+        answer = self.client.request("PUT", route, params={"only": only})
+        for text in answer["warnings"]:
+            warnings.warn(text, stacklevel=2)
+        return run_of(answer)
 
     def untag(self, name: str) -> None:
         """Removes a tag. The retention policy then applies to its run again."""
@@ -260,7 +303,8 @@ class JobFunction(Definition, Generic[P, R]):
 
     In a job, each `In` and `Out` argument becomes a local `pathlib.Path`, or a sorted list of them
     for a glob. The return value is ignored. The job stores the function's source, its other
-    arguments, and the current values of the variables and helper functions that it uses.
+    arguments, and the current values of the variables and helper functions that it uses. Arguments
+    that are numbers or booleans become parameters in the job's history.
     """
 
     def __init__(self, function: Callable[P, R], lineage: Lineage, options: JobOptions) -> None:
@@ -301,7 +345,8 @@ class JobFunction(Definition, Generic[P, R]):
         # A fixed hash seed makes the order of sets repeatable.
         env = {"PYTHONHASHSEED": "0", **snapshot.path_variable(), **self._options.get("env", {})}
         env[SOURCE_LINES] = script.source_lines
-        settings = job_settings(self._options | {"env": env}, snapshot)
+        params = {**script.params, **self._options.get("params", {})}
+        settings = job_settings(self._options | {"env": env, "params": params}, snapshot)
         argv = [sys.executable, file, *script.arguments]
         return self._lineage._submit(script.inputs, script.outputs, argv=argv, **settings)
 

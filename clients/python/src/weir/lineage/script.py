@@ -77,6 +77,7 @@ class Script:
         text: The script. Equal code and values give equal text.
         inputs, outputs: The paths of the `In` and `Out` arguments.
         arguments: The script's command line, on which the worker lists the matches of globs.
+        params: The arguments that are numbers or booleans. Strings may be secrets.
         functions: The functions that the script defines, with their source.
         source_lines: JSON that gives each source file's line for a line of the script.
     """
@@ -95,6 +96,8 @@ class Script:
         if inspect.isgeneratorfunction(main.function):
             raise _refusal("it is a generator", "write the results to an output")
         call = inspect.signature(main.function).bind(*args, **kwargs)
+        named = {**_defaults(main.function), **call.arguments, **kwargs}
+        self.params = {key: value for key, value in named.items() if isinstance(value, int | float)}
         name = self._expression(main.function)
         line = f"{name}(*{self._expression(call.args)}, **{self._expression(call.kwargs)})"
         imports = [f"import {module} as _module" for module in sorted(self._imports)]
@@ -310,3 +313,7 @@ def _submodules(node: ast.AST, variable: str, module: ModuleType) -> Iterator[st
 
 def _refusal(reason: str, hint: str) -> WeirError:
     return WeirError("InvalidArgument", f"Cannot record the function: {reason}. Hint: {hint}")
+
+
+def _defaults(function: Callable[..., object]) -> dict[str, object]:
+    return {name: each.default for name, each in inspect.signature(function).parameters.items()}

@@ -14,7 +14,6 @@ import { withProgress } from "../../progress/progress.ts";
 
 /** Limit on the columns for parameters, and on those for metrics. `--json` has them all. */
 const maxColumns = 6;
-const maxCellLength = 40;
 
 interface ChangeOptions extends CommonOptions {
   readonly only?: true;
@@ -155,11 +154,9 @@ export function logTable(
   return printable(hidden === 0 ? text : `${text.trimEnd()}\n${hidden} more in --json`);
 }
 
+/** Fits a value into one line of 40 characters. */
 function shortened(text: string): string {
-  const line = [...text.replace(/\s+/g, " ")];
-  return line.length > maxCellLength
-    ? `${line.slice(0, maxCellLength - 1).join("")}…`
-    : line.join("");
+  return text.replace(/\s+/g, " ").replace(/(?<=^.{39}).{2,}/u, "…");
 }
 
 export function diffText({

@@ -191,8 +191,7 @@ export class Runs {
     for (const { id: lineage, outputs } of run.versions) {
       if (outputs === "kept") return;
       if (outputs !== "current") continue;
-      const { changes } = await this.#paths.read(masterApi.outputChanges, { lineage });
-      if (changes.every(({ change }) => change === "added")) return;
+      if ((await this.#paths.read(masterApi.outputChanges, { lineage })).count === 0) return;
     }
     const hint = "Hint: to keep those of a run, use weir lineage tag";
     const reason = `its outputs are no longer kept, and its job is not deterministic. ${hint}`;
@@ -220,7 +219,7 @@ export class Runs {
         idempotent: true,
         signal,
       })
-      // The checkout has succeeded, and `weir lineage status` explains unusable inputs.
+      // The checkout has succeeded, and `weir repro --dry-run` explains unusable inputs.
       .catch((error: unknown) => (hasCode(error, "Cancelled") ? Promise.reject(error) : undefined));
     const inputs = new Set(found?.changes.map(({ input }) => toText(input)));
     return [...inputs].map(

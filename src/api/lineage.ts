@@ -32,10 +32,11 @@ export function jobOf(lineage: LineageInfo): LineageJob {
     diverged: lineage.diverged !== undefined,
     warnings: warningsOf(lineage),
     checkpoint: job.checkpoint ?? "eager",
-    inputs: inputs.map(({ path, kind, version }) => ({
+    inputs: inputs.map(({ path, kind, version, versionId }) => ({
       path: toApiPath(path),
       kind: kind ?? "file",
       version,
+      versionId,
     })),
     outputs: outputs.map((each) => ({
       ...outputFileOf(each),

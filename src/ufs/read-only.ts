@@ -14,6 +14,7 @@ export function readOnlyView(
     | "intendedOwnerOf"
     | "clientPropertiesOf"
     | "previousFingerprints"
+    | "versionOf"
     | "read"
     | "newDisks"
     | "close"
@@ -33,6 +34,7 @@ export function readOnlyView(
     clientPropertiesOf: async (path, of) => ufs.clientPropertiesOf?.(path, of),
     previousFingerprints: async (path, fingerprint) =>
       (await ufs.previousFingerprints?.(path, fingerprint)) ?? [],
+    versionOf: async (path, fingerprint) => ufs.versionOf?.(path, fingerprint),
     read: (path, options) => ufs.read(path, options),
     write: refuse("write"),
     forgetReplaced: refuse("change"),

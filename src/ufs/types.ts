@@ -88,6 +88,11 @@ export const defaultDirectory: UfsStat = {
   hasDefaultRights: true,
 };
 
+export interface UfsVersion extends UfsStat {
+  /** "null" for an object that is older than the bucket's versioning. */
+  readonly versionId: string;
+}
+
 export interface UfsListEntry extends UfsStat {
   readonly name: string;
   /**
@@ -525,6 +530,11 @@ export interface UnderFileSystem {
    * the earlier ones too.
    */
   previousFingerprints?(path: string, fingerprint: string): Promise<readonly string[]>;
+  /**
+   * Returns the latest version of an object in a versioned bucket, or undefined unless it has or
+   * had `fingerprint`.
+   */
+  versionOf?(path: string, fingerprint: string): Promise<UfsVersion | "unversioned" | undefined>;
   /**
    * Yields the bytes [offset, offset + length), in chunks of any size.
    * @throws WeirError `Stale` if the file no longer has `fingerprint`, `NotFound` if it is missing

@@ -119,7 +119,15 @@ export const lineageJob = z.object({
   superseded: z.boolean().describe("A later version has taken over"),
   diverged: z.boolean().describe("A rerun gave a different result, which can be accepted"),
   inputs: z.array(
-    z.object({ path: shownPath, kind: z.enum(["file", "directory", "glob"]), version: count }),
+    z.object({
+      path: shownPath,
+      kind: z.enum(["file", "directory", "glob"]),
+      version: count,
+      versionId: z
+        .string()
+        .optional()
+        .describe("The id under which a versioned bucket keeps the file that was read"),
+    }),
   ),
   outputs: z.array(
     outputFile.extend({ kind: z.enum(["file", "directory"]), files: count.optional() }),

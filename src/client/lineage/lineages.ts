@@ -31,6 +31,7 @@ import {
   type JobDefinition,
   recipeOf,
 } from "./incremental-runs/definition.ts";
+import type { InputFile } from "../../rpc/protocol/lineage/inputs.ts";
 
 /** The longest deadline of one call. A wait for jobs, which may run longer, repeats the call. */
 export const jobsTimeoutMs = 24 * 3_600_000;
@@ -173,6 +174,12 @@ export class Lineages {
       if (output.kind === undefined) yield output;
       else yield* this.#filesOf(lineage, output.inode);
     }
+  }
+
+  /** Yields the files that a job read, with their hashes and their version ids in a bucket. */
+  async *inputFiles(lineage: LineageId): AsyncGenerator<InputFile> {
+    const fetch = (page = 0) => this.#paths.read(masterApi.lineageInputs, { lineage, page });
+    for await (const { files } of pagesOf(fetch, ({ next }) => next)) yield* files;
   }
 
   /**

@@ -93,6 +93,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   findLineage: viewers,
   lineages: viewers,
   lineageManifest: viewers,
+  lineageInputs: viewers,
   lineageRuns: viewers,
   findRuns: viewers,
   inspectRun: viewers,

@@ -4,8 +4,8 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { firstIdOf } from "../state/core/keys.ts";
-import { count, lineage } from "../state/core/model.ts";
-import { fileInputsOf, filesAmong, inputPage } from "../state/lineage/inputs.ts";
+import { lineage } from "../state/core/model.ts";
+import { fileInputsOf, inputGarbage, inputPage, retainedAmong } from "../state/lineage/inputs.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import { countCodeReferences } from "./code-rows.ts";
 
@@ -32,10 +32,11 @@ export class InputRows {
       const { expansion } = record;
       if (expansion !== undefined) this.#addPages(expansion.manifest, -expansion.pages);
     } else if (table === 1) {
-      this.#addPages(firstIdOf(key), -(recordOf(context, count, key, value) ?? 0));
+      const garbage = recordOf(context, inputGarbage, key, value);
+      if (garbage?.isKept === false) this.#addPages(firstIdOf(key), -garbage.pages);
     } else {
       this.#addPages(firstIdOf(key), 1);
-      this.#addReader(filesAmong(recordOf(context, inputPage, key, value)));
+      this.#addReader(retainedAmong(recordOf(context, inputPage, key, value)));
     }
   }
 

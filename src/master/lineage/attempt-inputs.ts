@@ -1,7 +1,7 @@
 /** Locates the recorded versions of a job's input files for an attempt. */
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { cachedByWorker } from "../../rpc/protocol/cached-bytes.ts";
-import { undefinedOn, WeirError } from "../../lib/errors.ts";
+import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { InputFile } from "../../rpc/protocol/lineage/inputs.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
@@ -13,6 +13,7 @@ import { boundInputsOf, inputFilesOf } from "../state/lineage/inputs.ts";
 import { shownOutputs, shownPath } from "./attempt-verdict.ts";
 import type { JobAssignment } from "./job-attempts.ts";
 import { extentsPerInput, type RecoverySurvey } from "./recovery/survey.ts";
+import type { InputLayout } from "../../rpc/protocol/lineage/job-files.ts";
 
 export interface AttemptInputsOptions {
   readonly reader: PointReader;
@@ -20,6 +21,8 @@ export interface AttemptInputsOptions {
   /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
 }
+
+export type InputSource = Pick<InputLayout, "layout" | "pinned">;
 
 const inputsAtOnce = 250;
 
@@ -31,15 +34,27 @@ export class AttemptInputs {
   }
 
   /**
-   * Returns the layout of an input file, or undefined if its recorded content is unavailable.
+   * Locates the recorded content of an input file, or returns undefined if it is unavailable.
    * @throws WeirError `Lost` if another user has replaced the file's content
    */
-  async layoutOf(record: Lineage, input: InputFile, max: number): Promise<FileLayout | undefined> {
-    const recorded = await this.#recordedLayoutOf(record, input, max);
-    const twin = recorded === undefined && (await this.#options.survey.twinOf(record, input));
-    if (!twin) return recorded;
-    const layout = await this.#options.layoutOf(twin.id, max).catch(undefinedOn("NotFound"));
-    return layout?.status.version === twin.version ? layout : undefined;
+  async sourceOf(record: Lineage, input: InputFile, max: number): Promise<InputSource | undefined> {
+    let replaced: WeirError | undefined;
+    // A checkout may be for a user who has lost access since, and only substitutes are checked.
+    if (record.history?.isRerun !== true) {
+      const layout = await this.#recordedLayoutOf(record, input, max).catch((error: unknown) => {
+        if (!hasCode(error, "Lost")) throw error;
+        replaced = error;
+      });
+      if (layout) return { layout };
+    }
+    const found = await this.#options.survey.substituteOf(record, input);
+    if (typeof found === "string") {
+      if (replaced !== undefined) throw replaced;
+      return undefined;
+    }
+    if ("pinned" in found) return { layout: undefined, pinned: found.pinned };
+    const layout = await this.#options.layoutOf(found.twin.id, max).catch(undefinedOn("NotFound"));
+    return layout?.status.version === found.twin.version ? { layout } : undefined;
   }
 
   async #recordedLayoutOf(record: Lineage, input: InputFile, max: number) {
@@ -64,10 +79,11 @@ export class AttemptInputs {
       boundInputsOf(record).map(async ({ kind, ...file }, input) => ({
         path: file.path,
         kind,
-        layout: kind ? undefined : await this.layoutOf(record, { ...file, input }, max),
+        layout: undefined,
+        ...(kind ? undefined : await this.sourceOf(record, { ...file, input }, max)),
       })),
     );
-    return inputs.every(({ kind, layout }) => (kind ?? layout) !== undefined) ? inputs : undefined;
+    return inputs.every((each) => each.kind ?? each.layout ?? each.pinned) ? inputs : undefined;
   }
 
   /**
@@ -79,11 +95,11 @@ export class AttemptInputs {
     // Concurrent layouts share their requests to the workers.
     for (const batch of batchesOf([...inputFilesOf(this.#options.reader, record)], inputsAtOnce)) {
       const max = extentsPerInput(record);
-      for (const layout of await Promise.all(
-        batch.map((each) => this.layoutOf(record, each, max)),
+      for (const source of await Promise.all(
+        batch.map((each) => this.sourceOf(record, each, max)),
       )) {
-        if (layout === undefined) return undefined;
-        for (const [worker, bytes] of layout.segments.flatMap(cachedByWorker)) {
+        if (source === undefined) return undefined;
+        for (const [worker, bytes] of source.layout?.segments.flatMap(cachedByWorker) ?? []) {
           held.set(worker, (held.get(worker) ?? 0) + bytes);
         }
       }

@@ -61,18 +61,22 @@ export interface AttemptOutput {
   readonly metrics: string | undefined;
 }
 
-/** Checks that the job exited with 0 and that all outputs exist. */
+/**
+ * Checks that the job exited with 0 and that all outputs exist.
+ * @param source The earlier run whose outputs the attempt must reproduce, if any.
+ */
 export function evaluateAttempt(
   result: TaskResult,
   record: Lineage,
+  source: Lineage | undefined,
 ): ({ ok: true } & AttemptOutput) | { ok: false; fault: Fault } {
   if (result.kind === "failed") {
     const { code, message } = result;
     // The error is replicated, so it must not contain the job's output.
     const error = beforeJobOutput(message);
-    const { copies, source } = record.history ?? {};
+    const { copies } = record.history ?? {};
     // If an earlier result could not be reused, the next attempt runs the job.
-    if (!record.committed && copies === "matching" && source !== undefined) {
+    if (!record.committed && copies === "matching" && record.history?.source !== undefined) {
       return { ok: false, fault: { code: "Unavailable", error, blameless: true } };
     }
     const blameless = unsuitableWorkerCodes.has(code) ? record.committed : !jobFaultCodes.has(code);
@@ -91,6 +95,13 @@ export function evaluateAttempt(
   for (const [index, expected] of record.outputs.entries()) {
     const actual = outputs?.find((output) => output.inode === expected.inode);
     if (actual === undefined) return refuse(`The job did not create ${shownPath(expected.path)}`);
+    const original = source?.outputs[index]!.hash;
+    if (record.history?.isRerun === true && actual.hash !== original) {
+      const { fault } = refuse(
+        `The job ran on the inputs of run ${record.history.source!}, but created ${shownPath(expected.path)} with different content (blake3 ${actual.hash}, expected ${original}), so it is not deterministic`,
+      );
+      return { ok: false, fault: { ...fault, isFinal: true } };
+    }
     const differs =
       record.committed && (actual.hash !== expected.hash || actual.size !== expected.size);
     // A rerun whose output differs from the original fails here, unless the output was staged

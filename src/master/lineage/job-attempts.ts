@@ -33,6 +33,7 @@ import {
   refusalOf,
 } from "./attempt-verdict.ts";
 import type { AttemptPlan } from "./reuse.ts";
+import { sourceOf } from "../state/lineage/runs.ts";
 
 /** A request for a worker to run one attempt. */
 export interface JobAssignment {
@@ -127,7 +128,7 @@ export class JobAttempts {
     { worker, inputs, ...plan }: Pick<JobAssignment, "worker" | "inputs"> & AttemptPlan,
   ): Promise<AttemptEnd> {
     const { logger, reader, propose } = this.#options;
-    const source = plan.source && lineageOf(reader, plan.source);
+    const source = plan.isRerun ? undefined : plan.source && lineageOf(reader, plan.source);
     const copies = source?.outputs.map(({ hash = "" }) => hash);
     // A copy runs no program, so it has no log.
     const logPath = copies ? undefined : logPathOf(id, randomUUID(), ufsOwnerOf(reader));
@@ -186,7 +187,8 @@ export class JobAttempts {
     try {
       const assignment = { lineage, epoch, job, owner, outputs, worker, ...details };
       const result = await runJob(assignment, cancel.signal);
-      const verdict = evaluateAttempt(result, lineageOf(reader, lineage) ?? record);
+      const now = lineageOf(reader, lineage) ?? record;
+      const verdict = evaluateAttempt(result, now, sourceOf(reader, now));
       const end = verdict.ok ? await this.#commit(started, verdict) : verdict.fault;
       if (typeof end === "string") return end;
       fault = end;

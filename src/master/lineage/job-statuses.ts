@@ -12,11 +12,13 @@ import { sampleOf } from "./checkpoints/unpersisted-jobs.ts";
 import { inDependencyOrder, nodeOf, sourcesOf } from "./graph.ts";
 import type { RecoveryService } from "./recovery/recovery.ts";
 import { maySee, type Viewer } from "./visibility.ts";
+import type { InputVersions } from "./inputs/versions.ts";
 
 export interface Inspection {
   readonly reader: StateReader;
   readonly layouts: Layouts;
   readonly recovery: RecoveryService;
+  readonly versions: InputVersions;
   /** Yields to the event loop if this request has run for too long. Throws if it was cancelled. */
   readonly rest: () => Promise<void>;
 }

@@ -35,7 +35,12 @@ interface Scanner {
 export interface AttemptPlan {
   readonly inputDigests?: readonly string[] | undefined;
   readonly source?: LineageId | undefined;
+  /** The job runs although it has a `source`, and must reproduce that run's outputs. */
+  readonly isRerun?: boolean | undefined;
 }
+
+/** Runs whose outputs cannot be copied, each with the reason. */
+type Unreadable = ReadonlyMap<LineageId, string>;
 
 /** Returns a hash of the paths and contents of `files` for each of the job's declared inputs. */
 export async function inputDigestsOf(
@@ -68,15 +73,11 @@ export class Reuse {
     this.#survey = survey;
   }
 
-  /** Plans an attempt. Returns undefined if the files that a checkout needs have been lost. */
-  async plan(id: LineageId, record: Lineage): Promise<AttemptPlan | undefined> {
+  /** Plans an attempt of a version that is not a checkout. */
+  async plan(id: LineageId, record: Lineage): Promise<AttemptPlan> {
     const { reader } = this.#scanner;
     const { history, committed, attempts } = record;
     if (committed) return {};
-    if (history?.copies === "checkout") {
-      const source = await this.#firstReadable(record, this.#twinsOf(id, record));
-      return source && { source, inputDigests: history.inputDigests };
-    }
     const inputDigests = await inputDigestsOf(
       this.#scanner,
       record,
@@ -96,16 +97,21 @@ export class Reuse {
     return { inputDigests, source: await this.#firstReadable(record, matches) };
   }
 
+  /** Returns a run whose outputs a checkout can copy now, if there is one. */
+  sourceOf(id: LineageId, record: Lineage, unreadable: Unreadable): Promise<LineageId | undefined> {
+    const twins = this.#twinsOf(id, record).filter((each) => !unreadable.has(each));
+    return this.#firstReadable(record, twins);
+  }
+
   /**
    * Returns the files that must be recovered before a checkout can copy them.
    * @throws WeirError `NotFound` if no run has all the outputs any more
    */
-  async lostFiles(id: LineageId, record: Lineage): Promise<InodeId[]> {
-    const twins = this.#twinsOf(id, record);
-    if ((await this.#firstReadable(record, twins)) !== undefined) return [];
+  async lostFiles(id: LineageId, record: Lineage, unreadable: Unreadable): Promise<InodeId[]> {
+    if ((await this.sourceOf(id, record, unreadable)) !== undefined) return [];
     let reason: string | undefined;
-    for (const twin of twins) {
-      const obstacle = await this.#obstacleOf(record, twin);
+    for (const twin of this.#twinsOf(id, record)) {
+      const obstacle = unreadable.get(twin) ?? (await this.#obstacleOf(record, twin));
       if (obstacle === undefined) return this.#missingOf(twin);
       reason ??= obstacle;
     }
@@ -171,7 +177,7 @@ export class Reuse {
     const { reader } = this.#scanner;
     const run = lineageOf(reader, id);
     if (run?.committed !== true || run.history?.isArchived === true) {
-      return "its outputs are no longer kept. Hint: to keep those of a run, use weir lineage tag";
+      return "its outputs are no longer kept";
     }
     const caller = callerOf(record);
     const obstacleAt = (inode: InodeId, path: string) => {

@@ -68,6 +68,7 @@ import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { startTrashExpiry } from "../gc/trash-expiry.ts";
 import { rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
 import { UfsRateLimits } from "../rate-limits/ufs-rate-limits.ts";
+import { InputVersions } from "../lineage/inputs/versions.ts";
 
 /** Polling interval while waiting for a suspect worker to return or be lost. */
 const suspectPollMs = 1000;
@@ -113,6 +114,7 @@ export class LeaderServices {
   readonly layouts: Layouts;
   readonly checkpoints: Checkpoints;
   readonly inputs: InputExpander;
+  readonly versions: InputVersions;
   readonly recovery: RecoveryService;
   readonly jobLogs: JobLogs;
   readonly watches: Watches;
@@ -216,12 +218,10 @@ export class LeaderServices {
       silentMs: (worker) => registry.silentMs(worker),
     });
     this.layouts = layouts;
-    const hasher = new InputHasher({
-      ...shared,
-      layouts,
-      workers: () =>
-        workersOf(reader).flatMap(({ id }) => (isLive(id) && responds(id) ? [id] : [])),
-    });
+    const responding = () =>
+      workersOf(reader).flatMap(({ id }) => (isLive(id) && responds(id) ? [id] : []));
+    const hasher = new InputHasher({ ...shared, layouts, workers: responding });
+    this.versions = new InputVersions({ ...shared, layouts, workers: responding });
     this.inputs = new InputExpander({
       ...shared,
       observer: this.observer,
@@ -280,7 +280,8 @@ export class LeaderServices {
             isCapable(registry.jobAbilities(id), needs) && registry.silentMs(id) < returnTimeoutMs,
         ),
       expandInputs: (lineage, upstream) => this.inputs.expand(lineage, upstream),
-      compareInputs: (lineage) => this.inputs.changes(lineage, "superuser", leaderTerm.signal),
+      compareInputs: (record) => this.inputs.refresh(record),
+      versions: this.versions,
       sync: async (directory, name) => {
         if (isInDataSet(reader, directory)) return;
         if (name === undefined) await this.observer.syncNow(directory, leaderTerm.signal);

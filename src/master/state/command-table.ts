@@ -85,6 +85,7 @@ import { scan, uploadedBy } from "./ranges.ts";
 import type { Entry, Target } from "./core/targets.ts";
 import { emptyTrash, expireTrash, restoreTrash } from "./trash/commands.ts";
 import { addRevocations, reseal } from "./access/revocations.ts";
+import { recordVersions } from "./lineage/input-versions.ts";
 
 type Kind = Command["kind"];
 type Table<Kinds extends Kind> = { readonly [K in Kinds]: Descriptor<CommandOf<K>, ResultOf<K>> };
@@ -132,7 +133,8 @@ const uploadDirectories = (upload: CommandOf<"startUpload">) => [
   upload.directory,
   upload.targetParent,
 ];
-const inputFiles = ({ files }: CommandOf<"expandInputs">) => files.map(inodeField);
+const inputFiles = ({ files }: CommandOf<"expandInputs" | "recordVersions">) =>
+  files.map(inodeField);
 const loaded = ({ inodes }: CommandOf<"loadAttributes">) => inodes.map(inodeField);
 const prefixes = ({ inodes }: CommandOf<"markPrefixes">) => inodes;
 const heirs = ({ entries }: CommandOf<"inheritOutputRights">) => entries.map(inodeField);
@@ -356,6 +358,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   // Lineage
   expandInputs: describe(expandInputs, "leader", inputFiles, "noQuota", "noScan"),
   dropInputs: describe(dropInputs, "leader", "noInodes", "noQuota", "noScan"),
+  recordVersions: describe(recordVersions, "leader", inputFiles, "noQuota", "noScan"),
   recordHashes: describe(recordHashes, "leader", "selfChecked", "noQuota", "noScan"),
   startAttempt: describe(attempts.startAttempt, "leader", "noInodes", "noQuota", "noScan"),
   stageOutputs: describe(stageOutputs, "leader", "noInodes", "noQuota", "noScan"),

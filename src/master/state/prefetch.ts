@@ -36,8 +36,8 @@ import {
   wholeInode,
   writeIdOfBlockFile,
 } from "./core/keys.ts";
-import { clearing, count, type Link, storedExtent } from "./core/model.ts";
-import { inputPage } from "./lineage/inputs.ts";
+import { clearing, type Link, storedExtent } from "./core/model.ts";
+import { inputGarbage, inputPage } from "./lineage/inputs.ts";
 import { maxLeasesSeen } from "./mounts/commands.ts";
 import { blockFileInodeOf, blockFileOf, edgeOf, inodeOf } from "./core/queries.ts";
 import { blockFilesToReap } from "./namespace/reap-commands.ts";
@@ -190,7 +190,7 @@ export class PrefetchPlan {
         }
       }
     } else if (command.kind === "dropInputs") {
-      const last = state.read(count, inputGarbageKey(command.manifest)) ?? 0;
+      const last = state.read(inputGarbage, inputGarbageKey(command.manifest))?.pages ?? 0;
       const files = state.read(inputPage, inputPageKey(command.manifest, last)) ?? [];
       for (const { inode } of files) this.#inodes.add(inode);
     } else if (command.kind === "reapUpload") {

@@ -25,6 +25,7 @@ import { leaseMode, leaseRecall } from "./directory-leases.ts";
 import { returning } from "./command-result.ts";
 import { trashItemName } from "./trash.ts";
 import { resealing, revocations } from "./revocations.ts";
+import { bucketVersion } from "./lineage/bucket-versions.ts";
 
 /** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
@@ -369,7 +370,7 @@ export const leaderCommands = {
     files: list(inputFile),
     isLast: boolean,
   }),
-  /** Deletes one page of an input manifest that no job uses. */
+  /** Deletes one page of an input manifest that no job uses, or releases an archived run's. */
   dropInputs: { manifest: unsigned() },
   /**
    * Stores the hex BLAKE3 of file versions, skipping files that have changed. Then copies the known
@@ -378,6 +379,15 @@ export const leaderCommands = {
   recordHashes: {
     files: list(struct({ inode, version: unsigned(), hash: text })),
     lineage: optional(lineageId),
+  },
+  /**
+   * Stores the bucket's versions of files, skipping files that have changed. Then gives the stored
+   * versions of `files` to the inputs on one page of `lineage`.
+   */
+  recordVersions: {
+    lineage: lineageId,
+    page: unsigned(),
+    files: list(struct({ inode, version: unsigned(), found: optional(bucketVersion) })),
   },
   /**
    * Starts an attempt to run a job, unless one is running. The result's `writeId` identifies the
@@ -390,6 +400,7 @@ export const leaderCommands = {
     /** For a job that has not succeeded yet. See `versionHistory`. */
     inputDigests: appended(list(text)),
     source: appended(lineageId),
+    isRerun: appended(boolean),
   }),
   /**
    * Creates hidden inodes for the entries of a declared output, starting at manifest index `from`.

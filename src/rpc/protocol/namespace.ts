@@ -24,6 +24,7 @@ import { lineageId, inodeId, mountId, workerId, writeId } from "./ids.ts";
 import { versionHistory } from "./lineage/history.ts";
 import { jobCode } from "./lineage/job-code.ts";
 import { blockToken } from "../../security/block-tokens.ts";
+import { inputVersionFields } from "./lineage/bucket-versions.ts";
 
 /** Linux's NAME_MAX. */
 export const maxNameBytes = 255;
@@ -776,6 +777,7 @@ export const lineageInput = struct({
   /** A file's size in bytes and hex BLAKE3. Set by the masters before the job first runs. */
   size: appended(unsigned()),
   hash: appended(text),
+  ...inputVersionFields,
 });
 export type LineageInput = Infer<typeof lineageInput>;
 

@@ -41,6 +41,7 @@ import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./i
 import { logPageFields } from "./lineage/job-logs.ts";
 import { clientProperties } from "../../lib/object-properties.ts";
 import { resources } from "../../lib/ufs-rate-limits.ts";
+import { bucketVersion, pinnedObject } from "./lineage/bucket-versions.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
@@ -342,6 +343,8 @@ export const task = union({
         layout: optional(fileLayout),
         /** Absent for a file. */
         kind: appended(word("directory", "glob")),
+        /** Takes the place of the layout if only a bucket still has the recorded content. */
+        pinned: appended(pinnedObject),
       }),
     ),
     outputs: list(lineageOutput),
@@ -457,6 +460,14 @@ export const task = union({
   },
   /** Computes the BLAKE3 of whole files. If a layout is partial, the worker fetches the rest. */
   hashFiles: { taskId: unsigned(), files: list(fileLayout) },
+  /** Looks up the version ids of at least one object. */
+  findVersions: {
+    taskId: unsigned(),
+    mountId,
+    objects: list(struct({ path: name, fingerprint: text })),
+  },
+  /** Tests whether versions can still be read. */
+  checkVersions: { taskId: unsigned(), objects: list(pinnedObject) },
 });
 export type Task = Infer<typeof task>;
 export type RunJobTask = Extract<Task, { kind: "runJob" }>;
@@ -612,6 +623,10 @@ export const taskResult = union({
   swept: { taskId: unsigned(), candidates: list(name), after: optional(name) },
   /** One hex hash per file of `hashFiles`; absent if the file could not be read. */
   hashed: { taskId: unsigned(), hashes: list(optional(text)) },
+  /** One per object of `findVersions`, unless it has changed. Absent without versioning. */
+  versionsFound: { taskId: unsigned(), versions: optional(list(optional(bucketVersion))) },
+  /** One error code per object of `checkVersions`; absent if it is readable. */
+  versionsChecked: { taskId: unsigned(), errors: list(optional(text)) },
 });
 export type TaskResult = Infer<typeof taskResult>;
 

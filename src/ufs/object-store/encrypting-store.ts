@@ -74,6 +74,8 @@ class EncryptingStore extends ObjectStore {
     this.#inner.listsEmptyPrefixes?.(operation) ?? false;
   override requireListable = async (key: string, operation: string) =>
     this.#inner.requireListable?.(key, operation);
+  override isVersioned = async (key: string, operation: string) =>
+    this.#inner.isVersioned?.(key, operation) ?? false;
   close = () => this.#inner.close();
 
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {

@@ -73,7 +73,7 @@ import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fi
 import { fromPortable, type ObjectProperties, toPortable, userMetadataOf } from "./properties.ts";
 import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
 import { renameBelow, renameObject } from "./rename.ts";
-import { type Head, objectFingerprint, type ObjectHead } from "./responses.ts";
+import { type Head, objectFingerprint, type ObjectHead, statOf } from "./responses.ts";
 import { statKey } from "./stat.ts";
 import type { ObjectStore, ScanControl } from "./store.ts";
 import { sweepPrefix } from "./sweep.ts";
@@ -219,6 +219,14 @@ export class ObjectFileSystem implements UnderFileSystem {
     const head = await this.#store.head(key, operation);
     if (head === undefined || objectFingerprint(head) !== fingerprint) return [];
     return previousFingerprints(this.#store, { key, head }, operation);
+  }
+
+  async versionOf(path: string, fingerprint: string) {
+    const operation = cannot(this, "stat", path);
+    const { key } = await this.#locate(path, operation);
+    if ((await this.#store.isVersioned?.(key, operation)) !== true) return "unversioned" as const;
+    const { head } = (await findKnown(this.#store, key, fingerprint, operation)) ?? {};
+    return head && { ...statOf(head, this.#store.options), versionId: head.VersionId ?? "null" };
   }
 
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {

@@ -144,6 +144,9 @@ export abstract class ObjectStore {
   /** @throws WeirError `UfsRejected` if objects in a new directory at `key` would not be listed */
   requireListable?(key: string, operation: string): Promise<void>;
 
+  /** Returns whether the store keeps old versions. It may look at `key` to find out. */
+  isVersioned?(key: string, operation: string): Promise<boolean>;
+
   /** Removes the directories without objects at and below `key`, if the server keeps such. */
   pruneDirectories?(key: string, control: OperationControl, operation: string): Promise<void>;
 

@@ -68,6 +68,7 @@ export function throttledView(
     setClientProperties: (path, change, options) =>
       call(() => ufs.setClientProperties(path, change, options), options),
     previousFingerprints: (path, print) => call(() => ufs.previousFingerprints(path, print)),
+    versionOf: (path, fingerprint) => call(() => ufs.versionOf(path, fingerprint)),
     read: (path, options) =>
       mustWait() || options.length > upFrontBytes ? read(path, options) : ufs.read(path, options),
     write: (path, source, options) =>

@@ -187,6 +187,12 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
+  versionOf(path: string, fingerprint: string) {
+    return this.#lookup(cannot(this, "stat", path), undefined, async (ufs) =>
+      ufs.versionOf?.(path, fingerprint),
+    );
+  }
+
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
     if (options.buffered === true) {

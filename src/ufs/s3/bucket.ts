@@ -62,6 +62,7 @@ import { type ServerKind, watchServerKind } from "./server-kind.ts";
 import type { Body } from "./short-reads.ts";
 import { upload } from "./upload.ts";
 import { versionError } from "./version-errors.ts";
+import { Versioning } from "./versioning.ts";
 
 /** Maximum source size for CopyObject. */
 const maxCopyBytes = 5 * 1024 ** 3;
@@ -91,6 +92,7 @@ export class Bucket extends ObjectStore {
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
   readonly #direct: DirectSender;
+  readonly #versioning: Versioning;
 
   constructor(
     options: MultipartUploadsOptions &
@@ -110,6 +112,7 @@ export class Bucket extends ObjectStore {
     this.#sdk = options.sdk;
     this.#client = options.client;
     this.#direct = new DirectSender(options.client, clock, options.onRequest);
+    this.#versioning = new Versioning(options);
     this.#name = options.bucket;
     this.#nowMs = options.nowMs;
     this.#uploads = new MultipartUploads(options, bucketOptions);
@@ -149,6 +152,10 @@ export class Bucket extends ObjectStore {
     if (this.serverKind() === "minio") await this.#minioVersions.requireNoneAt(key, operation);
   }
 
+  override isVersioned(key: string, operation: string): Promise<boolean> {
+    return this.#versioning.isOn(operation, () => this.head(key, operation));
+  }
+
   /** Periodically aborts Weir's abandoned multipart uploads, until `close`. */
   scheduleSweeps(): void {
     this.#uploads.scheduleSweeps();
@@ -176,7 +183,9 @@ export class Bucket extends ObjectStore {
     try {
       const input = this.adapt({ Bucket: this.#name, Key: key, VersionId });
       const command = () => new this.#sdk.HeadObjectCommand(input);
-      return (await this.#direct.send(headRequest(key, VersionId), command, signal)) ?? undefined;
+      const head = await this.#direct.send(headRequest(key, VersionId), command, signal);
+      this.#versioning.note(head?.VersionId);
+      return head ?? undefined;
     } catch (thrown) {
       if (isNoSuchObject(thrown)) return undefined;
       throw s3Error(thrown, operation, signal);
@@ -206,6 +215,7 @@ export class Bucket extends ObjectStore {
       const input = this.adapt({ ...object, Range: range, IfMatch: ifMatch });
       const command = () => new this.#sdk.GetObjectCommand(input);
       const response = await this.#direct.send(getRequest(input, { buffered }), command, signal);
+      this.#versioning.note(response.VersionId);
       const body = response.Body as Body;
       const all = Number(response.ContentRange?.split("/")[1] ?? response.ContentLength);
       const print = objectFingerprint({ ...response, ContentLength: all });

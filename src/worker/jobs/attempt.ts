@@ -21,6 +21,7 @@ import { type JobTreeOptions, runInTree } from "./traced-job.ts";
 import type { ScratchSweeper } from "./scratch-sweeper.ts";
 import { copyOutputs, requireSameOutputs } from "./copy-outputs.ts";
 import { readMetrics } from "./metrics-file.ts";
+import type { Buckets } from "./bucket-versions.ts";
 
 export interface JobOptions extends JobTreeOptions, JobUsers, OutputStorage {
   readonly masters: Pick<MasterConnection, "call">;
@@ -29,6 +30,7 @@ export interface JobOptions extends JobTreeOptions, JobUsers, OutputStorage {
   /** Parent of the per-attempt directories. */
   readonly scratchDir: string;
   readonly sweeper: ScratchSweeper;
+  readonly mounts: Buckets;
   readonly log?: OutputSink | undefined;
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
 }

@@ -7,7 +7,7 @@ import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 import { joinPath, latin1Of, textOf } from "../../ufs/paths.ts";
 import type { AttemptLeader } from "./attempt-leader.ts";
 import { inLanes } from "./lanes.ts";
-import { fill, type InputSources } from "./stage-inputs.ts";
+import { fill, type InputSources, readAll } from "./stage-inputs.ts";
 
 interface Sources extends InputSources {
   readonly leader: Pick<AttemptLeader, "inputFiles" | "sourceFiles">;
@@ -27,15 +27,15 @@ export async function copyOutputs(places: readonly JobFile[], sources: Sources):
       }
     }
   }
-  await inLanes(files(), ({ file, layout }) => fill(file, layout, sources));
+  await inLanes(files(), ({ file, layout }) => fill(file, readAll(layout, sources)));
   // Links come last, so that nothing is written through one.
   for (const { at, target } of links) await symlink(target, at);
 }
 
-/** @throws WeirError `JobFailed` unless the copies have the hashes that the earlier run recorded */
+/** @throws WeirError `Corrupt` unless the copies have the hashes that the earlier run recorded */
 export function requireSameOutputs({ outputs, copies }: RunJobTask, stored: readonly StoredFile[]) {
   const changed = outputs.find((_, index) => stored[index]!.hash !== copies![index]);
   if (changed === undefined) return;
   const reason = "the kept copy was changed in the UFS";
-  throw new WeirError("JobFailed", `Cannot restore "${textOf(changed.path)}": ${reason}`);
+  throw new WeirError("Corrupt", `Cannot restore "${textOf(changed.path)}": ${reason}`);
 }

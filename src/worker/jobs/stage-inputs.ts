@@ -1,7 +1,7 @@
 /** Copies the recorded versions of a job's inputs into its scratch directory. */
 import { type FileHandle, mkdir, open, utimes } from "node:fs/promises";
 import { dirname, join, relative } from "node:path";
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import { writeAll } from "../../lib/os/file-io.ts";
 import type { JobFile } from "../../lineage/runner.ts";
@@ -12,12 +12,16 @@ import type { RunJobTask } from "../../rpc/protocol/tasks.ts";
 import type { AttemptLeader } from "./attempt-leader.ts";
 import { inLanes } from "./lanes.ts";
 import { baseOf } from "./staging-paths.ts";
+import { type Buckets, readVersion } from "./bucket-versions.ts";
+import type { InputLayout } from "../../rpc/protocol/lineage/job-files.ts";
 
 /**
  * Fixed mtime for all job inputs. Programs such as gzip and tar copy it into their output, which
  * must be reproducible.
  */
 export const inputTime = new Date("2000-01-01T00:00:00Z");
+
+type Content = AsyncIterable<Uint8Array>;
 
 export interface InputSources {
   readonly readFile: (layout: FileLayout, signal: AbortSignal) => AsyncIterable<Uint8Array>;
@@ -35,7 +39,7 @@ const bytesOf = (path: string) => Buffer.from(path, "latin1");
 export async function stageInputs(
   inputs: RunJobTask["inputs"],
   places: readonly JobFile[],
-  sources: InputSources,
+  sources: InputSources & { readonly mounts: Buckets },
 ): Promise<JobFile[]> {
   const roots = places.map(({ path }) => latin1Of(path));
   const directories = new Set(roots.filter((_, input) => places[input]!.isDirectory));
@@ -44,12 +48,18 @@ export async function stageInputs(
     kind === "glob" ? new GlobMatches(path) : undefined,
   );
 
+  const contentOf = ({ path, layout, pinned }: Omit<InputLayout, "input">) =>
+    pinned ? readVersion(pinned, { ...sources, input: path }) : layout && readAll(layout, sources);
+
   async function* wanted() {
-    for (const [input, { layout }] of inputs.entries()) {
-      if (layout !== undefined) yield { path: roots[input]!, layout };
+    for (const [input, declared] of inputs.entries()) {
+      const content = contentOf(declared);
+      if (content !== undefined) yield { path: roots[input]!, content };
     }
     if (directories.size === 0) return;
-    for await (const { input, path: absolute, layout } of sources.leader.inputFiles()) {
+    for await (const entry of sources.leader.inputFiles()) {
+      const { input, path: absolute } = entry;
+      const content = contentOf(entry);
       // Resolving against "/" first keeps ".." from escaping the directory.
       const below = join("/", relative(baseOf(inputs[input]!), absolute)).slice(1);
       const path = join(roots[input]!, below);
@@ -58,14 +68,14 @@ export async function stageInputs(
         throw new WeirError("JobFailed", `Cannot stage "${textOf(absolute)}": ${reason}`);
       }
       globs[input]?.add(below);
-      await createDirectory(layout === undefined ? path : dirname(path), directories);
-      if (layout === undefined) continue;
+      await createDirectory(content === undefined ? path : dirname(path), directories);
+      if (content === undefined) continue;
       selected[input]!.push(textOf(below));
-      yield { path, layout };
+      yield { path, content };
     }
   }
 
-  await inLanes(created(wanted()), ({ file, layout }) => fill(file, layout, sources));
+  await inLanes(created(wanted()), ({ file, content }) => fill(file, content));
   await inLanes(directories.values(), (path) => utimes(bytesOf(path), inputTime, inputTime));
   return places.map((place, input) =>
     place.isDirectory ? { ...place, files: selected[input]!, glob: globs[input]?.result() } : place,
@@ -84,37 +94,47 @@ async function createDirectory(path: string, directories: Set<string>): Promise<
  * Creates the files one at a time. Some file systems list a directory in order of creation, and a
  * job's output may depend on that order.
  */
-async function* created(wanted: AsyncIterable<{ path: string; layout: FileLayout }>) {
+async function* created(wanted: AsyncIterable<{ path: string; content: Content }>) {
   // Skip duplicates. If the job's files are laid out as in the Weir mount, inputs that overlap map
   // a file to the same local path.
   const seen = new Set<string>();
-  for await (const { path, layout } of wanted) {
+  for await (const { path, content } of wanted) {
     if (seen.has(path)) continue;
     seen.add(path);
     // Make every input executable, because it may be the job's program and may have lost its
     // execute bit since the job was recorded.
-    yield { file: await open(bytesOf(path), "wx", 0o700), layout };
+    yield { file: await open(bytesOf(path), "wx", 0o700), content };
   }
 }
 
-/** Writes an input's content to `file` and closes it. */
-export async function fill(
-  file: FileHandle,
-  layout: FileLayout,
-  { readFile, signal }: InputSources,
-): Promise<void> {
+/** Yields a file's content, once the first chunk is requested. */
+export async function* readAll(layout: FileLayout, { readFile, signal }: InputSources): Content {
+  signal.throwIfAborted();
+  let size = 0;
   try {
-    signal.throwIfAborted();
-    let size = 0;
     for await (const chunk of readFile(layout, signal)) {
+      size += chunk.length;
+      yield chunk;
+    }
+  } catch (error) {
+    // A deleted object is no outage. Another attempt needs the leader to sync the file first.
+    const { cause } = error as Error;
+    throw hasCode(error, "Unavailable") && hasCode(cause, "NotFound") ? cause : error;
+  }
+  if (size === layout.status.size) return;
+  throw new WeirError(
+    "Corrupt",
+    `Cannot stage inode ${layout.status.inode}: got ${size} bytes, expected ${layout.status.size}`,
+  );
+}
+
+/** Writes an input's content to `file` and closes it. */
+export async function fill(file: FileHandle, content: Content): Promise<void> {
+  try {
+    let size = 0;
+    for await (const chunk of content) {
       await writeAll(file, chunk, size);
       size += chunk.length;
-    }
-    if (size !== layout.status.size) {
-      throw new WeirError(
-        "Corrupt",
-        `Cannot stage inode ${layout.status.inode}: got ${size} bytes, expected ${layout.status.size}`,
-      );
     }
     await file.utimes(inputTime, inputTime);
   } finally {

@@ -38,12 +38,13 @@ import { parseUfsUri } from "../../lib/ufs-uri.ts";
 import { joinPath } from "../../ufs/paths.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
+import { checkVersions, findVersions } from "../jobs/bucket-versions.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
   readonly client: BlockClient;
   readonly readFile: FileSources["readFile"];
   readonly holeBytesOf: FileSources["holeBytesOf"];
-  readonly mounts: Pick<UfsMounts, "use" | "useOnce" | "wrongClockOf">;
+  readonly mounts: Pick<UfsMounts, "get" | "use" | "useOnce" | "wrongClockOf">;
   /** Whether jobs may run here, and how many at once. */
   readonly jobs: boolean;
   readonly jobSlots: number;
@@ -169,6 +170,10 @@ export class TaskExecutor {
         return this.#runJob(task, signal);
       case "hashFiles":
         return hashFiles(task, this.#options, signal);
+      case "findVersions":
+        return findVersions(task, this.#options.mounts, signal);
+      case "checkVersions":
+        return checkVersions(task, this.#options.mounts, signal);
       case "readLog":
         return {
           kind: "log",

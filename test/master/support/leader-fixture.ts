@@ -179,6 +179,8 @@ export function obey(task: Task): TaskResult {
     case "pollQueues":
     case "freeSpace":
     case "hashFiles":
+    case "findVersions":
+    case "checkVersions":
     case "loadObjects":
     case "compact":
     case "runJob":

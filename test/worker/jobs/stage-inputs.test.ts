@@ -29,6 +29,7 @@ const sources = {
   async *readFile() {
     yield Buffer.from("x");
   },
+  mounts: { get: () => assert.fail("no input is an old version") },
   leader: {
     async *inputFiles() {
       const layout = { status: { size: 1 } } as FileLayout;

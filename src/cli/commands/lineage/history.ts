@@ -57,7 +57,7 @@ export function registerHistory(command: AddCommand, context: CliContext): void 
   );
   command(
     "checkout <run>",
-    "Put the outputs of a run, by id or tag, and of its upstream runs back at their paths",
+    "Put the outputs of a run, by id or tag, and of its upstream runs back at their paths, computing them again if they are gone",
     ["checkout 3", "checkout baseline --force", "checkout 3 --only"],
   )
     .option("--force", "Replace files that the job did not produce, or that were modified since")

@@ -23,7 +23,7 @@ import { printPlan, registerLineageGraph } from "./graph.ts";
 import { registerHistory } from "./history.ts";
 import { registerApply } from "./pipeline.ts";
 import { registerRepro } from "./repro.ts";
-import { type FilesOptions, listFiles, registerAccept } from "./outputs.ts";
+import { type FilesOptions, listFiles, listInputs, registerAccept } from "./outputs.ts";
 import { collectPairs } from "../mounts/ufs-options.ts";
 import { withProgress } from "../../progress/progress.ts";
 import { persistingTask } from "../../progress/tasks.ts";
@@ -61,18 +61,25 @@ export function registerLineage(program: Command, context: CliContext): void {
         );
       }),
     );
-  command("show <job>", "Show a recorded job with its attempts, or the files that it produced", [
-    "show 1",
-    "show split --files",
-    "show split --diverged --save ./rerun",
-  ])
+  command(
+    "show <job>",
+    "Show a recorded job with its attempts, or the files that it read or produced",
+    ["show 1", "show split --files", "show split --inputs", "show split --diverged --save ./rerun"],
+  )
     .option("--files", "List the output files, with their sizes and hashes")
+    .addOption(
+      new Option(
+        "--inputs",
+        "List the input files, with their hashes and their version ids in a versioned bucket",
+      ).conflicts(["files", "diverged", "save"]),
+    )
     .option("--diverged", "List the files of a rerun whose result differed from the original")
     .option("--save <dir>", "List the files, and copy them into this local directory")
     .action((job: string, options: FilesOptions) =>
       withClient(context, options, async (client, output) => {
         const id = await client.jobs.resolve(job);
-        if ((options.files ?? options.diverged ?? options.save) === undefined) {
+        if (options.inputs === true) await listInputs({ client, context, output }, id);
+        else if ((options.files ?? options.diverged ?? options.save) === undefined) {
           const found = await client.lineages.get(id);
           // The values may be secrets, so only this command prints them, and the REST API never.
           const { environment } = found.job;
@@ -187,10 +194,10 @@ export function lineageSheet(
     ["owner", lineage.owner.isAdmin ? "admin" : `uid ${lineage.owner.uid}`],
     ["job", lineage.job.argv.join(" ")],
     ...jobRows(lineage.job),
-    ...lineage.inputs.map(
-      ({ path, kind, version }) =>
-        ["input", `${showPath(path)} (${kind ?? `version ${version}`})`] as const,
-    ),
+    ...lineage.inputs.map(({ path, kind, version, versionId }) => {
+      const id = versionId === undefined ? "" : `, version id ${versionId}`;
+      return ["input", `${showPath(path)} (${kind ?? `version ${version}`}${id})`] as const;
+    }),
     ...lineage.outputs.map((output) => {
       const { size, hash, files } = output;
       const count = files === undefined ? "" : `${countOf(files, "file")}, `;

@@ -1,4 +1,4 @@
-/** Lists a job's output files, and accepts the result of a rerun that produced other content. */
+/** Lists a job's files, and accepts the result of a rerun that produced other content. */
 import { createWriteStream } from "node:fs";
 import { mkdir } from "node:fs/promises";
 import { posix, resolve } from "node:path";
@@ -24,6 +24,7 @@ import { withProgress } from "../../progress/progress.ts";
 
 export interface FilesOptions extends CommonOptions {
   readonly files?: true;
+  readonly inputs?: true;
   readonly diverged?: true;
   readonly save?: string;
 }
@@ -46,6 +47,20 @@ export async function listFiles(
     table(
       ["PATH", "BYTES", "BLAKE3"],
       files.map(({ path, size, blake3 }) => [path, size ?? "-", blake3 ?? "-"]),
+    ),
+  );
+}
+
+/** Prints the files that a job read. */
+export async function listInputs({ client, output }: Connected, id: LineageId): Promise<void> {
+  const files: (ManifestPage["files"][number] & { versionId: string | undefined })[] = [];
+  for await (const { path, size, hash, versionId } of client.lineages.inputFiles(id)) {
+    files.push({ ...outputFileOf({ path, size, hash }), versionId });
+  }
+  printResult(output, files, () =>
+    table(
+      ["PATH", "BYTES", "BLAKE3", "VERSION ID"],
+      files.map((each) => [each.path, each.size ?? "-", each.blake3 ?? "-", each.versionId ?? "-"]),
     ),
   );
 }

@@ -146,7 +146,8 @@ export class Runs {
   /**
    * Puts the outputs of a run and its upstream runs back at their paths, in dependency order, and
    * makes their definitions those of their jobs. Skips runs that are in place, so a call can be
-   * repeated after an interruption. Waits until the outputs are in the UFS.
+   * repeated after an interruption. Outputs that are no longer kept are computed again from the
+   * recorded inputs. Waits until the outputs are in the UFS.
    * @throws WeirError `NotFound` if outputs cannot be restored; `AlreadyExists` if other content is
    *   in the way
    */
@@ -174,8 +175,12 @@ export class Runs {
   }
 
   /** Fails for the reasons that can be known before any job is changed. */
-  async #requireRestorable(run: RunInfo, { force }: CheckoutOptions): Promise<void> {
+  async #requireRestorable(run: RunInfo, { force, signal }: CheckoutOptions): Promise<void> {
     const record = await this.#lineages.get(run.id);
+    // Outputs that were deleted directly in the UFS must not count as being in place.
+    const paths = record.outputs.map(({ path }) => path);
+    const call = { deadlineMs: jobsTimeoutMs, idempotent: true, signal };
+    await this.#paths.masters.call(masterApi.syncInputs, { paths }, call);
     await this.#requireOutputsOrRerun(run, record);
     if (force === true) return;
     const whole = run.versions.find(({ outputs }) => outputs === "kept" || outputs === "current");

@@ -13,8 +13,9 @@ import { lineageOf } from "../../state/core/queries.ts";
 import { codeFilesOf } from "../../state/job-code.ts";
 import { Experiments } from "../../state/lineage/experiments.ts";
 import { originOf, versionsOf } from "../../state/lineage/outputs.ts";
-import { runByTag } from "../../state/lineage/runs.ts";
+import { replayOf, runByTag } from "../../state/lineage/runs.ts";
 import { type MasterParts, type MasterServer, readBarrier } from "../context.ts";
+import { filesAmong, inputPageCount, inputPageOf } from "../../state/lineage/inputs.ts";
 
 /** More holds than a tag can have: one for each upstream job. */
 const maxHolds = 100_000;
@@ -56,6 +57,19 @@ export function serveHistory(server: MasterServer, parts: MasterParts, time: Tim
     await readBarrier(parts, "linearizable", { signal });
     const record = visibleLineage(metastore, viewerOf(principal, caller), lineage);
     return inspectRun(metastore, lineage, record, () => time.rest(signal));
+  });
+
+  server.handle(masterApi.lineageInputs, async (request, { signal, principal }) => {
+    const { lineage, page, caller } = request;
+    await readBarrier(parts, "linearizable", { signal });
+    const record = visibleLineage(metastore, viewerOf(principal, caller), lineage);
+    const run = replayOf(metastore, record);
+    if (run === undefined) return { files: [], next: undefined };
+    const files = filesAmong(inputPageOf(metastore, run, page));
+    return {
+      files: files.map((file) => ({ ...file, object: undefined })),
+      next: page + 1 < inputPageCount(run) ? page + 1 : undefined,
+    };
   });
 
   server.handle(masterApi.findRunTag, async ({ tag, of, caller }, { signal, principal }) => {

@@ -12,7 +12,7 @@ import { inodeOf, lineageOf } from "../../state/core/queries.ts";
 import { inputPageCount, inputPageOf } from "../../state/lineage/inputs.ts";
 import { entriesOf, inodesToStore, pathBelow } from "../../state/lineage/outputs.ts";
 import type { MasterParts } from "../context.ts";
-import { sourceOf } from "../../state/lineage/runs.ts";
+import { replayOf, sourceOf } from "../../state/lineage/runs.ts";
 import { inputPageFiles } from "../../../rpc/protocol/lineage/inputs.ts";
 
 /**
@@ -44,14 +44,17 @@ export function serveJobFiles(server: RpcServer, parts: MasterParts): void {
 
   server.handle(masterApi.jobInputs, async ({ page, ...attempt }, { signal }) => {
     const { recovery } = await parts.leader(signal);
-    const record = running(attempt);
+    const own = running(attempt);
+    const record = own.history?.isRerun === true ? replayOf(metastore, own) : own;
+    if (record === undefined)
+      throw new WeirError("Stale", "Cannot list inputs: the run was deleted");
     const recorded = inputPageOf(metastore, record, page);
     const maxExtents = Math.ceil(layoutPageExtents / recorded.length);
     const files = recorded.map(async (file) => {
       const { input, path } = file;
       if (file.isDirectory === true) return { input, path, layout: undefined };
-      const layout = await recovery.inputLayout(record, file, maxExtents);
-      if (layout !== undefined) return { input, path, layout };
+      const source = await recovery.inputSource(record, file, maxExtents);
+      if (source !== undefined) return { input, path, ...source };
       const reason = "it was changed or lost after the job had started";
       throw new WeirError("Stale", `Cannot read the input ${shownPath(file.path)}: ${reason}`);
     });

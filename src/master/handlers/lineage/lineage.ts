@@ -91,8 +91,8 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
   });
 
   const inspect = async (signal: AbortSignal): Promise<Inspection> => {
-    const { layouts, recovery } = await confirmedLeader(parts, signal);
-    return { reader: metastore, layouts, recovery, rest: () => time.rest(signal) };
+    const { layouts, recovery, versions } = await confirmedLeader(parts, signal);
+    return { reader: metastore, layouts, recovery, versions, rest: () => time.rest(signal) };
   };
 
   server.handle(masterApi.jobStatuses, async (request, { signal, principal }) => {

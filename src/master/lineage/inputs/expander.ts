@@ -4,6 +4,7 @@
  * no longer used. Lives for one leader term. A manifest that a previous leader left incomplete is
  * replaced by the job's next run.
  */
+import { posix } from "node:path";
 import { sleepOn } from "../../../lib/clock.ts";
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import { hasCode, undefinedOn } from "../../../lib/errors.ts";
@@ -25,7 +26,12 @@ import type { Inode, Lineage } from "../../state/core/model.ts";
 import { inodeOf, lineageOf, may, writebackErrorOf, isDeleted } from "../../state/core/queries.ts";
 import { callerOf, readerOf } from "../../state/lineage/input-commands.ts";
 import { withLatestHash } from "../../state/lineage/input-hashes.ts";
-import { fileInputsOf, filesAmong, hasTreeInputs } from "../../state/lineage/inputs.ts";
+import {
+  fileInputsOf,
+  filesAmong,
+  hasTreeInputs,
+  inputFilesOf,
+} from "../../state/lineage/inputs.ts";
 import { inputChangesOf } from "./changes.ts";
 import { inputError, listInputs } from "./listing.ts";
 import { NamespaceView, type NamespaceViewOptions } from "./namespace-view.ts";
@@ -105,6 +111,38 @@ export class InputExpander {
   changes(id: LineageId, caller: Actor, signal: AbortSignal, maxAgeMs = 0): Promise<InputChanges> {
     const record = lineageOf(this.#options.reader, id)!;
     return inputChangesOf(this.#viewOf(readerOf(record, caller), signal, maxAgeMs), id, record);
+  }
+
+  /**
+   * Syncs the paths of the files that a job has read, with the permissions of its owner. Hashes the
+   * files there that may have the recorded content.
+   */
+  async refresh(record: Lineage): Promise<void> {
+    const view = this.#viewOf(callerOf(record), this.#options.leaderTerm.signal);
+    const { reader, caller } = view;
+    const listed = new Set<string>();
+    const candidates: InodeId[] = [];
+    for (const page of batchesOf([...inputFilesOf(reader, record)], inputPageFiles)) {
+      const present = new Map<InodeId, InputFile>();
+      for (const file of page) {
+        const above = posix.dirname(file.path);
+        // One listing saves a lookup for each file of a directory input.
+        if (record.inputs[file.input]!.kind !== undefined && !listed.has(above)) {
+          listed.add(above);
+          const directory = await view.resolve(above);
+          if (directory.found) await view.sync(directory.inode.id);
+        }
+        const found = await view.resolve(file.path);
+        if (found.found) present.set(found.inode.id, file);
+      }
+      await view.loadAttributes([...present.keys()]);
+      for (const [id, { size }] of present) {
+        const file = inodeOf(reader, id);
+        if (file && file.size === size && may(reader, caller, file, permission.read))
+          candidates.push(id);
+      }
+    }
+    await view.hash(candidates);
   }
 
   /** Syncs the names along these paths with the UFS. */

@@ -21,7 +21,7 @@ const maxExamples = 100;
  * result covers all users, so only admins may see it.
  */
 export async function lossImpactOf(
-  { reader, layouts, rest }: Inspection,
+  { reader, layouts, versions, rest }: Inspection,
   worker: WorkerId,
 ): Promise<LossImpact> {
   // Remember the files found unrecoverable and the jobs already planned, so that later files do not
@@ -31,6 +31,7 @@ export async function lossImpactOf(
   const survey = new RecoverySurvey({
     reader,
     rest,
+    versions,
     formerLayoutOf: (inode, input, max) => layouts.formerLayoutOf(inode, input, max),
     isMissing: async (inode) => {
       if (unrecoverable.has(inode)) throw new WeirError("Lost", `Cannot rebuild inode ${inode}`);

@@ -27,7 +27,7 @@ import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import { hasTreeInputs } from "../../state/lineage/inputs.ts";
 import { outputFilesOf } from "../../state/lineage/outputs.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
-import { AttemptInputs } from "../attempt-inputs.ts";
+import { AttemptInputs, type InputSource } from "../attempt-inputs.ts";
 import type { Upstream } from "../inputs/expander.ts";
 import {
   addWithParents,
@@ -57,9 +57,11 @@ import { abortable } from "../../runtime/signals.ts";
 import { maySee, type Viewer, withRedactedError } from "../visibility.ts";
 import { Reuse } from "../reuse.ts";
 import type { HistoryPolicy } from "../../gc/job-outputs.ts";
+import { Checkout } from "../checkout.ts";
+import type { InputVersions } from "../inputs/versions.ts";
 
 export interface RecoveryOptions
-  extends Omit<RecoverySurveyOptions, "rest">,
+  extends Omit<RecoverySurveyOptions, "rest" | "versions">,
     Pick<OutputReplicationOptions, "replicate">,
     Omit<JobAttemptsOptions, "propose" | "pause" | "keepsPrevious"> {
   /** Resolves with one result per command once applied. Rejects with `NotLeader` or `Busy`. */
@@ -86,6 +88,7 @@ export interface RecoveryOptions
   /** Called with the jobs that run because `goal` needs them. */
   onAwaited(goal: LineageId, jobs: readonly LineageId[]): void;
   readonly history: HistoryPolicy;
+  readonly versions?: Pick<InputVersions, "check" | "faultOf" | "record" | "resume">;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
 }
 
@@ -302,9 +305,9 @@ export class RecoveryService {
     return this.survey.missingAmong(this.survey.remainingOutputs(id, files));
   }
 
-  /** Returns the layout of a job's input file, or undefined if its recorded version is gone. */
-  inputLayout(record: Lineage, input: InputFile, max: number): Promise<FileLayout | undefined> {
-    return this.#attemptInputs.layoutOf(record, input, max);
+  /** Locates a job's input file, or returns undefined if its recorded content is gone. */
+  inputSource(record: Lineage, input: InputFile, max: number): Promise<InputSource | undefined> {
+    return this.#attemptInputs.sourceOf(record, input, max);
   }
 
   /** Returns the layout of an output of run `source`, or undefined if it was changed or lost. */
@@ -328,6 +331,7 @@ export class RecoveryService {
         const { lineages, more } = await lineagesPage(this.#options.reader, page);
         const running = lineages.filter(({ state }) => state === "running");
         this.#startRuns(running.map(({ id }) => ({ lineage: id, after: [] })));
+        for (const { id } of lineages) this.#options.versions?.resume(id);
         after = lineages.at(-1)?.id;
         isDone = !more;
       },
@@ -473,16 +477,8 @@ export class RecoveryService {
   async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
     const parentResult = await this.#awaitParents(id, parents);
     if (parentResult !== "done") return parentResult;
-    const { committed, state, owner, history } = this.#lineage(id);
-    if (!committed && state === "recorded") {
-      const upstream = this.#upstreamFor(id, owner.isAdmin ? "admin" : owner);
-      if (history?.copies === "checkout") {
-        await upstream.restore(await this.#reuse.lostFiles(id, this.#lineage(id)));
-      } else {
-        await this.#options.expandInputs(id, upstream);
-        await this.#options.untilMayRun(id);
-      }
-    }
+    const { committed } = this.#lineage(id);
+    const checkout = await this.#prepare(id);
     let blameless = 0;
     let persistentErrors = 0;
     /** The worker of the previous attempt. */
@@ -493,10 +489,10 @@ export class RecoveryService {
       if (record.state === "failed") throw await this.#failedBefore(id, record);
       const slot =
         record.running === undefined
-          ? await this.#slotFor(record, { avoid, isRead: () => own().isRead })
+          ? await this.#slotFor(checkout?.replay ?? record, { avoid, isRead: () => own().isRead })
           : this.#scheduler.occupy(record.running.worker);
       if (typeof slot === "string") return slot;
-      const end = await this.#attempt(id, slot.worker).finally(() => slot.free());
+      const end = await this.#attempt(id, slot.worker, checkout).finally(() => slot.free());
       if (end === "inputsGone") return end;
       if (end === "committed") {
         // A rerun has just shown that the job can reproduce its outputs, so their copies can wait.
@@ -506,7 +502,8 @@ export class RecoveryService {
       if (end !== "failed") {
         own().interruption = end;
         // The worker may have found an input changed in the UFS before the masters did.
-        if (end.code === "Stale" || end.code === "NotFound") await this.survey.compareInputs(id);
+        if (checkout !== undefined) await checkout.interrupted(end);
+        else if (hasCode(end, "Stale", "NotFound")) await this.survey.compareInputs(record);
         const isSpaceComing = end.code === "NoSpace" && this.#options.mayGetSpace();
         if (!transientCodes.includes(end.code) && !isSpaceComing) persistentErrors++;
         // Do not stop for repeated errors while a reader is waiting, because the reader would just
@@ -520,6 +517,29 @@ export class RecoveryService {
       if (after.state === "failed") throw await this.#failedBefore(id, after);
       await this.#pause(pauseMs);
     }
+  }
+
+  /** Makes a job's inputs ready for its attempts. Returns the checkout, if the job is one. */
+  async #prepare(id: LineageId): Promise<Checkout | undefined> {
+    const { reader, versions } = this.#options;
+    const { survey } = this;
+    const record = this.#lineage(id);
+    const { committed, state, owner, history } = record;
+    const isNew = !committed && state === "recorded";
+    const upstream = this.#upstreamFor(id, owner.isAdmin ? "admin" : owner);
+    if (!committed && history?.copies === "checkout") {
+      const checkout = new Checkout(id, { reader, survey, reuse: this.#reuse, upstream });
+      if (isNew) await checkout.prepare();
+      return checkout;
+    }
+    // The permission to read an old version depends on the file that is at its path now.
+    if (await survey.readsVersions(id, record)) await survey.compareInputs(record);
+    if (isNew) {
+      await this.#options.expandInputs(id, upstream);
+      await versions?.record(id);
+      await this.#options.untilMayRun(id);
+    }
+    return undefined;
   }
 
   /** Computes the inputs of a new job. Errors reveal only the jobs that its owner may see. */
@@ -555,15 +575,20 @@ export class RecoveryService {
   }
 
   /** Runs the job once on `worker`, or waits for the attempt that a previous leader started. */
-  async #attempt(id: LineageId, worker: WorkerId): Promise<AttemptEnd | "inputsGone"> {
+  async #attempt(
+    id: LineageId,
+    worker: WorkerId,
+    checkout: Checkout | undefined,
+  ): Promise<AttemptEnd | "inputsGone"> {
     const record = this.#lineage(id);
     if (record.running !== undefined) {
       return this.#attempts.resume(id, record, record.running);
     }
     if (record.history?.isArchived === true) return "inputsGone";
     // Look up the inputs again, because they may have moved while the job waited for a free worker.
-    const plan = await this.#reuse.plan(id, record);
-    const inputs = plan?.source === undefined ? await this.#attemptInputs.declared(record) : [];
+    const plan = await (checkout?.plan(record) ?? this.#reuse.plan(id, record));
+    const reads = checkout?.replay ?? (plan?.source === undefined ? record : undefined);
+    const inputs = reads === undefined ? [] : await this.#attemptInputs.declared(reads);
     if (plan === undefined || inputs === undefined) return "inputsGone";
     return this.#attempts.run(id, record, { worker, inputs, ...plan });
   }

@@ -2,7 +2,7 @@
  * Plans the recovery of lost files. Walks the lineage graph upstream through missing files until it
  * reaches available data or jobs that are already running.
  */
-import { undefinedOn, WeirError } from "../../../lib/errors.ts";
+import { toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { buildGraph, type LineageNode } from "../../../lineage/graph-algorithms/graph.ts";
 import { type Plan, planRecovery, type PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
@@ -32,6 +32,10 @@ import { TreeWalk } from "../../reads/tree-walk.ts";
 import type { Inode, Lineage } from "../../state/core/model.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import { shownPath } from "../attempt-verdict.ts";
+import type { PinnedObject } from "../../../rpc/protocol/lineage/bucket-versions.ts";
+import { isVisible } from "../../state/access/visibility.ts";
+import { recordedVersionOf } from "../../state/lineage/input-versions.ts";
+import type { InputVersions } from "../inputs/versions.ts";
 
 const filesPerRest = 16;
 const walkPageSize = 500;
@@ -52,7 +56,8 @@ export interface RecoverySurveyOptions {
     max: number,
   ) => FileLayout | undefined;
   /** Syncs a job's inputs with the UFS, and hashes those that may have been written again. */
-  readonly compareInputs?: (lineage: LineageId) => Promise<unknown>;
+  readonly compareInputs?: (record: Lineage) => Promise<unknown>;
+  readonly versions?: Pick<InputVersions, "check" | "faultOf">;
 }
 
 /**
@@ -76,6 +81,8 @@ export interface Survey {
 /** Waits until the known locations of a file's data are up to date. */
 type Confirm = (inode: InodeId) => Promise<void>;
 
+type Substitute = { readonly twin: Inode } | { readonly pinned: PinnedObject };
+
 interface MissingInput extends LineageInput {
   readonly reason?: string;
 }
@@ -86,6 +93,8 @@ interface Walk {
   readonly awaited: ReadonlyMap<InodeId, LineageId>;
   readonly nodes: ReadonlyMap<LineageId, LineageNode>;
   readonly names: ReadonlyMap<InodeId, string>;
+  /** The jobs that would read old versions from a bucket. */
+  readonly pinning: ReadonlySet<LineageId>;
 }
 
 export class RecoverySurvey {
@@ -100,8 +109,8 @@ export class RecoverySurvey {
 
   /**
    * Plans the recovery of `requested`. The walk stops at lineages for which `isInFlight` is true.
-   * If a recorded input is gone, looks for the same content at its path, unless `isQuick` forbids
-   * reading from the UFS.
+   * If a recorded input is gone, looks for the same content at its path and tests its version in the
+   * bucket, unless `isQuick` forbids reading from the UFS.
    * @throws WeirError `Lost`, with the reason
    */
   async plan(
@@ -112,34 +121,90 @@ export class RecoverySurvey {
     const compared = new Set<LineageId>();
     for (;;) {
       const { plan, ...found } = await this.#walk(requested, isInFlight);
-      if (plan.ok) return this.#surveyOf(requested, plan.steps, found);
-      const job = [...found.nodes.values()].find(
-        ({ id, inputs }) => inputs.includes(plan.inode) && !compared.has(id),
-      );
-      if (isQuick || job === undefined) throw this.#cannotRebuild(plan, found);
-      compared.add(job.id);
-      await this.compareInputs(job.id);
+      const needs = ({ inputs }: LineageNode) => !plan.ok && inputs.includes(plan.inode);
+      const doubtful = [...found.nodes.values()]
+        .filter((job) => !compared.has(job.id) && (needs(job) || found.pinning.has(job.id)))
+        .map(({ id }) => id);
+      if (isQuick || doubtful.length === 0) {
+        if (plan.ok) return this.#surveyOf(requested, plan.steps, found);
+        throw this.#cannotRebuild(plan, found);
+      }
+      for (const id of doubtful) {
+        compared.add(id);
+        await this.compareInputs(lineageOf(this.#reader, id));
+      }
     }
   }
 
-  /** Prepares for `twinOf`. Ignores errors, because recovery then reports the missing input. */
-  async compareInputs(id: LineageId): Promise<void> {
-    if (lineageOf(this.#reader, id) === undefined) return;
-    await this.#options.compareInputs?.(id).catch(() => undefined);
+  /**
+   * Prepares for `substituteOf`, and tests the recorded versions that it would return. Without
+   * such versions it ignores errors, because recovery then reports the missing input.
+   * @throws WeirError `Unavailable` if the permission to read a version cannot be confirmed
+   */
+  async compareInputs(record: Lineage | undefined): Promise<void> {
+    if (record === undefined) return;
+    const { compareInputs, versions } = this.#options;
+    let failure: WeirError | undefined;
+    await compareInputs?.(record).catch((thrown: unknown) => {
+      failure = toWeirError(thrown, "Cannot sync a job's inputs");
+    });
+    const objects: PinnedObject[] = [];
+    for (const input of inputFilesOf(this.#reader, record)) {
+      await this.#pace();
+      if (input.versionId === undefined || (await this.#twinOf(record, input))) continue;
+      const version = recordedVersionOf(this.#reader, record, input);
+      if (typeof version !== "string") objects.push(version);
+    }
+    if (failure !== undefined && objects.length > 0) {
+      // Report only the code. The message may name UFS addresses, which are not for all users.
+      const reason = `their paths could not be synced with the UFS (${failure.code})`;
+      const code = failure.code === "NotLeader" ? "NotLeader" : "Unavailable";
+      throw new WeirError(code, `Cannot use the recorded versions of a job's inputs: ${reason}`);
+    }
+    await versions?.check(objects).catch(() => undefined);
+  }
+
+  /** Returns whether the job would read any input from a bucket's old versions. */
+  async readsVersions(id: LineageId, record: Lineage): Promise<boolean> {
+    const pinning = new Set<LineageId>();
+    for (const { versionId } of inputFilesOf(this.#reader, record)) {
+      await this.#pace();
+      if (versionId === undefined) continue;
+      await this.#missingInputs(id, record, pinning);
+      break;
+    }
+    return pinning.size > 0;
   }
 
   /**
-   * Returns the file at an input's path if it is available, the job's owner may read it, and it is
-   * known to have the recorded content. It can stand in for a recorded version that is gone.
+   * Finds an input's recorded content after its file has changed or gone: in another file, or else
+   * in a bucket's version. Returns the reason if there is neither.
    */
-  async twinOf(record: Lineage, { path, hash }: InputFile): Promise<Inode | undefined> {
+  async substituteOf(record: Lineage, input: InputFile): Promise<Substitute | string> {
+    await this.#pace();
+    const twin = await this.#twinOf(record, input);
+    if (twin !== undefined) return { twin };
+    const pinned = recordedVersionOf(this.#reader, record, input);
+    if (typeof pinned === "string") return pinned;
+    return this.#options.versions?.faultOf(pinned) ?? { pinned };
+  }
+
+  /**
+   * Returns the file at an input's path, or the recorded file wherever it is now, if it is
+   * available, the job's owner may read it, and it is known to have the recorded content.
+   */
+  async #twinOf(record: Lineage, { path, inode, hash }: InputFile): Promise<Inode | undefined> {
     if (hash === undefined) return undefined;
-    const caller = callerOf(record);
-    const at = resolvePath(this.#reader, path, { caller, follow: true });
-    if (!at.found || contentHashOf(this.#reader, at.inode) !== hash) return undefined;
-    const isUsable =
-      at.inode.kind === "file" && may(this.#reader, caller, at.inode, permission.read);
-    return isUsable && !(await this.isMissing(at.inode.id)) ? at.inode : undefined;
+    const [reader, caller] = [this.#reader, callerOf(record)];
+    const at = resolvePath(reader, path, { caller, follow: true });
+    for (const file of [at.found ? at.inode : undefined, inodeOf(reader, inode)]) {
+      if (file?.kind !== "file" || file.nlink === 0 || contentHashOf(reader, file) !== hash)
+        continue;
+      const isOpen = caller === "superuser" || isVisible(reader, caller, file);
+      const mayRead = isOpen && may(reader, caller, file, permission.read);
+      if (mayRead && !(await this.isMissing(file.id))) return file;
+    }
+    return undefined;
   }
 
   #surveyOf(
@@ -259,6 +324,7 @@ export class RecoverySurvey {
     const nodes = new Map<LineageId, LineageNode & { outputs: InodeId[] }>();
     const names = new Map<InodeId, string>();
     const open = new Set<InodeId>();
+    const pinning = new Set<LineageId>();
     const placeholders = new Set(
       requested.filter((id) => inodeOf(reader, id)?.kind === "directory"),
     );
@@ -289,7 +355,7 @@ export class RecoverySurvey {
       } else if (nodes.has(id)) {
         nodes.get(id)!.outputs.push(inode);
       } else {
-        const inputs = await this.#missingInputs(id, record);
+        const inputs = await this.#missingInputs(id, record, pinning);
         nodes.set(id, { id, inputs: inputs.map((input) => input.inode), outputs: [inode] });
         for (const input of inputs) {
           // In messages, name the input by its recorded path. The file may have moved since, to a
@@ -305,11 +371,18 @@ export class RecoverySurvey {
       }
     }
     const plan = planRecovery(buildGraph(nodes.values()), requested, (inode) => missing.has(inode));
-    return { plan, reasons, awaited, nodes, names };
+    return { plan, reasons, awaited, nodes, names, pinning };
   }
 
-  /** Like `missingAmong`, for a job's inputs. `reason` is set for an input that has changed. */
-  async #missingInputs(id: LineageId, record: Lineage): Promise<MissingInput[]> {
+  /**
+   * Like `missingAmong`, for a job's inputs. `reason` is set for an input that no job can restore.
+   * Adds the job to `pinning` if it needs a bucket's old version.
+   */
+  async #missingInputs(
+    id: LineageId,
+    record: Lineage,
+    pinning: Set<LineageId>,
+  ): Promise<MissingInput[]> {
     // A job that is already running has its inputs, so they need not be recovered.
     if (record.running !== undefined) return [];
     const reader = this.#reader;
@@ -318,15 +391,19 @@ export class RecoverySurvey {
     for (const input of record.committed ? inputFilesOf(reader, record) : fileInputsOf(record)) {
       const found = inodeOf(reader, input.inode);
       const job = this.producerOf(input.inode);
-      if (found !== undefined && !isAsRecorded(found, input)) {
-        if (this.formerLayoutOf(record, input) !== undefined) continue;
-        if ((await this.twinOf(record, input)) !== undefined) continue;
-        const reason = `it is at version ${found.version}, but the job was recorded with version ${input.version}`;
-        return [{ ...input, reason }];
-      }
-      if (byJob.has(job)) await this.#pace();
-      else if ((await this.isMissing(input.inode)) && !(await this.twinOf(record, input))) {
-        byJob.set(job, input);
+      const hasChanged = found !== undefined && !isAsRecorded(found, input);
+      if (hasChanged && this.formerLayoutOf(record, input) !== undefined) continue;
+      if (!hasChanged && byJob.has(job)) await this.#pace();
+      else if (hasChanged || (await this.isMissing(input.inode))) {
+        const substitute = await this.substituteOf(record, input);
+        if (typeof substitute !== "string") {
+          if ("pinned" in substitute) pinning.add(id);
+        } else if (hasChanged) {
+          const reason = `it is at version ${found.version}, but the job was recorded with version ${input.version}; ${substitute}`;
+          return [{ ...input, reason }];
+        } else if (found?.lineageId === undefined) {
+          byJob.set(job, { ...input, reason: `${this.#lossReason(input.inode)}; ${substitute}` });
+        } else byJob.set(job, input);
       }
     }
     for (const input of record.committed ? [] : boundInputsOf(record)) {

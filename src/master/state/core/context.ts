@@ -330,6 +330,7 @@ export function patchInternal(
       | "height"
       | "readers"
       | "contentHash"
+      | "bucketVersion"
       | "lastParent"
       | "lastQuotas"
       | "unpublished"

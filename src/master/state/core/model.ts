@@ -70,6 +70,7 @@ import { mountTarget } from "../../../rpc/protocol/tasks.ts";
 import { sessionHold, storedToken, user } from "../../../rpc/protocol/users.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
 import { versionHistory } from "../../../rpc/protocol/lineage/history.ts";
+import { bucketVersion } from "../../../rpc/protocol/lineage/bucket-versions.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const removedInodeId = 2 as InodeId;
@@ -558,6 +559,10 @@ export const inode = struct({
   moveOp: appended(unsigned<WritebackOpId>()),
   /** Set on a directory whose writers have recalled wide leases, which no longer cover it. */
   isContended: appended(boolean),
+  /** Where a bucket keeps one version of a file that jobs read (lineage/input-versions.ts). */
+  bucketVersion: appended(
+    struct({ version: unsigned(), foundAtMs: unsigned(), found: bucketVersion }),
+  ),
 });
 export type Inode = Infer<typeof inode>;
 

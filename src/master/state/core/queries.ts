@@ -630,7 +630,8 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
           ...lineage.attempts,
           { ...running, durationMs: undefined, exitCode: undefined, error: undefined },
         ];
-  const { inputs, outputs, job, owner, state, failures, unrecordedCode } = lineage;
+  const { outputs, job, owner, state, failures, unrecordedCode } = lineage;
+  const inputs = lineage.inputs.map((input) => ({ ...input, object: undefined }));
   const { committed, name, replaces, replacedBy, isSuperseded, diverged, history } = lineage;
   const version = { committed, name, replaces, replacedBy, isSuperseded, diverged, history };
   return { id, inputs, outputs, job, owner, state, attempts, failures, unrecordedCode, ...version };

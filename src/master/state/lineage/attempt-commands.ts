@@ -69,9 +69,10 @@ export function startAttempt(
   const { worker, logPath } = command;
   const { sec, nsec } = context.wallTime;
   const startedWallMs = sec * 1000 + Math.floor(nsec / 1e6);
-  const { inputDigests, source } = command;
-  if (source !== undefined) requireUnarchived(source, requireLineage(context, source));
-  const history = { ...(lineage.history ?? noHistory), inputDigests, source };
+  const { inputDigests, source, isRerun } = command;
+  const run = source && requireLineage(context, source);
+  if (run && isRerun !== true) requireUnarchived(source, run);
+  const history = { ...(lineage.history ?? noHistory), inputDigests, source, isRerun };
   putLineage(context, command.lineage, {
     ...lineage,
     ...(!lineage.committed && { history }),

@@ -75,7 +75,13 @@ export function initialHistory(
   if (outputs.length !== run.outputs.length || !outputs.every(isSame)) {
     refuse("InvalidArgument", `the outputs differ from those of run ${checkout}`);
   }
-  const history = { ...run.history!, run: undefined, isArchived: undefined, tagsReplaced };
+  const history = {
+    ...run.history!,
+    run: undefined,
+    isArchived: undefined,
+    isRerun: undefined,
+    tagsReplaced,
+  };
   const copied = { source: checkout, original: originalOf(context.state, checkout, run) };
   return { inputs: run.inputs, history: { ...history, copies: "checkout", ...copied } };
 }
@@ -271,8 +277,9 @@ export function archiveRun(context: Context, { lineage: id }: CommandOf<"archive
   const reason = reasonToKeep(state, id, record);
   if (reason !== undefined) refuse("NotEmpty", reason);
   for (const output of record.outputs) releaseOutput(context, id, output);
-  releaseInputs(context, record);
-  patchLineage(context, id, { ...discard(context, id, record, "diverged"), expansion: undefined });
+  // The manifest stays, so that a checkout can run the job again.
+  releaseInputs(context, record, { isKept: true });
+  patchLineage(context, id, discard(context, id, record, "diverged"));
   patchHistory(context, id, { isArchived: true });
   state.delete(supersededKey(id));
 }

@@ -3,12 +3,13 @@
  * glob inputs select are recorded in a paged list, the input manifest.
  *
  * Invariants
- * 1. An inode's `readers` is the number of lineage records and manifest pages that list it.
- * 2. A manifest is complete before an attempt starts, and does not change once the job has
+ * 1. An inode's `readers` is the number of lineage records and manifest pages that list it,
+ *    apart from those that an archived run has released.
+ * 2. A manifest is complete before an attempt starts, and its files do not change once the job has
  *    committed.
  * 3. Every input is persisted or is the output of an earlier job, so the graph is acyclic.
  * 4. A manifest either belongs to one job, or is marked as garbage (`inputGarbageKey`) until all
- *    its pages are deleted.
+ *    its pages are deleted. That of an archived run has the mark until all its pages are released.
  */
 import { compileGlob } from "../../../lib/glob.ts";
 import type { LineageId } from "../../../lib/ids.ts";
@@ -19,10 +20,17 @@ import type { Actor, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, patchInternal, refuse, requireInode } from "../core/context.ts";
 import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
-import { count, type Lineage, lineage as lineageSchema } from "../core/model.ts";
+import { type Lineage, lineage as lineageSchema } from "../core/model.ts";
 import { inodeOf, isDeleted, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";
 import { withHash } from "./input-hashes.ts";
-import { fileInputsOf, filesAmong, hasTreeInputs, inputPage } from "./inputs.ts";
+import {
+  fileInputsOf,
+  filesAmong,
+  hasTreeInputs,
+  inputGarbage,
+  inputPage,
+  retainedAmong,
+} from "./inputs.ts";
 
 /**
  * Maximum number of different jobs that may have produced the files in one input manifest. It is
@@ -50,12 +58,12 @@ function withProducer({ state }: Context, input: LineageInput): LineageInput {
 }
 
 /**
- * Decrements the `readers` counts of a deleted job's inputs. Only one page of the input manifest is
- * handled here; the leader proposes `dropInputs` for the others.
+ * Decrements the `readers` counts of a job's inputs, and deletes its manifest unless `isKept`. Only
+ * one page is handled here; the leader proposes `dropInputs` for the others.
  */
-export function releaseInputs(context: Context, record: Lineage): void {
+export function releaseInputs(context: Context, record: Lineage, { isKept = false } = {}): void {
   countReader(context, fileInputsOf(record), -1);
-  if (record.expansion !== undefined) dropLastPage(context, record.expansion);
+  if (record.expansion !== undefined) dropLastPage(context, record.expansion, isKept);
 }
 
 /** Returns the user whose permissions apply to a job's inputs. */
@@ -123,18 +131,30 @@ export function expandInputs(
   return { manifest };
 }
 
-/** Deletes one page of a manifest that no job uses. */
+/** Deletes or releases one page of a manifest that is marked as garbage. */
 export function dropInputs(context: Context, { manifest }: CommandOf<"dropInputs">): void {
-  const pages = context.state.read(count, inputGarbageKey(manifest));
-  if (pages !== undefined) dropLastPage(context, { manifest, pages });
+  const garbage = context.state.read(inputGarbage, inputGarbageKey(manifest));
+  if (garbage !== undefined) dropLastPage(context, { manifest, ...garbage }, garbage.isKept);
 }
 
-/** Deletes a manifest's last page, and marks the other pages as garbage. */
-function dropLastPage(context: Context, { manifest, pages }: { manifest: number; pages: number }) {
+/** Releases the last page, deletes it unless `isKept`, and marks the other pages as garbage. */
+function dropLastPage(
+  context: Context,
+  { manifest, pages }: { manifest: number; pages: number },
+  isKept = false,
+): void {
   const { state } = context;
-  countReader(context, filesAmong(state.read(inputPage, inputPageKey(manifest, pages))), -1);
-  state.delete(inputPageKey(manifest, pages));
-  if (pages > 1) state.write(count, inputGarbageKey(manifest), pages - 1);
+  const key = inputPageKey(manifest, pages);
+  const entries = state.read(inputPage, key) ?? [];
+  countReader(context, retainedAmong(entries), -1);
+  if (isKept)
+    state.write(
+      inputPage,
+      key,
+      entries.map((each) => ({ ...each, isReleased: true })),
+    );
+  else state.delete(key);
+  if (pages > 1) state.write(inputGarbage, inputGarbageKey(manifest), { pages: pages - 1, isKept });
   else state.delete(inputGarbageKey(manifest));
 }
 

@@ -36,7 +36,9 @@ export function withHash<T extends LineageInput>(reader: PointReader, input: T):
   const file = input.kind === undefined ? inodeOf(reader, input.inode) : undefined;
   const isKnown = file?.kind === "file" && isAsRecorded(file, input);
   const hash = isKnown ? contentHashOf(reader, file) : undefined;
-  return { ...input, size: hash === undefined ? undefined : file!.size, hash };
+  const size = hash === undefined ? undefined : file!.size;
+  // A version id that a client has sent could name any object in the bucket.
+  return { ...input, size, hash, versionId: undefined, object: undefined };
 }
 
 /**
@@ -55,7 +57,7 @@ export function withLatestHash(
     producer?.isAdmin === owner.isAdmin && (owner.isAdmin || producer.uid === owner.uid);
   if (file !== undefined && file.version > input.version + 1 && !isOwn) return input;
   const hashed = withHash(reader, input);
-  return hashed.hash === undefined ? input : hashed;
+  return hashed.hash === undefined || hashed.hash === input.hash ? input : hashed;
 }
 
 /** Stores the hashes of file versions, and copies known hashes into a job that has yet to run. */

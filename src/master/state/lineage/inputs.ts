@@ -2,7 +2,7 @@
  * Queries on the files that a job reads. A file input is stored in the lineage record. The files
  * that directory and glob inputs select are stored in the pages of an input manifest.
  */
-import { list } from "../../../lib/codec/schema.ts";
+import { boolean, list, struct, unsigned } from "../../../lib/codec/schema.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import { type InputFile, inputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -12,6 +12,12 @@ import { inodeOf, lineageOf } from "../core/queries.ts";
 
 /** `inputpage/<manifest>/<page>`: one page of a job's input manifest. */
 export const inputPage = list(inputFile);
+
+/**
+ * `inputgc/<manifest>`: the first `pages` pages of the manifest await deletion. With `isKept`, they
+ * belong to an archived run, and only release their files.
+ */
+export const inputGarbage = struct({ pages: unsigned(), isKept: boolean });
 
 type Inputs = Pick<Lineage, "inputs" | "expansion" | "history">;
 
@@ -30,13 +36,13 @@ export function hasTreeInputs(record: Inputs): boolean {
 
 /** Returns the inputs that were declared as single files. */
 export function fileInputsOf(record: Inputs): InputFile[] {
-  return boundInputsOf(record).flatMap(({ kind, path, inode, version, size, hash }, input) =>
-    kind === undefined ? { input, path, inode, version, size, hash } : [],
+  return boundInputsOf(record).flatMap(({ kind, producer: _, ...file }, input) =>
+    kind === undefined ? { ...file, input } : [],
   );
 }
 
-export function inputPageCount({ expansion }: Inputs): number {
-  return 1 + (expansion?.pages ?? 0);
+export function inputPageCount({ expansion, history }: Inputs): number {
+  return 1 + (history?.isArchived === true ? 0 : (expansion?.pages ?? 0));
 }
 
 /**
@@ -57,6 +63,11 @@ export function inputPageOf(
 /** Returns the entries of a manifest without its empty directories. */
 export function filesAmong(entries: readonly InputFile[] = []): InputFile[] {
   return entries.filter(({ isDirectory }) => isDirectory !== true);
+}
+
+/** Returns the entries of a manifest that count as readers of their inodes. */
+export function retainedAmong(entries: readonly InputFile[] = []): InputFile[] {
+  return filesAmong(entries).filter(({ isReleased }) => isReleased !== true);
 }
 
 /** Yields all input files, reading one page at a time. */

@@ -62,6 +62,7 @@ function originalRightsOf(
     [found] = entriesOf(reader, found, entry, entry + 1);
   const original = found && inodeOf(reader, found.inode);
   if (original?.kind === node.kind) return inheritedRights(reader, original);
+  if (record.history!.isRerun === true) return undefined;
   // The original was deleted during the copy, and may have been private.
   return { mode: node.mode & 0o700, uid: record.owner.uid, gid: node.gid };
 }

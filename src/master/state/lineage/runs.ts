@@ -1,5 +1,6 @@
 /** Queries on the history of a job: its runs, their tags and their kept outputs. */
 import type { LineageId } from "../../../lib/ids.ts";
+import { noHistory } from "../../../rpc/protocol/lineage/history.ts";
 import type { JobOwner, LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { runTagKey } from "../core/keys.ts";
@@ -60,4 +61,23 @@ export function sourceOf(
   { committed, history }: Lineage,
 ): Lineage | undefined {
   return committed || history?.source === undefined ? undefined : lineageOf(reader, history.source);
+}
+
+/**
+ * Returns the record with which a checkout runs its job again: its own, with the inputs of the run
+ * that computed its outputs, or of a reuse of that run. Returns undefined if all those were deleted.
+ */
+export function replayOf(reader: PointReader, record: Lineage): Lineage | undefined {
+  const { copies, original } = record.history ?? {};
+  const isSameRun = (each: Lineage | undefined) =>
+    each?.history?.copies === "matching" && each.history.original === original;
+  const run =
+    copies !== "checkout"
+      ? record
+      : (lineageOf(reader, original!) ??
+        runsOf(reader, original!, record)
+          .map((id) => lineageOf(reader, id))
+          .find(isSameRun));
+  const history = { ...noHistory, isRerun: true };
+  return run && { ...record, inputs: run.inputs, expansion: run.expansion, history };
 }

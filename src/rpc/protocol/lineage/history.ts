@@ -1,5 +1,6 @@
 /** Wire types and limits for the history of a job. A run is a version of a job that succeeded. */
 import {
+  appended,
   boolean,
   type Infer,
   list,
@@ -52,8 +53,8 @@ export const versionHistory = struct({
   inputDigests: optional(list(text)),
   /**
    * Whether the first attempt copies the outputs of an earlier run. `matching`: only if one has the
-   * same recipe and input digests. `checkout`: always. Such a version has the inputs of the earlier
-   * run, which may be gone, so it is never recomputed.
+   * same recipe and input digests. `checkout`: unless `isRerun`. Such a version has the inputs of the
+   * earlier run, which may be gone, so a read never recomputes it.
    */
   copies: optional(word("matching", "checkout")),
   /** The run whose outputs are or were copied. */
@@ -68,6 +69,8 @@ export const versionHistory = struct({
   run: optional(run),
   /** The record has released its inputs and outputs, and only describes them. */
   isArchived: optional(boolean),
+  /** This checkout runs the job on the inputs of `source`, whose outputs cannot be copied. */
+  isRerun: appended(boolean),
 });
 export type VersionHistory = Infer<typeof versionHistory>;
 

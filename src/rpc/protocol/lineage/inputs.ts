@@ -11,6 +11,7 @@ import {
   word,
 } from "../../../lib/codec/schema.ts";
 import { inodeId, lineageId } from "../ids.ts";
+import { inputVersionFields } from "./bucket-versions.ts";
 
 /** Maximum number of files that the directory and glob inputs of one job may select. */
 export const maxInputFiles = 100_000;
@@ -30,6 +31,9 @@ export const inputFile = struct({
   /** A file's size in bytes and hex BLAKE3, as in `lineageInput`. */
   size: appended(unsigned()),
   hash: appended(text),
+  ...inputVersionFields,
+  /** The run was archived, so the entry no longer retains its inode. */
+  isReleased: appended(boolean),
 });
 export type InputFile = Infer<typeof inputFile>;
 

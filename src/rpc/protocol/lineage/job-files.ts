@@ -4,6 +4,7 @@
  * idempotent and may be repeated at a new leader. All fail with `Stale` once the attempt has ended.
  */
 import {
+  appended,
   boolean,
   type Infer,
   list,
@@ -16,6 +17,7 @@ import { method } from "../../tcp/method.ts";
 import { inodeId, lineageId, writeId } from "../ids.ts";
 import { attemptOutput, outputEntry } from "../leader-commands.ts";
 import { fileLayout } from "../namespace.ts";
+import { pinnedObject } from "./bucket-versions.ts";
 
 const attempt = { lineage: lineageId, epoch: writeId };
 
@@ -35,8 +37,16 @@ const outputPage = {
 };
 export type OutputPage = Infer<ReturnType<typeof struct<typeof outputPage>>>;
 
-/** An absolute path that the input with index `input` selects. An empty directory has no layout. */
-const inputLayout = struct({ input: unsigned(), path: name, layout: optional(fileLayout) });
+/**
+ * An absolute path that the input with index `input` selects. A file has a layout, or else a version
+ * in a bucket. An empty directory has neither.
+ */
+const inputLayout = struct({
+  input: unsigned(),
+  path: name,
+  layout: optional(fileLayout),
+  pinned: appended(pinnedObject),
+});
 export type InputLayout = Infer<typeof inputLayout>;
 
 /** An entry of an earlier run's output. A file has a layout, and a symbolic link a target. */

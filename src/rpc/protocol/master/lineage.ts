@@ -16,7 +16,7 @@ import {
 } from "../../../lib/codec/schema.ts";
 import { inodeId as inode, writeId } from "../ids.ts";
 import { runInfo, runLink } from "../lineage/history.ts";
-import { inputChanges } from "../lineage/inputs.ts";
+import { inputChanges, inputFile } from "../lineage/inputs.ts";
 import { jobStatus, lossImpact, outputChanges, recoveryInfo } from "../lineage/status.ts";
 import { method } from "../../tcp/method.ts";
 import { actor, lineageInfo, lineageNode, lineageOutput, recoveryBound } from "../namespace.ts";
@@ -212,6 +212,12 @@ export const lineageMethods = {
       caller: optionalCaller,
     }),
     struct({ files: list(lineageOutput), next: optional(unsigned()) }),
+  ),
+  /** Lists one page of the files that a job read, or that the run which it checks out read. */
+  lineageInputs: method(
+    "lineageInputs",
+    struct({ lineage: unsigned<LineageId>(), page: unsigned(), caller: optionalCaller }),
+    struct({ files: list(inputFile), next: optional(unsigned()) }),
   ),
   /** Publishes the outputs of rerun `epoch`, which differed from the recorded ones. */
   acceptLineage: method(

@@ -339,6 +339,14 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     const { id } = present.lineage(({ committed }) => !committed);
     return { kind: "recordHashes", files, lineage: present.once(2) ? undefined : id };
   },
+  recordVersions: (present) => {
+    const inode = present.file();
+    const rights = { mode: 0o644, uid: 0, gid: 0 };
+    const found = { path: "input", fingerprint: "etag", rights, versionId: "v1" };
+    const files = [{ inode, version: present.versionOf(inode), found }];
+    const { id } = present.lineage(() => true);
+    return { kind: "recordVersions", lineage: id, page: present.once(2) ? 0 : 1, files };
+  },
   dropInputs: (present) => ({
     kind: "dropInputs",
     manifest: present.id(present.marked("inputgc/")),

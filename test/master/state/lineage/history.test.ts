@@ -213,10 +213,11 @@ describe("the history of a job", () => {
     const scanner = { reader: machine.state, rest: () => Promise.resolve() };
     const isMissing = () => Promise.resolve(false);
     const survey = new RecoverySurvey({ ...scanner, isMissing, formerLayoutOf: () => undefined });
-    const plan = () => new Reuse(scanner, survey).plan(checkout, jobs.get(checkout));
-    assert.equal((await plan())?.source, first);
+    const reuse = new Reuse(scanner, survey);
+    const source = () => reuse.sourceOf(checkout, jobs.get(checkout), new Map());
+    assert.equal(await source(), first);
     chmod("/team", 0o700);
-    assert.equal(await plan(), undefined);
+    assert.equal(await source(), undefined);
   });
 
   for (const [mode, gid, expected] of [

@@ -1,0 +1,160 @@
+/**
+ * The versions that a bucket keeps of the files that jobs read. A job can run on them after the
+ * files have been overwritten or deleted.
+ *
+ * Invariants
+ * 1. An input gets a version only from a file that is known to have the input's hash, and keeps it.
+ * 2. An inode's `bucketVersion` is valid only for the version of the file that it names. It saves
+ *    later jobs the lookup.
+ * 3. A version is used only for a user who may read it, search its surviving ancestors, and read
+ *    the file that has succeeded it.
+ */
+import { pinFingerprint } from "../../../lib/pinned-fingerprints.ts";
+import { mayAccess, permission } from "../../../rpc/inode-rules/access.ts";
+import {
+  accessAclOf,
+  areSameRights,
+  type Rights,
+  withoutAcls,
+} from "../../../rpc/inode-rules/rights.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { PinnedObject } from "../../../rpc/protocol/lineage/bucket-versions.ts";
+import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
+import type { Caller, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { mayTraverse } from "../access/visibility.ts";
+import { type Context, patchInternal } from "../core/context.ts";
+import { inputPageKey, lineageKey } from "../core/keys.ts";
+import { type Inode, type Lineage, lineage, type Mount } from "../core/model.ts";
+import {
+  ancestorsOf,
+  inodeOf,
+  isDeleted,
+  isReachable,
+  lineageOf,
+  linksOf,
+  may,
+  mountOf,
+  mountsOf,
+  pathOf,
+} from "../core/queries.ts";
+import { resolvePath } from "../namespace/path-walk.ts";
+import { accessRightsOf } from "../retention/origin.ts";
+import { callerOf } from "./input-commands.ts";
+import { contentHashOf } from "./input-hashes.ts";
+import { inputPage, inputPageCount, inputPageOf } from "./inputs.ts";
+import { pathBelow } from "./outputs.ts";
+
+/** A manifest repeats a file's ACL for each entry, so a larger one is left out. */
+const maxAclBytes = 256;
+
+export function mayBeVersioned(mount: Mount | undefined): boolean {
+  return mount?.uri.startsWith("s3:") === true && mount.layers === undefined;
+}
+
+/** Returns the file from which an input can get its version id, if it has none yet. */
+export function fileToPin(reader: PointReader, input: LineageInput): Inode | undefined {
+  if (input.versionId !== undefined || input.hash === undefined) return undefined;
+  const file = inodeOf(reader, input.inode);
+  if (file?.form !== "source" || file.persistedVersion !== file.version) return undefined;
+  const isUsable = mayBeVersioned(mountOf(reader, file.mountId)) && isReachable(reader, file.id);
+  return isUsable && contentHashOf(reader, file) === input.hash ? file : undefined;
+}
+
+/** Returns whether `stored` is what a bucket, which has no ACLs, stores for the file's rights. */
+export function storesRightsOf(reader: PointReader, file: Inode, stored: Rights): boolean {
+  return areSameRights(withoutAcls(accessRightsOf(reader, file)), stored);
+}
+
+/** Stores the versions found for files, and gives them to the inputs on one page of a job. */
+export function recordVersions(context: Context, command: CommandOf<"recordVersions">): void {
+  const { state, clusterTimeMs: foundAtMs } = context;
+  const { lineage: id, page, files } = command;
+  for (const { inode, version, found } of files) {
+    if (found === undefined || inodeOf(state, inode)?.version !== version) continue;
+    patchInternal(context, inode, { bucketVersion: { version, foundAtMs, found } });
+  }
+  const record = lineageOf(state, id);
+  if (record === undefined || record.history?.isArchived === true) return;
+  const named = new Set(files.map(({ inode }) => inode));
+  const pin = <T extends LineageInput>(input: T) =>
+    named.has(input.inode) ? withVersion(state, input) : input;
+  if (page === 0) {
+    state.write(lineage, lineageKey(id), { ...record, inputs: record.inputs.map(pin) });
+  } else if (page < inputPageCount(record)) {
+    const key = inputPageKey(record.expansion!.manifest, page);
+    state.write(inputPage, key, inputPageOf(state, record, page).map(pin));
+  }
+}
+
+function withVersion<T extends LineageInput>(reader: PointReader, input: T): T {
+  const file = fileToPin(reader, input);
+  if (file === undefined || file.bucketVersion?.version !== file.version) return input;
+  const { versionId, ...found } = file.bucketVersion.found;
+  const own = accessRightsOf(reader, file);
+  const keepsAcl = (own.acls?.access?.length ?? Infinity) <= maxAclBytes;
+  const rights = keepsAcl && storesRightsOf(reader, file, found.rights) ? own : found.rights;
+  const ancestors = [...ancestorsOf(reader, file.id)].slice(1);
+  return { ...input, versionId, object: { ...found, rights, mountId: file.mountId, ancestors } };
+}
+
+/**
+ * Returns the recorded version of an input, or why the job's owner cannot use it. The result is as
+ * fresh as the metadata at the input's path.
+ */
+export function recordedVersionOf(
+  reader: PointReader,
+  record: Pick<Lineage, "owner">,
+  input: InputFile,
+): PinnedObject | string {
+  const { versionId, object, size, hash } = input;
+  if (versionId === undefined || object === undefined) {
+    return "the version that the job read never reached a versioned bucket";
+  }
+  const { path, fingerprint } = object;
+  // The bucket may have been mounted again at the same place.
+  const isInPlace = (each: Mount) =>
+    mayBeVersioned(each) && pathBelow(pathOf(reader, each.root) ?? "", path) === input.path;
+  const mount = mountOf(reader, object.mountId) ?? mountsOf(reader).find(isInPlace);
+  if (mount === undefined) {
+    return "the bucket with its recorded version was unmounted. Hint: mount it at the same path again";
+  }
+  const caller = callerOf(record);
+  const denied = caller === "superuser" ? undefined : deniedAccess(reader, caller, input, object);
+  if (denied !== undefined) return `user ${record.owner.uid} may not ${denied}`;
+  const pinned = pinFingerprint(fingerprint, versionId);
+  return { mountId: mount.id, path, fingerprint: pinned, size: size!, hash: hash! };
+}
+
+/** Describes the access that the user lacks for a recorded version, if any. */
+function deniedAccess(
+  reader: PointReader,
+  user: Caller,
+  { path, inode }: InputFile,
+  { rights, ancestors }: NonNullable<InputFile["object"]>,
+): string | undefined {
+  if (!mayAccess(user, { ...rights, kind: "file" }, permission.read, accessAclOf(rights))) {
+    return "read its recorded version";
+  }
+  // The directories may have moved, and others may have taken their names. Both sets count.
+  const isClosed = ancestors.some((id) => {
+    const directory = inodeOf(reader, id);
+    if (directory === undefined) return false;
+    if (isReachable(reader, id)) return !mayTraverse(reader, user, id);
+    return !may(reader, user, directory, permission.execute);
+  });
+  const at = resolvePath(reader, path, { caller: user, follow: true });
+  if (isClosed || (!at.found && at.code === "PermissionDenied")) {
+    return "search a directory that contained it";
+  }
+  if (!at.found && at.unloaded !== undefined) return "use it until its path can be looked up";
+  const mayRead = (file: Inode) => may(reader, user, file, permission.read);
+  if (at.found && !mayRead(at.inode)) return "read the file that is now at its path";
+  // The file itself may have been renamed, or made private before it was deleted.
+  const file = inodeOf(reader, inode);
+  if (file === undefined || (isDeleted(file) && file.attributesPending === true)) return undefined;
+  const parents = linksOf(reader, inode).filter(({ parent }) => isReachable(reader, parent));
+  const isHidden =
+    parents.length > 0 && !parents.some(({ parent }) => mayTraverse(reader, user, parent));
+  return isHidden || !mayRead(file) ? "read the file any more" : undefined;
+}

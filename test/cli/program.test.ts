@@ -428,7 +428,8 @@ describe("the weir command", () => {
       const mount = ["fs", "mount", "/p", "s3://p", "--option-file", "o"];
       await weir([...mount, "--option", "region=@env:REGION"], context);
       const options = { accessKey: "a", secretKey: "b=c", region: "north" };
-      const flags = { readOnly: false, immutable: false, shared: true, overlap: false };
+      const defaults = { asOf: undefined, shared: undefined };
+      const flags = { readOnly: false, immutable: false, overlap: false, ...defaults };
       assert.deepEqual(mounted, [["/p", "s3://p", { ...flags, options }]]);
 
       const unset = await weir([...mount, "--option", "region=@env:NONE"], context);

@@ -258,7 +258,7 @@ describe("a supervised process", () => {
         await child.ready(10_000);
         await child.stop(200);
         assert.equal(child.pid, undefined);
-        assert.match(events.join("\n"), /did not exit within 0.2 s and was killed/);
+        assert.match(events.join("\n"), /did not exit within 200 ms and was killed/);
       },
     ));
 

@@ -26,7 +26,7 @@ describe("a lineage", () => {
 
   it("numbers its attempts and shows their start in wall-clock time", () => {
     const text = lineageSheet(lineage);
-    assert.match(text, /\n +1 +4711 +1 +2023-11-14T22:13:20\.000Z +5\.0 ms +1 +bad\n/);
+    assert.match(text, /\n +1 +4711 +1 +2023-11-14T22:13:20\.000Z +5 ms +1 +bad\n/);
     assert.match(text, /\n +2 +4800 +2 +2023-11-14T22:14:20\.000Z/);
     assert.equal(attemptsOf(lineage).attempts[0]?.startedMs, 1_700_000_000_000);
   });

@@ -224,6 +224,44 @@ for (const [server, start] of Object.entries(servers)) {
       await assert.rejects(read(ufs, ".weir-tmp-unlinked/5"), { code: "NotFound" });
     });
 
+    it("closes a directory whose marker of the time may be lost, and no other", async () => {
+      const bucket = await newBucket(running);
+      const marker = await bucket.put("expired/", "", { "weir-mode": "700" });
+      await bucket.put("deleted/", "", { "weir-mode": "710" });
+      await bucket.put("deleted/.weir-tmp-upload", "hidden");
+      const many = ["deleted", "thinned"].flatMap((top) => range(6).map((i) => `${top}/${i}`));
+      for (const key of [...many, "expired/a", "thinned/z"]) await bucket.put(key, "old");
+      const time = await instant();
+      await bucket.put("expired/", "", { "weir-mode": "755" });
+      if (server !== "MinIO") await bucket.remove("expired/", marker);
+      for (const key of [...many, "deleted/"]) await bucket.remove(key);
+      for (const key of ["deleted/0", "deleted/new", "thinned/z"]) await bucket.put(key, "new");
+
+      for (const hint of [undefined, "directory", "unknown", "likelyMarked"] as const) {
+        const ufs = await open(bucket, time);
+        const modeOf = async (path: string) => (await ufs.stat(path, hint))?.mode.toString(8);
+        const modes = await pMap(["expired", "deleted", "thinned"], modeOf);
+        assert.deepEqual(modes, ["700", server === "MinIO" ? "700" : "710", "755"], hint);
+      }
+    });
+
+    it("does not scan a large deleted prefix to mount it", async () => {
+      const bucket = await newBucket(running);
+      let pages = 0;
+      tap.beforeCall = async () => {
+        const entry = (tag: string, time: string) =>
+          `<${tag}><Key>top/${1000 + pages}</Key><VersionId>${randomUUID()}</VersionId>` +
+          `<LastModified>${time}T00:00:00.000Z</LastModified></${tag}>`;
+        const entries = entry("DeleteMarker", "2026-02-01") + entry("Version", "2025-01-01");
+        const more = `<IsTruncated>${++pages < 50}</IsTruncated>`;
+        const body = `<ListVersionsResult>${more}${entries}</ListVersionsResult>`;
+        return { status: 200, code: "", body };
+      };
+      const ufs = await open(bucket, new Date("2026-01-01"), {}, "/top");
+      assert.equal((await ufs.stat(""))?.mode, 0o700);
+      assert.ok(pages < 10, `${pages} pages`);
+    });
+
     it("fails to read an expired version, even if others remain", async () => {
       const bucket = await newBucket(running);
       await bucket.put("a", "older");

@@ -14,6 +14,8 @@ import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { loadCredentials } from "../../src/security/tls/credentials.ts";
 import { intruderUid, type Scene } from "../integration/security/attack.ts";
 import { overNats, refused } from "../integration/security/attacks/blocks.ts";
+import { weirJson } from "../integration/support/weir-command.ts";
+import { eventually } from "../support/eventually.ts";
 import { startGateway, type TestGateway } from "../support/gateway.ts";
 import { LocalCluster } from "../support/local-cluster.ts";
 import { firstReadOf, readText } from "../support/raw-blocks.ts";
@@ -127,6 +129,42 @@ for (const insecure of [false, true]) {
       });
       const found = [await read("/open/file"), await read("/open/own"), await read("/live/own")];
       assert.deepEqual(found, [secret, undefined, redacted]);
+    });
+
+    it("a shared as-of mount does not open a private directory whose marker MinIO has lost", async () => {
+      const { admin } = scene;
+      const names = ["deleted", "renamed", "opened"];
+      for (const name of names) {
+        await bucket.put(`${name}/`, "", { "weir-mode": "700" });
+        for (const key of ["file", "below/file"]) await bucket.put(`${name}/${key}`, secret);
+      }
+      await bucket.put("public/file", secret);
+      const options = { options: bucket.options, asOf: await instant(), shared: true };
+      await bucket.put("public/file", redacted);
+      for (const args of [
+        ["sync", "/live"],
+        ["rm", "-r", "/live/deleted", "/live/opened/file"],
+        ["mv", "/live/renamed", "/live/other"],
+        ["chmod", "755", "/live/opened"],
+      ])
+        await weirJson(scene.cluster.configPath, "fs", ...args);
+      const isWritten = async () => !(await admin.mounts.get("/live")).pendingOps;
+      await eventually("write-back to finish", isWritten, 60_000);
+      await admin.mounts.add("/looked-up", bucket.uri, options);
+      await admin.mounts.add("/listed", bucket.uri, options);
+      await admin.mounts.add("/loaded", bucket.uri, options);
+      await admin.mounts.add("/prefix", `${bucket.uri}/deleted`, options);
+      await weirJson(scene.cluster.configPath, "fs", "ls", "--recursive", "/listed");
+      await weirJson(scene.cluster.configPath, "fs", "load", "/loaded");
+
+      const tops = ["/looked-up", "/listed", "/loaded"];
+      const closed = ["/prefix", ...tops.flatMap((top) => names.map((name) => `${top}/${name}`))];
+      for (const path of closed.flatMap((each) => [`${each}/file`, `${each}/below/file`])) {
+        assert.equal(await read(path), undefined, path);
+        assert.equal(await text(admin.readFile(path)), secret);
+        assert.equal(await read(path), undefined, path);
+      }
+      for (const top of tops) assert.equal(await read(`${top}/public/file`), secret);
     });
   });
 }

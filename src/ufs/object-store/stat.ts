@@ -144,7 +144,9 @@ async function statDirectory(
 ): Promise<UfsStat> {
   const { owner } = store.options;
   if (key === "" || !store.options.attributes) return { ...defaultDirectory, ...owner };
-  const marker = mayHaveMarker ? await store.describe(below(key), operation) : undefined;
+  const marker =
+    (mayHaveMarker ? await store.describe(below(key), operation) : undefined) ??
+    (await store.substituteMarker?.(below(key), operation));
   const attributes = fromMetadata(marker?.Metadata ?? {});
   return {
     ...defaultDirectory,

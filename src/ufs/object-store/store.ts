@@ -155,6 +155,9 @@ export abstract class ObjectStore {
     return this.head(key, operation);
   }
 
+  /** Returns a substitute for the missing marker at `key`, if default rights would be unsafe. */
+  substituteMarker?(key: string, operation: string): Promise<Head | undefined>;
+
   /** Deletes all objects under a directory key, page by page. */
   async deleteBelow(key: string, control: OperationControl, operation: string): Promise<void> {
     for await (const page of this.pagesBelow(key, operation)) {

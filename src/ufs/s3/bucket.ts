@@ -148,6 +148,11 @@ export class Bucket extends ObjectStore {
     return this.serverKind() === "minio" && this.#minioVersions.mayExist(operation);
   }
 
+  /** Returns whether a versioned bucket keeps deleted and replaced directory markers. */
+  keepsMarkerVersions(): boolean {
+    return this.serverKind() !== "minio" && this.serverKind() !== "seaweedfs";
+  }
+
   override async requireListable(key: string, operation: string): Promise<void> {
     if (this.serverKind() === "minio") await this.#minioVersions.requireNoneAt(key, operation);
   }

@@ -6,12 +6,13 @@
  * 1. Every object has a pinned fingerprint. A read with it takes one request, and returns that
  *    version or fails.
  * 2. Weir's hidden objects do not exist here. They belong to the live mount.
+ * 3. A directory whose rights at the time are unknown admits only the superuser.
  */
 import { type Lru, lru } from "../../../lib/collections/lru.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { unpinFingerprint } from "../../../lib/pinned-fingerprints.ts";
 import { temporaryPrefix } from "../../../lib/reserved-names.ts";
-import { below, compareKeys } from "../../object-store/keys.ts";
+import { below, compareKeys, toMetadata } from "../../object-store/keys.ts";
 import {
   type Head,
   type ListedPage,
@@ -28,6 +29,7 @@ import {
 import type { ReadOptions } from "../../types.ts";
 import type { Bucket } from "../bucket.ts";
 import { describeObject } from "../describe.ts";
+import { mayHaveLostMarker } from "./lost-markers.ts";
 import { type Connection, listVersions, type Marker, type Version } from "./versions.ts";
 
 /** A request asks for this many versions per wanted key, and each further one for so many times more. */
@@ -54,12 +56,15 @@ interface View {
   readonly versions: Lru<string, Version>;
   /** The first key of a prefix, which shows whether a directory existed. That can take a long scan. */
   readonly starts: Lru<string, ListedPage>;
+  /** The results of `mayHaveLostMarker`, by prefix. */
+  readonly lost: Lru<string, boolean>;
 }
 
 export function asOfStore(connection: Connection, bucket: Bucket, asOfMs: number): ObjectStore {
   const versions = lru<string, Version>(maxRememberedKeys);
   const starts = lru<string, ListedPage>(maxRememberedKeys);
-  return new AsOfStore({ connection, bucket, asOfMs, versions, starts }, {});
+  const lost = lru<string, boolean>(maxRememberedKeys);
+  return new AsOfStore({ connection, bucket, asOfMs, versions, starts, lost }, {});
 }
 
 function readOnly(): Promise<never> {
@@ -134,6 +139,20 @@ class AsOfStore extends ObjectStore {
 
   override describe(key: string, operation: string): Promise<Head | undefined> {
     return describeObject(this, key, operation);
+  }
+
+  override async substituteMarker(key: string, operation: string): Promise<Head | undefined> {
+    const { connection, bucket, lost } = this.#view;
+    const past = {
+      ...this.#control,
+      connection,
+      isPast: (time: Date | undefined) => this.#isPast(time),
+      isHidden: (each: string) => this.#isHidden(each),
+      keepsMarkers: () => bucket.keepsMarkerVersions(),
+    };
+    const isLost = lost.get(key) ?? (await mayHaveLostMarker(past, key, operation));
+    lost.set(key, isLost);
+    return isLost ? { Metadata: toMetadata({ mode: 0o700, uid: 0, gid: 0 }) } : undefined;
   }
 
   async get(key: string, wanted: ReadOptions): Promise<Download | undefined> {

@@ -654,9 +654,9 @@ export class Weir {
    * @throws WeirError `NotFound`; `InvalidArgument` if no run has the value to sort by
    */
   async lineageRuns(job: number | string, order: RunOrder = {}): Promise<Run[]> {
-    const { runs, jobs } = this.#client;
+    const { runs } = this.#client;
     const isPath = typeof job === "string" && job.startsWith("/");
-    const found = isPath ? runs.ofPath(fromText(job)) : runs.of(await jobs.resolve(job));
+    const found = isPath ? runs.ofPath(fromText(job)) : runs.ofJob(job);
     return sortRuns(summariesOf(await found), order);
   }
 

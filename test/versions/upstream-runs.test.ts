@@ -271,6 +271,25 @@ describe("A run and the runs that led to it", function () {
     assert.match((await checkout(reader)).warnings[0]!, /no longer in the history/);
   });
 
+  it("lists the jobs of a foreach together, and takes paths and tags for runs", async () => {
+    const file = join(api.cluster.directory, "sweep.yaml");
+    const run = 'echo "score: ${item}" | tee {out}';
+    const fit = { foreach: [1, 3, 2], metrics: "/p/fit-${item}.yaml", run };
+    await writeFile(file, JSON.stringify({ jobs: { fit } }));
+    await json("repro", "--file", file);
+    const runs = await log("fit", "&sort=score");
+    assert.deepEqual(
+      runs.map(({ params }) => params),
+      [{ item: "3" }, { item: "2" }, { item: "1" }],
+    );
+    await api.fails("404 NotFound", "GET /lineage/runs?job=fit", undefined, api.user);
+    assert.equal((await json<TagResult>("tag", "/p/fit-3.yaml", "top")).id, runs[0]!.id);
+    assert.match((await cli("diff", "/p/fit-1.yaml", "top")).stdout, /score +1 +3/);
+    assert.match((await cli("show", "top")).stdout, /score=3/);
+    assert.match((await cli("logs", "top")).stdout, /score: 3/);
+    assert.equal((await log("top")).length, 1);
+  });
+
   it("neither shows nor changes another user's upstream job", async () => {
     const config = await configOfUser(api.cluster, { uid: 1234 });
     const user = await WeirClient.connect({ config, logger: silentLogger, name: "user" });

@@ -37,7 +37,7 @@ export function registerHistory(command: AddCommand, context: CliContext): void 
       withClient(context, options, async (client, output) => {
         const found = /^(\/|weir:\/\/)/.test(subject)
           ? await client.runs.ofPath(parsePath(subject))
-          : await client.runs.of(await client.jobs.resolve(subject));
+          : await client.runs.ofJob(subject);
         const all = summariesOf(found, { showsNumbers: true });
         const runs = sortRuns(all, options);
         printResult(output, runs, () =>

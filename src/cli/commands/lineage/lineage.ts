@@ -77,7 +77,7 @@ export function registerLineage(program: Command, context: CliContext): void {
     .option("--save <dir>", "List the files, and copy them into this local directory")
     .action((job: string, options: FilesOptions) =>
       withClient(context, options, async (client, output) => {
-        const id = await client.jobs.resolve(job);
+        const id = await client.runs.resolve(job);
         if (options.inputs === true) await listInputs({ client, context, output }, id);
         else if ((options.files ?? options.diverged ?? options.save) === undefined) {
           const found = await client.lineages.get(id);

@@ -43,7 +43,7 @@ export function registerJobLogs(command: AddCommand, context: CliContext): void 
         const prefix = ({ timeMs }: PrintedEntry) =>
           options.timestamps ? `${new Date(timeMs).toISOString()} ` : "";
         const text = new LogText({ prefix, redraws: context.stdout.isTTY === true });
-        for await (const entry of client.jobLogs.read(await client.jobs.resolve(job), options)) {
+        for await (const entry of client.jobLogs.read(await client.runs.resolve(job), options)) {
           await writeStdout(context, options.json ? `${JSON.stringify(entry)}\n` : text.add(entry));
         }
         await writeStdout(context, text.end());

@@ -39,7 +39,8 @@ export function declaredParameters(runs: readonly TracedRun[]): Parameters[] {
 
 /**
  * Returns the parameters of each run: the declared ones, and the commands and variables that
- * differ between the runs in a way that the declared ones do not explain.
+ * differ between the runs in a way that the declared ones do not explain. If the runs are those
+ * of several jobs of a `foreach`, the parameter `item` tells the jobs apart.
  * @param options.showsNumbers Show variables that are numbers or booleans. Others may be secrets, and are
  *   replaced by labels that only tell them apart.
  */
@@ -47,7 +48,11 @@ export function parametersOf(
   runs: readonly TracedRun[],
   { showsNumbers = false } = {},
 ): Parameters[] {
-  const all = declaredParameters(runs);
+  const isLoop = runs.some(({ job }) => job !== runs[0]!.job);
+  const all = declaredParameters(runs).map(
+    (declared, i): Parameters =>
+      isLoop ? { item: labelOf(runs[i]!).replace(/^[^@]*@/, ""), ...declared } : declared,
+  );
   const uses = runs.flatMap((run, row) => [...run.ancestors, run].map((owner) => ({ row, owner })));
   for (const job of groupBy(uses, ({ owner }) => owner.job).values()) {
     // Oldest first, so that a new run does not change the labels.

@@ -19,7 +19,7 @@ import { compareRuns, type RunDifferences } from "./diff.ts";
 import { type TagOptions, Tags } from "./tags.ts";
 import { labelOf, trace, type TracedRun } from "./upstream.ts";
 
-/** The id or tag of a run, or the name of a job, which stands for its current run. */
+/** The id or tag of a run, or else the name or output path of a job, for its current run. */
 export type RunReference = number | string;
 
 export interface CheckoutOptions {
@@ -82,17 +82,58 @@ export class Runs {
   }
 
   /**
+   * Returns the runs of a job, given as for `resolve`, newest first. The name of a pipeline's
+   * `foreach` gives the runs of all its jobs.
+   * @throws WeirError `NotFound`
+   */
+  async ofJob(job: number | string): Promise<TracedRun[]> {
+    const id = await this.#find(String(job));
+    if (id !== undefined) return this.of(id);
+    const names = new Set<string>();
+    for await (const { name } of this.#lineages.all())
+      if (name?.startsWith(`${job}@`)) names.add(name);
+    // An admin's listing has the jobs of all users, but a name selects one's own.
+    const found = await pMap(names, (name) => this.#named(name), { concurrency });
+    const ids = found.filter((each) => each !== undefined);
+    if (ids.length === 0) throw unknownJob(job);
+    const runs = await pMap(ids, (each) => this.of(each), { concurrency });
+    return runs.flat().sort((a, b) => b.id - a.id);
+  }
+
+  /**
+   * Converts an id, a job's name or else a tag to the id of a version.
+   * @throws WeirError `NotFound` for an unknown name
+   */
+  async resolve(job: number | string): Promise<LineageId> {
+    const id = await this.#find(String(job));
+    if (id === undefined) throw unknownJob(job);
+    return id;
+  }
+
+  async #find(text: string): Promise<LineageId | undefined> {
+    return idOf(text) ?? (await this.#named(text)) ?? (await this.#tags.find(text)).lineage;
+  }
+
+  async #named(name: string): Promise<LineageId | undefined> {
+    return (await this.#paths.read(masterApi.findLineage, { name, outputs: [] })).lineage;
+  }
+
+  /**
    * Returns the runs of the job that produces a path, even if the file was removed or modified.
    * @throws WeirError `NotFound` if the caller can see no such job
    */
   async ofPath(path: string): Promise<TracedRun[]> {
+    return this.of(await this.#producerOf(path));
+  }
+
+  async #producerOf(path: string): Promise<LineageId> {
     const status = await this.#paths.stat(path).catch(undefinedOn("NotFound", "NotDirectory"));
     let id = status?.lineageId;
-    if (id !== undefined) return this.of(id);
+    if (id !== undefined) return id;
     const isBelow = (output: { path: string }) =>
       `${plainPath(path)}/`.startsWith(`${plainPath(output.path)}/`);
     for await (const job of this.#lineages.all()) if (job.outputs.some(isBelow)) id = job.id;
-    if (id !== undefined) return this.of(id);
+    if (id !== undefined) return id;
     throw new WeirError(
       "NotFound",
       `Cannot find a job for "${path}": none of your jobs produces it`,
@@ -105,11 +146,10 @@ export class Runs {
    */
   async get(reference: RunReference): Promise<TracedRun> {
     const text = String(reference);
-    let id = /^\d{1,15}$/.test(text)
-      ? (Number(text) as LineageId)
-      : (await this.#tags.find(text)).lineage;
+    const isPath = text.startsWith("/");
+    let id = isPath ? undefined : (idOf(text) ?? (await this.#tags.find(text)).lineage);
     const isName = id === undefined;
-    id ??= (await this.#paths.read(masterApi.findLineage, { name: text, outputs: [] })).lineage;
+    id ??= await (isPath ? this.#producerOf(fromText(text)) : this.#named(text));
     if (id !== undefined) {
       const { committed, replaces = id } = await this.#lineages.get(id);
       const { job } = await this.#jobOf(id);
@@ -335,6 +375,15 @@ export class Runs {
     const { outputs } = await this.#lineages.get(id);
     for (const { path } of outputs) await this.#lineages.checkpoint(path);
   }
+}
+
+function idOf(text: string): LineageId | undefined {
+  return /^\d{1,15}$/.test(text) ? (Number(text) as LineageId) : undefined;
+}
+
+function unknownJob(job: number | string): WeirError {
+  const reason = "expected a tag, or the id or name of one of your jobs, as in weir lineage ls";
+  return new WeirError("NotFound", `Cannot find lineage "${fromText(String(job))}": ${reason}`);
 }
 
 /** Describes the upstream runs that a checkout or tag cannot cover. */

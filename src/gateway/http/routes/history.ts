@@ -27,7 +27,7 @@ export function historyRoutes(api: Api): void {
       const runs =
         job === undefined
           ? await client.runs.ofPath(fromApiPath(path!))
-          : await client.runs.of(await client.jobs.resolve(job));
+          : await client.runs.ofJob(job);
       return { runs: sortRuns(summariesOf(runs), order) };
     },
   );

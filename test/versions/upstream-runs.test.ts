@@ -290,6 +290,32 @@ describe("A run and the runs that led to it", function () {
     assert.equal((await log("top")).length, 1);
   });
 
+  it("warns of an output that only the replaced run had, and of a deleted input", async () => {
+    await put("/p/seed", "1");
+    const id = await job("one", "cat $WEIR_IN_0", {}, "/p/seed");
+    const both = shellJob("echo 2 | tee $WEIR_OUT_0 > $WEIR_OUT_1", { captureStdout: false });
+    await api.client.jobs.run({
+      name: "one",
+      inputs: [],
+      outputs: ["/p/one", "/p/two"],
+      job: both,
+    });
+    await api.client.remove("/p/seed");
+    const { warnings } = await checkout(id);
+    assert.match(warnings.join("\n"), /^"\/p\/two" is left from another run.*\n.*"\/p\/seed"/);
+  });
+
+  it("waits for the UFS when it repeats a checkout whose copy has finished", async () => {
+    const id = await job("late", "echo 1", { checkpoint: "lazy" });
+    const replaces = await job("late", "echo 2", { checkpoint: "lazy" });
+    const { lineages } = api.client;
+    const { job: recorded } = await lineages.get(id);
+    const copy = { inputs: [], outputs: ["/p/late"], job: recorded, replaces, checkout: id };
+    await lineages.run(await lineages.record(copy));
+    assert.deepEqual((await checkout(id)).steps, ["late unchanged"]);
+    assert.equal((await api.client.stat("/p/late")).persistence, "persisted");
+  });
+
   it("neither shows nor changes another user's upstream job", async () => {
     const config = await configOfUser(api.cluster, { uid: 1234 });
     const user = await WeirClient.connect({ config, logger: silentLogger, name: "user" });

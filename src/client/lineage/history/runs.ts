@@ -200,8 +200,11 @@ export class Runs {
     };
     const check = (each: RunInfo) => this.#requireRestorable(each, options).catch(explained(each));
     await pMap(all, check, { concurrency });
+    const leftovers: string[] = [];
     for (const each of all) {
-      const result = await this.#restore(each, options).catch(explained(each));
+      const newest = await this.#newest(each.id).catch(explained(each));
+      leftovers.push(...(await this.#leftovers(each, newest).catch(explained(each))));
+      const result = await this.#restore(each, newest, options).catch(explained(each));
       steps.push({ id: each.id, job: labelOf(each), result });
       options.onStep?.(steps.at(-1)!);
     }
@@ -211,7 +214,7 @@ export class Runs {
       warnings.push(`"${labelOf(each)}" is not at run ${each.id}, which led to run ${run.id}`);
     }
     const inputs = await pMap(all, (each) => this.#changedInputs(each, options), { concurrency });
-    return { run: now, steps, warnings: [...warnings, ...inputs.flat()] };
+    return { run: now, steps, warnings: [...warnings, ...leftovers, ...inputs.flat()] };
   }
 
   /** Fails for the reasons that can be known before any job is changed. */
@@ -243,15 +246,36 @@ export class Runs {
     throw new WeirError("NotFound", `Cannot check out run ${run.id}: ${reason}`);
   }
 
+  /** Describes the outputs of a job's present run that stay, because `run` has none at their paths. */
+  async #leftovers(run: RunInfo, newest: LineageInfo): Promise<string[]> {
+    const { id, committed, replaces = id } = newest;
+    const { outputs } = committed === true ? newest : await this.#lineages.get(replaces);
+    const own = (await this.#lineages.get(run.id)).outputs.map(({ path }) => `${plainPath(path)}/`);
+    const found: string[] = [];
+    for (const { path } of outputs) {
+      if (own.some((each) => `${plainPath(path)}/`.startsWith(each))) continue;
+      const absent = undefinedOn("NotFound", "NotDirectory", "PermissionDenied");
+      if (await this.#paths.stat(path).catch(absent))
+        found.push(`"${toText(path)}" is left from another run of "${labelOf(run)}"`);
+    }
+    return found;
+  }
+
   /** Checks out one run. */
-  async #restore(run: RunInfo, options: CheckoutOptions): Promise<CheckoutStep["result"]> {
-    const newest = await this.#newest(run.id);
+  async #restore(
+    run: RunInfo,
+    newest: LineageInfo,
+    options: CheckoutOptions,
+  ): Promise<CheckoutStep["result"]> {
     const isOwn = (id: LineageId | undefined) => run.versions.some((each) => each.id === id);
     const isCopy = newest.history?.copies === "checkout" && isOwn(newest.history.original);
     if (isCopy && newest.committed !== true && newest.state === "running") {
       await this.#finish(newest.id, options);
-    } else if (isOwn(newest.id) && (await this.#isIntact(newest, options))) return "unchanged";
-    else await this.#copy(run.id, newest, options);
+    } else if (isOwn(newest.id) && (await this.#isIntact(newest, options))) {
+      // An interrupted call may have ended before its copy was in the UFS.
+      if (isCopy) await this.#persist(newest.id);
+      return "unchanged";
+    } else await this.#copy(run.id, newest, options);
     return "restored";
   }
 
@@ -371,7 +395,11 @@ export class Runs {
         await this.#lineages.delete(id).catch(() => undefined);
       throw error;
     }
-    // The copy cannot be recomputed, so it is not safe until it is in the UFS.
+    await this.#persist(id);
+  }
+
+  /** A copy cannot be recomputed, so it is not safe until it is in the UFS. */
+  async #persist(id: LineageId): Promise<void> {
     const { outputs } = await this.#lineages.get(id);
     for (const { path } of outputs) await this.#lineages.checkpoint(path);
   }

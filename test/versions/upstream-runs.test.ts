@@ -13,7 +13,7 @@ import type { ReproResult } from "../../src/api/schemas/repro.ts";
 import { WeirClient } from "../../src/client/client.ts";
 import type { LineageId } from "../../src/lib/ids.ts";
 import { silentLogger } from "../../src/lib/logger.ts";
-import { holdOf } from "../../src/rpc/protocol/lineage/history.ts";
+import { holdOf, maxRuns } from "../../src/rpc/protocol/lineage/history.ts";
 import { AdminApi } from "../gateway/http/routes/admin-api.ts";
 import { weir, weirJson } from "../integration/support/weir-command.ts";
 import { eventually } from "../support/eventually.ts";
@@ -314,6 +314,19 @@ describe("A run and the runs that led to it", function () {
     await lineages.run(await lineages.record(copy));
     assert.deepEqual((await checkout(id)).steps, ["late unchanged"]);
     assert.equal((await api.client.stat("/p/late")).persistence, "persisted");
+  });
+
+  it("checks out a tag's upstream outputs after the run that made them was dropped", async () => {
+    const source = (script: string) => job("source", script, { keepRuns: 0 });
+    const first = await source("echo 1");
+    await job("sink", "cat $WEIR_IN_0", {}, "/p/source");
+    await source("echo 1 # again");
+    assert.match((await cli("tag", first, "old")).stderr, /weir lineage checkout \d+/);
+    await json("tag", "sink", "sunk");
+    for (let n = 2; n <= maxRuns + 3; n++) await source(`echo ${n}`);
+    await job("sink", "cat $WEIR_IN_0", {}, "/p/source");
+    assert.match((await checkout("sunk")).warnings[0]!, /no longer in the history/);
+    assert.deepEqual([await read("/p/source"), await read("/p/sink")], ["1\n", "1\n"]);
   });
 
   it("neither shows nor changes another user's upstream job", async () => {

@@ -193,7 +193,9 @@ export class Runs {
    */
   async checkout(reference: RunReference, options: CheckoutOptions = {}): Promise<Checkout> {
     const run = await this.get(reference);
-    const all = [...(options.only === true ? [] : run.ancestors), run];
+    const upstream =
+      options.only === true ? [] : [...(await this.#standIns(run)), ...run.ancestors];
+    const all = [...upstream, run];
     const steps: CheckoutStep[] = [];
     const explained = (at: RunInfo) => (error: unknown) => {
       throw checkoutError(error, { run, at, steps });
@@ -215,6 +217,22 @@ export class Runs {
     }
     const inputs = await pMap(all, (each) => this.#changedInputs(each, options), { concurrency });
     return { run: now, steps, warnings: [...warnings, ...leftovers, ...inputs.flat()] };
+  }
+
+  /**
+   * Returns the runs that a run's tags keep, but that its links no longer reach. A tag may keep a
+   * run with the same outputs in place of an upstream run, which can then leave the history.
+   */
+  async #standIns({ id, run, ancestors, dropped }: TracedRun): Promise<RunInfo[]> {
+    const byJob = new Map<LineageId, RunInfo>();
+    const tags = dropped.length === 0 ? [] : run.tags.filter((tag) => holderOf(tag) === undefined);
+    for (const tag of tags) {
+      const { held } = await this.#tags.find(tag, id);
+      for (const each of await pMap(held, (version) => this.get(version), { concurrency }))
+        byJob.set(each.job, each);
+    }
+    for (const { job } of ancestors) byJob.delete(job);
+    return [...byJob.values()].sort((a, b) => a.id - b.id);
   }
 
   /** Fails for the reasons that can be known before any job is changed. */

@@ -53,12 +53,14 @@ export class Tags {
       const reason = `run ${before.lineage} is already tagged "${tag}"`;
       throw new WeirError("AlreadyExists", `${operation}: ${reason}`);
     }
+    const checkoutHint = `. Hint: restore it first, with weir lineage checkout ${run.id}`;
     const upstream = only === true ? [] : [...run.ancestors];
-    const own = before.lineage ?? (await this.#versionToKeep(candidatesOf(run), operation));
+    const own =
+      before.lineage ?? (await this.#versionToKeep(candidatesOf(run), operation, checkoutHint));
     const held: LineageId[] = [];
     for (const each of upstream) {
       const refusal = `${operation} with its upstream run ${each.id} of "${fromText(labelOf(each))}"`;
-      const hint = ". Hint: check the run out first, or tag it alone with --only";
+      const hint = `${checkoutHint}, or tag it alone with --only`;
       // A hold may go to another run with the same outputs, but a tag names this very run.
       const ids = [
         ...candidatesOf(each),
@@ -98,7 +100,7 @@ export class Tags {
   }
 
   /** Returns the first of these versions whose outputs can be kept, and fails if there is none. */
-  async #versionToKeep(ids: LineageId[], operation: string, hint = ""): Promise<LineageId> {
+  async #versionToKeep(ids: LineageId[], operation: string, hint: string): Promise<LineageId> {
     let refusal: WeirError | undefined;
     for (const id of ids) {
       const { obstacle } = await this.#inspect(id);

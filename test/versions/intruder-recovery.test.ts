@@ -95,6 +95,21 @@ for (const [name, start] of Object.entries(stores)) {
       assert.equal(await steal(id), "secret");
     });
 
+    it("cannot hide the file that is private now behind another path", async () => {
+      await put("linked", "secret");
+      await intruder.symlink("/b/linked", "/link");
+      await scene.json("fs", "sync", "/b");
+      const id = await scene.run("/linked", ["/link"], copy, { by: intruder });
+      await scene.archive(id, intruder);
+      await intruder.remove("/link");
+      await scene.admin.remove("/b/linked");
+      await scene.untilWritten();
+      await put("linked", "private", 0o600);
+      await assert.rejects(steal(id), /may not read the file that is now at its path/);
+      await chmod("/b/linked", 0o644);
+      assert.equal(await steal(id), "secret");
+    });
+
     it("cannot have a lost output recovered from such a version, even by an admin", async () => {
       await put("source", "secret");
       await scene.json("fs", "sync", "/b");

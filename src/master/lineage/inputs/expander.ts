@@ -26,6 +26,7 @@ import type { Inode, Lineage } from "../../state/core/model.ts";
 import { inodeOf, lineageOf, may, writebackErrorOf, isDeleted } from "../../state/core/queries.ts";
 import { callerOf, readerOf } from "../../state/lineage/input-commands.ts";
 import { withLatestHash } from "../../state/lineage/input-hashes.ts";
+import { successorPathsOf } from "../../state/lineage/input-versions.ts";
 import {
   fileInputsOf,
   filesAmong,
@@ -132,8 +133,10 @@ export class InputExpander {
           const directory = await view.resolve(above);
           if (directory.found) await view.sync(directory.inode.id);
         }
-        const found = await view.resolve(file.path);
-        if (found.found) present.set(found.inode.id, file);
+        for (const path of successorPathsOf(reader, file)) {
+          const found = await view.resolve(path);
+          if (found.found) present.set(found.inode.id, file);
+        }
       }
       await view.loadAttributes([...present.keys()]);
       for (const [id, { size }] of present) {

@@ -98,9 +98,31 @@ function withVersion<T extends LineageInput>(reader: PointReader, input: T): T {
   return { ...input, versionId, object: { ...found, rights, mountId: file.mountId, ancestors } };
 }
 
+function objectPathIn(reader: PointReader, { root }: Mount, path: string): string {
+  return pathBelow(pathOf(reader, root) ?? "", path);
+}
+
+function mountWithVersion(reader: PointReader, { object, path }: InputFile): Mount | undefined {
+  if (object === undefined) return undefined;
+  // The bucket may have been mounted again at the same place.
+  const isInPlace = (each: Mount) =>
+    mayBeVersioned(each) && objectPathIn(reader, each, object.path) === path;
+  return mountOf(reader, object.mountId) ?? mountsOf(reader).find(isInPlace);
+}
+
+/**
+ * Returns the paths at which a file may have succeeded an input: the declared one, and that of the
+ * recorded version. The job's owner chose the first, and it may have led through a symbolic link.
+ */
+export function successorPathsOf(reader: PointReader, input: InputFile): string[] {
+  const mount = mountWithVersion(reader, input);
+  const own = mount ? objectPathIn(reader, mount, input.object!.path) : input.path;
+  return [...new Set([input.path, own])];
+}
+
 /**
  * Returns the recorded version of an input, or why the job's owner cannot use it. The result is as
- * fresh as the metadata at the input's path.
+ * fresh as the metadata at its `successorPathsOf`.
  */
 export function recordedVersionOf(
   reader: PointReader,
@@ -112,10 +134,7 @@ export function recordedVersionOf(
     return "the version that the job read never reached a versioned bucket";
   }
   const { path, fingerprint } = object;
-  // The bucket may have been mounted again at the same place.
-  const isInPlace = (each: Mount) =>
-    mayBeVersioned(each) && pathBelow(pathOf(reader, each.root) ?? "", path) === input.path;
-  const mount = mountOf(reader, object.mountId) ?? mountsOf(reader).find(isInPlace);
+  const mount = mountWithVersion(reader, input);
   if (mount === undefined) {
     return "the bucket with its recorded version was unmounted. Hint: mount it at the same path again";
   }
@@ -130,7 +149,7 @@ export function recordedVersionOf(
 function deniedAccess(
   reader: PointReader,
   user: Caller,
-  { path, inode }: InputFile,
+  input: InputFile,
   { rights, ancestors }: NonNullable<InputFile["object"]>,
 ): string | undefined {
   if (!mayAccess(user, { ...rights, kind: "file" }, permission.read, accessAclOf(rights))) {
@@ -143,13 +162,16 @@ function deniedAccess(
     if (isReachable(reader, id)) return !mayTraverse(reader, user, id);
     return !may(reader, user, directory, permission.execute);
   });
-  const at = resolvePath(reader, path, { caller: user, follow: true });
-  if (isClosed || (!at.found && at.code === "PermissionDenied")) {
-    return "search a directory that contained it";
-  }
-  if (!at.found && at.unloaded !== undefined) return "use it until its path can be looked up";
+  const closed = "search a directory that contained it";
+  if (isClosed) return closed;
   const mayRead = (file: Inode) => may(reader, user, file, permission.read);
-  if (at.found && !mayRead(at.inode)) return "read the file that is now at its path";
+  for (const path of successorPathsOf(reader, input)) {
+    const at = resolvePath(reader, path, { caller: user, follow: true });
+    if (!at.found && at.code === "PermissionDenied") return closed;
+    if (!at.found && at.unloaded !== undefined) return "use it until its path can be looked up";
+    if (at.found && !mayRead(at.inode)) return "read the file that is now at its path";
+  }
+  const { inode } = input;
   // The file itself may have been renamed, or made private before it was deleted.
   const file = inodeOf(reader, inode);
   if (file === undefined || (isDeleted(file) && file.attributesPending === true)) return undefined;

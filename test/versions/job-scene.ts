@@ -84,6 +84,7 @@ export class JobScene {
     if (isVersioned) await enableVersioning();
     return {
       name: Bucket,
+      options,
       enableVersioning,
       mount: () => this.admin.mounts.add(path, `s3://${Bucket}`, { options, shared: true }),
       /** Returns the version id. */

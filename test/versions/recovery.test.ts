@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import type { LineageId } from "../../src/lib/ids.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../support/eventually.ts";
+import { shellJob } from "../support/shell-job.ts";
 import { JobScene, stores } from "./job-scene.ts";
 
 const copy = 'cat "$WEIR_IN_0"';
@@ -120,15 +121,58 @@ for (const [name, start] of Object.entries(stores)) {
 
     it("records the version of another job's output once that is persisted", async () => {
       await scene.run("/b/noise", [], "date +%N");
-      const id = await scene.run("/derived", ["/b/noise"], copy);
+      // This input is never persisted, which must not hold up the other.
+      await scene.run("/b/cached", [], "echo cached");
+      const id = await scene.run("/derived", ["/b/noise", "/b/cached"], copy);
       const expected = await scene.read("/derived");
-      assert.deepEqual(await versionIds(id), [undefined]);
+      assert.deepEqual(await versionIds(id), [undefined, undefined]);
       await scene.admin.lineages.checkpoint("/b/noise");
       await eventually("a version id", async () => (await versionIds(id))[0] !== undefined);
       await scene.archive(id);
       await bucket.put("noise", "other");
       await scene.json("lineage", "checkout", `${id}`, "--only");
       assert.equal(await scene.read("/derived"), expected);
+    });
+
+    it("records the versions of an as-of mount, which outlive that mount", async () => {
+      const past = await scene.bucket("/past");
+      const versionId = await past.put("file", "old");
+      const asOf = new Date((await past.versions())[0]!.LastModified!.getTime() + 1000);
+      await scene.admin.mounts.add("/past", `s3://${past.name}`, { options: past.options, asOf });
+      const id = await scene.run("/from-past", ["/past/file"], copy);
+      assert.deepEqual(await versionIds(id), [versionId]);
+      await scene.archive(id);
+      await scene.admin.mounts.remove("/past", { force: true });
+      await past.put("file", "new");
+      await past.mount();
+      assert.equal(await checkout(id, "/from-past"), "old");
+    });
+
+    it("repeats a lookup that has missed its object", async () => {
+      await scene.admin.writeFile("/b/missed", Buffer.from("old"));
+      await scene.untilWritten();
+      const job = shellJob(copy);
+      const id = await scene.admin.lineages.record({ inputs: ["/b/missed"], outputs: ["/missed"], job });
+      // The bucket gives this answer if a rename has just moved the object.
+      scene.tap.beforeCall = async ({ method, path }) => {
+        if (method !== "HEAD" || !path.endsWith("/missed")) return true;
+        scene.tap.beforeCall = async () => true;
+        return { status: 404, code: "NoSuchKey" };
+      };
+      await scene.admin.lineages.run(id);
+      await eventually("a version id", async () => (await versionIds(id))[0] !== undefined);
+    });
+
+    it("reads the version of an input that was renamed, and then overwritten in the bucket", async () => {
+      await bucket.put("before", "old");
+      await scene.json("fs", "sync", "/b");
+      const id = await scene.run("/before", ["/b/before"], copy);
+      await scene.archive(id);
+      await scene.admin.rename("/b/before", "/b/after");
+      await scene.untilWritten();
+      await bucket.put("after", "new");
+      await scene.json("fs", "free", "/b/after");
+      assert.equal(await checkout(id, "/before"), "old");
     });
 
     it("explains a forbidden and an expired version, and leaves the job as it was", async () => {

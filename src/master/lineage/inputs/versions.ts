@@ -3,24 +3,27 @@
  * versions can still be read. Lives for one leader term.
  *
  * Invariants
- * 1. A failed lookup leaves an input without a version id, and does not fail its job.
+ * 1. A failed lookup does not fail its job. After a few retries, the input stays without an id.
  * 2. A bucket without versioning causes no log entry.
  */
 import pMap from "p-map";
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import { lru } from "../../../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
-import type { LineageId, MountId, WorkerId } from "../../../lib/ids.ts";
+import type { InodeId, LineageId, MountId, WorkerId } from "../../../lib/ids.ts";
 import { unpinFingerprint } from "../../../lib/pinned-fingerprints.ts";
+import { withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import type { BucketVersion, PinnedObject } from "../../../rpc/protocol/lineage/bucket-versions.ts";
 import { inputPageFiles, maxInputFiles } from "../../../rpc/protocol/lineage/inputs.ts";
+import type { UfsObject } from "../../../rpc/protocol/namespace.ts";
 import type { Layouts } from "../../reads/layouts.ts";
 import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loop.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import type { Inode } from "../../state/core/model.ts";
-import { lineageOf, mountsOf } from "../../state/core/queries.ts";
+import { inodeOf, lineageOf, mountsOf } from "../../state/core/queries.ts";
 import { fileToPin, mayBeVersioned, storesRightsOf } from "../../state/lineage/input-versions.ts";
-import { inputPageCount, inputPageOf, producersOf } from "../../state/lineage/inputs.ts";
+import { fileInputsOf, inputPageCount, inputPageOf, producersOf } from "../../state/lineage/inputs.ts";
+import { accessRightsOf } from "../../state/retention/origin.ts";
 import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
 import { unpersistedJobOf } from "../checkpoints/unpersisted-jobs.ts";
 import { groupBy } from "../../../lib/collections/groups.ts";
@@ -29,6 +32,8 @@ const sliceMs = 10;
 const tasksAtOnce = 4;
 const pollMs = 1000;
 const jobsPerPoll = 200;
+/** A lookup misses its object while write-back renames it, for example. */
+const maxRetries = 5;
 /**
  * A copy of an object onto itself, as for a chmod, makes the known version an old one. Lifecycle
  * rules keep those for at least a day.
@@ -50,11 +55,18 @@ interface Batch {
   readonly files: readonly Inode[];
 }
 
+interface Watch {
+  /** The last result of `#awaitedCount`. Absent for a job of a previous leader. */
+  readonly awaited?: number;
+  /** How many more times failed lookups are repeated. */
+  readonly retries: number;
+}
+
 export class InputVersions {
   readonly #options: InputVersionsOptions;
   readonly #time: TimeSlice;
-  /** The jobs to examine, each with whether it is known to have read unpersisted outputs. */
-  readonly #watched = new Map<LineageId, boolean>();
+  /** The jobs whose inputs may get version ids later. */
+  readonly #watched = new Map<LineageId, Watch>();
   /** The error codes of the versions whose last check has failed. */
   readonly #unreadable = lru<string, string>(2 * maxInputFiles);
   #tasks = 0;
@@ -73,13 +85,16 @@ export class InputVersions {
    * Records the version ids of a job's persisted inputs. Those of other jobs' outputs follow once
    * the outputs are persisted. Never rejects.
    */
-  async record(id: LineageId): Promise<void> {
+  async record(id: LineageId, retries = maxRetries): Promise<void> {
     if (!this.#hasBuckets()) return;
     const { leaderTerm, logger } = this.#options;
-    if (this.#awaitsOutputs(id)) this.#watched.set(id, true);
+    const awaited = this.#awaitedCount(id);
     const unversioned = new Set<MountId>();
+    let hasMissed = false;
     const run = async (batch: Batch) => {
-      if (!(await this.#recordBatch(id, batch))) unversioned.add(batch.mountId);
+      const result = await this.#recordBatch(id, batch);
+      if (result === "unversioned") unversioned.add(batch.mountId);
+      hasMissed ||= result === "missed";
     };
     try {
       await pMap(this.#batchesOf(id, unversioned), run, { concurrency: tasksAtOnce });
@@ -87,12 +102,15 @@ export class InputVersions {
       if (leaderTerm.signal.aborted) return;
       const { message } = toWeirError(thrown, "Cannot look up version ids");
       logger.warn({ lineage: id, error: message }, "input versions could not be recorded");
+      hasMissed = true;
     }
+    const watch = { awaited, retries: hasMissed ? retries : 0 };
+    if (watch.awaited > 0 || watch.retries > 0) this.#watched.set(id, watch);
   }
 
   /** Takes over a job for which a previous leader may have been waiting. */
   resume(id: LineageId): void {
-    if (this.#hasBuckets() && !this.#watched.has(id)) this.#watched.set(id, false);
+    if (this.#hasBuckets() && !this.#watched.has(id)) this.#watched.set(id, { retries: 0 });
   }
 
   /** Finds out which of these versions have expired or are forbidden. */
@@ -123,24 +141,30 @@ export class InputVersions {
     return mountsOf(this.#options.reader).some(mayBeVersioned);
   }
 
-  #awaitsOutputs(id: LineageId): boolean {
+  /** Counts the producers and file inputs that are unpersisted, or returns 0 if no producer is. */
+  #awaitedCount(id: LineageId): number {
     const { reader } = this.#options;
     const record = lineageOf(reader, id);
-    if (record === undefined || record.history?.isArchived === true) return false;
+    if (record === undefined || record.history?.isArchived === true) return 0;
     const isUnpersisted = (job: LineageId) =>
       (unpersistedJobOf(reader, job, false)?.bytes ?? 0) > 0;
-    return producersOf(reader, record).some(isUnpersisted);
+    const producers = producersOf(reader, record).filter(isUnpersisted);
+    if (producers.length === 0) return 0;
+    const files = fileInputsOf(record).map(({ inode }) => inodeOf(reader, inode));
+    return producers.length + files.filter((file) => file?.persistence !== "persisted").length;
   }
 
   /** Examines the watched jobs in turn. */
   async #poll(): Promise<void> {
     let left = Math.min(jobsPerPoll, this.#watched.size);
-    for (const [id, wasWaiting] of this.#watched) {
+    for (const [id, { awaited, retries }] of this.#watched) {
       if (left-- === 0) return;
       await this.#rest();
       this.#watched.delete(id);
-      if (this.#awaitsOutputs(id)) this.#watched.set(id, true);
-      else if (wasWaiting) await this.record(id);
+      const now = this.#awaitedCount(id);
+      if (now !== (awaited ?? now)) await this.record(id);
+      else if (retries > 0) await this.record(id, retries - 1);
+      else if (now > 0) this.#watched.set(id, { awaited: now, retries: 0 });
     }
   }
 
@@ -161,37 +185,41 @@ export class InputVersions {
     }
   }
 
-  /** Returns false if the mount's bucket keeps no versions. */
-  async #recordBatch(lineage: LineageId, { page, mountId, files }: Batch): Promise<boolean> {
-    const { layouts, propose, leaderTerm } = this.#options;
-    const known = new Set(files.filter((file) => this.#isKnown(file)));
-    const wanted = files.flatMap((file) => {
-      const object = known.has(file) ? undefined : layouts.objectOf(file);
-      // The files of a mount of old versions never change.
-      const isLive = object && unpinFingerprint(object.fingerprint).versionId === undefined;
-      return isLive ? { file, object } : [];
-    });
-    let versions: readonly (BucketVersion | undefined)[] = [];
+  async #recordBatch(
+    lineage: LineageId,
+    { page, mountId, files }: Batch,
+  ): Promise<"recorded" | "missed" | "unversioned"> {
+    const { reader, layouts, propose, leaderTerm } = this.#options;
+    const entries: { inode: InodeId; version: number; found: BucketVersion | undefined }[] = [];
+    const add = ({ id, version }: Inode, found?: BucketVersion) =>
+      entries.push({ inode: id, version, found });
+    const wanted: { file: Inode; object: UfsObject }[] = [];
+    for (const file of files) {
+      if (this.#isKnown(file)) {
+        add(file);
+        continue;
+      }
+      const object = layouts.objectOf(file);
+      if (object === undefined) continue;
+      // The files of an as-of mount name their versions already.
+      const { fingerprint, versionId } = unpinFingerprint(object.fingerprint);
+      if (versionId === undefined) wanted.push({ file, object });
+      else {
+        const rights = withoutAcls(accessRightsOf(reader, file));
+        add(file, { path: object.path, fingerprint, versionId, rights });
+      }
+    }
     if (wanted.length > 0) {
       const objects = wanted.map(({ object }) => object);
       const result = await this.#run({ kind: "findVersions", mountId, objects });
-      if (result.kind !== "versionsFound" || result.versions === undefined) return false;
-      versions = result.versions;
+      if (result.kind !== "versionsFound" || result.versions === undefined) return "unversioned";
+      for (const [index, found] of result.versions.entries()) {
+        if (found !== undefined) add(wanted[index]!.file, found);
+      }
     }
-    const entryOf = ({ id, version }: Inode, found?: BucketVersion) => ({
-      inode: id,
-      version,
-      found,
-    });
-    const entries = [
-      ...Array.from(known, (file) => entryOf(file)),
-      ...wanted.flatMap(({ file }, index) =>
-        versions[index] ? entryOf(file, versions[index]) : [],
-      ),
-    ];
     const command = { kind: "recordVersions", lineage, page, files: entries } as const;
     if (entries.length > 0) await propose([command], leaderTerm.signal);
-    return true;
+    return entries.length === files.length ? "recorded" : "missed";
   }
 
   /** Returns whether the version that was found for an earlier job will do. */

@@ -1,5 +1,6 @@
 /** Recovery and checkouts that read the versions which a bucket keeps of a job's inputs. */
 import assert from "node:assert/strict";
+import pMap from "p-map";
 import type { LineageId } from "../../src/lib/ids.ts";
 import { masterApi } from "../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../support/eventually.ts";
@@ -92,8 +93,8 @@ for (const [name, start] of Object.entries(stores)) {
     });
 
     it("runs an archived run again after renames, the trash and a new mount", async () => {
-      const keys = Array.from({ length: 210 }, (_, i) => `many/${1000 + i}`);
-      await Promise.all(keys.map((key) => bucket.put(key, key.at(-1)!)));
+      const keys = Array.from({ length: 1001 }, (_, i) => `many/${1000 + i}`);
+      await pMap(keys, (key) => bucket.put(key, key.at(-1)!), { concurrency: 32 });
       await scene.json("fs", "sync", "/b");
       await scene.admin.writeFile("/b/draft", Buffer.from("moved"));
       await scene.untilWritten();
@@ -108,7 +109,7 @@ for (const [name, start] of Object.entries(stores)) {
       await scene.json("policy", "set", "/b", "--trash", "1h");
       await scene.admin.rename("/b/final", "/b/renamed");
       await scene.admin.remove("/b/renamed");
-      await Promise.all(keys.map((key) => bucket.remove(key)));
+      await pMap(keys.slice(-210), (key) => bucket.remove(key), { concurrency: 32 });
       await scene.untilWritten();
       await scene.admin.mounts.remove("/b", { force: true });
       await refused(id, /bucket with its recorded version was unmounted/);

@@ -9,7 +9,7 @@ import type { LineageId } from "../../lib/ids.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { lineageOf } from "../state/core/queries.ts";
-import { inputFilesOf } from "../state/lineage/inputs.ts";
+import { droppedManifestReason, inputFilesOf } from "../state/lineage/inputs.ts";
 import { replayOf } from "../state/lineage/runs.ts";
 import { shownPath } from "./attempt-verdict.ts";
 import type { Upstream } from "./inputs/expander.ts";
@@ -89,6 +89,8 @@ export class Checkout {
     const { reader, survey } = this.#options;
     if (replay === undefined) return "the run that it copied was dropped from the history";
     if (replay.job.deterministic === false) return "it is not deterministic";
+    const dropped = droppedManifestReason(replay);
+    if (dropped !== undefined) return dropped;
     await survey.compareInputs(replay);
     for (const input of inputFilesOf(reader, replay)) {
       const found = await survey.substituteOf(replay, input);

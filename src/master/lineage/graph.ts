@@ -155,7 +155,7 @@ function parentsOf(reader: PointReader, id: LineageId, record: Lineage): Lineage
   const replaced = record.inputs.filter((input) => isReplaced(reader, input));
   const producers = [
     ...producersOf(reader, originalOf(reader, record)),
-    // The original may have been archived, and then no longer has its expansion.
+    // The original may have been archived, and then may have lost its expansion.
     ...(record.history?.copies === "checkout" ? (record.history.upstream ?? []) : []).map(
       ({ run }) => run,
     ),

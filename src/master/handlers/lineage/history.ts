@@ -1,4 +1,5 @@
 /** RPC handlers that list and inspect a job's runs, find a tag, and return a run's code. */
+import { WeirError } from "../../../lib/errors.ts";
 import { decode } from "../../../lib/codec/schema.ts";
 import type { LineageId } from "../../../lib/ids.ts";
 import { holderOf, pageRuns } from "../../../rpc/protocol/lineage/history.ts";
@@ -15,7 +16,7 @@ import { Experiments } from "../../state/lineage/experiments.ts";
 import { originOf, versionsOf } from "../../state/lineage/outputs.ts";
 import { replayOf, runByTag } from "../../state/lineage/runs.ts";
 import { type MasterParts, type MasterServer, readBarrier } from "../context.ts";
-import { filesAmong, inputPageCount, inputPageOf } from "../../state/lineage/inputs.ts";
+import { droppedManifestReason, filesAmong, inputPageCount, inputPageOf } from "../../state/lineage/inputs.ts";
 
 /** More holds than a tag can have: one for each upstream job. */
 const maxHolds = 100_000;
@@ -65,6 +66,9 @@ export function serveHistory(server: MasterServer, parts: MasterParts, time: Tim
     const record = visibleLineage(metastore, viewerOf(principal, caller), lineage);
     const run = replayOf(metastore, record);
     if (run === undefined) return { files: [], next: undefined };
+    const dropped = record.committed ? droppedManifestReason(run) : undefined;
+    if (dropped !== undefined)
+      throw new WeirError("NotFound", `Cannot list the inputs of run ${lineage}: ${dropped}`);
     const files = filesAmong(inputPageOf(metastore, run, page));
     return {
       files: files.map((file) => ({ ...file, object: undefined })),

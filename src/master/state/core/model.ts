@@ -1020,6 +1020,8 @@ export const lineage = struct({
       /** The jobs that produced the files. */
       producers: list(unsigned<LineageId>()),
       isComplete: boolean,
+      /** Set once a file has a version id. */
+      hasVersions: appended(boolean),
     }),
   ),
   ...lineageVersionFields,

@@ -33,6 +33,7 @@ import { retain } from "../retention/retain.ts";
 import { originalOf, provenanceOf } from "./experiments.ts";
 import { discard } from "./hidden-outputs.ts";
 import { releaseInputs } from "./input-commands.ts";
+import { keepsManifest } from "./inputs.ts";
 import { jobVersions } from "./output-rows.ts";
 import { persistOutput, releaseOutput } from "./output-work.ts";
 import { originOf, reasonToKeep, versionsOf } from "./outputs.ts";
@@ -277,9 +278,10 @@ export function archiveRun(context: Context, { lineage: id }: CommandOf<"archive
   const reason = reasonToKeep(state, id, record);
   if (reason !== undefined) refuse("NotEmpty", reason);
   for (const output of record.outputs) releaseOutput(context, id, output);
-  // The manifest stays, so that a checkout can run the job again.
-  releaseInputs(context, record, { isKept: true });
-  patchLineage(context, id, discard(context, id, record, "diverged"));
+  const isKept = keepsManifest(record);
+  releaseInputs(context, record, { isKept });
+  const expansion = isKept ? record.expansion : undefined;
+  patchLineage(context, id, { ...discard(context, id, record, "diverged"), expansion });
   patchHistory(context, id, { isArchived: true });
   state.delete(supersededKey(id));
 }

@@ -82,8 +82,11 @@ export function recordVersions(context: Context, command: CommandOf<"recordVersi
   if (page === 0) {
     state.write(lineage, lineageKey(id), { ...record, inputs: record.inputs.map(pin) });
   } else if (page < inputPageCount(record)) {
-    const key = inputPageKey(record.expansion!.manifest, page);
-    state.write(inputPage, key, inputPageOf(state, record, page).map(pin));
+    const expansion = { ...record.expansion!, hasVersions: true };
+    const entries = inputPageOf(state, record, page).map(pin);
+    state.write(inputPage, inputPageKey(expansion.manifest, page), entries);
+    if (record.expansion!.hasVersions !== true && entries.some(({ versionId }) => versionId))
+      state.write(lineage, lineageKey(id), { ...record, expansion });
   }
 }
 

@@ -34,6 +34,24 @@ export function hasTreeInputs(record: Inputs): boolean {
   return boundInputsOf(record).some(({ kind }) => kind !== undefined);
 }
 
+const maxUnversionedFiles = 1000;
+
+/**
+ * Returns whether a run keeps its manifest when it is archived, so that a checkout can run the job
+ * again. Without version ids that works only while no file changes, which does not justify a large
+ * manifest for each run in the history.
+ */
+export function keepsManifest({ expansion }: Inputs): boolean {
+  if (expansion === undefined) return false;
+  return expansion.hasVersions === true || expansion.files <= maxUnversionedFiles;
+}
+
+/** Explains why a run that has succeeded no longer lists its input files, if it does not. */
+export function droppedManifestReason(run: Inputs): string | undefined {
+  if (run.expansion !== undefined || !hasTreeInputs(run)) return undefined;
+  return `it read more than ${maxUnversionedFiles} files, none from a versioned bucket, so their list expired with its outputs`;
+}
+
 /** Returns the inputs that were declared as single files. */
 export function fileInputsOf(record: Inputs): InputFile[] {
   return boundInputsOf(record).flatMap(({ kind, producer: _, ...file }, input) =>

@@ -1,9 +1,14 @@
 import assert from "node:assert/strict";
 import { WeirError } from "../../../../src/lib/errors.ts";
-import { inputPageKey } from "../../../../src/master/state/core/keys.ts";
+import { inputPageKey, lineageKey } from "../../../../src/master/state/core/keys.ts";
+import { lineage as lineageSchema } from "../../../../src/master/state/core/model.ts";
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
+import { droppedManifestReason } from "../../../../src/master/state/lineage/inputs.ts";
+import { replayOf } from "../../../../src/master/state/lineage/runs.ts";
 import { inputPageFiles } from "../../../../src/rpc/protocol/lineage/inputs.ts";
+import { checkRows } from "../../../support/check-rows.ts";
 import { checkInvariants } from "../../state/invariants.ts";
+import { Jobs } from "../../state/lineage/jobs-fixture.ts";
 import type { Machine } from "../../state/machine-fixture.ts";
 import { World } from "./world.ts";
 
@@ -124,6 +129,35 @@ describe("directory and glob inputs", () => {
     assert.deepEqual(machine.state.entries("input"), []);
     assert.equal(machine.at("/parts/f0").readers, undefined);
   });
+
+  for (const [count, hasVersions, isKept] of [
+    [201, false, true],
+    [1001, false, false],
+    [1001, true, true],
+  ] as const) {
+    const name = `${count} files ${hasVersions ? "with" : "without"} version ids`;
+    it(`${isKept ? "stay" : "do not stay"} listed in an archived run of ${name}`, async () => {
+      const names = Array.from({ length: count }, (_, i) => [`f${i}`, "1"] as const);
+      await world.run(world.record([], "/parts"), Object.fromEntries(names));
+      const lineage = world.record(["/parts"], "/out/x");
+      await world.run(lineage);
+      const get = () => lineageOf(machine.state, lineage)!;
+      if (hasVersions) {
+        const expansion = { ...get().expansion!, hasVersions };
+        machine.state.write(lineageSchema, lineageKey(lineage), { ...get(), expansion });
+      }
+      await world.run(world.record([], "/out/x", { replaces: lineage }));
+      await new Jobs(machine, world.worker).cleanUp(2e9);
+      assert.equal(get().history!.isArchived, true);
+      assert.deepEqual(checkRows(machine.state.all(), { index: machine.index }), []);
+      await world.expander.sweep();
+      assert.deepEqual(checkRows(machine.state.all(), { index: machine.index }), []);
+      const pages = isKept ? Math.ceil(count / inputPageFiles) : 0;
+      assert.equal(machine.state.entries("input").length, pages);
+      assert.equal(droppedManifestReason(replayOf(machine.state, get())!) === undefined, isKept);
+      assert.equal(machine.at("/parts/f0").readers, undefined);
+    });
+  }
 
   it("are checked by fsck", async () => {
     const id = world.record(["/raw"], "/out/x");

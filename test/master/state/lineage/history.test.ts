@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { type LineageId, rootInodeId } from "../../../../src/lib/ids.ts";
+import { unpersistedJobOf } from "../../../../src/master/lineage/checkpoints/unpersisted-jobs.ts";
 import { RecoverySurvey } from "../../../../src/master/lineage/recovery/survey.ts";
 import { Reuse } from "../../../../src/master/lineage/reuse.ts";
 import { isVisible } from "../../../../src/master/state/access/visibility.ts";
@@ -63,6 +64,14 @@ describe("the history of a job", () => {
     await jobs.cleanUp();
     assert.deepEqual(states(), ["gone", "kept", "kept", "current"]);
     assert.equal(jobs.get(ids[0]!).history?.isArchived, true);
+  });
+
+  it("estimates the recovery of a reused result by the run that computed it", async () => {
+    const slow = jobs.record(outputs, { replaces: ids[0] });
+    await jobs.publish({ ...jobs.stage(slow, ["a"]), durationMs: 60_000, keeps: true });
+    const copy = jobs.record(outputs, { replaces: slow, reuses: true });
+    assert.equal(await jobs.publish({ ...jobs.stage(copy, ["a"], 10, slow), keeps: true }), "ok");
+    assert.equal(unpersistedJobOf(machine.state, copy, false)?.durationMs, 60_000);
   });
 
   it("queues the upload of kept outputs that were not persisted", async () => {

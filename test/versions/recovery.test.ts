@@ -149,6 +149,17 @@ for (const [name, start] of Object.entries(stores)) {
       assert.equal(await checkout(id, "/from-past"), "old");
     });
 
+    it("records the version at the new key once an input has been renamed", async () => {
+      await bucket.put("first-name", "1");
+      await scene.json("fs", "sync", "/b");
+      await scene.run("/first-name", ["/b/first-name"], copy);
+      await scene.admin.rename("/b/first-name", "/b/second-name");
+      await scene.untilWritten();
+      const id = await scene.run("/second-name", ["/b/second-name"], copy);
+      const moved = (await bucket.versions()).find(({ Key }) => Key === "second-name")!;
+      assert.deepEqual(await versionIds(id), [moved.VersionId]);
+    });
+
     it("repeats a lookup that has missed its object", async () => {
       await scene.admin.writeFile("/b/missed", Buffer.from("old"));
       await scene.untilWritten();

@@ -195,15 +195,12 @@ export class InputVersions {
       entries.push({ inode: id, version, found });
     const wanted: { file: Inode; object: UfsObject }[] = [];
     for (const file of files) {
-      if (this.#isKnown(file)) {
-        add(file);
-        continue;
-      }
       const object = layouts.objectOf(file);
       if (object === undefined) continue;
       // The files of an as-of mount name their versions already.
       const { fingerprint, versionId } = unpinFingerprint(object.fingerprint);
-      if (versionId === undefined) wanted.push({ file, object });
+      if (this.#isKnown(file, object)) add(file);
+      else if (versionId === undefined) wanted.push({ file, object });
       else {
         const rights = withoutAcls(accessRightsOf(reader, file));
         add(file, { path: object.path, fingerprint, versionId, rights });
@@ -223,12 +220,14 @@ export class InputVersions {
   }
 
   /** Returns whether the version that was found for an earlier job will do. */
-  #isKnown(file: Inode): boolean {
+  #isKnown(file: Inode, { path }: UfsObject): boolean {
     const { reader, clusterTimeMs } = this.#options;
     const known = file.bucketVersion;
     if (known?.version !== file.version || clusterTimeMs() - known.foundAtMs > maxLookupAgeMs) {
       return false;
     }
+    // A rename leaves that version at the former key, where it expires before the file does.
+    if (known.found.path !== path) return false;
     return file.attributesPending === true || storesRightsOf(reader, file, known.found.rights);
   }
 

@@ -25,6 +25,7 @@ import type { StateEvent } from "../../state/core/context.ts";
 import { lineageOfKey, lineageRange } from "../../state/core/keys.ts";
 import type { WritebackOp } from "../../state/core/model.ts";
 import { canBeRecomputed, hasFormer, inodeOf, lineageOf } from "../../state/core/queries.ts";
+import { sourceOf } from "../../state/lineage/runs.ts";
 import { KnownJobs } from "../known-jobs.ts";
 import { repeatWhileLeading, type LeaderContext } from "../../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../../runtime/leadership.ts";
@@ -213,13 +214,17 @@ export class Checkpoints {
    * lazy job gets a single one, and only if recomputing takes at most `recoveryTimeMaxMs`.
    */
   writeReplicasFor(id: LineageId, durationMs: number): number {
-    if (lineageOf(this.#options.reader, id)?.job.checkpoint !== "lazy") return 2;
+    const { reader } = this.#options;
+    const record = lineageOf(reader, id);
+    if (record?.job.checkpoint !== "lazy") return 2;
     this.#known.catchUp();
     // This event loop iteration's time budget is spent, so skip the estimate and choose the safer
     // replica count.
     if (this.#time.isSpent) return 2;
     const upstreamMs = recoveryTimeMs(recoveryOf(this.#known.all, id), this.#bound.slots);
-    return upstreamMs + durationMs > this.#options.recoveryTimeMaxMs ? 2 : 1;
+    // Recovery runs the job even if this attempt has only copied an earlier result.
+    const ownMs = sourceOf(reader, record)?.history?.run?.durationMs ?? durationMs;
+    return upstreamMs + ownMs > this.#options.recoveryTimeMaxMs ? 2 : 1;
   }
 
   get #bound(): Bound {

@@ -19,6 +19,7 @@ import {
   pageOf,
   parentOf,
 } from "../../state/machine-fixture.ts";
+import { recording } from "../../state/lineage/jobs-fixture.ts";
 import { LeaderFixture } from "../../support/leader-fixture.ts";
 import { turn } from "../../../support/manual-clock.ts";
 
@@ -297,6 +298,18 @@ describe("checkpoints", () => {
     const second = record("/b", "/a");
     assert.equal(checkpoints.writeReplicasFor(second, 3000), 1);
     assert.equal(checkpoints.writeReplicasFor(second, 9000), 2);
+  });
+
+  it("keep two replicas of a quick copy of a slow job's outputs", () => {
+    const { machine } = fixture;
+    const checkpoints = lead();
+    checkpoint = "lazy";
+    const source = record("/slow");
+    run(source, "/slow", 60_000);
+    const update = recording(["slow"], { replaces: source, job: { ...job, checkpoint } });
+    const lineage = machine.done(update).lineage!;
+    machine.done({ kind: "startAttempt", lineage, worker, source });
+    assert.equal(checkpoints.writeReplicasFor(lineage, 5), 2);
   });
 
   it("prioritize outputs of a changed input and delay its write-back", async () => {

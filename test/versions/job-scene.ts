@@ -93,7 +93,9 @@ export class JobScene {
       get: async (Key: string) => (await s3.getObject({ Bucket, Key })).Body!.transformToString(),
       /** Adds a delete marker, or removes one version for good. */
       remove: (Key: string, VersionId?: string) => s3.deleteObject({ Bucket, Key, VersionId }),
-      versions: async () => (await s3.listObjectVersions({ Bucket })).Versions ?? [],
+      /** Lists at most 1,000 versions. */
+      versions: async (Prefix?: string) =>
+        (await s3.listObjectVersions({ Bucket, Prefix })).Versions ?? [],
     };
   }
 

@@ -93,7 +93,9 @@ for (const [name, start] of Object.entries(stores)) {
     });
 
     it("runs an archived run again after renames, the trash and a new mount", async () => {
-      const keys = Array.from({ length: 1001 }, (_, i) => `many/${1000 + i}`);
+      // Only version ids keep a manifest of more than 1,000 files. Testing that once is enough.
+      const length = name === "MinIO" ? 1001 : 210;
+      const keys = Array.from({ length }, (_, i) => `many/${1000 + i}`);
       await pMap(keys, (key) => bucket.put(key, key.at(-1)!), { concurrency: 32 });
       await scene.json("fs", "sync", "/b");
       await scene.admin.writeFile("/b/draft", Buffer.from("moved"));
@@ -156,8 +158,8 @@ for (const [name, start] of Object.entries(stores)) {
       await scene.admin.rename("/b/first-name", "/b/second-name");
       await scene.untilWritten();
       const id = await scene.run("/second-name", ["/b/second-name"], copy);
-      const moved = (await bucket.versions()).find(({ Key }) => Key === "second-name")!;
-      assert.deepEqual(await versionIds(id), [moved.VersionId]);
+      const [moved] = await bucket.versions("second-name");
+      assert.deepEqual(await versionIds(id), [moved!.VersionId]);
     });
 
     it("repeats a lookup that has missed its object", async () => {

@@ -166,7 +166,11 @@ for (const [name, start] of Object.entries(stores)) {
       await scene.admin.writeFile("/b/missed", Buffer.from("old"));
       await scene.untilWritten();
       const job = shellJob(copy);
-      const id = await scene.admin.lineages.record({ inputs: ["/b/missed"], outputs: ["/missed"], job });
+      const id = await scene.admin.lineages.record({
+        inputs: ["/b/missed"],
+        outputs: ["/missed"],
+        job,
+      });
       // The bucket gives this answer if a rename has just moved the object.
       scene.tap.beforeCall = async ({ method, path }) => {
         if (method !== "HEAD" || !path.endsWith("/missed")) return true;

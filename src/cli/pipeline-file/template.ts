@@ -34,7 +34,12 @@ function withValue(at: unknown, [key, ...rest]: readonly string[], value: unknow
 }
 
 function parseOverride(text: string, declared: unknown): unknown {
-  if (Array.isArray(declared)) return text === "" ? [] : text.split(",");
+  if (Array.isArray(declared)) {
+    // A list may also be written as in the pipeline file.
+    const inner = /^\[([^[\]]*)\]$/.exec(text)?.[1]?.trim();
+    if (inner !== undefined) return inner === "" ? [] : inner.split(/\s*,\s*/);
+    return text === "" ? [] : text.split(",");
+  }
   return /^(true|false)$/.test(text) ? text === "true" : text;
 }
 

@@ -119,6 +119,7 @@ jobs:
       "v4.all",
     ]);
     assert.throws(() => names({ dais: "x" }), /line 3: "dais" is not a parameter/);
+    assert.deepEqual(names({ days: "[x, y]" }), names({ days: "x,y" }));
     assert.throws(() => names({ days: "x,x" }), /line 7: .*two jobs have this name/);
     assert.match(refusal(text.replace("item.n", "item.m")), /line 8: \$\{item.m\} has no value/);
     assert.match(refusal(text.replace("out: /all", "out: /days/01/x")), /both produce/);

@@ -16,7 +16,12 @@ import { Experiments } from "../../state/lineage/experiments.ts";
 import { originOf, versionsOf } from "../../state/lineage/outputs.ts";
 import { replayOf, runByTag } from "../../state/lineage/runs.ts";
 import { type MasterParts, type MasterServer, readBarrier } from "../context.ts";
-import { droppedManifestReason, filesAmong, inputPageCount, inputPageOf } from "../../state/lineage/inputs.ts";
+import {
+  droppedManifestReason,
+  filesAmong,
+  inputPageCount,
+  inputPageOf,
+} from "../../state/lineage/inputs.ts";
 
 /** More holds than a tag can have: one for each upstream job. */
 const maxHolds = 100_000;

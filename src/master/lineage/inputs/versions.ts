@@ -22,7 +22,12 @@ import { TimeSlice } from "../../runtime/time-slice.ts";
 import type { Inode } from "../../state/core/model.ts";
 import { inodeOf, lineageOf, mountsOf } from "../../state/core/queries.ts";
 import { fileToPin, mayBeVersioned, storesRightsOf } from "../../state/lineage/input-versions.ts";
-import { fileInputsOf, inputPageCount, inputPageOf, producersOf } from "../../state/lineage/inputs.ts";
+import {
+  fileInputsOf,
+  inputPageCount,
+  inputPageOf,
+  producersOf,
+} from "../../state/lineage/inputs.ts";
 import { accessRightsOf } from "../../state/retention/origin.ts";
 import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
 import { unpersistedJobOf } from "../checkpoints/unpersisted-jobs.ts";

@@ -114,7 +114,7 @@ export function unpersistedJobOf(
   // Recovery runs the job even if this version only copied a result. A copy has no log, and its
   // run has the duration of the original.
   const isCopy = record.history?.source !== undefined && last?.logPath === undefined;
-  const ranMs = (isCopy ? record.history!.run?.durationMs : undefined) ?? last?.durationMs ?? 0;
+  const ranMs = (isCopy ? record.history.run?.durationMs : undefined) ?? last?.durationMs ?? 0;
   const tookMs = isIrreproducible ? Number.MAX_SAFE_INTEGER : ranMs;
   const durationMs = record.committed ? tookMs : undefined;
   const madeAtMs = last === undefined ? 0 : last.startedMs + (last.durationMs ?? 0);

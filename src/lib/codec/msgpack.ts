@@ -392,6 +392,19 @@ export class Reader {
     return length;
   }
 
+  /** Skips `count` values, such as the fields that a newer release has appended to a struct. */
+  skip(count: number, depth = 0): void {
+    if (depth > maxSkippedDepth) throw needsSlowPath;
+    for (let i = 0; i < count; i++) {
+      const head = this.#bytes[this.#at]!;
+      if ((head >= 0x90 && head < 0xa0) || head === 0xdc) this.skip(this.list(), depth + 1);
+      else if (head === 0xc2 || head === 0xc3) this.boolean();
+      else if (head >= 0xc4 && head <= 0xc6) this.bytes();
+      else if (this.isText) this.text();
+      else if (!this.nil()) this.float();
+    }
+  }
+
   /**
    * Reads a string from a fixed set and returns its index in `words`, without allocating a string.
    */
@@ -405,6 +418,7 @@ export class Reader {
 }
 
 const nothing = Buffer.alloc(0);
+const maxSkippedDepth = 8;
 
 /** A fixed list of words that can be looked up by their bytes. */
 export class Words {

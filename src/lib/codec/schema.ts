@@ -5,7 +5,9 @@
  *
  * Invariants
  * 1. A reader treats missing trailing `optional` fields as `undefined`, and ignores extra fields.
- * 2. The fast path (`write`, `read`) either agrees with the general path (`toWire`, `fromWire`) or
+ * 2. A writer omits trailing `optional` fields that are `undefined`. A field that a later release
+ *    appends therefore changes no bytes until it is set, and all masters hash rows alike.
+ * 3. The fast path (`write`, `read`) either agrees with the general path (`toWire`, `fromWire`) or
  *    throws `needsSlowPath`. The general path then takes over and produces any error message.
  */
 import { compileFunction } from "node:vm";
@@ -317,6 +319,7 @@ function generalCodec<F extends Fields>(
   fields: F,
 ): Pick<Schema<StructOf<F>>, "toWire" | "fromWire"> {
   const entries = Object.entries(fields);
+  const needed = neededFields(entries);
   return {
     toWire: (value) => {
       const wire = new Array<unknown>(entries.length);
@@ -324,6 +327,7 @@ function generalCodec<F extends Fields>(
         const [key, schema] = entries[i]!;
         wire[i] = schema.toWire(value[key as keyof StructOf<F>]);
       }
+      while (wire.length > needed && wire.at(-1) === null) wire.pop();
       return wire;
     },
     fromWire: (wire, at) => {
@@ -340,6 +344,11 @@ function generalCodec<F extends Fields>(
       return value as StructOf<F>;
     },
   };
+}
+
+/** Returns the number of fields up to the last one that is not optional. */
+function neededFields(entries: readonly (readonly [string, Schema<unknown>])[]): number {
+  return entries.findLastIndex(([, schema]) => !optionals.has(schema as Schema<never>)) + 1;
 }
 
 type Direct<T> = Pick<StructSchema<T>, "write" | "read" | "weigh" | "with">;
@@ -368,8 +377,8 @@ function compiled(
     made.push(`kind: ${JSON.stringify(kind)}`);
     copied.unshift("kind: value.kind");
   }
-  let needed = entries.length;
-  while (needed > 0 && optionals.has(entries[needed - 1]![1] as Schema<never>)) needed--;
+  const needed = neededFields(entries);
+  let writtenLength = String(needed);
   for (const [i, [key, schema]] of entries.entries()) {
     const inner = optionals.get(schema as Schema<never>);
     const field = inner ?? schema;
@@ -383,6 +392,10 @@ function compiled(
         : `writer.${plain.write}(${value});`;
     const read = plain === undefined ? `schema${at}.read(reader)` : `reader.${plain.read}()`;
     const orNil = i >= needed ? `length <= ${at} || reader.nil()` : "reader.nil()";
+    if (i >= needed) {
+      writtenLength = `${value} !== undefined ? ${i + 1} : ${writtenLength}`;
+      writes.push(`if (length === ${at}) return;`);
+    }
     writes.push(
       inner === undefined ? write : `if (${value} === undefined) writer.nil(); else ${write}`,
     );
@@ -400,11 +413,16 @@ function compiled(
   }
   const base = String(objectBytes + wordBytes * (entries.length + (kind === undefined ? 0 : 1)));
   const code = `return {
-    write(writer, value) { writer.list(${entries.length}); ${writes.join("\n")} },
+    write(writer, value) {
+      const length = ${writtenLength};
+      writer.list(length);
+      ${writes.join("\n")}
+    },
     read(reader) {
       const length = reader.list();
-      if (length < ${needed} || length > ${entries.length}) throw needsSlowPath;
+      if (length < ${needed}) throw needsSlowPath;
       ${reads.join("\n")}
+      if (length > ${entries.length}) reader.skip(length - ${entries.length});
       return { ${made.join(", ")} };
     },
     weigh(value) { return ${base}${weighs.join("")}; },

@@ -30,6 +30,7 @@ import type { Entry, Index, Term } from "../src/raft/types.ts";
 import { type Command, entryPayload, type Request } from "../src/rpc/protocol/commands.ts";
 import { type Figure, figure } from "./figure.ts";
 import type { BenchOptions } from "./options.ts";
+import { formatVersion } from "../src/lib/codec/format-version.ts";
 
 /** Single-command requests per log entry, as group commit produces under load. */
 const requestsPerEntry = 64;
@@ -119,7 +120,13 @@ class Log {
   /** Bootstraps the cluster and creates a session and three directories. */
   async begin(): Promise<void> {
     const cluster = { clusterId: "bench", clusterName: "bench", blockSizeBytes: 64 * 1024 * 1024 };
-    const root = { rootUri: "file:///bench", rootOptions: {}, uid: 0, gid: 0 };
+    const root = {
+      rootUri: "file:///bench",
+      rootOptions: {},
+      uid: 0,
+      gid: 0,
+      version: formatVersion,
+    };
     await this.#applyOne({ kind: "bootstrap", hiddenKey: "key", ...cluster, ...root });
     const page = { directory: rootInodeId, entries: [], listedAtIndex: this.#index, last: true };
     await this.#applyOne({ kind: "loadPage", ...page });

@@ -4,8 +4,9 @@ import type { ClusterReport } from "../client/monitoring/cluster-report.ts";
 import type { ListedProcess } from "../client/monitoring/process-list.ts";
 import { neverHeardMs, type TierUsage, type WorkerInfo } from "../rpc/protocol/namespace.ts";
 import { pick } from "./fields.ts";
-import type { Cluster, Tier, Worker } from "./schemas/cluster.ts";
+import type { Cluster, Tier, Upgrade, Worker } from "./schemas/cluster.ts";
 import type { ProcessEntry } from "./schemas/processes.ts";
+import { type UpgradeStatus, upgradeStateOf } from "../rpc/protocol/upgrade.ts";
 
 export function clusterOf(report: ClusterReport): Cluster {
   const committed = Math.max(...report.masters.map(({ commitIndex = 0 }) => commitIndex));
@@ -24,6 +25,17 @@ export function clusterOf(report: ClusterReport): Cluster {
     workers: report.workers.map(workerOf),
     capacity: report.capacity.map(tierOf),
     underReplicatedFiles: report.underReplicatedPaths,
+    upgrade: report.upgrade && upgradeOf(report.upgrade),
+  };
+}
+
+export function upgradeOf(status: UpgradeStatus): Upgrade {
+  return {
+    state: upgradeStateOf(status),
+    ...pick(status, "clusterVersion", "targetVersion"),
+    servers: [...status.servers],
+    clients: [...status.clients],
+    blockers: [...status.blockers],
   };
 }
 

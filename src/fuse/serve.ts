@@ -12,7 +12,7 @@ import type { SessionTicket } from "../client/session/session.ts";
 import { registerProcess } from "../diagnostics/registration.ts";
 import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
-import { exitCodeOf, toWeirError } from "../lib/errors.ts";
+import { exitCodeOf, toWeirError, WeirError } from "../lib/errors.ts";
 import { createLogger } from "../lib/logger.ts";
 import { settingsOfMasters, settingsOfOptions } from "../lib/config/mount-options.ts";
 import { cpuUse } from "../lib/os/cpu-starvation.ts";
@@ -34,6 +34,8 @@ import { awaitTurn, crash, onHandOver, saveLine, notifySupervisor } from "./supe
 import { inheritedDescriptor } from "./supervisor/protocol.ts";
 import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
+import { incompatibility } from "../lib/codec/format-version.ts";
+import { thisBuild } from "../lib/package.ts";
 
 const operation = "Cannot run the mount";
 
@@ -76,7 +78,11 @@ async function main(): Promise<void> {
   // Mount only after the cluster has responded.
   await client.stat("/");
   const limits = { deadlineMs: config.client.operationTimeoutMs, idempotent: true };
-  const { clusterId } = await client.masters.call(masterApi.status, { exact: false }, limits);
+  const status = await client.masters.call(masterApi.status, { exact: false }, limits);
+  const { clusterId, clusterVersion } = status;
+  // Fail before taking over a mount, so that the previous process keeps serving it.
+  const mismatch = clusterVersion && incompatibility(thisBuild, "client", clusterVersion);
+  if (mismatch) throw new WeirError("NotSupported", `Cannot mount: this client ${mismatch}`);
   // Not earlier, so that mounting a cluster without a leader fails after the ordinary timeout. Not
   // later, because calls on the mount fail if a replacement process gives up.
   client.waitOutOutages(config.client.outageTimeoutMs);

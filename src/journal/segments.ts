@@ -22,7 +22,7 @@ import {
 } from "./format.ts";
 import type { Opening, Segment } from "./opening.ts";
 import { nameOfSegment } from "./recovery.ts";
-import { formatVersion } from "../lib/codec/format-version.ts";
+import { fileFormatVersion } from "../lib/codec/format-version.ts";
 import type { Clock } from "../lib/clock.ts";
 
 /**
@@ -203,7 +203,7 @@ export class Segments {
     const files = this.#files;
     const active = this.#active?.segment.header;
     const startOffset = active === undefined ? 0 : active.startOffset + active.sizeBytes;
-    const header = { version: formatVersion, salt: this.#newSalt(), startOffset, sizeBytes };
+    const header = { version: fileFormatVersion, salt: this.#newSalt(), startOffset, sizeBytes };
     const name = nameOfSegment(startOffset);
     this.#preparingBytes = sizeBytes;
     let writer: SegmentWriter | undefined;

@@ -2,6 +2,7 @@
 import { existsSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { type Build, formatVersion, oldestFormatVersion } from "./codec/format-version.ts";
 
 /** Whether this runs from `dist/`, and not through tsx from the sources. */
 export const isCompiled = !import.meta.url.endsWith(".ts");
@@ -21,6 +22,13 @@ export function nodeArguments(module: string): string[] {
   const file = programFile(module);
   return isCompiled ? [file] : ["--import", import.meta.resolve("tsx"), file];
 }
+
+/** The build that this thread loaded, even if another release has been installed since. */
+export const thisBuild: Build = {
+  oldestFormat: oldestFormatVersion,
+  newestFormat: formatVersion,
+  release: packageVersion(),
+};
 
 export function packageVersion(): string {
   const manifest = JSON.parse(readFileSync(join(packageRoot, "package.json"), "utf8")) as {

@@ -84,6 +84,8 @@ import { serveTrash } from "./handlers/trash.ts";
 import { Keyring, allRetired } from "../security/keyring.ts";
 import { revocationsOf } from "./state/access/revocations.ts";
 import { serveRevocations } from "./handlers/revocations.ts";
+import { formatVersion } from "../lib/codec/format-version.ts";
+import { serveUpgrade } from "./runtime/upgrade.ts";
 
 /**
  * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.
@@ -109,7 +111,7 @@ export interface RunningMaster {
 /**
  * Starts the configured master `name`. It needs exclusive use of `master.dataDir`.
  * @throws WeirError `ConfigInvalid` for an unknown name; `Corrupt` for a corrupt journal;
- *   `Unavailable` if a port or the directory is in use
+ *   `Unavailable` if a port or the directory is in use; `NotSupported` for an unsupported version
  */
 export async function startMaster(
   config: Config,
@@ -276,6 +278,7 @@ async function start(
     untilAnswered: (recalls) => late.services?.leases.untilAnswered(recalls),
     onCommitted: commits && ((durationMs) => commits.observe(durationMs)),
     isMetastoreFull: () => metastore.full,
+    clusterVersion: () => machine.clusterVersion,
     isHandingOver: () => late.raft?.isHandingOver ?? false,
     beforeTurn: (callback) => {
       if (late.raft === undefined) setImmediate(callback);
@@ -421,6 +424,7 @@ async function start(
   serveTrash(authorized, parts);
   serveLineage(authorized, parts);
   serveCluster(authorized, parts);
+  serveUpgrade(authorized, parts);
   serveFeed(server, parts);
   serveNatsLogins(server, parts);
   serveProcesses(server, parts, { credentials, monitor, audit, keyring });
@@ -481,6 +485,7 @@ function bootstrapCommand(config: Config, secret: ClusterSecret | undefined): Co
     hiddenKey: randomBytes(32).toString("hex"),
     uid: process.getuid?.() ?? 0,
     gid: process.getgid?.() ?? 0,
+    version: formatVersion,
   };
   return secret === undefined ? command : withSealedCredentials(command, secret);
 }

@@ -76,6 +76,7 @@ const leader = {
     "kind",
   ),
   weir_cluster_workers: gauge("Workers that are live, suspect or lost.", "state"),
+  weir_cluster_version: gauge("The format in use. It rises when an upgrade is finalized."),
   weir_cluster_inodes: gauge("Files, directories and symbolic links in the namespace."),
   weir_cluster_directory_leases: gauge("Directory leases that clients hold."),
   weir_cluster_lease_waiting_requests: gauge("Requests that wait for a recalled directory lease."),

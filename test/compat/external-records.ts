@@ -117,10 +117,16 @@ function handoverRecords() {
   handles.delete(1);
   const backlog = { requests: ["AA=="], closes: ["AQ=="], failedHandles: [1] };
   const messages: (supervisor.ToServer | supervisor.ToSupervisor)[] = [
-    { kind: "prepared", version: supervisor.handoverVersion },
+    { kind: "prepared", versions: [1] },
     { kind: "handOver" },
     { kind: "handedOver", requests: backlog.requests },
-    { kind: "serve", hasDevice: true, entries: [["root/0", "1"]], backlog },
+    {
+      kind: "serve",
+      version: supervisor.handoverVersion,
+      hasDevice: true,
+      entries: [["root/0", "1"]],
+      backlog,
+    },
     { kind: "serving", serving: { mountPoint: "/m", transport: "kernel", device: "0:1", pid: 2 } },
     { kind: "stopping" },
     { kind: "failed", message: "reason" },

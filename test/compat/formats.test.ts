@@ -11,14 +11,11 @@ import { openText } from "../../src/lib/encrypted-text.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import { formatVersion } from "../../src/lib/codec/format-version.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
-import { type Schema, struct, text } from "../../src/lib/codec/schema.ts";
 import { backupMagic } from "../../src/master/backup/format.ts";
 import { resolvePath } from "../../src/master/state/namespace/path-walk.ts";
 import { openMetastore } from "../../src/master/metastore/level-store.ts";
 import { hashRow } from "../../src/master/metastore/state-hash.ts";
 import { rowWithChecksum } from "../../src/master/metastore/row-checksum.ts";
-import { masterApi } from "../../src/rpc/protocol/master-api.ts";
-import { decodeBody, encodeBody } from "../../src/rpc/tcp/wire.ts";
 import { workerUuid } from "../../src/worker/identity.ts";
 import { restoreSaved } from "../../src/worker/tiers/saved-memory.ts";
 import { withTempDir } from "../support/temp-dir.ts";
@@ -27,7 +24,7 @@ import { derivedValues, secret } from "./derived-values.ts";
 import { externalRecords } from "./external-records.ts";
 import { blockFiles, openTier, restore } from "./golden-directories.ts";
 import { golden } from "./golden.ts";
-import { fixturesOf, releases } from "./releases.ts";
+import { fixturesOf, releases, supportedVersions } from "./releases.ts";
 import { schemaLayouts } from "./schema-layouts.ts";
 
 const fixtures = fixturesOf(formatVersion);
@@ -43,14 +40,15 @@ function plain(value: unknown): unknown {
   return Object.fromEntries(fields.map(([key, field]) => [key, plain(field)]));
 }
 
-function frozen(name: string): Record<string, string> {
-  return JSON.parse(readFileSync(join(fixtures, name), "utf8")) as Record<string, string>;
+function frozen(name: string, directory = fixtures): Record<string, string> {
+  return JSON.parse(readFileSync(join(directory, name), "utf8")) as Record<string, string>;
 }
 
 /** Returns a fixture, and those of its kind that later releases have added to the format. */
-function allFrozen(kind: string): Record<string, string>[] {
-  const later = readdirSync(fixtures).filter((name) => name.startsWith(`${kind}-`));
-  return [`${kind}.json`, ...later].map(frozen);
+function allFrozen(kind: string, version: number): Record<string, string>[] {
+  const directory = fixturesOf(version);
+  const later = readdirSync(directory).filter((name) => name.startsWith(`${kind}-`));
+  return [`${kind}.json`, ...later].map((name) => frozen(name, directory));
 }
 
 /** Allows additional entries, such as a new RPC method. */
@@ -68,7 +66,7 @@ async function assertGoldenState(directory: string): Promise<void> {
   assert.deepEqual([size, nlink, persistence], [250, 2, "persisted"]);
 }
 
-describe("the current format (see docs/operations/upgrades.md before changing it)", () => {
+describe("the current format (see docs/internals/versions.md before changing it)", () => {
   const encoded = frozen("encoded.json");
 
   for (const { name, value, write, read } of golden) {
@@ -78,30 +76,38 @@ describe("the current format (see docs/operations/upgrades.md before changing it
     });
   }
 
-  it("keeps the layout of every record and RPC method", async function () {
-    this.timeout(120_000);
-    for (const layouts of allFrozen("layouts")) {
-      assertUnchanged(await schemaLayouts((name) => name in layouts), layouts);
-    }
-  });
-
-  it("keeps metastore keys, reserved names, hashes and signatures", async () => {
-    for (const derived of allFrozen("derived")) assertUnchanged(await derivedValues(), derived);
-  });
-
   it("keeps the records that it leaves in a UFS, on hosts and with clients", async () => {
     assert.deepEqual(plain(await externalRecords()), frozen("external.json"));
   }).timeout(60_000);
 });
 
+for (const version of supportedVersions) {
+  describe(`format ${version}, apart from marked additions`, () => {
+    it("keeps the layout of every record and RPC method", async function () {
+      this.timeout(120_000);
+      for (const layouts of allFrozen("layouts", version)) {
+        assertUnchanged(await schemaLayouts((name) => name in layouts, version), layouts);
+      }
+    });
+
+    it("keeps metastore keys, reserved names, hashes and signatures", async () => {
+      const actual = await derivedValues();
+      for (const derived of allFrozen("derived", version)) assertUnchanged(actual, derived);
+    });
+  });
+}
+
 for (const version of new Set([...Object.values(releases), formatVersion])) {
   describe(`data stored in format ${version}`, () => {
     const stored = fixturesOf(version);
 
-    it("is readable in a backup [slow]", () =>
-      withTempDir(async (base) => {
-        await assertGoldenState(await restore(join(stored, "small.weirbackup"), base));
-      }));
+    // A restore applies commands, so it needs a build that supports the backup's cluster version.
+    if (supportedVersions.includes(version)) {
+      it("is readable in a backup [slow]", () =>
+        withTempDir(async (base) => {
+          await assertGoldenState(await restore(join(stored, "small.weirbackup"), base));
+        }));
+    }
 
     it("is readable in a metastore", () =>
       withTempDir(async (base) => {
@@ -140,7 +146,7 @@ for (const version of new Set([...Object.values(releases), formatVersion])) {
 
 for (const version of [2, formatVersion + 1]) {
   describe(`format version ${version}`, () => {
-    const message = new RegExp(`has format version ${version}, .* only version ${formatVersion}`);
+    const message = new RegExp(`has format version ${version}, .* reads only .*${formatVersion}`);
     const refusal = { code: "NotSupported", message };
 
     it("is refused in a backup, before anything is restored", () =>
@@ -181,16 +187,5 @@ for (const version of [2, formatVersion + 1]) {
         await blockStore.close();
         assert.deepEqual(await readdir(other, { recursive: true }), before);
       }));
-
-    it("is refused in the requests of clients and workers", () => {
-      const body = encodeBody(struct({ format: text }), { format: `weir-${version}` });
-      for (const method of ["openSession", "registerWorker", "heartbeat"] as const) {
-        const schema: Schema<unknown> = masterApi[method].request;
-        assert.throws(() => decodeBody(schema, body, method), {
-          code: "NotSupported",
-          message: /run the same build/,
-        });
-      }
-    });
   });
 }

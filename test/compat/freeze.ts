@@ -3,7 +3,7 @@ import { spawnSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { readCommandLine } from "../../scripts/command-line.ts";
-import { formatVersion } from "../../src/lib/codec/format-version.ts";
+import { formatVersion, oldestFormatVersion } from "../../src/lib/codec/format-version.ts";
 import {
   describeChangedFixtures,
   firstReleaseOf,
@@ -40,6 +40,10 @@ function checkPolicy(): void {
     if (minorOf(release) !== minorOf(version) || format === formatVersion) continue;
     fail(`${release} has format ${format}. Hint: a new format needs a new minor version`);
   }
+  const previous = Math.max(...Object.values(releases).filter((format) => format < formatVersion));
+  if (previous > 0 && (previous !== formatVersion - 1 || oldestFormatVersion > previous)) {
+    fail(`clusters at version ${previous} could not upgrade to it. Hint: support both formats`);
+  }
   const statement = new RegExp(`format\\sversion\\s${formatVersion}\\b`, "i");
   if (!statement.test(readFileSync("CHANGELOG.md", "utf8").split("\n## ")[1] ?? "")) {
     fail(`the first section of CHANGELOG.md must state "format version ${formatVersion}"`);
@@ -61,7 +65,11 @@ async function freeze(): Promise<void> {
   const isNew = firstReleaseOf(formatVersion) === undefined;
   // The tests allow additions, so fixtures can be incomplete even though the tests pass.
   if (isNew && !succeeds("npm", "run", "--silent", "fixtures")) fail("see the error above");
-  const tests = ["test/compat/formats.test.ts", "test/journal/format.test.ts"];
+  const tests = [
+    "test/compat/formats.test.ts",
+    "test/compat/effects.test.ts",
+    "test/journal/format.test.ts",
+  ];
   if (!succeeds("node_modules/.bin/mocha", "--reporter=dot", ...tests)) {
     fail(`the tests above failed${isNew ? "" : `. ${newFormatHint}`}`);
   }

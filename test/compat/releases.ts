@@ -2,6 +2,7 @@
 import { hash } from "node:crypto";
 import { readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { formatVersion, oldestFormatVersion } from "../../src/lib/codec/format-version.ts";
 
 const fixtures = join(import.meta.dirname, "fixtures");
 const recordFile = join(import.meta.dirname, "releases.json");
@@ -13,9 +14,15 @@ const record = JSON.parse(readFileSync(recordFile, "utf8")) as {
 /** The format version of each release. */
 export const releases: Readonly<Record<string, number>> = record.releases;
 
+/** The cluster versions at which this build must behave like the releases that had them. */
+export const supportedVersions: readonly number[] = Array.from(
+  { length: formatVersion - oldestFormatVersion + 1 },
+  (_, i) => oldestFormatVersion + i,
+);
+
 export const newFormatHint =
   "Hint: undo the change, or add a format version: increment formatVersion in " +
-  'src/lib/codec/format-version.ts and run "npm run fixtures". See CONTRIBUTING.md';
+  'src/lib/codec/format-version.ts and run "npm run fixtures". See docs/internals/versions.md';
 
 /** Returns the directory with the golden fixtures of a format version. */
 export function fixturesOf(version: number): string {

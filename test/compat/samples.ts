@@ -3,7 +3,6 @@ import { WeirError } from "../../src/lib/errors.ts";
 import type { Entry, Index, Message, MessageBody, Term } from "../../src/raft/types.ts";
 import type { CommandResult } from "../../src/rpc/protocol/command-result.ts";
 import type { Command, EntryPayload } from "../../src/rpc/protocol/commands.ts";
-import { formatVersion } from "../../src/lib/codec/format-version.ts";
 
 const index = (value: number) => value as Index;
 const term = (value: number) => value as Term;
@@ -248,7 +247,9 @@ export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromE
         rootOptions: {},
         uid: 0,
         gid: 0,
+        version: 16,
       },
+      { kind: "raiseClusterVersion", version: 17 },
     ] as unknown as Command[]
   ).map((command) => [command.kind, command]),
 ) as Record<Command["kind"], Command>;
@@ -347,8 +348,10 @@ export const rows: readonly (readonly [string, Uint8Array])[] = [
 ];
 
 /** The handshake message between masters. */
+const build = { oldestFormat: 16, newestFormat: 17, release: "0.2.0" };
 export const hello = {
-  version: formatVersion,
+  build,
+  clusterVersion: 16,
   purpose: "messages",
   clusterName: "weir",
   clusterId: "c",
@@ -359,6 +362,7 @@ export const hello = {
 export const helloReplies = {
   accepted: {
     kind: "accepted",
+    build,
     stage: "member",
     clusterId: "c",
     nodeId: "m",

@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import type { Schema } from "../../src/lib/codec/schema.ts";
+import { addedIn, wordAddedIn } from "../../src/lib/codec/additions.ts";
 
 const source = new URL("../../src/", import.meta.url);
 const definesSchemas = /import \{[^}]*\b(struct|union|list|word)\b[^}]*\} from "[^"]*codec\/schema/;
@@ -44,9 +45,13 @@ async function exportedSchemas(): Promise<[string, unknown][]> {
   return [...found].sort(([a], [b]) => (a < b ? -1 : 1));
 }
 
-/** Returns a line of text for each selected name. A line refers to other selected ones by name. */
+/**
+ * Returns a line of text for each selected name. A line refers to other selected ones by name.
+ * Leaves out what is marked as an addition of a format after `version`.
+ */
 export async function schemaLayouts(
   isSelected: (name: string) => boolean = () => true,
+  version = Number.POSITIVE_INFINITY,
 ): Promise<Record<string, string>> {
   const schemas = (await exportedSchemas()).filter(([name]) => isSelected(name));
   const names = new Map(schemas.map(([name, value]) => [value, name]));
@@ -57,11 +62,16 @@ export async function schemaLayouts(
   const define = (value: unknown): string => {
     if (isSchema(value)) {
       const [kind, ...parts] = value.layout;
-      return `${kind}(${parts.map(mention).join(", ")})`;
+      const known = parts.filter((part) => wordAddedIn(value, part as string) <= version);
+      return `${kind}(${known.map(mention).join(", ")})`;
     }
     if (!isRecord(value)) return String(value);
-    const fields = Object.entries(value).map(([key, field]) => `${key}: ${mention(field)}`);
-    return `{${fields.join(", ")}}`;
+    const isLater = ([, part]: [string, unknown]) => isRecord(part) && addedIn(part) > version;
+    const all = Object.entries(value);
+    // A later field before an older one moves it, and so stays visible. Variants have no position.
+    const olderEnd = all.findLastIndex((entry) => !isLater(entry));
+    const known = all.filter((entry, i) => !isLater(entry) || (isSchema(entry[1]) && i < olderEnd));
+    return `{${known.map(([key, field]) => `${key}: ${mention(field)}`).join(", ")}}`;
   };
   return Object.fromEntries(schemas.map(([name, value]) => [name, define(value)]));
 }

@@ -1,4 +1,5 @@
 /** Writes the golden fixtures of the current format, unless it is released: `npm run fixtures`. */
+import { execFileSync } from "node:child_process";
 import { mkdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { formatVersion } from "../../src/lib/codec/format-version.ts";
@@ -69,3 +70,10 @@ await writeFile(join(fixtures, "sealed.txt"), sealText(secret, "password", "moun
 await writeBackup(join(fixtures, "small.weirbackup"), backupItems());
 await writeJournals(join(fixtures, "journal"));
 await writeDirectories(fixtures);
+
+const mocha = ["--require", "./test/compat/log-recorder.ts", "--reporter", "min", "--recursive"];
+const untagged = ["--grep", "\\[(slow|needs)", "--invert"];
+execFileSync("node_modules/.bin/mocha", [...mocha, ...untagged, "test/master/state"], {
+  env: { ...process.env, WEIR_PROPERTY_SEED: "1", WEIR_RECORDED_LOGS: join(fixtures, "logs.br") },
+  encoding: "utf8",
+});

@@ -13,7 +13,7 @@ import type { JournalState } from "../../src/raft/journal.ts";
 import { entryAt } from "../contract/journal.ts";
 import { JournalDirectory } from "../support/journal-directory.ts";
 import { readDisk } from "../support/recorded-files.ts";
-import { formatVersion } from "../../src/lib/codec/format-version.ts";
+import { fileFormatVersion, formatVersion } from "../../src/lib/codec/format-version.ts";
 import { fixturesOf } from "../compat/releases.ts";
 
 const fixtures = `${fixturesOf(formatVersion)}/journal/`;
@@ -54,7 +54,7 @@ describe("journal format", () => {
         await again.close();
         const [newest = ""] = (await directory.segments()).slice(-1);
         const header = decodeSegmentHeader(await readFile(newest));
-        assert.ok(typeof header !== "string" && header.version === formatVersion);
+        assert.ok(typeof header !== "string" && header.version === fileFormatVersion);
       } finally {
         await directory.remove();
       }
@@ -69,7 +69,7 @@ describe("journal format", () => {
       await assert.rejects(verifyJournal(files(encodeSegmentHeader({ ...header, version }))), {
         code: "NotSupported",
         message: new RegExp(
-          `the journal: it has format version ${version}, .* only version ${formatVersion}`,
+          `the journal: it has format version ${version}, .* reads only .*${formatVersion}`,
         ),
       });
     }

@@ -14,6 +14,7 @@ import { MemoryMetastore } from "../support/fakes/memory-metastore.ts";
 import { sessionCount } from "./session-rows.ts";
 import type { ClientRequest, Image, Outcome, StateMachine } from "./state-machine.ts";
 import { require } from "./violation.ts";
+import { formatVersion } from "../../src/lib/codec/format-version.ts";
 
 /** The worker that holds all written data. */
 export const registered: Extract<Command, { kind: "registerWorker" }> = {
@@ -40,6 +41,7 @@ function begin(): MemoryMetastore {
       rootOptions: {},
       uid: 0,
       gid: 0,
+      version: formatVersion,
     },
     ...Array.from({ length: sessionCount }, () => open),
     // Comes after the sessions, whose ids are their positions.

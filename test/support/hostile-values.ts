@@ -2,7 +2,6 @@
 import fc from "fast-check";
 import { pack } from "msgpackr";
 import { frameHeader } from "../../src/lib/codec/framing.ts";
-import { formatVersion } from "../../src/lib/codec/format-version.ts";
 import type { Schema } from "../../src/lib/codec/schema.ts";
 
 const limits = [
@@ -89,8 +88,8 @@ export function extremeValues<T>(
         return schema.fromWire(wire, "");
       } catch (error) {
         if (round > 10_000) throw error;
-        const { cause } = error as { cause?: Parameters<typeof valueFor>[0] };
-        repair(cause === undefined ? `weir-${formatVersion}` : valueFor(cause));
+        const { cause } = error as { cause: Parameters<typeof valueFor>[0] };
+        repair(valueFor(cause));
       } finally {
         Error.stackTraceLimit = stackTraceLimit;
       }

@@ -43,6 +43,31 @@ const worker = z.object({
 });
 export type Worker = z.infer<typeof worker>;
 
+const build = z.object({
+  release: z.string(),
+  oldestFormat: count.describe("The oldest cluster version that it supports"),
+  newestFormat: count,
+});
+
+/** The cluster version, and the progress of a rolling upgrade. */
+export const upgrade = z.object({
+  state: z
+    .enum(["current", "rolling", "ready"])
+    .describe("rolling: the servers run several releases; ready: the upgrade can be finalized"),
+  clusterVersion: count.describe("The format in use"),
+  targetVersion: count.describe("The newest format that any server supports"),
+  servers: z.array(
+    z.object({
+      kind: z.enum(["master", "worker"]),
+      name: z.string(),
+      build: build.optional().describe("Absent for a master that the leader cannot reach"),
+    }),
+  ),
+  clients: z.array(z.object({ build, sessions: count })).describe("Open sessions by release"),
+  blockers: z.array(z.string()).describe("Why the upgrade cannot be finalized yet"),
+});
+export type Upgrade = z.infer<typeof upgrade>;
+
 /** Response of `GET /cluster`, which works even if the masters have no quorum. */
 export const cluster = z.object({
   name: z.string(),
@@ -57,6 +82,7 @@ export const cluster = z.object({
   unpersistedBytes: totalBytes.optional().describe("Size of all files that are not in a UFS yet"),
   pendingWriteback: count.optional().describe("Queued and running write-back operations"),
   underReplicatedFiles: count.optional(),
+  upgrade: upgrade.optional().describe("Absent without a leader"),
 });
 export type Cluster = z.infer<typeof cluster>;
 
@@ -100,6 +126,6 @@ export type ClusterProblem = z.infer<typeof clusterProblem>;
 /** Response of `GET /problems`, which works even if the masters have no quorum. */
 export const problemList = z.object({
   problems: z.array(clusterProblem),
-  warnings: z.array(clusterProblem).describe("Conditions that only slow the cluster down"),
+  warnings: z.array(clusterProblem).describe("Conditions despite which the cluster works"),
 });
 export type ProblemList = z.infer<typeof problemList>;

@@ -44,6 +44,7 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   unresponsiveMaster: "masters",
   starvedMaster: "masters",
   frequentElections: "masters",
+  unfinalizedUpgrade: "masters",
   noWorkers: "workers",
   lostWorker: "workers",
   suspectWorker: "workers",

@@ -8,6 +8,7 @@ import type { MasterConnection } from "../../rpc/leader-discovery/master-connect
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type TierUsage, wholeUsage, type WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { type ClusterView, slowMasterMs, viewThrough } from "./cluster-view.ts";
+import type { UpgradeStatus } from "../../rpc/protocol/upgrade.ts";
 
 export interface ClusterReport extends ClusterView {
   /** Whether a majority has just confirmed the leader. If not, `workers` may be stale. */
@@ -17,6 +18,8 @@ export interface ClusterReport extends ClusterView {
   /** Total size of the files whose current version is not in a UFS yet. */
   readonly unpersistedBytes: number | undefined;
   readonly pendingWriteback: number | undefined;
+  /** Undefined without a leader. */
+  readonly upgrade: UpgradeStatus | undefined;
 }
 
 /**
@@ -41,13 +44,14 @@ export async function reportCluster(
   const confirming = leader && source;
   const options = { deadlineMs: deadlineMs ?? slowMasterMs };
   const absent = () => undefined;
-  const [confirmed, stale, usage, pending] = await Promise.all([
+  const [confirmed, stale, usage, pending, upgrade] = await Promise.all([
     confirming?.call(masterApi.workers, { consistency: "linearizable" }, options).catch(absent),
     source?.call(masterApi.workers, { consistency: "stale" }, options).catch(absent),
     source
       ?.call(masterApi.usageOf, { inodes: [rootInodeId], consistency: "stale" }, options)
       .catch(absent),
     confirming?.call(masterApi.pendingWritebackOps, { inode: undefined }, options).catch(absent),
+    confirming?.call(masterApi.upgradeStatus, {}, options).catch(absent),
   ]);
   const { workers } = confirmed ?? stale ?? view;
   const root = usage?.usages[0];
@@ -58,6 +62,7 @@ export async function reportCluster(
     capacity: capacityOf(workers),
     unpersistedBytes: root && wholeUsage(root.usage).unpersistedBytes,
     pendingWriteback: pending?.count,
+    upgrade,
   };
 }
 

@@ -21,6 +21,7 @@ import type { ResponseFreshness, PostOpAttributesListener } from "../metadata/ca
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import type { ResultOf } from "../../rpc/protocol/commands.ts";
 import { publicApi } from "../../rpc/protocol/master/logins.ts";
+import { thisBuild } from "../../lib/package.ts";
 
 /**
  * How far a new sequence number may be ahead of the oldest unanswered one. This must stay below the
@@ -166,7 +167,7 @@ export class Session {
     const { session, firstSequence } = ticket;
     this.#begin({ ...ticket, firstSequence: firstSequence + sequencesPerProcess });
     this.#shared.resumed = session;
-    const command = { kind: "resumeSession", keptDrafts } as const;
+    const command = { kind: "resumeSession", keptDrafts, build: thisBuild } as const;
     try {
       while ((await this.execute(command, "Cannot resume the session", { session })).hasMore);
     } catch (error) {

@@ -1,7 +1,7 @@
 /** Lets the process that serves a FUSE mount communicate with its parent, the supervisor. */
 import { writeFileSync } from "node:fs";
 import {
-  handoverVersion,
+  servedHandoverVersions,
   type Inheritance,
   inheritedDescriptor,
   type ToServer,
@@ -32,7 +32,7 @@ export function notifySupervisor(message: ToSupervisor): Promise<void> {
 export function awaitTurn(): Promise<Inheritance> {
   return new Promise((resolve) => {
     process.once("message", resolve);
-    void notifySupervisor({ kind: "prepared", version: handoverVersion });
+    void notifySupervisor({ kind: "prepared", versions: servedHandoverVersions });
   });
 }
 

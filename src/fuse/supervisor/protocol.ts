@@ -3,10 +3,12 @@ import type { Backlog } from "../kernel/handover.ts";
 import type { SavedEntries } from "../saved-state.ts";
 
 /**
- * Format version of the messages and saved state. After an upgrade, a running supervisor starts
- * serving processes of the new release, and rejects them if this version differs.
+ * The version of the messages and saved state. A supervisor outlives upgrades, and starts serving
+ * processes of other releases. Those must speak its version, also in the state that they save.
  */
 export const handoverVersion = 1;
+/** The versions that this release's serving process speaks. Add to it, and never remove. */
+export const servedHandoverVersions: readonly number[] = [handoverVersion];
 
 /**
  * File descriptors that the supervisor passes to the FUSE server process: the channel for saving
@@ -24,6 +26,8 @@ export interface Serving {
 }
 
 export interface Inheritance {
+  /** The supervisor's `handoverVersion`. */
+  readonly version: number;
   /** False if the supervisor could not open /dev/fuse. */
   readonly hasDevice: boolean;
   readonly entries: SavedEntries;
@@ -34,7 +38,7 @@ export type ToServer = ({ readonly kind: "serve" } & Inheritance) | { readonly k
 
 export type ToSupervisor =
   /** The new process has started and reached the cluster, and is ready to take over the mount. */
-  | { readonly kind: "prepared"; readonly version: number }
+  | { readonly kind: "prepared"; readonly versions: readonly number[] }
   | { readonly kind: "serving"; readonly serving: Serving }
   /** The mount is stopping, so the supervisor must not start a successor. */
   | { readonly kind: "stopping" }

@@ -126,7 +126,7 @@ export class Supervisor {
     if (server !== this.#active && server !== this.#successor) return;
     switch (message.kind) {
       case "prepared":
-        this.#onPrepared(server, message.version);
+        this.#onPrepared(server, message.versions);
         break;
       case "serving":
         server.phase = "serving";
@@ -147,8 +147,8 @@ export class Supervisor {
     }
   }
 
-  #onPrepared(server: Server, version: number): void {
-    if (version !== handoverVersion) {
+  #onPrepared(server: Server, versions: readonly number[]): void {
+    if (!versions.includes(handoverVersion)) {
       server.failure =
         "the installed release cannot take over this mount, because it has another handover format; unmount and mount again";
       server.process.kill("SIGKILL");
@@ -164,7 +164,8 @@ export class Supervisor {
     [this.#active, this.#successor] = [server, undefined];
     server.phase = "restoring";
     const hasDevice = this.#device !== undefined;
-    send(server, { kind: "serve", hasDevice, entries: [...this.#entries], backlog: this.#backlog });
+    const inheritance = { hasDevice, entries: [...this.#entries], backlog: this.#backlog };
+    send(server, { kind: "serve", version: handoverVersion, ...inheritance });
   }
 
   async #onMounted(mount: Serving): Promise<void> {

@@ -1,52 +1,82 @@
 /**
- * The one version number of the journal, the state, tiers, backups and the network protocols. A
- * build reads and speaks exactly this version and refuses any other.
+ * Format versions, and which processes may work together. A format version covers log commands and
+ * their effects, stored rows and files, and all messages. Each build supports a range of them. The
+ * replicated *cluster version* is the one in use (docs/internals/versions.md). Pure.
  */
 import { WeirError } from "../errors.ts";
-import { type Appended, type Schema, text } from "./schema.ts";
+import { type Infer, struct, text, unsigned } from "./schema.ts";
 
 /**
- * Increment this version with the first format change after a release, as
- * docs/operations/upgrades.md describes. It must fit in one byte.
+ * The newest format that this build supports. Increment it with the first format change after a
+ * release. It must fit in one byte.
  */
-export const formatVersion = 16;
+export const formatVersion: number = 16;
+/** The oldest cluster version that this build supports: at most that of the previous release. */
+export const oldestFormatVersion: number = 16;
+
+/** The format of the first release. Every later build reads the files of every format since. */
+const firstFormatVersion = 16;
+/**
+ * The mark on journal segments, metastores, tiers and backups: the format that last changed how
+ * these files are laid out. It does not follow `formatVersion`, or an upgraded server could not go
+ * back to the previous release.
+ */
+export const fileFormatVersion = 16;
+
+/** What a process says about itself in handshakes. Its first three fields never change. */
+export const build = struct({
+  /** The range of supported cluster versions. Both ends are included. */
+  oldestFormat: unsigned(),
+  newestFormat: unsigned(),
+  /** Such as "0.1.0". It is only shown to people. */
+  release: text,
+});
+export type Build = Infer<typeof build>;
+
+/** Returns whether a peer's release is safe to store and to print. */
+export function isWellFormed({ release }: Build): boolean {
+  return /^[\w.+-]{1,64}$/.test(release);
+}
+
+/** Clients may be one format behind the cluster, because mounts outlive an upgrade. */
+export type Participant = "master" | "worker" | "client";
 
 /**
- * Checks the version of stored data. `subject` names the data in the error.
- * @throws WeirError `NotSupported` for any version but `formatVersion`
+ * Returns why a process cannot work with a cluster version, or undefined if it can. The reason
+ * reads on from the name of the process: "runs release 0.1.0, which …".
+ */
+export function incompatibility(
+  { oldestFormat, newestFormat, release }: Build,
+  kind: Participant,
+  clusterVersion: number,
+): string | undefined {
+  const newest = kind === "client" ? newestFormat + 1 : newestFormat;
+  if (oldestFormat <= clusterVersion && clusterVersion <= newest) return undefined;
+  const hint =
+    clusterVersion > newest
+      ? `install a newer release on this ${kind}, because a finalized upgrade cannot be undone`
+      : "upgrade the cluster one minor release at a time, and run weir cluster upgrade finalize after each";
+  const supported = rangeText("cluster version", oldestFormat, newest);
+  return `runs release ${release}, which supports ${supported}, but the cluster is at version ${clusterVersion}. Hint: ${hint}`;
+}
+
+/**
+ * Checks the mark of stored data. `subject` names the data in the error.
+ * @throws WeirError `NotSupported` if this build cannot read it
  */
 export function requireFormatVersion(found: number, subject: string): void {
-  if (found === formatVersion) return;
+  if (firstFormatVersion <= found && found <= formatVersion) return;
+  const readable = rangeText("version", firstFormatVersion, formatVersion);
   throw new WeirError(
     "NotSupported",
-    `Cannot read ${subject}: it has format version ${found}, and this build of Weir reads only version ${formatVersion}. ` +
+    `Cannot read ${subject}: it has format version ${found}, and this build of Weir reads only ${readable}. ` +
       (found > formatVersion
         ? "A newer release wrote it. Hint: run that release, because data cannot be downgraded"
         : "Use the build that wrote it to persist all files, then mount the UFS in a new cluster"),
   );
 }
 
-const mark = `weir-${formatVersion}`;
-
-function requireMark(found: unknown): undefined {
-  if (found === mark) return undefined;
-  throw new WeirError(
-    "NotSupported",
-    `Cannot serve a caller whose format version is not ${formatVersion}: run the same build of Weir on masters, workers and clients`,
-  );
+/** Returns "version 3" or "versions 3 to 4". */
+export function rangeText(noun: string, oldest: number, newest: number): string {
+  return oldest === newest ? `${noun} ${oldest}` : `${noun}s ${oldest} to ${newest}`;
 }
-
-const markSchema: Schema<undefined> = {
-  ...(text as Schema<never>),
-  toWire: () => mark,
-  write: (writer) => text.write(writer, mark),
-  fromWire: requireMark,
-  read: (reader) => requireMark(text.read(reader)),
-};
-
-/**
- * A schema field that checks the format version. It comes first in the requests with which clients
- * and workers join a cluster. Callers do not set it: encoding writes this build's version, and
- * decoding throws `NotSupported` if the sender's version differs.
- */
-export const formatMark = markSchema as Appended<never>;

@@ -2,10 +2,10 @@
 import { createRequire } from "node:module";
 import { Worker, type WorkerOptions } from "node:worker_threads";
 import { WeirError } from "../errors.ts";
-import { isCompiled, packageVersion, programFile } from "../package.ts";
+import { isCompiled, programFile, thisBuild } from "../package.ts";
 
 /** The release that this thread loaded, even if another has been installed since. */
-export const runningRelease = packageVersion();
+export const runningRelease = thisBuild.release;
 
 /**
  * Guards against a thread loading incompatible code after an upgrade of the installed files.

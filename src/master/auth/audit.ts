@@ -50,7 +50,7 @@ const plainFields = [
   ...["inode", "name", "fileKind", "mode", "uid", "gid", "size", "change", "policy", "keys"],
   ...["mount", "readOnly", "shared", "unset", "worker", "end", "op", "ids", "treeOp", "lineage"],
   ...["user", "ttlMs", "host", "to", "process", "level", "immutable", "tag", "checkout"],
-  ...["certificateId", "step"],
+  ...["certificateId", "step", "version", "force"],
 ];
 
 export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome): void {

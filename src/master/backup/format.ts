@@ -7,10 +7,10 @@
  * Invariant: truncation, bit flips and appended bytes are detected, either by a frame's CRC or by
  * the end frame, which counts and hashes everything before it.
  */
-import { formatVersion } from "../../lib/codec/format-version.ts";
+import { fileFormatVersion } from "../../lib/codec/format-version.ts";
 
 /** The first 8 bytes of a backup file. The last of them is the format version. */
-export const backupMagic = Buffer.from([...Buffer.from("WEIRBAK"), formatVersion]);
+export const backupMagic = Buffer.from([...Buffer.from("WEIRBAK"), fileFormatVersion]);
 /** File name extension of backups. */
 export const backupSuffix = ".weirbackup";
 /** Maximum size of one frame in a backup file. Only a single very large row comes near it. */

@@ -8,6 +8,7 @@ import type { FsckEnd, FsckProgress } from "../../rpc/protocol/fsck-items.ts";
 import { indexBackup } from "../backup/indexed.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import { type RowSource, runCheck } from "./run-check.ts";
+import { requireSupportedState } from "../runtime/machine-host.ts";
 
 /**
  * Checks a backup or data directory, reporting the number of inodes checked to the progress callback.
@@ -35,6 +36,7 @@ export async function checkOffline(
   }
   const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
   try {
+    requireSupportedState(metastore);
     const snapshot = await metastore.snapshot();
     return await check(snapshot, path, options).finally(() => snapshot.close());
   } finally {

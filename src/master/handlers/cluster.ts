@@ -42,6 +42,7 @@ export function serveCluster(server: MasterServer, parts: MasterParts): void {
       longestTurnMs: withPauses ? parts.pauses.longestTurnMs : undefined,
       elections: leadership.elections,
       isThrottling: parts.leading()?.rateLimits.isThrottled("any"),
+      clusterVersion: parts.machine.clusterVersion,
     };
   });
 

@@ -32,6 +32,7 @@ import { requireSuperuser } from "../auth/read-permissions.ts";
 import { mayTraverse } from "../state/access/visibility.ts";
 import type { Caller } from "../../rpc/protocol/namespace.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
+import { findUnfinalizedUpgrade } from "../runtime/upgrade.ts";
 
 /** Maximum number of lost files to count, so that the request stays fast after a large loss. */
 const maxLostFiles = 10_000;
@@ -89,7 +90,7 @@ export function serveProblems(server: MasterServer, parts: MasterParts): void {
 
 /** Returns the problems and warnings for `weir status` and the metric `weir_cluster_problems`. */
 export async function leaderProblems(
-  { metastore: reader, registry, config, masterChecks, relay, leadership, clock }: MasterParts,
+  parts: MasterParts,
   {
     writeback,
     staging,
@@ -102,6 +103,7 @@ export async function leaderProblems(
   }: LeaderServices,
   thorough = false,
 ): Promise<Problem[]> {
+  const { metastore: reader, registry, config, masterChecks, relay, leadership, clock } = parts;
   const { workerSuspectMs } = workerTimeoutsOf(config.master);
   const workers = liveWorkers(reader).map(({ id }) => id);
   const mounts = mountsOf(reader);
@@ -115,6 +117,7 @@ export async function leaderProblems(
     ...relay.problems(),
     ...queues.problems,
     ...observer.slowRevalidation.problems(),
+    ...findUnfinalizedUpgrade(parts),
   );
   const sources = {
     reader,

@@ -62,7 +62,7 @@ const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
 export function serveSessions(server: MasterServer, parts: MasterParts): void {
   const { proposer, config, metastore } = parts;
 
-  server.handle(masterApi.openSession, async ({ clientName }, { signal, principal }) => {
+  server.handle(masterApi.openSession, async ({ build, clientName }, { signal, principal }) => {
     if (clientName.length > maxClientNameLength) {
       const expected = `expected a client name of at most ${maxClientNameLength} characters`;
       throw new WeirError("InvalidArgument", `Cannot open a session: ${expected}`);
@@ -78,9 +78,9 @@ export function serveSessions(server: MasterServer, parts: MasterParts): void {
       graceMs,
       token: tokenOf(principal),
     };
-    const command = { kind: "openSession", clientName, timeoutMs, owner, hold } as const;
+    const command = { kind: "openSession", clientName, timeoutMs, owner, hold, build } as const;
     const { session } = await execute(proposer, command, "Cannot open a session", signal);
-    return { session, timeoutMs, holdKey };
+    return { session, timeoutMs, clusterVersion: parts.machine.clusterVersion, holdKey };
   });
 
   server.handle(masterApi.keepSession, async ({ session }, call) => {

@@ -90,7 +90,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       const reason = "this master is no longer the leader";
       throw new WeirError("NotLeader", `Cannot register worker "${request.uuid}": ${reason}`);
     }
-    return { worker, clusterId, blockSizeBytes, term };
+    const { clusterVersion } = parts.machine;
+    return { worker, clusterId, clusterVersion, blockSizeBytes, term };
   });
 
   const mounts = mountSummary(parts);

@@ -10,7 +10,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { RowHash } from "./state-hash.ts";
 import { checkedValue } from "./row-checksum.ts";
 import type { KeyRange, KeyValue } from "./types.ts";
-import { formatVersion, requireFormatVersion } from "../../lib/codec/format-version.ts";
+import { fileFormatVersion, requireFormatVersion } from "../../lib/codec/format-version.ts";
 
 export const appliedKey = "meta/applied";
 export const hashKey = "meta/hash";
@@ -93,7 +93,7 @@ function stringOf(key: Uint8Array): string {
 /** Encodes the value of `meta/applied`. */
 export function appliedValue({ index, term }: StatePosition): Uint8Array {
   const applied = Buffer.alloc(appliedBytes);
-  applied[0] = formatVersion;
+  applied[0] = fileFormatVersion;
   applied.writeUIntBE(index, 1, 6);
   applied.writeUIntBE(term, 7, 6);
   return applied;

@@ -98,6 +98,7 @@ function collectCluster(metrics: Metrics, parts: MasterParts): void {
     );
     return countEach(["live", "suspect", "lost"], states);
   });
+  collect("weir_cluster_version", () => parts.machine.clusterVersion);
   collect("weir_cluster_inodes", () => inodeCount(metastore));
   collect("weir_cluster_directory_leases", () => leaseSummaryOf(metastore).count);
   collect("weir_cluster_lease_waiting_requests", () => parts.leading()!.leases.waitingCount);

@@ -19,11 +19,15 @@ import { configurationKey } from "../state/core/keys.ts";
 import { storedConfiguration } from "../state/core/model.ts";
 import { PrefetchPlan } from "../state/prefetch.ts";
 import { rowsOf } from "../metastore/snapshot/state-snapshot.ts";
-import type { Metastore } from "../metastore/types.ts";
+import type { Metastore, PointReader } from "../metastore/types.ts";
 import { WriteSet } from "../metastore/write-set.ts";
 import { abortError } from "./signals.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { SkippedEntry } from "../backup/skipped-entries.ts";
+import { incompatibility } from "../../lib/codec/format-version.ts";
+import { thisBuild } from "../../lib/package.ts";
+import { UnsupportedVersion } from "../state/cluster-version.ts";
+import { clusterOf } from "../state/core/queries.ts";
 
 /** Emitted after each entry is applied. Only command entries have `payload` and `applied`. */
 export interface AppliedEvent {
@@ -59,6 +63,7 @@ export class MachineHost implements StateMachineHost {
   #waiting: { readonly index: number; readonly resolve: () => void }[] = [];
   readonly #reached = new RateLimitedCalls();
 
+  /** @throws WeirError `NotSupported` if this build does not support the state's cluster version */
   constructor(options: {
     metastore: Metastore;
     onApplied: (event: AppliedEvent) => void;
@@ -72,6 +77,11 @@ export class MachineHost implements StateMachineHost {
     this.#onApplied = options.onApplied;
     this.#onInstalled = options.onInstalled;
     this.#appliedTerm = options.metastore.flushedTerm;
+    requireSupportedState(options.metastore);
+  }
+
+  get clusterVersion(): number | undefined {
+    return clusterOf(this.#metastore)?.version;
   }
 
   get appliedIndex(): number {
@@ -206,6 +216,7 @@ export class MachineHost implements StateMachineHost {
     assert(index > this.appliedIndex, "a snapshot replaces a newer state");
     if (isFiles === true) await this.#metastore.installFiles(index, term, chunks, hash);
     else await this.#metastore.install(index, term, rowsOf(chunks), hash);
+    requireSupportedState(this.#metastore);
     this.#appliedTerm = term;
     this.#onInstalled(index);
     this.#wake();
@@ -227,6 +238,18 @@ export class MachineHost implements StateMachineHost {
   }
 }
 
+/** @throws WeirError `NotSupported` if this build does not support the state's cluster version */
+export function requireSupportedState(state: PointReader): void {
+  const version = clusterOf(state)?.version;
+  if (version !== undefined) requireSupported(version);
+}
+
+function requireSupported(clusterVersion: number): void {
+  const reason = incompatibility(thisBuild, "master", clusterVersion);
+  if (reason === undefined) return;
+  throw new WeirError("NotSupported", `Cannot use the cluster's metadata: this master ${reason}`);
+}
+
 /** Runs a step of applying an entry. A failure ends the master, so its error names the entry. */
 function naming<T>({ index, term }: Proposal, step: () => T): T {
   // Let a failed assertion get here too. The state machine catches nothing but its refusals.
@@ -234,6 +257,8 @@ function naming<T>({ index, term }: Proposal, step: () => T): T {
   try {
     return step();
   } catch (cause) {
+    // Skipping this entry would be the wrong advice.
+    if (cause instanceof UnsupportedVersion) requireSupported(cause.version);
     const { code, message } = toWeirError(cause, "The state machine failed");
     const hint = "If every master fails on it, see: weir journal skip --help";
     throw new WeirError(

@@ -11,6 +11,7 @@
  * 4. Requests that touch the extents of the same file go into different entries.
  * 5. A request that a directory lease blocks is proposed again, but only in the same leader term.
  *    Other requests do not wait for it.
+ * 6. An entry uses no addition of a format above the cluster version, so every master can apply it.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -22,12 +23,15 @@ import {
   entryPayload,
   ownRequest,
   type Request,
+  request as requestSchema,
 } from "../../rpc/protocol/commands.ts";
 import type { AppliedEvent } from "./machine-host.ts";
 import type { Leadership } from "./leadership.ts";
 import { abortError } from "./signals.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
+import { formatNeededBy } from "../../lib/codec/additions.ts";
+import { formatVersion } from "../../lib/codec/format-version.ts";
 
 /** Maximum entry size. Larger entries would delay heartbeats and other entries. */
 const maxEntryBytes = 1024 * 1024;
@@ -76,6 +80,8 @@ interface ProposerOptions {
   /** Returns the file whose extents a command accesses. */
   contentOf: (command: Command) => InodeId | undefined;
   isMetastoreFull: () => boolean;
+  /** Default: the newest format of this build. */
+  clusterVersion?: () => number | undefined;
   /** Whether a leadership transfer is in progress, during which Raft rejects proposals. */
   isHandingOver: () => boolean;
   /** Schedules a callback after pending input is read and before the next Raft iteration. */
@@ -127,8 +133,8 @@ export class Proposer {
   /**
    * Proposes a request and resolves when it is applied. A request cancelled before the proposal is
    * dropped. After that, the caller's deadline is ignored.
-   * @throws WeirError `NotLeader`, `Busy`, `DiskFull` or `InvalidArgument` (too large) if nothing
-   *   was applied; `Unavailable` with outcome `unknown`
+   * @throws WeirError `NotLeader`, `Busy`, `DiskFull`, `InvalidArgument` (too large) or `NotSupported`
+   *   (too new) if nothing was applied; `Unavailable` with outcome `unknown`
    */
   enqueue(request: Request, caller: { readonly aborted: boolean }): Promise<Outcome> {
     return new Promise<Outcome>((resolve, reject) => {
@@ -145,6 +151,7 @@ export class Proposer {
           "Cannot accept a command: metastore writes to disk are falling behind",
         );
       }
+      requireEnabled(request, this.#options.clusterVersion?.() ?? formatVersion);
       if (request.session !== 0) {
         this.#requestsTaken++;
         this.onClientRequest?.();
@@ -365,4 +372,15 @@ export class Proposer {
       for (const waiting of group) waiting.reject(rejection);
     }
   }
+}
+
+function requireEnabled(request: Request, clusterVersion: number): void {
+  if (clusterVersion === formatVersion) return;
+  const needed = formatNeededBy(requestSchema, request);
+  if (needed <= clusterVersion) return;
+  throw new WeirError(
+    "NotSupported",
+    `Cannot accept a command that needs cluster version ${needed}: the cluster is at version ${clusterVersion}. ` +
+      "Hint: complete the upgrade with weir cluster upgrade finalize",
+  );
 }

@@ -5,7 +5,8 @@ import { recalledPage, sessionPages } from "../reads/listings.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Leadership } from "../runtime/leadership.ts";
 import type { Session } from "../state/core/model.ts";
-import { inodeOf, isHeldAfterRevocation, sessionOf } from "../state/core/queries.ts";
+import { clusterOf, inodeOf, isHeldAfterRevocation, sessionOf } from "../state/core/queries.ts";
+import { incompatibility } from "../../lib/codec/format-version.ts";
 
 const pageLimit = 500;
 /**
@@ -21,12 +22,17 @@ export interface ExpiryContext extends LeaderContext {
   readonly leadership: Pick<Leadership, "clusterTimeMs">;
 }
 
-/** Closes the sessions that were not renewed in time, and those whose closing is unfinished. */
+/**
+ * Closes the sessions that were not renewed in time, those whose closing is unfinished, and those
+ * that a forced upgrade has left too old.
+ */
 export async function closeExpiredSessions(context: ExpiryContext): Promise<void> {
   const { reader, leadership, leaderTerm } = context;
   const now = leadership.clusterTimeMs();
+  const isTooOld = ({ build }: Session) =>
+    build && incompatibility(build, "client", clusterOf(reader)!.version) !== undefined;
   const isExpired = (session: Session | undefined) =>
-    session !== undefined && (session.closing || session.expiresAtMs <= now);
+    session !== undefined && (session.closing || session.expiresAtMs <= now || isTooOld(session));
   for await (const page of sessionPages(reader, pageLimit)) {
     const expired = page.filter(({ session }) => isExpired(session)).map(({ id }) => id);
     for (const ids of batchesOf(expired, sessionsPerEntry)) {

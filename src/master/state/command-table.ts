@@ -86,6 +86,7 @@ import type { Entry, Target } from "./core/targets.ts";
 import { emptyTrash, expireTrash, restoreTrash } from "./trash/commands.ts";
 import { addRevocations, reseal } from "./access/revocations.ts";
 import { recordVersions } from "./lineage/input-versions.ts";
+import { raiseClusterVersion } from "./cluster-version.ts";
 
 type Kind = Command["kind"];
 type Table<Kinds extends Kind> = { readonly [K in Kinds]: Descriptor<CommandOf<K>, ResultOf<K>> };
@@ -306,6 +307,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   addRevocations: describe(addRevocations, "leader", "noInodes", "noQuota", "noScan"),
   reseal: describe(reseal, "leader", "noInodes", "noQuota", "noScan"),
   bootstrap: describe(mounts.bootstrap, "leader", "noInodes", "noQuota", "noScan"),
+  raiseClusterVersion: describe(raiseClusterVersion, "leader", "noInodes", "noQuota", "noScan"),
   markRestored: describe(mounts.markRestored, "leader", "noInodes", "noQuota", "noScan", {
     claims: (reader) => treeClaims(inodeOf(reader, rootInodeId), "all"),
   }),

@@ -321,6 +321,7 @@ function executeAtomic(
 
 function contextOf(scope: RequestScope, request: Request, i: number, budget?: RowBudget): Context {
   const command = request.commands[i];
+  const cluster = clusterOf(scope.state);
   return {
     state: budget ?? scope.state,
     index: scope.index,
@@ -332,7 +333,8 @@ function contextOf(scope: RequestScope, request: Request, i: number, budget?: Ro
     clusterTimeMs: scope.clock.clusterTimeMs,
     wallTime: scope.clock.wallTime,
     seenAt: command && "seenAt" in command ? plausibleTime(scope.clock, command.seenAt) : undefined,
-    blockSizeBytes: clusterOf(scope.state)?.blockSizeBytes ?? 0,
+    blockSizeBytes: cluster?.blockSizeBytes ?? 0,
+    clusterVersion: cluster?.version ?? 0,
     notes: scope.notes,
     usage: scope.usage,
     depths: scope.depths,

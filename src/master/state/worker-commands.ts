@@ -23,6 +23,7 @@ import {
   workersOf,
   writerLeaseOf,
 } from "./core/queries.ts";
+import { requireCompatible } from "./cluster-version.ts";
 
 /** A worker's UUID becomes part of a metastore key, so its length must be limited. */
 const maxUuidLength = 255;
@@ -32,7 +33,8 @@ export function registerWorker(
   context: Context,
   command: CommandOf<"registerWorker">,
 ): ResultOf<"registerWorker"> {
-  const { uuid, host, address, tiers, runsAs } = command;
+  const { uuid, host, address, tiers, runsAs, build } = command;
+  requireCompatible(context, build, "worker");
   if (uuid === "") refuse("InvalidArgument", "the worker's uuid is empty");
   requireAtMost(uuid.length, maxUuidLength, "UUID characters");
   const known = workerByUuid(context.state, uuid);
@@ -54,6 +56,7 @@ export function registerWorker(
     drainBytesPerSecond: known?.drainBytesPerSecond,
     nats: command.nats,
     hasRunAs: runsAs ? [...(otherIds ?? []), runsAs] : otherIds,
+    build,
   });
   context.notes.events.push({ kind: "workerRegistered", worker: id });
   return { worker: id };

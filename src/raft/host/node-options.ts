@@ -38,6 +38,8 @@ export interface StateMachineHost {
   /** Position of the last applied entry. It must be durable when the node starts. */
   readonly appliedIndex: number;
   readonly appliedTerm: number;
+  /** The format in use at `appliedIndex`. Masters that do not support it are refused. */
+  readonly clusterVersion?: number | undefined;
   /** Applies committed entries of all kinds in order. Calls never overlap. A rejection is fatal. */
   apply(entries: readonly Entry[]): Promise<void>;
   /** Takes a snapshot of the whole state at a durable index. */

@@ -15,8 +15,9 @@ import type { MemberStatus } from "./members.ts";
 import { leavingTimeouts, Participant } from "./participant.ts";
 import type { RaftNodeOptions, RaftStatus } from "./node-options.ts";
 import { type Refusal, Transport } from "./network/transport.ts";
-import { type Index, type Member, type Term, zeroIndex, zeroTerm } from "../types.ts";
+import { type Index, type Member, type NodeId, type Term, zeroIndex, zeroTerm } from "../types.ts";
 import type { MemberAddress } from "../membership/member-change.ts";
+import type { Build } from "../../lib/codec/format-version.ts";
 
 export type { RaftNodeOptions, RaftStatus, StateMachineHost } from "./node-options.ts";
 
@@ -81,6 +82,7 @@ export class RaftNode {
       logger,
       identity: () => node.#bootstrapper.identity,
       roster: () => node.#participant?.members ?? emptyRoster,
+      clusterVersion: () => options.machine.clusterVersion,
       onMessage: (message) => node.#participant?.driver.receive(message),
       onSnapshot: (socket, from) => {
         if (node.#participant === undefined) socket.close();
@@ -112,6 +114,11 @@ export class RaftNode {
   /** Undefined until the cluster is formed. */
   get clusterId(): string | undefined {
     return this.#bootstrapper.identity.clusterId;
+  }
+
+  /** Returns the build of another member, or undefined while it is unreachable. */
+  buildOf(nodeId: NodeId): Build | undefined {
+    return this.#transport.buildOf(nodeId);
   }
 
   get status(): RaftStatus {

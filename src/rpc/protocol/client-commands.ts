@@ -44,6 +44,7 @@ import { observation } from "./conflicts.ts";
 import { rights } from "./acls.ts";
 import { returning } from "./command-result.ts";
 import { trashCommands } from "./trash.ts";
+import { build } from "../../lib/codec/format-version.ts";
 
 /**
  * The inode and version that a name must still refer to, or the command fails with
@@ -547,9 +548,9 @@ export const clientCommands = {
    * Lets a new process take over the session. Ends the old process's write leases, so that their
    * write ids are not reused, and abandons its unfinished creates and overwrites, except
    * `keptDrafts`. Locks and the data retained for open files remain. With `hasMore`, the command
-   * must be sent again to finish.
+   * must be sent again to finish. `build` is that of the process that takes over.
    */
-  resumeSession: returning(["hasMore"], { keptDrafts: list(inode) }),
+  resumeSession: returning(["hasMore"], { keptDrafts: list(inode), build: appended(build) }),
   /** Reverts a closed file to its UFS version. Unpersisted content is saved under another name. */
   revert: returning(["status"], { inode }),
 

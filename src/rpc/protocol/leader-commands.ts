@@ -26,6 +26,7 @@ import { returning } from "./command-result.ts";
 import { trashItemName } from "./trash.ts";
 import { resealing, revocations } from "./revocations.ts";
 import { bucketVersion } from "./lineage/bucket-versions.ts";
+import { build } from "../../lib/codec/format-version.ts";
 
 /** One entry of a UFS directory listing. */
 export const ufsEntry = struct({
@@ -148,6 +149,7 @@ export const leaderCommands = {
     timeoutMs: unsigned(),
     owner: appended(text),
     hold: appended(sessionHold),
+    build: appended(build),
   }),
   /** Renews a batch of sessions, restarting the timeout of each. `count` is the number renewed. */
   touchSessions: returning(["count"], {
@@ -199,6 +201,7 @@ export const leaderCommands = {
     nats: appended(natsServer),
     /** The effective ids of the worker's process. */
     runsAs: appended(struct({ uid: unsigned(), gid: unsigned() })),
+    build: appended(build),
   }),
   /** Records that a worker has been silent for so long that its write-back lease has expired. */
   workerSuspect: { worker: workerId },
@@ -599,7 +602,11 @@ export const leaderCommands = {
     hiddenKey: text,
     uid: unsigned(),
     gid: unsigned(),
+    /** The first cluster version. */
+    version: unsigned(),
   },
+  /** Finalizes an upgrade. A master that does not support `version` stops here. */
+  raiseClusterVersion: { version: unsigned() },
   /** Records revocations, and ignores known ones. Fails if the entry `unless` is recorded. */
   addRevocations: { revocations, unless: optional(text) },
   /** Replaces encrypted credentials in the row `key`, where they are still present. */

@@ -46,11 +46,18 @@ export const problemKinds = [
   "failingQueue",
   "wrongUfsClock",
   "slowRevalidation",
+  "unfinalizedUpgrade",
 ] as const;
 
 /** Returns whether the cluster works despite a problem. Clients list such warnings separately. */
 export function isWarning({ kind }: Problem): boolean {
-  return ["starvedMaster", "starvedWorker", "wrongUfsClock", "slowRevalidation"].includes(kind);
+  return [
+    "starvedMaster",
+    "starvedWorker",
+    "wrongUfsClock",
+    "slowRevalidation",
+    "unfinalizedUpgrade",
+  ].includes(kind);
 }
 
 /** A problem lists at most this many of the paths that it affects. */

@@ -35,7 +35,6 @@ import {
   lineageOutput,
 } from "./namespace.ts";
 import { cpuStarvation, retriedOp } from "./problems.ts";
-import { formatMark } from "../../lib/codec/format-version.ts";
 import { toDisk } from "./durability.ts";
 import { blockFileId, inodeId, lineageId, mountId, workerId, writeId } from "./ids.ts";
 import { logPageFields } from "./lineage/job-logs.ts";
@@ -659,7 +658,6 @@ export const unhealthyMount = struct({
 export type UnhealthyMount = Infer<typeof unhealthyMount>;
 
 export const heartbeat = struct({
-  format: formatMark,
   worker: workerId,
   /** Random id, generated each time the worker starts. */
   incarnation: text,

@@ -17,7 +17,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { durationText } from "../../lib/units.ts";
 import { FrameConnection } from "./connection.ts";
 import { PingLimit } from "./ping-limit.ts";
-import { authenticate, type Method, type StreamMethod } from "./method.ts";
+import { authenticate, type Method, type StreamMethod, wireNameOf } from "./method.ts";
 import {
   type Body,
   decodeBody,
@@ -113,7 +113,7 @@ class PendingCall<S> implements Pending {
     const { name } = this.#method;
     const deadlineMs = this.#deadlineMs;
     const body = encodeBody(this.#method.request, request);
-    this.#id = link.start({ method: name, deadlineMs, body }, this);
+    this.#id = link.start({ method: wireNameOf(this.#method, request), deadlineMs, body }, this);
     if (signal === undefined) return;
     this.#signal = signal;
     this.#onAbort = () => link.cancel(this.#id, cancelled(name, link.outcome));
@@ -231,7 +231,11 @@ export class RpcClient {
       wake?.();
     };
     const id = link.start(
-      { method: method.name, deadlineMs: 0, body: encodeBody(method.request, request) },
+      {
+        method: wireNameOf(method, request),
+        deadlineMs: 0,
+        body: encodeBody(method.request, request),
+      },
       {
         endMs: Number.POSITIVE_INFINITY,
         isWatched: false,

@@ -1,5 +1,7 @@
 /** RPC method definitions: a name plus request and response schemas, shared by both ends. */
 import { type Schema, struct, text } from "../../lib/codec/schema.ts";
+import { formatNeededBy } from "../../lib/codec/additions.ts";
+import { formatVersion, oldestFormatVersion } from "../../lib/codec/format-version.ts";
 
 /** A method with a single response. */
 export interface Method<Request, Response> {
@@ -29,6 +31,26 @@ export function streamMethod<Request, Item>(
   item: Schema<Item>,
 ): StreamMethod<Request, Item> {
   return { name, request, item };
+}
+
+/**
+ * Returns the name under which a request is sent. If the request uses an addition of a newer format,
+ * the name carries that format, as in `mutate@17`. An older server then refuses the call. It would
+ * otherwise ignore the new fields, and do something that the caller did not ask for.
+ */
+export function wireNameOf<Request>(
+  { name, request: schema }: Pick<Method<Request, unknown>, "name" | "request">,
+  request: Request,
+): string {
+  if (oldestFormatVersion === formatVersion) return name;
+  const needed = formatNeededBy(schema, request);
+  return needed > oldestFormatVersion ? `${name}@${needed}` : name;
+}
+
+/** Reverses `wireNameOf`. Returns undefined for a plain name. */
+export function parseWireName(wireName: string): { name: string; format: number } | undefined {
+  const [, name, format] = /^(\w+)@(\d{1,3})$/.exec(wireName) ?? [];
+  return name === undefined ? undefined : { name, format: Number(format) };
 }
 
 /**

@@ -24,7 +24,7 @@ import { type Leave, Overloaded } from "../../lib/fair-queue.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { durationText } from "../../lib/units.ts";
 import { FrameConnection } from "./connection.ts";
-import { authenticate, type Method, type StreamMethod } from "./method.ts";
+import { authenticate, type Method, parseWireName, type StreamMethod } from "./method.ts";
 import {
   type Body,
   decodeBody,
@@ -48,6 +48,7 @@ import {
 import { Listener } from "../../security/tls/listener.ts";
 import { type UserBudget, UserBudgets } from "./user-budgets.ts";
 import type { Revocations } from "../../security/revocations.ts";
+import { thisBuild } from "../../lib/package.ts";
 
 export interface CallContext {
   /** Aborts on disconnect, cancellation or timeout. Created lazily, so use it only if needed. */
@@ -658,6 +659,11 @@ class ServedConnection {
   #accept(frame: Extract<Frame, { kind: "request" }>): void {
     const { id, method } = frame;
     const handler = this.#handlers.get(method);
+    const versioned = handler === undefined ? parseWireName(method) : undefined;
+    if (versioned !== undefined && versioned.format <= thisBuild.newestFormat) {
+      this.#accept({ ...frame, method: versioned.name });
+      return;
+    }
     const isPublic = handler?.kind === "call" && handler.isPublic === true;
     const mayCall = isPublic && this.#mayPresentToken && this.#running < maxPublicCalls;
     if (this.identity instanceof WeirError && !mayCall) {
@@ -669,8 +675,10 @@ class ServedConnection {
       this.#mayPresentToken = false;
     }
     if (handler === undefined) {
-      const reason = `Cannot call "${method}": there is no such method`;
-      this.#refuse(id, new WeirError("NotSupported", reason));
+      const lacking = versioned ? `format version ${versioned.format}` : "such method";
+      const reason = `the server runs release ${thisBuild.release}, which has no ${lacking}`;
+      const message = `Cannot call "${versioned?.name ?? method}": ${reason}. Hint: upgrade the cluster first`;
+      this.#refuse(id, new WeirError("NotSupported", message));
       return;
     }
     const isControl = handler.kind === "call" && handler.isControl === true;

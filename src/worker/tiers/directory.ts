@@ -23,7 +23,7 @@ import {
 } from "node:fs/promises";
 import { createServer, type Server } from "node:net";
 import { dirname, join } from "node:path";
-import { formatVersion, requireFormatVersion } from "../../lib/codec/format-version.ts";
+import { fileFormatVersion, requireFormatVersion } from "../../lib/codec/format-version.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk-calls.ts";
@@ -332,7 +332,7 @@ async function prepare(path: string, nonce: string): Promise<void> {
   for (const below of ["block-files", "quarantine"]) {
     await makeOwnDirectory(join(path, below));
   }
-  if (!hasVersion) await writePrivate(join(path, "format"), `${formatVersion}\n`);
+  if (!hasVersion) await writePrivate(join(path, "format"), `${fileFormatVersion}\n`);
   // On a full disk, the new nonce needs the inode and the space of the old one.
   await rm(join(path, "nonce"), { force: true });
   await writePrivate(join(path, "nonce"), nonce);

@@ -39,6 +39,7 @@ import type { Actor, Extent, FileStatus } from "../../../src/rpc/protocol/namesp
 import { UsageLedger } from "../../../src/master/state/quotas/usage-ledger.ts";
 import { checkInvariants } from "./invariants.ts";
 import { InspectableState } from "./inspectable-state.ts";
+import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 
 export type { Done };
 type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
@@ -290,6 +291,7 @@ export const bootstrapCommand: CommandOf<"bootstrap"> = {
   rootOptions: {},
   uid: 0,
   gid: 0,
+  version: formatVersion,
 };
 
 export function createCommand(

@@ -15,7 +15,7 @@ import {
 import { Transport } from "../../../src/raft/host/network/transport.ts";
 import type { Message } from "../../../src/raft/types.ts";
 import { eventually } from "../../support/eventually.ts";
-import { formatVersion } from "../../../src/lib/codec/format-version.ts";
+import { build, formatVersion } from "../../../src/lib/codec/format-version.ts";
 
 const clusterId = "cluster";
 const members = [
@@ -108,13 +108,15 @@ describe("raft transport with foreign peers", function () {
   };
 
   it("refuses a master of another format version, whatever else its hello holds", async () => {
-    const foreign = struct({ version: unsigned(), other: text });
+    const foreign = struct({ build, clusterVersion: unsigned(), name: text, other: unsigned() });
     for (const version of [1, formatVersion + 1]) {
       const { socket } = stranger();
       let reply = "";
       socket.on("data", (data) => (reply += data.toString()));
-      socket.write(framed(encode(foreign, { version, other: "field" })));
-      const reason = `format version ${version}, expected ${formatVersion}: run the same build`;
+      const theirs = { oldestFormat: version, newestFormat: version, release: "9.9.9" };
+      const greeting = { build: theirs, clusterVersion: version, name: "b", other: 7 };
+      socket.write(framed(encode(foreign, greeting)));
+      const reason = `but the cluster is at version ${version}. Hint: `;
       await eventually("the refusal", () => reply.includes(reason));
     }
   });

@@ -50,6 +50,7 @@ describe("UFS credentials", () => {
       rootUri: "s3://b",
       uid: 0,
       gid: 0,
+      version: 1,
     };
     const payload = payloadOf(
       { ...mount, uri: "s3://b", options },

@@ -8,19 +8,20 @@ import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import { attempt } from "../../attempt.ts";
-import { connectLeader, statusOf } from "../../../client/monitoring/cluster-view.ts";
+import { statusOf } from "../../../client/monitoring/cluster-view.ts";
 import {
   type CliContext,
   type CommonOptions,
   configOf,
-  outputOf,
   commandsBelow,
   addGroup,
   withClient,
 } from "../../context.ts";
-import { printResult, type Output, sheet, table } from "../../format/output.ts";
+import { printResult, sheet, table } from "../../format/output.ts";
 import { integerUpTo } from "../../format/units.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
+import { registerUpgrade } from "./upgrade.ts";
+import { withLeader } from "./leader.ts";
 
 /** Timeout for committing a membership change. */
 const changeTimeoutMs = 60_000;
@@ -53,7 +54,7 @@ export function registerCluster(program: Command, context: CliContext): void {
   const cluster = addGroup(
     program,
     "cluster",
-    "List, add, remove and replace masters, and check their clock",
+    "Manage the masters, check their clock, and finalize upgrades",
     ["members", "add master-4 --host 10.0.0.4 --wait"],
   );
   const command = commandsBelow(cluster);
@@ -141,6 +142,8 @@ export function registerCluster(program: Command, context: CliContext): void {
     }),
   );
 
+  registerUpgrade(cluster, context);
+
   command("clock", "Show whether TTL deletion is suspended after a clock jump or a long downtime", [
     "clock",
     "clock --accept",
@@ -185,19 +188,6 @@ function join(
       addedText(name, promote, options.wait === true),
     );
   });
-}
-
-async function withLeader(
-  context: CliContext,
-  options: CommonOptions,
-  use: (connection: MasterConnection, output: Output) => Promise<void>,
-): Promise<void> {
-  const connection = await connectLeader(configOf(context, options));
-  try {
-    await use(connection, outputOf(context, options));
-  } finally {
-    connection.close();
-  }
 }
 
 /**

@@ -25,8 +25,11 @@ import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
 import { stateOf } from "../../../client/admin/workers.ts";
 import { type Addresses, addressesOf } from "../../endpoints.ts";
+import type { UpgradeStatus } from "../../../rpc/protocol/upgrade.ts";
+import { versionText } from "./upgrade.ts";
 
 interface Status extends ClusterView, Partial<Addresses> {
+  readonly upgrade?: UpgradeStatus | undefined;
   readonly problems: readonly Problem[];
   /** These do not affect the exit status. */
   readonly warnings: readonly Problem[];
@@ -85,6 +88,7 @@ export function statusText(status: Status): string {
   const isAnySilent = status.masters.some(({ role }) => role === "unresponsive");
   const head = sheet([
     ["cluster", status.clusterName],
+    ["version", status.upgrade && versionText(status.upgrade)],
     ["leader", status.leader ?? (isAnySilent ? "unknown" : "none")],
     ["inodes", status.inodes === undefined ? "unknown" : countText(status.inodes)],
     ["replicas", replicasText(status.underReplicatedPaths ?? 0)],

@@ -265,6 +265,8 @@ export interface Context {
   /** For a deferred change, the plausible time that its client has shown. Inodes get this time. */
   readonly seenAt?: Timestamp | undefined;
   readonly blockSizeBytes: number;
+  /** Gates every change in the effect of a command (cluster-version.ts). */
+  readonly clusterVersion: number;
   readonly notes: ChangeNotes;
   readonly usage: UsageLedger;
   readonly depths: Depths;

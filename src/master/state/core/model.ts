@@ -71,12 +71,15 @@ import { sessionHold, storedToken, user } from "../../../rpc/protocol/users.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
 import { versionHistory } from "../../../rpc/protocol/lineage/history.ts";
 import { bucketVersion } from "../../../rpc/protocol/lineage/bucket-versions.ts";
+import { build } from "../../../lib/codec/format-version.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const removedInodeId = 2 as InodeId;
 
-/** `meta/cluster`: the cluster's identity and block size, set at bootstrap. */
+/** `meta/cluster`: the cluster's identity and block size, set at bootstrap, and its version. */
 export const cluster = struct({
+  /** The format in use (cluster-version.ts). */
+  version: unsigned(),
   clusterId: text,
   clusterName: text,
   /** Never changes. Block i of a block file starts at i times this size. */
@@ -671,6 +674,8 @@ export const session = struct({
   hold: appended(sessionHold),
   /** Cluster time since which only the hold key has renewed the session. */
   heldSinceMs: appended(unsigned()),
+  /** The build of the client, which decides what masters may send to it. */
+  build: appended(build),
 });
 export type Session = Infer<typeof session>;
 
@@ -779,6 +784,8 @@ export const worker = struct({
   nats: appended(natsServer),
   /** All effective ids that the worker's process has had. Its files in the UFS keep them. */
   hasRunAs: appended(list(struct({ uid: unsigned(), gid: unsigned() }))),
+  /** The build with which the worker last registered. */
+  build: appended(build),
 });
 export type Worker = Infer<typeof worker>;
 

@@ -90,6 +90,7 @@ import { noteSyncOption, expireUfsMetadata } from "./sync-interval.ts";
 import { forgetDirectoryId, adoptRights, setBaseRights } from "./ufs-rights.ts";
 import { pickRights, type Rights, withMode, withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import { protectBelow } from "../access/exposed-drafts.ts";
+import { requireKnownEffects } from "../cluster-version.ts";
 
 /** Completes a restore from a backup. The UFS may have changed since it was made. */
 export function markRestored(context: Context, { restoredId }: CommandOf<"markRestored">): void {
@@ -103,9 +104,11 @@ export function bootstrap(context: Context, command: CommandOf<"bootstrap">): vo
   if (clusterOf(context.state) !== undefined) {
     refuse("AlreadyExists", "the cluster is already bootstrapped");
   }
-  const { clusterId, clusterName, blockSizeBytes, hiddenKey, uid, gid } = command;
+  const { clusterId, clusterName, blockSizeBytes, hiddenKey, uid, gid, version } = command;
   if (blockSizeBytes === 0) refuse("InvalidArgument", "the block size must be at least 1 byte");
-  context.state.write(cluster, clusterKey, { clusterId, clusterName, blockSizeBytes, hiddenKey });
+  requireKnownEffects(version);
+  const identity = { clusterId, clusterName, blockSizeBytes, hiddenKey };
+  context.state.write(cluster, clusterKey, { version, ...identity });
   context.usage.setTree({});
   const directory = { kind: "directory", mode: 0o755, uid, gid, mountId: rootMountId } as const;
   // No worker can ask the UFS yet. The root takes its real rights with the first listing.

@@ -26,6 +26,7 @@ import { expiryOf } from "./session-table.ts";
 import { isEntryFull } from "../writeback/queue.ts";
 import { endReservations } from "./reservations.ts";
 import { endDirectoryLeases, recallSession } from "../directory-leases/commands.ts";
+import { requireCompatible } from "../cluster-version.ts";
 
 /** Maximum number of resources (leases, locks, cached responses, etc.) freed per `closeSession`. */
 export const closeStepLimit = 1000;
@@ -43,7 +44,8 @@ export function openSession(
   command: CommandOf<"openSession">,
 ): ResultOf<"openSession"> {
   const id = context.position as number as SessionId;
-  const { clientName, timeoutMs, owner, hold } = command;
+  const { clientName, timeoutMs, owner, hold, build } = command;
+  requireCompatible(context, build, "client");
   countSession(context, owner, 1);
   putSession(context, id, {
     clientName,
@@ -54,6 +56,7 @@ export function openSession(
     executedBelow: 0,
     owner,
     hold,
+    build,
   });
   context.notes.events.push({ kind: "sessionOpened", session: id });
   return { session: id };
@@ -149,6 +152,10 @@ export function resumeSession(
   command: CommandOf<"resumeSession">,
 ): ResultOf<"resumeSession"> {
   const { state, session } = context;
+  const { build } = command;
+  requireCompatible(context, build, "client");
+  const resumed = sessionOf(state, session);
+  if (resumed !== undefined) putSession(context, session, { ...resumed, build });
   endReservations(context, session);
   endDirectoryLeases(context, { session });
   const kept = new Set(command.keptDrafts);

@@ -108,6 +108,7 @@ export function admit(state: StateWriter, request: Request, clusterTimeMs: numbe
     reservations: found.reservations,
     hold: found.hold,
     heldSinceMs: undefined,
+    build: found.build,
   });
   return execute;
 }

@@ -1,5 +1,5 @@
 /**
- * The handshake between masters. It checks the format version, cluster, name and node id, and
+ * The handshake between masters. It checks the supported formats, cluster, name and node id, and
  * rejects a mismatch with a reason before any other traffic.
  *
  * Invariants
@@ -21,9 +21,9 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
-import type { MemberAddress } from "../../membership/member-change.ts";
 import type { NodeId } from "../../types.ts";
-import { formatVersion } from "../../../lib/codec/format-version.ts";
+import { build, incompatibility, rangeText } from "../../../lib/codec/format-version.ts";
+import { thisBuild } from "../../../lib/package.ts";
 
 /**
  * How far a master is in joining its cluster: it has no data yet (`empty`), has written the member
@@ -62,10 +62,17 @@ export interface Roster {
   readonly knownAt: number | undefined;
 }
 
+/** The start of `hello`, which stays the same in every format. */
+const introduction = {
+  build,
+  /** As far as the caller has applied the log. */
+  clusterVersion: optional(unsigned()),
+  name: text,
+};
+
 /** The first frame, sent by the connecting node. */
 export const hello = struct({
-  /** The caller's `formatVersion`. It stays the first field in every version. */
-  version: unsigned(),
+  ...introduction,
   /**
    * Why the caller is connecting. With `address`, it only wants to learn which node is listening.
    */
@@ -73,7 +80,6 @@ export const hello = struct({
   clusterName: text,
   clusterId: optional(text),
   nodeId: optional(text),
-  name: text,
   /** The name of the master that the caller expects to reach. */
   to: text,
   /**
@@ -89,6 +95,7 @@ export type Hello = Infer<typeof hello>;
 /** The response to `hello`. */
 export const helloReply = union({
   accepted: {
+    build,
     stage: word("empty", "forming", "member"),
     clusterId: optional(text),
     nodeId: optional(text),
@@ -130,23 +137,47 @@ export function helloOf(
   self: Identity,
   purpose: Hello["purpose"],
   to: string,
-  { knownAt, place }: { knownAt: number | undefined; place?: MemberAddress | undefined },
+  known: Pick<Hello, "knownAt"> & Partial<Pick<Hello, "place" | "clusterVersion">>,
 ): Hello {
   const { clusterName, clusterId, nodeId, name } = self;
-  const version = formatVersion;
-  return { version, purpose, clusterName, clusterId, nodeId, name, to, knownAt, place };
+  const { knownAt, place, clusterVersion } = known;
+  const caller = { build: thisBuild, clusterVersion, name };
+  return { ...caller, purpose, clusterName, clusterId, nodeId, to, knownAt, place };
 }
 
-const helloVersion = struct({ version: unsigned() });
+const helloStart = struct(introduction);
 
 /**
- * Refuses a `hello` of another format version. Decodes only the version, as the rest may differ.
+ * Refuses a caller that cannot work with this master. Decodes only the start of its `hello`, as the
+ * rest may differ. `ownVersion` is the cluster version as far as this master has applied the log.
  */
-export function versionRefusal(encoded: Uint8Array): Refused | undefined {
-  const { version } = decode(helloVersion, encoded, "hello");
-  if (version === formatVersion) return undefined;
-  const reason = `it has format version ${version}, expected ${formatVersion}: run the same build of Weir on all masters`;
-  return { kind: "refused", reason, permanent: true, removed: undefined, nodeId: undefined };
+export function versionRefusal(
+  encoded: Uint8Array,
+  self: Identity,
+  ownVersion: number | undefined,
+): { readonly name: string; readonly reply: Refused } | undefined {
+  const {
+    build: theirs,
+    clusterVersion: theirVersion,
+    name,
+  } = decode(helloStart, encoded, "hello");
+  const refuse = (reason: string, permanent: boolean) => ({
+    name,
+    reply: { kind: "refused" as const, reason, permanent, removed: undefined, nodeId: self.nodeId },
+  });
+  const version = Math.max(ownVersion ?? 0, theirVersion ?? 0);
+  if (version > 0) {
+    const callerProblem = incompatibility(theirs, "master", version);
+    if (callerProblem !== undefined) return refuse(`it ${callerProblem}`, true);
+    const ownProblem = incompatibility(thisBuild, "master", version);
+    // The caller is right, so it must not give up and exit.
+    return ownProblem === undefined ? undefined : refuse(`"${self.name}" ${ownProblem}`, false);
+  }
+  // A new cluster starts at its first leader's newest format.
+  if (theirs.newestFormat === thisBuild.newestFormat) return undefined;
+  const supported = rangeText("format version", theirs.oldestFormat, theirs.newestFormat);
+  const reason = `it runs release ${theirs.release} with ${supported}, and "${self.name}" runs ${thisBuild.release}. Hint: form a new cluster with one release`;
+  return refuse(reason, false);
 }
 
 /** Accepts or rejects a `hello`, given this node's identity and the known members. */
@@ -191,7 +222,7 @@ export function answerHello(
   const accept = (): HelloReply => {
     const { stage, clusterId, nodeId } = self;
     const boundTo = roster.boundTo(caller.name);
-    return { kind: "accepted", stage, clusterId, nodeId, boundTo };
+    return { kind: "accepted", build: thisBuild, stage, clusterId, nodeId, boundTo };
   };
   switch (caller.purpose) {
     case "address":

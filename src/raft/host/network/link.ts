@@ -5,6 +5,7 @@ import { hasCode } from "../../../lib/errors.ts";
 import type { NodeId } from "../../types.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import type { Accepted } from "./handshake.ts";
+import type { Build } from "../../../lib/codec/format-version.ts";
 
 const firstRetryMs = 20;
 const longestRetryMs = 500;
@@ -52,6 +53,7 @@ export class Link {
   readonly peer: Peer;
   readonly #options: LinkOptions;
   #socket: FramedSocket | undefined;
+  #build: Build | undefined;
   #wasOpen = false;
   #refusal: Error | undefined;
   #retryMs = firstRetryMs;
@@ -69,6 +71,11 @@ export class Link {
   }
   get isOpen(): boolean {
     return this.#socket !== undefined;
+  }
+
+  /** The peer's build while the connection is open. It may change with the peer's next start. */
+  get build(): Build | undefined {
+    return this.isOpen ? this.#build : undefined;
   }
 
   /**
@@ -107,6 +114,7 @@ export class Link {
       if (this.#isClosed) {
         socket.close();
       } else if (accepted.nodeId === nodeId) {
+        this.#build = accepted.build;
         this.#use(socket);
       } else {
         // A different node responded at this address. Retry later, because either side may have a

@@ -43,6 +43,7 @@ import type { Message, NodeId } from "../../types.ts";
 
 export type { Peer } from "./link.ts";
 import type { AuditEvent } from "../../../security/audit-log.ts";
+import type { Build } from "../../../lib/codec/format-version.ts";
 
 /** Long enough for a TLS handshake between two processes that are short of CPU time. */
 const handshakeTimeoutMs = 6000;
@@ -66,6 +67,7 @@ export interface TransportOptions {
   readonly logger: Logger;
   readonly identity: () => Identity;
   readonly roster: () => Roster;
+  readonly clusterVersion?: () => number | undefined;
   readonly onMessage: (message: Message) => void;
   /** Called when a peer connects to send a snapshot. The callback owns the socket. */
   readonly onSnapshot: (socket: FramedSocket, from: NodeId) => void;
@@ -286,6 +288,11 @@ export class Transport {
     return link === undefined ? undefined : (this.#moved.get(id) ?? link.peer);
   }
 
+  /** Returns a member's build while this node's connection to it is open. */
+  buildOf(id: NodeId): Build | undefined {
+    return this.#links.get(id)?.build;
+  }
+
   /** Whether a connection with a member is open, in either direction. */
   hasConnection(id: NodeId): boolean {
     return this.#links.get(id)?.isOpen === true || this.#inbound.has(id);
@@ -327,7 +334,8 @@ export class Transport {
     const socket = new FramedSocket(raw, 1);
     try {
       const { identity, roster } = this.#options;
-      const rest = { knownAt: roster().knownAt, place: this.place };
+      const clusterVersion = this.#options.clusterVersion?.();
+      const rest = { knownAt: roster().knownAt, place: this.place, clusterVersion };
       socket.write([encode(hello, helloOf(identity(), purpose, peer.name, rest))]);
       const reply = decode(helloReply, await socket.next(handshakeTimeoutMs), "helloReply");
       if (reply.kind === "refused") {
@@ -424,8 +432,11 @@ export class Transport {
       const details = { permanent: false, removed: undefined, nodeId: undefined };
       return this.#refuse(socket, from, { kind: "refused", reason, ...details });
     }
-    const refusal = versionRefusal(encoded);
-    if (refusal !== undefined) return this.#refuse(socket, "unknown", refusal);
+    const refusal = versionRefusal(encoded, identity(), this.#options.clusterVersion?.());
+    if (refusal !== undefined) {
+      this.logPeerProblem(refusal.name, refusal.reply.reason);
+      return this.#refuse(socket, refusal.name, refusal.reply);
+    }
     const caller = decode(hello, encoded, "hello");
     const names = peers.map((peer) => peer.name);
     const reply = answerHello(identity(), { names, roster: roster() }, caller);

@@ -14,6 +14,7 @@ import { backupItem } from "../backup-items.ts";
 import { fsckItem } from "../fsck-items.ts";
 import { method, streamMethod } from "../../tcp/method.ts";
 import { nothing, optionalCaller } from "./fields.ts";
+import { upgradeStatus } from "../upgrade.ts";
 
 const namedAddress = { name: text, host: text, raftPort: unsigned(), rpcPort: unsigned() };
 
@@ -74,6 +75,8 @@ export const clusterMethods = {
       elections: appended(list(election)),
       /** Work has recently waited for a mount's rate limit. Only the leader knows. */
       isThrottling: appended(boolean),
+      /** As far as this master has applied the log. Absent until the cluster is formed. */
+      clusterVersion: appended(unsigned()),
     }),
   ),
   /** Waits up to `waitMs` for a leader whose address differs from `than`. Any master can answer. */
@@ -127,6 +130,23 @@ export const clusterMethods = {
     "transferLeadership",
     struct({ to: optional(text), caller: optionalCaller }),
     struct({ from: text }),
+  ),
+  /** Returns the cluster version and the releases of all servers and clients. Leader only. */
+  upgradeStatus: method("upgradeStatus", struct({ caller: optionalCaller }), upgradeStatus),
+  /**
+   * Raises the cluster version to the newest format that the servers support. Idempotent, and
+   * superuser only. Fails with `NotSupported` while the upgrade has blockers.
+   */
+  finalizeUpgrade: method(
+    "finalizeUpgrade",
+    struct({
+      /** Fails with `InvalidArgument` unless the result is this version. */
+      version: optional(unsigned()),
+      /** Ends the sessions of clients that are too old, instead of failing because of them. */
+      force: boolean,
+      caller: optionalCaller,
+    }),
+    struct({ from: unsigned(), to: unsigned() }),
   ),
   /** Streams a consistent metadata backup, with credentials, from any master. Superuser only. */
   backup: streamMethod("backup", struct({ caller: optionalCaller }), backupItem),

@@ -1,7 +1,16 @@
 /** Fields that many of the master's RPC methods share. */
-import { appended, struct, unsigned, word } from "../../../lib/codec/schema.ts";
+import {
+  type Appended,
+  type Schema,
+  appended,
+  struct,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
 import { sessionId as session } from "../ids.ts";
 import { caller } from "../namespace.ts";
+import { type Build, build } from "../../../lib/codec/format-version.ts";
+import { thisBuild } from "../../../lib/package.ts";
 
 /**
  * `linearizable` reads see all acknowledged writes. `stale` reads use whatever state the contacted
@@ -21,3 +30,14 @@ export const optionalCaller = appended(caller);
  * reads never make the masters ask for its leases back.
  */
 export const holder = appended(session);
+
+const buildOrOwn: Schema<Build | undefined> = {
+  layout: build.layout,
+  toWire: (value) => build.toWire(value ?? thisBuild),
+  fromWire: (wire, at) => build.fromWire(wire, at),
+  write: (writer, value) => build.write(writer, value ?? thisBuild),
+  read: (reader) => build.read(reader),
+  weigh: (value) => build.weigh(value ?? thisBuild),
+};
+/** The caller's build. It is required on the wire, and a caller that omits it sends its own. */
+export const callerBuild = buildOrOwn as Appended<Build>;

@@ -15,16 +15,23 @@ import { leaseGrant, leaseRecall } from "../directory-leases.ts";
 import { inodeId, sessionId as session } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { postOpAttributes } from "../namespace.ts";
-import { formatMark } from "../../../lib/codec/format-version.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
-import { appliedIndex, nothing, holder, optionalCaller } from "./fields.ts";
+import { callerBuild, appliedIndex, nothing, holder, optionalCaller } from "./fields.ts";
 
 export const sessionMethods = {
-  /** A client with a token also gets the key for `holdSession`. */
+  /**
+   * A client with a token also gets the key for `holdSession`. Fails with `NotSupported` if the
+   * client's build cannot work with the cluster version.
+   */
   openSession: method(
     "openSession",
-    struct({ format: formatMark, clientName: text }),
-    struct({ session, timeoutMs: unsigned(), holdKey: appended(text) }),
+    struct({ build: callerBuild, clientName: text }),
+    struct({
+      session,
+      timeoutMs: unsigned(),
+      holdKey: appended(text),
+      clusterVersion: appended(unsigned()),
+    }),
   ),
   /** Renews a session; call every third of its timeout. Fails with `SessionExpired` if late. */
   keepSession: method("keepSession", struct({ session }), nothing),

@@ -15,16 +15,16 @@ import { blockFileId, inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
 import { medium, natsServer, stagedObject } from "../namespace.ts";
 import { heartbeat, heartbeatReply, limitId, mountTarget, task, taskResult } from "../tasks.ts";
-import { formatMark } from "../../../lib/codec/format-version.ts";
 import { dirtyFiles, flushProgress } from "../durability.ts";
-import { nothing } from "./fields.ts";
+import { callerBuild, nothing } from "./fields.ts";
 import { priorities } from "../../../lib/ufs-rate-limits.ts";
 
 export const workerMethods = {
   registerWorker: method(
     "registerWorker",
     struct({
-      format: formatMark,
+      /** Fails with `ConfigInvalid` unless it supports the cluster version. */
+      build: callerBuild,
       uuid: text,
       host: text,
       address: text,
@@ -49,6 +49,7 @@ export const workerMethods = {
       blockSizeBytes: optional(unsigned()),
       /** The leader's term. The worker must ignore tasks from earlier terms. */
       term: appended(unsigned()),
+      clusterVersion: appended(unsigned()),
     }),
   ),
   /** Long poll served by every master. Responds when there are tasks, or after `waitMs`. */

@@ -21,6 +21,7 @@ import { bootstrapCommand, entryOf, extentsOver } from "../machine-fixture.ts";
 import { type Makers, names, type Present } from "./present.ts";
 import { stagingPath } from "../../../../src/lib/reserved-names.ts";
 import { stagingOf } from "../../../../src/master/state/writeback/staging.ts";
+import { formatVersion } from "../../../../src/lib/codec/format-version.ts";
 
 /** Generates a UFS entry that may or may not match the known inode. */
 function listed(present: Present, name: string): UfsEntry {
@@ -353,6 +354,10 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   }),
   refuseCommand: () => ({ kind: "refuseCommand", code: "Unavailable", detail: "no store" }),
   reserveLookupIds: () => ({ kind: "reserveLookupIds" }),
+  raiseClusterVersion: (present) => ({
+    kind: "raiseClusterVersion",
+    version: formatVersion - present.below(2),
+  }),
   markRestored: () => ({ kind: "markRestored", restoredId: "cluster" }),
   fenceLease: (present) => {
     const recalled = present.marked("recall/");

@@ -5,6 +5,7 @@ import {
   type Identity,
   type Roster,
 } from "../../../../src/raft/host/network/handshake.ts";
+import { thisBuild } from "../../../../src/lib/package.ts";
 
 const self: Identity = {
   name: "master-1",
@@ -21,7 +22,8 @@ const roster: Roster = {
   knownAt: 40,
 };
 const caller: Hello = {
-  version: 1,
+  build: thisBuild,
+  clusterVersion: undefined,
   purpose: "messages",
   clusterName: "test",
   clusterId: "cluster-1",

@@ -6,7 +6,8 @@
  * calls. For the same reason FUSE_NOTIFY_INVAL_… is never sent for a name or a file: it waits
  * uninterruptibly for requests in flight while holding the device open. Killing the process at that
  * moment would hang every program on the mount forever. No request holds a directory's pages, so
- * `notify` may drop those. It is the one call that can block; see docs/limits.md.
+ * `notify` may drop those. It is the one call that can block; see "When the FUSE process ends" in
+ * docs/reference/corner-cases.md.
  *
  * Invariant: nothing is written after the descriptor is closed, since its number may be reused.
  */

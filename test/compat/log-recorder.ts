@@ -22,6 +22,7 @@ let machines = new Set<Machine>();
 const { applyEntry } = Machine.prototype;
 Machine.prototype.applyEntry = function (entry) {
   machines.add(this);
+  this.isChecked = false;
   return applyEntry.call(this, entry);
 };
 

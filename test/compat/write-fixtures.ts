@@ -71,7 +71,7 @@ await writeBackup(join(fixtures, "small.weirbackup"), backupItems());
 await writeJournals(join(fixtures, "journal"));
 await writeDirectories(fixtures);
 
-const mocha = ["--require", "./test/compat/log-recorder.ts", "--reporter", "min", "--recursive"];
+const mocha = ["--require", "./test/compat/log-recorder.ts", "--reporter", "dot", "--recursive"];
 const untagged = ["--grep", "\\[(slow|needs)", "--invert"];
 execFileSync("node_modules/.bin/mocha", [...mocha, ...untagged, "test/master/state"], {
   env: { ...process.env, WEIR_PROPERTY_SEED: "1", WEIR_RECORDED_LOGS: join(fixtures, "logs.br") },

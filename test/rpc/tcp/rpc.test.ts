@@ -17,6 +17,7 @@ import {
 } from "../../../src/rpc/tcp/wire.ts";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { eventually } from "../../support/eventually.ts";
+import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 
 const double = method("double", struct({ value: unsigned() }), struct({ value: unsigned() }));
 const refuse = method("refuse", struct({ kind: text }), struct({}));
@@ -59,6 +60,17 @@ describe("RPC", () => {
   afterEach(async () => {
     client.close();
     await server.close();
+  });
+
+  it("refuses a call that needs a newer format, instead of ignoring its new fields", async () => {
+    const callAt = (format: number) =>
+      client.call({ ...double, name: `double@${format}` }, { value: 2 }, { deadlineMs: 5000 });
+    assert.deepEqual(await callAt(formatVersion), { value: 4 });
+    await assert.rejects(callAt(formatVersion + 1), {
+      code: "NotSupported",
+      outcome: "notApplied",
+      message: /^Cannot call "double": .* has no format version \d+\. Hint: upgrade/,
+    });
   });
 
   it("serves single and concurrent calls", async () => {

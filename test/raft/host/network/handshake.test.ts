@@ -2,10 +2,13 @@ import assert from "node:assert/strict";
 import {
   answerHello,
   type Hello,
+  hello,
   type Identity,
   type Roster,
+  versionRefusal,
 } from "../../../../src/raft/host/network/handshake.ts";
 import { thisBuild } from "../../../../src/lib/package.ts";
+import { encode } from "../../../../src/lib/codec/schema.ts";
 
 const self: Identity = {
   name: "master-1",
@@ -98,5 +101,35 @@ describe("raft handshake", () => {
     } as const;
     assert.equal(refusal(early, empty).permanent, false);
     assert.equal(refusal({ to: "master-7" }).permanent, false);
+  });
+});
+
+describe("the versions in a handshake", () => {
+  const own = thisBuild.newestFormat;
+  /** The caller's range is relative to this build's format. */
+  const answer = (range: [number, number], theirs?: number, ours?: number) => {
+    const build = { oldestFormat: own + range[0], newestFormat: own + range[1], release: "9" };
+    const greeting = encode(hello, { ...caller, build, clusterVersion: theirs });
+    const reply = versionRefusal(greeting, self, ours)?.reply;
+    return reply === undefined ? "accepted" : reply.permanent ? "exit" : "retry";
+  };
+
+  it("let two releases work together while both support the cluster version", () => {
+    assert.equal(answer([0, 1], own, own), "accepted");
+    assert.equal(answer([0, 1], undefined, own), "accepted");
+    assert.equal(answer([-1, 0], own - 1, own), "accepted");
+  });
+
+  it("stop a caller that lacks the cluster version, even if it has not learned of it", () => {
+    assert.equal(answer([-1, -1], own - 1, own), "exit");
+    assert.equal(answer([1, 2], undefined, own), "exit");
+  });
+
+  it("do not stop a caller whose peer is the one that is too old", () => {
+    assert.equal(answer([0, 1], own + 1, own), "retry");
+  });
+
+  it("keep a new cluster from forming with two formats", () => {
+    assert.deepEqual([answer([-1, 0]), answer([0, 1])], ["accepted", "retry"]);
   });
 });

@@ -1,0 +1,97 @@
+/** Tests that a schema with additions works with the schema of the release before. */
+import assert from "node:assert/strict";
+import fc from "fast-check";
+import {
+  fieldSince,
+  formatNeededBy,
+  variantSince,
+  wordsSince,
+} from "../../../src/lib/codec/additions.ts";
+import { Reader } from "../../../src/lib/codec/msgpack.ts";
+import {
+  appended,
+  boolean,
+  bytes,
+  decode,
+  encode,
+  type Infer,
+  list,
+  pair,
+  signed,
+  struct,
+  text,
+  union,
+  unsigned,
+  word,
+} from "../../../src/lib/codec/schema.ts";
+import { returning } from "../../../src/rpc/protocol/command-result.ts";
+
+const colour = word("red", "green");
+const older = struct({
+  rows: list(struct({ id: unsigned(), note: appended(text) })),
+  action: union({ paint: { colour } }),
+});
+const extra = struct({ size: signed, isSet: boolean, data: bytes, names: list(pair(text, text)) });
+const newer = struct({
+  rows: list(struct({ id: unsigned(), note: appended(text), extra: fieldSince(7, extra) })),
+  action: union({
+    wipe: returning(["count"], variantSince(8, {})),
+    paint: { colour: wordsSince(9, wordsSince(6, colour, "blue"), "pink") },
+  }),
+});
+
+const plain = {
+  rows: [{ id: 1 }, { id: 2, note: "ascii" }],
+  action: { kind: "paint", colour: "red" },
+} as const;
+const anyExtra = fc.record({
+  size: fc.nat(),
+  isSet: fc.boolean(),
+  data: fc.uint8Array({ maxLength: 300 }),
+  names: fc.array(fc.tuple(fc.string({ maxLength: 40 }), fc.string()), { maxLength: 20 }),
+});
+
+describe("a schema with additions", () => {
+  it("encodes a value that uses none of them as before, on both paths", () => {
+    assert.deepEqual(encode(newer, plain), encode(older, plain));
+    assert.deepEqual(newer.toWire(plain), older.toWire(plain));
+    assert.deepEqual(older.toWire(plain), [
+      [[1], [2, "ascii"]],
+      ["paint", ["red"]],
+    ]);
+  });
+
+  it("is read by the older schema without its new fields, on the fast path", () => {
+    const expected = decode(older, encode(older, plain), "plain");
+    fc.assert(
+      fc.property(anyExtra, (value) => {
+        const rows = plain.rows.map((row) => ({ ...row, extra: value }));
+        const reader = new Reader();
+        // The first two bytes are the envelope of `encode`.
+        reader.begin(encode(newer, { ...plain, rows }), 2);
+        assert.deepEqual(older.read(reader), expected);
+        assert.ok(reader.isAtEnd);
+      }),
+    );
+  });
+
+  it("is not read by the older schema if it is cut short in a new field", () => {
+    const last = struct({ id: unsigned(), extra: fieldSince(7, extra) });
+    const whole = encode(last, { id: 1, extra: fc.sample(anyExtra, 1)[0]! });
+    for (let length = 0; length < whole.length; length++) {
+      const read = () => decode(struct({ id: unsigned() }), whole.subarray(0, length), "cut");
+      assert.throws(read, { code: "ProtocolError" });
+    }
+  });
+
+  it("tells the newest format that a value needs", () => {
+    const needs = (changes: Partial<Infer<typeof newer>>) =>
+      formatNeededBy(newer, { ...plain, ...changes });
+    const rows = [{ id: 1 }, { id: 2, extra: fc.sample(anyExtra, 1)[0]! }];
+    assert.equal(needs({}), 0);
+    assert.equal(needs({ action: { kind: "paint", colour: "blue" } }), 6);
+    assert.equal(needs({ rows }), 7);
+    assert.equal(needs({ rows, action: { kind: "wipe" } }), 8);
+    assert.equal(needs({ action: { kind: "paint", colour: "pink" } }), 9);
+  });
+});

@@ -27,22 +27,13 @@ export const systemClock: Clock = {
 export const systemRandom: Random = { below: (limit) => Math.floor(Math.random() * limit) };
 
 /** Resolves after `delayMs`, or rejects with the signal's reason when it is aborted first. */
-export function sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
-  return new Promise((resolve, reject) => {
-    if (signal?.aborted) {
-      reject(signal.reason as Error);
-      return;
-    }
-    const onAbort = () => {
-      clearTimeout(timer);
-      reject(signal!.reason as Error);
-    };
-    const timer = setTimeout(() => {
-      signal?.removeEventListener("abort", onAbort);
-      resolve();
-    }, delayMs);
-    signal?.addEventListener("abort", onAbort, { once: true });
-  });
+export async function sleep(
+  delayMs: number,
+  signal?: AbortSignal,
+  clock = systemClock,
+): Promise<void> {
+  await sleepOn(clock, delayMs, signal);
+  signal?.throwIfAborted();
 }
 
 /**
@@ -74,9 +65,9 @@ export function afterUnless(
 }
 
 /** Sleeps on the given clock. Unlike `sleep`, it resolves when `signal` is aborted. */
-export function sleepOn(clock: Clock, delayMs: number, signal: AbortSignal): Promise<void> {
+export function sleepOn(clock: Clock, delayMs: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
-    if (signal.aborted) {
+    if (signal?.aborted) {
       resolve();
       return;
     }
@@ -85,10 +76,10 @@ export function sleepOn(clock: Clock, delayMs: number, signal: AbortSignal): Pro
       resolve();
     };
     const cancel = clock.after(delayMs, () => {
-      signal.removeEventListener("abort", onAbort);
+      signal?.removeEventListener("abort", onAbort);
       resolve();
     });
-    signal.addEventListener("abort", onAbort, { once: true });
+    signal?.addEventListener("abort", onAbort, { once: true });
   });
 }
 

@@ -97,9 +97,13 @@ export function seededRandom(seed: number): Random {
 }
 
 /** Returns the promise's result, or undefined after `delayMs`. It does not cancel the work. */
-export function waitAtMost<T>(delayMs: number, promise: Promise<T>): Promise<T | undefined> {
+export function waitAtMost<T>(
+  delayMs: number,
+  promise: Promise<T>,
+  clock = systemClock,
+): Promise<T | undefined> {
   return new Promise((resolve, reject) => {
-    const timer = setTimeout(resolve, delayMs, undefined);
-    void promise.then(resolve, reject).finally(() => clearTimeout(timer));
+    const cancel = clock.after(delayMs, () => resolve(undefined));
+    void promise.then(resolve, reject).finally(cancel);
   });
 }

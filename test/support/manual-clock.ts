@@ -1,5 +1,5 @@
 /** A clock that a test moves by hand. */
-import type { Clock } from "../../src/lib/clock.ts";
+import { type Clock, sleep } from "../../src/lib/clock.ts";
 
 export class ManualClock implements Clock {
   #nowMs = 1000;
@@ -32,6 +32,17 @@ export class ManualClock implements Clock {
     const due = this.#timers.filter(({ atMs }) => atMs <= this.#nowMs);
     this.#timers = this.#timers.filter(({ atMs }) => atMs > this.#nowMs);
     for (const { callback } of due.sort((a, b) => a.atMs - b.atMs)) callback();
+  }
+
+  /** Advances the time by 10 ms at a time until `work` ends, so that its retries can pause. */
+  async until<T>(work: Promise<T>): Promise<T> {
+    const ended = work.then(
+      () => true,
+      () => true,
+    );
+    // Real timers keep the simulated time from running far ahead of work that also uses them.
+    while (!(await Promise.race([ended, sleep(1)]))) this.advance(10);
+    return work;
   }
 }
 

@@ -19,6 +19,8 @@ export const policies = {
   race: { firstMs: 0, maxMs: 0, attempts: 20 },
   /** Like `race`, where each attempt reads data again or sends requests to a UFS. */
   costlyRace: { firstMs: 0, maxMs: 0, attempts: 5 },
+  /** Resumes an interrupted download from a UFS. Its requests have already backed off. */
+  download: { firstMs: 0, maxMs: 0, attempts: 4 },
   /** Polls state on this machine, which costs almost nothing. */
   localPoll: { firstMs: 5, maxMs: 20 },
   /** Polls with a request, while a caller waits for the result. */
@@ -31,7 +33,7 @@ export const policies = {
   reconnect: { firstMs: 200, maxMs: 200 },
   /** Polls or retries something that takes seconds, or for which nobody waits. */
   slow: { firstMs: 500, maxMs: 500 },
-  /** Starts a process or a job again. */
+  /** Starts a process, a job or a larger step again. */
   restart: { firstMs: 200, maxMs: 5000 },
   /** Background work that may fail for hours. */
   background: { firstMs: 1000, maxMs: 60_000 },

@@ -1,11 +1,9 @@
 /** Retries operations blocked by another session's write lease or by an unfinished truncation. */
-import { backoffMs } from "../lib/backoff.ts";
-import { type Clock, sleep } from "../lib/clock.ts";
+import type { Clock } from "../lib/clock.ts";
 import { hasCode } from "../lib/errors.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
 import { type Outages, OutageWait } from "../rpc/leader-discovery/outages.ts";
-
-const firstPauseMs = 10;
-const longestPauseMs = 200;
 
 export interface RetryLimits {
   readonly clock: Clock;
@@ -23,17 +21,16 @@ export async function retryWhileBusy<T>(
 ): Promise<T> {
   const endMs = clock.monotonicMs() + operationTimeoutMs;
   const wait = new OutageWait(outages);
-  for (let retries = 0; ; retries++) {
-    const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
+  for (let retry: Retry | undefined; ; ) {
     try {
       return await attempt();
     } catch (error) {
+      if (!hasCode(error, "LeaseConflict", "Busy") || error.outcome === "unknown") throw error;
       // A holder that is short of CPU time may take minutes to give up its lease.
-      if (hasCode(error, "LeaseConflict")) wait.extend();
-      const late = clock.monotonicMs() + pauseMs >= endMs && pauseMs >= wait.leftMs;
-      if (!hasCode(error, "LeaseConflict", "Busy") || error.outcome === "unknown" || late)
-        throw error;
+      if (error.code === "LeaseConflict") wait.extend();
+      const timeoutMs = endMs - clock.monotonicMs();
+      retry ??= new Retry(policies.busy, { clock, timeoutMs, extension: wait });
+      if (!(await retry.again())) throw error;
     }
-    await sleep(pauseMs);
   }
 }

@@ -22,6 +22,8 @@ import type {
 import type { Gather } from "../client/read/gather.ts";
 import { hasCode, WeirError, undefinedOn } from "../lib/errors.ts";
 import type { InodeId } from "../lib/ids.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
 import { permission } from "../rpc/inode-rules/access.ts";
 import type { Caller, FileStatus } from "../rpc/protocol/namespace.ts";
 import { deviceOf, nodeKindOf, type BlockCapacity } from "./attributes.ts";
@@ -52,8 +54,6 @@ const emptiesRange = 2 | 16;
 /** Maximum bytes copied by one copy_file_range(2) call, and the chunk size used for copying. */
 const copyBytes = 16 * 1024 * 1024;
 const copyStepBytes = 1024 * 1024;
-/** Maximum attempts to open a file that other clients keep creating and removing. */
-const maxAttempts = 10;
 /** The id -1, which tells chown(2) to keep the current value. */
 const unchangedId = 0xffff_ffff;
 
@@ -207,14 +207,15 @@ export class PosixOperations {
     names: readonly string[],
     use: (inode: InodeId, checks: NameChecks) => Promise<T>,
   ): Promise<T> {
-    for (let attempt = 1; ; attempt++) {
+    for (let retry: Retry | undefined; ; ) {
       const { inode, movedIndex = 0 } = await this.#fileSystem.walk(names);
       // On the last attempt, accept a file that was unlinked after the lookup, as a local disk
       // does.
-      if (attempt === maxAttempts) return use(inode, {});
+      if (retry?.isLast === true) return use(inode, {});
       const missedMove = (index: number) => index > movedIndex;
       const result = await use(inode, { named: true, missedMove }).catch(undefinedOn("NotFound"));
       if (result !== undefined) return result;
+      await (retry ??= new Retry(policies.race)).pause();
     }
   }
 
@@ -250,16 +251,18 @@ export class PosixOperations {
       isTemporary: (flags & temporaryFlags) === temporaryFlags,
       followsTruncation: true,
     };
-    for (let attempt = 1; ; attempt++) {
+    for (let retry: Retry | undefined; ; ) {
       try {
         return this.#enter(await this.#fileSystem.create(parent, name, options));
       } catch (error) {
         const mayOpen = (flags & flagBits.exclusive) === 0 && hasCode(error, "AlreadyExists");
-        if (!mayOpen || attempt === maxAttempts) throw error;
+        retry ??= new Retry(policies.race);
+        if (!mayOpen || !(await retry.again())) throw error;
       }
+      const isFirst = retry.failures === 1;
       try {
         const { inode, kind, movedIndex = 0 } = await this.#fileSystem.lookup(parent, name);
-        const missedMove = (index: number) => attempt === 1 && index > movedIndex;
+        const missedMove = (index: number) => isFirst && index > movedIndex;
         if (kind === "file") return await this.open(inode, flags, { missedMove });
         // The name exists but is not a regular file. ESTALE makes the kernel repeat the lookup, so
         // that it can follow a symlink or reject a directory.

@@ -7,7 +7,7 @@ import { closeSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { processCaller } from "../client/caller.ts";
 import type { FileSystem } from "../client/file-system.ts";
-import { sleep, systemClock } from "../lib/clock.ts";
+import { systemClock } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -36,6 +36,8 @@ import { PosixOperations } from "./operations.ts";
 import { ControlFiles } from "./control-files.ts";
 import { SavedState } from "./saved-state.ts";
 import { type InodeId, rootInodeId } from "../lib/ids.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { pollUntil } from "../lib/retry/retry.ts";
 
 /** How long a stopping mount waits for the kernel to release open files. */
 const drainMs = 2000;
@@ -157,9 +159,8 @@ export async function startFuse(
           await unmount(mountPoint, { lazy: true });
         });
       }
-      for (let waitedMs = 0; operations.openHandles > 0 && waitedMs < drainMs; waitedMs += 20) {
-        await sleep(20);
-      }
+      const isIdle = () => operations.openHandles === 0;
+      await pollUntil(policies.localPoll, { timeoutMs: drainMs }, isIdle);
       connection?.disconnect();
       const failures = await operations.releaseAll();
       for (const failure of failures) {

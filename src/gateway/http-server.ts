@@ -4,10 +4,11 @@ import * as http from "node:http";
 import * as https from "node:https";
 import { isIPv4, type Socket } from "node:net";
 import { createSecureContext, type SecureContextOptions } from "node:tls";
-import { sleep } from "../lib/clock.ts";
 import type { Config } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { pollUntil } from "../lib/retry/retry.ts";
 import type { Credentials } from "../security/tls/credentials.ts";
 
 type Settings = Config["gateway"];
@@ -61,11 +62,10 @@ export class HttpServer {
 
   /** Waits for running requests, and aborts those that outlast `shutdownTimeoutMs`. */
   async close(): Promise<void> {
-    const endMs = performance.now() + this.#settings.shutdownTimeoutMs;
-    while (this.#sockets.size > 0 && performance.now() < endMs) {
+    await pollUntil(policies.localPoll, { timeoutMs: this.#settings.shutdownTimeoutMs }, () => {
       this.server.closeIdleConnections();
-      await sleep(20);
-    }
+      return this.#sockets.size === 0;
+    });
     this.server.close().closeAllConnections();
   }
 }

@@ -1,12 +1,13 @@
 /** Waits for write-back before a worker, or a whole cluster, stops. */
-import { sleep, sleepOn, systemClock } from "../lib/clock.ts";
+import { sleep } from "../lib/clock.ts";
 import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
 import type { DirtyFiles, FlushProgress } from "./protocol/durability.ts";
 import { masterApi } from "./protocol/master-api.ts";
 import type { MasterConnection } from "./leader-discovery/master-connection.ts";
 
-const pollMs = 100;
 const leaderCheckMs = 1000;
 const reportEveryMs = 2000;
 /**
@@ -99,6 +100,7 @@ async function drain(
   let reportedMs = -Infinity;
   let idleMs = 0;
   let operations = Infinity;
+  const retry = new Retry(policies.busy, { signal });
   for (let lastMs = performance.now(); ; ) {
     const progress = await poll();
     if (progress.operations === 0) return true;
@@ -114,7 +116,7 @@ async function drain(
       reportedMs = nowMs;
       onProgress(progress);
     }
-    await sleepOn(systemClock, pollMs, signal);
+    await retry.pause();
   }
 }
 
@@ -135,10 +137,11 @@ async function untilStagingDeleted(
 ): Promise<void> {
   let fewest = Infinity;
   let stalledAtMs = Infinity;
+  const retry = new Retry(policies.poll, { signal });
   while (!signal.aborted && performance.now() < Math.min(endMs, stalledAtMs)) {
     const { count } = await obsolete();
     if (count === 0) return;
     if (count < fewest) [fewest, stalledAtMs] = [count, performance.now() + cleanupStallMs];
-    await sleep(250);
+    await retry.pause();
   }
 }

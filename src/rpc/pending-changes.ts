@@ -3,15 +3,18 @@
  * counts as persisted although the UFS may still have it under its old name, so both a persist job
  * and a client that persists a single file end with this wait.
  */
-import { backoffMs } from "../lib/backoff.ts";
-import { type Clock, sleep } from "../lib/clock.ts";
+import type { Clock } from "../lib/clock.ts";
 import type { Infer } from "../lib/codec/schema.ts";
 import { WeirError } from "../lib/errors.ts";
+import { policies, type RetryPolicy } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
 import type { masterApi } from "./protocol/master-api.ts";
 
 export type PendingChanges = Infer<typeof masterApi.pendingChanges.response>;
 
 const failingWaitMs = 30_000;
+/** Each poll makes the leader search its queue, and a large rename can take hours. */
+const polling: RetryPolicy = { ...policies.poll, maxMs: 1000 };
 
 /**
  * @param poll counts the changes up to the operation `lastOp`, or all if that is undefined
@@ -24,7 +27,7 @@ export async function untilChangesPersisted(
 ): Promise<void> {
   let lastOp: number | undefined;
   let progress = { count: Infinity, atMs: 0 };
-  for (let polls = 0; ; polls++) {
+  for (const retry = new Retry(polling, { clock, signal }); ; ) {
     const now = await poll(lastOp);
     if (now.count === 0) return;
     lastOp = now.lastOp;
@@ -34,6 +37,7 @@ export async function untilChangesPersisted(
       const reason = "a rename or another change does not reach the UFS, see `weir writeback ls`";
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`);
     }
-    await sleep(backoffMs(polls, 20, 1000), signal);
+    await retry.pause();
+    signal?.throwIfAborted();
   }
 }

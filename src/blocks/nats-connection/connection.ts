@@ -8,10 +8,12 @@
  *    taken it.
  */
 import { errors, type Msg, type NatsConnection, nuid, type Subscription } from "nats";
-import { backoffMs } from "../../lib/backoff.ts";
-import { sleep, waitAtMost } from "../../lib/clock.ts";
+import { raced } from "../../lib/abort.ts";
+import { waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
 import type { NatsLogin } from "../../security/nats-logins/account.ts";
 import { CreditPool } from "../flow-control/credit.ts";
 import { encodeMessage, type Header, headerReserveBytes } from "../messages.ts";
@@ -59,9 +61,8 @@ export interface Inbox {
 
 const largestChunkBytes = 512 * 1024;
 const maxUnsentBytes = 1024 * 1024;
-const retryMs = 200;
-/** The timeout doubles up to this, because a starved machine may need longer for a handshake. */
-const longestConnectMs = 8000;
+/** The timeout doubles, because a starved machine may need longer for a handshake. */
+const connectTimeouts: RetryPolicy = { firstMs: connectTimeoutMs, maxMs: 8000 };
 /**
  * After this many attempts in a row have timed out, callers no longer wait for the next one. One is
  * not enough, because this process may have been too busy for the handshake.
@@ -205,10 +206,8 @@ export class BlockConnection {
    */
   async subscribed(waitMs: number): Promise<void> {
     await this.ready(waitMs);
-    await Promise.race([
-      this.#nats?.flush().catch(() => undefined),
-      sleep(waitMs, this.#closing.signal).catch(() => undefined),
-    ]);
+    const flushed = raced(Promise.resolve(this.#nats?.flush()), this.#closing.signal);
+    await waitAtMost(waitMs, flushed).catch(() => undefined);
   }
 
   /**
@@ -325,7 +324,7 @@ export class BlockConnection {
     // Flush the last messages, but do not wait long for a dead server.
     const nats = this.#nats;
     if (nats !== undefined) {
-      await Promise.race([nats.flush().catch(() => undefined), sleep(500)]);
+      await waitAtMost(500, nats.flush()).catch(() => undefined);
       await nats.close();
     }
     await waitAtMost(connectTimeoutMs, this.#loop);
@@ -351,7 +350,7 @@ export class BlockConnection {
       const hadLogin = this.#login !== undefined;
       const startMs = performance.now();
       try {
-        const timeoutMs = backoffMs(this.#timeouts, connectTimeoutMs, longestConnectMs);
+        const timeoutMs = backoffMs(connectTimeouts, this.#timeouts);
         const nats = await this.#connect(timeoutMs);
         if (signal.aborted) {
           await nats.close();
@@ -403,7 +402,7 @@ export class BlockConnection {
       this.#endPause = resolve;
       // Callers do not wait for a silent server, so its return must be noticed without them.
       if (this.#options.staysConnected === true || this.#timeouts > 0)
-        timer = setTimeout(resolve, retryMs);
+        timer = setTimeout(resolve, policies.reconnect.firstMs);
     });
     clearTimeout(timer);
   }

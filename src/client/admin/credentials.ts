@@ -5,6 +5,8 @@
 import pMap from "p-map";
 import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Revocation } from "../../rpc/protocol/revocations.ts";
 import type { WeirClient } from "../client.ts";
@@ -16,8 +18,7 @@ type Report = ListedProcess & { readonly found?: ProcessCredentials; readonly er
 
 const limits = { deadlineMs: 120_000, idempotent: true };
 /** Servers need about a second to follow a step and to reload NATS. */
-const settleAttempts = 8;
-const settlePauseMs = 500;
+const settling: RetryPolicy = { ...policies.slow, attempts: 8 };
 /** Lets requests finish whose block tokens were signed just before the new secret became active. */
 const overlapMs = 3000;
 
@@ -116,13 +117,12 @@ export async function retireOldSecrets(
 
   type Check = (found: ProcessCredentials) => string | false;
   const settle = async (check: Check, skipsDown: boolean) => {
-    for (let attempt = 1; ; attempt++) {
+    for (const retry = new Retry(settling); ; ) {
       const problems = (await survey(admin, isServer)).flatMap(({ id, found, error }) => {
         const problem = found ? check(found) : !skipsDown && `cannot be checked (${error!})`;
         return problem === false ? [] : [`${id} ${problem}`];
       });
-      if (problems.length === 0 || attempt === settleAttempts) return problems;
-      await sleep(settlePauseMs);
+      if (problems.length === 0 || !(await retry.again())) return problems;
     }
   };
   const ensure = async (check: Check) => {

@@ -1,11 +1,12 @@
 /** Manages write-back operations: namespace changes not yet applied to the UFS. */
-import { sleep } from "../../lib/clock.ts";
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import type { WritebackEntry } from "../../rpc/protocol/master/storage.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { ConflictInfo } from "../../rpc/protocol/conflicts.ts";
 import type { Paths } from "../paths.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { pollUntil } from "../../lib/retry/retry.ts";
 
 const pageLimit = 1000;
 const maxListed = 100_000;
@@ -87,11 +88,8 @@ export class Writeback {
   async revert(path: string): Promise<boolean> {
     const { inode } = await this.#paths.stat(path);
     await this.#paths.execute({ kind: "revert", inode }, `Cannot revert "${path}"`);
-    for (let polls = 0; polls < 50; polls++) {
-      if ((await this.#paths.stat(path)).persistence === "persisted") return true;
-      await sleep(100);
-    }
-    return false;
+    const isReverted = async () => (await this.#paths.stat(path)).persistence === "persisted";
+    return pollUntil(policies.poll, { timeoutMs: 5000 }, isReverted);
   }
 
   /** Requeues failed operations. */

@@ -9,6 +9,8 @@
 import pMap, { pMapIterable } from "p-map";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { quoted } from "../../lib/truncate-text.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { FileHandle } from "../file-system.ts";
 import { openSnapshot } from "../files/whole-files.ts";
@@ -29,8 +31,6 @@ const maxPieceBytes = 1024 * 1024;
 const chunkBytes = 1024 * 1024;
 /** Ordinary reads per window. */
 const readsAtOnce = 16;
-/** How often to start again if a file is replaced before its first byte is delivered. */
-const maxAttempts = 5;
 
 /** An item, with its range if it is fetched ahead, and then with the outcome of that. */
 interface Slot {
@@ -64,10 +64,10 @@ export async function* readFiles(
 /** Reads an item with the ordinary reader, which retries, and waits for outages and recovery. */
 export async function* streamItem(paths: Paths, item: Item): AsyncGenerator<Chunk> {
   const { path, file } = item;
-  for (let attempt = 1; ; attempt++) {
+  for (const retry = new Retry(policies.costlyRace); ; ) {
     let handle: FileHandle | undefined;
     try {
-      const status = file.delivered ?? (attempt === 1 ? file.layout?.status : undefined);
+      const status = file.delivered ?? (retry.failures === 0 ? file.layout?.status : undefined);
       handle = await (status ? openVersion(paths, item, status) : openSnapshot(paths, path, {}));
       const { offset, length } = clamped(item, handle.size);
       handle.expect?.({ offset, length });
@@ -78,7 +78,8 @@ export async function* streamItem(paths: Paths, item: Item): AsyncGenerator<Chun
       }
       return;
     } catch (thrown) {
-      if (mayBeReplaced(thrown) && file.delivered === undefined && attempt < maxAttempts) continue;
+      // Start again if the file was replaced before its first byte was delivered.
+      if (mayBeReplaced(thrown) && file.delivered === undefined && (await retry.again())) continue;
       yield { path, error: toWeirError(thrown, `Cannot read ${quoted(path)}`) };
       return;
     } finally {

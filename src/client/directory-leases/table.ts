@@ -15,6 +15,8 @@
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { type InodeId, indexOfPosition, type Position } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import {
   type DeferralTerms,
   directoryLeaseMs,
@@ -44,7 +46,6 @@ export const promiseSlackMs = 30;
  * suspended.
  */
 const suspendMs = 100;
-const retryMs = 200;
 /** A listing that is used in this last part of its lifetime is reported, to be refreshed ahead. */
 const expiringShare = 1 / 4;
 /** Minimum time between two such reports. */
@@ -450,13 +451,14 @@ export class LeaseTable {
     this.#isSending = true;
     // Yield first, so that leases released at the same moment are sent in one batch.
     await sleepOn(clock, 0, signal);
+    const retry = new Retry(policies.reconnect, { clock, signal });
     while (this.#unsent.length > 0 && !signal.aborted) {
       const batch = this.#unsent.slice(0, maxLeaseBatch);
       try {
         await release(batch);
         this.#unsent.splice(0, batch.length);
       } catch {
-        await sleepOn(clock, retryMs, signal);
+        await retry.pause();
       }
     }
     this.#isSending = false;

@@ -1,10 +1,10 @@
 /** Runs an operation on a path whose parent directories may be missing or removed concurrently. */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { type RelativePath, splitPath } from "../path-names.ts";
 import type { Paths } from "../paths.ts";
-
-const maxAttempts = 20;
 
 /**
  * Calls `work` with the deepest existing ancestor of `path` and the remaining names. Symbolic links
@@ -21,7 +21,8 @@ export async function withDeepestAncestor<T>(
   const names = splitPath(path);
   const minDepth = splitPath(beneath).length;
   let deniedIn: InodeId | undefined;
-  for (let depth = names.length - 1, attempt = 1; ; ) {
+  const retry = new Retry(policies.race);
+  for (let depth = names.length - 1; ; ) {
     const above = `/${names.slice(0, depth).join("/")}`;
     const found = await paths.resolve(above, { noSymlinks: true }).catch((error: unknown) => {
       if (depth > minDepth && hasCode(error, "NotFound", "NotDirectory")) return undefined;
@@ -47,7 +48,7 @@ export async function withDeepestAncestor<T>(
         if (parent === deniedIn) throw error;
         deniedIn = parent;
       }
-      if (attempt++ === maxAttempts) {
+      if (!(await retry.again())) {
         const message = `Cannot write "${path}": its parent directories keep being removed or replaced`;
         throw new WeirError("Busy", message, { cause: error });
       }

@@ -12,9 +12,9 @@ import { withDeepestAncestor } from "./deepest-ancestor.ts";
 import { flushDurably } from "./file-streams.ts";
 import { type JoinedParts, joinParts } from "./join-parts.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
-/** Maximum number of attempts when other clients keep replacing the file. */
-const maxAttempts = 20;
 /** Quotas are checked during an upload only after it has grown beyond this size. */
 const uncheckedBytes = 8 * 1024 * 1024;
 
@@ -81,7 +81,7 @@ export async function replaceFile(
         : await writeChunks(paths, handle, source, { path, target });
     const { version } = file;
     const completes = joined && { upload: joined.upload, version, result: joined.result(file) };
-    for (let attempt = 1; ; attempt++) {
+    for (const retry = new Retry(policies.race); ; ) {
       const observed = await observe();
       const expected = await check();
       try {
@@ -105,7 +105,7 @@ export async function replaceFile(
         // Prefer the precondition's own error, if the winner's version fails it.
         if (isConditional && hasCode(error, "Conflict")) await observe().then(check);
         if (!hasCode(error, "VersionConflict")) throw error;
-        if (attempt === maxAttempts)
+        if (!(await retry.again()))
           throw new WeirError("Busy", `Cannot write "${path}": it keeps changing`);
       }
     }
@@ -251,12 +251,12 @@ export async function openSnapshot(
 ): Promise<FileHandle> {
   const request = { follow: true, asObject: true, forReading: true, withLayout: lazy !== true };
   let file = await paths.resolve(path, { ...request, willRead });
-  for (let attempt = 1; ; attempt++) {
+  for (const retry = new Retry(policies.race); ; ) {
     try {
       const options = { read: true, write: false, snapshot: true, resolved: { ...file, lazy } };
       return await paths.inodes.open(file.status.inode, options);
     } catch (error) {
-      if (!hasCode(error, "NotFound", "Lost") || attempt === maxAttempts) throw error;
+      if (!hasCode(error, "NotFound", "Lost") || !(await retry.again())) throw error;
       // The file may have been replaced between the lookup and the open.
       const current = await paths.resolve(path, request);
       if (current.status.inode === file.status.inode) throw error;

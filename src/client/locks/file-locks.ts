@@ -8,9 +8,10 @@
  * 3. A failed release is retried while the session lives; until then its owner gets no new lock.
  * 4. Locks are lost with their session. Handles open at that time fail from then on.
  */
-import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, Position } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { pollUntil, Retry } from "../../lib/retry/retry.ts";
 import {
   endless,
   type FileLock,
@@ -34,8 +35,6 @@ import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
  */
 const pollWithFeedMs = 30_000;
 const pollWithoutFeedMs = 1000;
-const retryMs = 1000;
-const pollMs = 100;
 
 export class FileLocks {
   readonly #options: InodeClientOptions;
@@ -271,12 +270,13 @@ export class FileLocks {
    * Retries in the background until it succeeds or the session ends.
    */
   #rollBack(inode: InodeId, range: OwnRange, wait?: Position): void {
-    const { session } = this.#options;
+    const { session, clock } = this.#options;
     const { unlocking, lockOwners } = this.#shared;
     const key = ownerKey(inode, range);
     const before = unlocking.get(key);
     const again = async (): Promise<void> => {
       await before;
+      const retry = new Retry(policies.slow, { clock });
       while (session.current === range.session) {
         const held = lockOwners.heldIn(inode, range);
         const commands = [
@@ -292,7 +292,7 @@ export class FileLocks {
         } catch (error) {
           if (hasCode(error, "SessionExpired")) return;
         }
-        await sleep(retryMs);
+        await retry.pause();
       }
     };
     const done = again().finally(() => {
@@ -308,15 +308,13 @@ export class FileLocks {
   async #awaitRollback(inode: InodeId, owner: Pick<LockRange, "family" | "owner">): Promise<void> {
     const { unlocking } = this.#shared;
     const { clock, config, masters } = this.#options;
-    const endMs = clock.monotonicMs() + config.client.operationTimeoutMs;
-    const wait = new OutageWait(masters.outages);
-    while (unlocking.has(ownerKey(inode, owner))) {
-      if (clock.monotonicMs() >= endMs && wait.leftMs === 0) {
-        const text = `${locking(inode)}: an earlier lock of the same owner is still being released`;
-        throw new WeirError("DeadlineExceeded", text);
-      }
-      await sleep(pollMs);
-    }
+    const isReleased = () => !unlocking.has(ownerKey(inode, owner));
+    if (isReleased()) return;
+    const extension = new OutageWait(masters.outages);
+    const limits = { clock, timeoutMs: config.client.operationTimeoutMs, extension };
+    if (await pollUntil(policies.localPoll, limits, isReleased)) return;
+    const text = `${locking(inode)}: an earlier lock of the same owner is still being released`;
+    throw new WeirError("DeadlineExceeded", text);
   }
 }
 

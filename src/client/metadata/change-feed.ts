@@ -14,6 +14,8 @@ import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, type Position, rootInodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { idOfTopic, kindOfTopic, type Topic } from "../../rpc/protocol/master/feed.ts";
@@ -57,7 +59,6 @@ const idleIntervalMs = 2000;
 export const idleAfterMs = 10_000;
 /** The shortest interval, at which urgent topics are sent. */
 const urgentIntervalMs = 25;
-const retryPauseMs = 200;
 /** Timeout of the first confirmation, which may have to connect. */
 const firstAnswerMs = 3000;
 const returnIntervalMs = 10_000;
@@ -96,6 +97,7 @@ export class ChangeFeed {
   async #follow(): Promise<void> {
     const { masters, watches, listener, clock, logger } = this.#options;
     const { signal } = this.#stop;
+    const retry = new Retry(policies.reconnect, { clock, signal });
     for (let place = 0; !signal.aborted; ) {
       const master = masters[place]!;
       const subscription = (this.#current = new Subscription(master, this.#options));
@@ -109,7 +111,7 @@ export class ChangeFeed {
         listener.onLive(false, subscription.confirmedIndex);
       const returns = await returning;
       place = returns ? 0 : (place + 1) % masters.length;
-      if (!returns) await sleepOn(clock, retryPauseMs, signal);
+      if (!returns) await retry.pause();
     }
   }
 
@@ -187,11 +189,12 @@ class Subscription {
   async #confirmLoop(): Promise<void> {
     const { clock, watches } = this.#options;
     const { signal } = this.over;
+    const retry = new Retry(policies.reconnect, { clock, signal });
     while (!signal.aborted) {
       const limitMs = this.confirmedIndex === undefined ? firstAnswerMs : feedSilenceMs;
       const cancel = clock.after(limitMs, () => this.over.abort());
       try {
-        while (!(await this.#confirm(limitMs))) await sleepOn(clock, retryPauseMs, signal);
+        while (!(await this.#confirm(limitMs))) await retry.pause();
       } finally {
         cancel();
       }

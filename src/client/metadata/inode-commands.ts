@@ -5,6 +5,8 @@
  */
 import { hasCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { type FileStatus, maxNameBytes, type WriteType } from "../../rpc/protocol/namespace.ts";
 import type { AttributeChanges, RenameOptions, NodeOptions, Ownership } from "../file-system.ts";
 import { InodeMetadata } from "./inode-metadata.ts";
@@ -22,9 +24,6 @@ import { type RetryLimits, retryWhileBusy } from "../retry-while-busy.ts";
 import { untilApplied } from "../write/until-persisted.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Done } from "../../rpc/protocol/command-result.ts";
-
-/** Maximum attempts of a rename that the masters reject for exceeding the directory depth limit. */
-const maxRenames = 8;
 
 export interface NewInode
   extends NodeOptions,
@@ -313,7 +312,7 @@ export abstract class InodeCommands extends InodeMetadata {
     const { index, treeOp } = await this.#session.execute(command, operation);
     this.#invalidateName(parent, name, index);
     if (treeOp === undefined) return;
-    const endIndex = await untilRemoved(treeOp, operation, this);
+    const endIndex = await untilRemoved(treeOp, operation, this, this.#limits.clock);
     if (endIndex !== undefined) this.#invalidateName(parent, name, endIndex);
     else if (await this.lookup(parent, name).catch(undefinedOn("NotFound"))) {
       throw new WeirError(
@@ -325,13 +324,15 @@ export abstract class InodeCommands extends InodeMetadata {
 
   async rename(source: PathPlace, target: PathPlace, options: RenameOptions = {}): Promise<void> {
     await this.#publishBeforeRename(source);
-    for (let attempt = 1, mayRetry = true; ; attempt++) {
+    let retry: Retry | undefined;
+    for (let mayRetry = true; ; ) {
       try {
         await this.#renameOnce(source, target, options);
         return;
       } catch (error) {
         const mayBeTooDeep = hasCode(error, "NameTooLong") && target.name.length <= maxNameBytes;
-        if (!mayBeTooDeep || !mayRetry || attempt === maxRenames) throw error;
+        retry ??= new Retry(policies.race);
+        if (!mayBeTooDeep || !mayRetry || !(await retry.again())) throw error;
         const moved = options.exchange === true ? [source, target] : [source];
         // The rename may have hit the directory depth limit only because the masters overestimate
         // the depth of the moved tree. Recompute that estimate. Retry once even if it was right,

@@ -1,14 +1,12 @@
 /** Waits for a tree removal that the masters perform in steps. */
-import { setTimeout as sleep } from "node:timers/promises";
-import { backoffMs } from "../../lib/backoff.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
+import { systemClock } from "../../lib/clock.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { TreeOpInfo } from "../../rpc/protocol/namespace.ts";
 import type { InodeMetadata } from "./inode-metadata.ts";
-
-const firstPauseMs = 5;
-const longestPauseMs = 250;
 
 /**
  * Waits for a recursive removal to finish. Returns a Raft log index at which it is complete, or
@@ -19,9 +17,9 @@ export async function untilRemoved(
   id: TreeOpId,
   operation: string,
   metadata: Pick<InodeMetadata, "read">,
+  clock = systemClock,
 ): Promise<number | undefined> {
-  for (let retries = 0; ; retries++) {
-    const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
+  for (const retry = new Retry(policies.busy, { clock }); ; await retry.pause()) {
     const { treeOps, appliedIndex } = await metadata.read(masterApi.treeOps, {});
     const treeOp = treeOps.find((each) => each.id === id);
     if (treeOp === undefined) return undefined;
@@ -29,7 +27,6 @@ export async function untilRemoved(
       throw new WeirError("Cancelled", `${operation}: it was cancelled`);
     if (treeOp.failed > 0 && treeOp.state === "done") throw remains(treeOp, operation);
     if (treeOp.state === "done") return appliedIndex;
-    await sleep(pauseMs);
   }
 }
 

@@ -10,6 +10,8 @@ import type { Infer } from "../../lib/codec/schema.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Owners } from "../read/owners.ts";
@@ -22,8 +24,8 @@ const batchesAtOnce = 4;
 const transfersAtOnce = 4;
 /** Unread files may fill this fraction of the workers' tiers, so they do not evict each other. */
 const tierShare = 1 / 4;
-const minPauseMs = 5000;
-const maxPauseMs = 60_000;
+/** The leader declines loads while the workers are busy or full, which lasts seconds at least. */
+const declined: RetryPolicy = { ...policies.background, firstMs: 5000 };
 
 export interface SchedulerOptions {
   readonly masters: MasterConnection;
@@ -66,7 +68,7 @@ export class Scheduler {
   readonly transfers = new Slots(transfersAtOnce);
   readonly #options: SchedulerOptions;
   readonly #batches = new Slots(batchesAtOnce);
-  #pauseMs = minPauseMs;
+  readonly #retry = new Retry(declined);
   #pausedUntilMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: SchedulerOptions) {
@@ -127,9 +129,8 @@ export class Scheduler {
       else file.isMiss = true;
     }
     if (response.isDeclined && this.mayLoad) {
-      this.#pausedUntilMs = clock.monotonicMs() + this.#pauseMs;
-      this.#pauseMs = Math.min(2 * this.#pauseMs, maxPauseMs);
-    } else if (this.mayLoad && response.loaded.length > 0) this.#pauseMs = minPauseMs;
+      this.#pausedUntilMs = clock.monotonicMs() + this.#retry.nextPauseMs();
+    } else if (this.mayLoad && response.loaded.length > 0) this.#retry.reset();
     return response;
   }
 

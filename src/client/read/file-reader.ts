@@ -10,12 +10,13 @@
  *    read yet.
  */
 import pMap from "p-map";
-import { backoffMs } from "../../lib/backoff.ts";
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { sourceOf } from "../../blocks/read/layout-reader.ts";
-import { type Clock, sleep } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { maxPassthroughBytes, minReportedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import {
   type FileLayout,
@@ -218,7 +219,7 @@ export class FileReader {
     const startMs = clock.monotonicMs();
     let endMs = startMs + operationTimeoutMs;
     const wait = new OutageWait(this.#sources.outages);
-    for (let attempt = 0; ; attempt++) {
+    for (let retry: Retry | undefined; ; ) {
       gather?.clear();
       const { version, size } = this.#status;
       const length = Math.max(0, Math.min(target.length, size - offset));
@@ -233,7 +234,7 @@ export class FileReader {
         // A refusal is final only with a fresh layout, which may have another path or token.
         const mayPass =
           isRetryable(error) ||
-          (attempt === 0 && hasCode(error, "PermissionDenied", "UfsRejected"));
+          (retry === undefined && hasCode(error, "PermissionDenied", "UfsRejected"));
         if (!mayPass || this.#closed) throw error;
         if (isSilence(error) || isSilence((error as Error).cause)) wait.extend();
         else await wait.extendIfSilent(this.#dirtyHolders(offset, offset + length));
@@ -242,7 +243,9 @@ export class FileReader {
           const isBusy = hasCode((error as Error).cause, "Busy");
           if (!isBusy || !(await wait.extendIfThrottled())) throw error;
         }
-        if (attempt > 0) await sleep(backoffMs(attempt, 20, 500));
+        // A fresh layout usually suffices, so the first retry needs no pause.
+        await retry?.pause();
+        retry ??= new Retry(policies.transient, { clock });
         const requestedAtMs = clock.monotonicMs();
         await this.#refetchLayout(offset, offset + length, error);
         // Time spent waiting for recovery does not count toward the read timeout.

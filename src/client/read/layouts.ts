@@ -8,6 +8,8 @@ import type { Infer } from "../../lib/codec/schema.ts";
 import { type Lru, lru } from "../../lib/collections/lru.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import {
@@ -23,11 +25,6 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 
 const maxFiles = 10_000;
-/**
- * Fetching a layout page by page starts over if the file changes. After this many restarts, the
- * layout is fetched in a single request instead.
- */
-const maxRestarts = 5;
 
 /**
  * How long the first layout request waits for a lost file. It is short, so that the reader soon
@@ -298,8 +295,7 @@ export async function inPages(
   { offset, length }: { readonly offset: number; readonly length: number },
   ask: (page: Page) => Promise<FileLayout>,
 ): Promise<FileLayout> {
-  for (let restarts = 0; ; restarts++) {
-    const max = restarts < maxRestarts ? layoutPageExtents : undefined;
+  for (let retry: Retry | undefined, max: number | undefined = layoutPageExtents; ; ) {
     const first = await ask({ offset, length, max });
     const segments = [...first.segments];
     const tokens = first.tokens?.slice();
@@ -313,6 +309,9 @@ export async function inPages(
     // such moves, so use its value from the first page: the layout is then recognized as outdated.
     const status = { ...last.status, placement: first.status.placement };
     if (isSame(first, last)) return { ...last, status, segments, ...(tokens && { tokens }) };
+    // The file has changed, so start over. If it keeps changing, fetch the layout in one request.
+    retry ??= new Retry(policies.costlyRace);
+    if (!(await retry.again())) max = undefined;
   }
 }
 

@@ -8,10 +8,12 @@
  * 2. `acknowledgedBelow` is the lowest sequence number that still awaits a response.
  * 3. Leases acquired under a session are void once `current` changes.
  */
-import { type Clock, sleep } from "../../lib/clock.ts";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { hasCode, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import { type InodeId, indexOfPosition, type Position, type SessionId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry, withRetries } from "../../lib/retry/retry.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import { type CommandResult, type Done, unwrap } from "../../rpc/protocol/command-result.ts";
 import type { LeaseGrant } from "../../rpc/protocol/directory-leases.ts";
@@ -36,9 +38,6 @@ const maxOutstanding = 2048;
 const sequencesPerProcess = 2 ** 38;
 
 const patientTimeoutMs = 24 * 3600_000;
-/** Pause before repeating a request that has to wait for a conditional write. */
-const reservedPauseMs = 50;
-const patientRetryMs = 200;
 
 /** The information that another process needs to take over a session. */
 export interface SessionTicket {
@@ -197,7 +196,7 @@ export class Session {
     const endMs = this.#clock.monotonicMs() + (isPatient ? patientTimeoutMs : this.#timeoutMs);
     const wait = new OutageWait(this.#options.masters.outages);
     const leftMs = () => Math.max(endMs - this.#clock.monotonicMs(), wait.leftMs);
-    for (;;) {
+    for (let retry: Retry | undefined; ; ) {
       const open = await (isPatient ? this.#usableBy(endMs) : this.#usable());
       if (options.session !== undefined && options.session !== open.id)
         throw expired(options.session);
@@ -208,9 +207,11 @@ export class Session {
           leftMs,
           wait,
         });
-        const isLate = leftMs() <= 2 * reservedPauseMs;
-        if (isLate || !meetsReservation(commands, sent.results)) return sent;
-        await sleep(reservedPauseMs);
+        if (!meetsReservation(commands, sent.results)) return sent;
+        // The request has to wait for a conditional write.
+        const pauseMs = (retry ??= new Retry(policies.poll)).nextPauseMs();
+        if (leftMs() <= 2 * pauseMs) return sent;
+        await sleepOn(this.#clock, pauseMs);
       } catch (error) {
         if (!hasCode(error, "SessionExpired")) throw error;
         this.#expire(open);
@@ -350,16 +351,12 @@ export class Session {
     }
   }
 
-  async #usableBy(endMs: number): Promise<OpenSession> {
-    for (;;) {
-      try {
-        return await this.#usable();
-      } catch (error) {
-        const isOutage = hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy");
-        if (!isOutage || this.#shared.closed || this.#clock.monotonicMs() >= endMs) throw error;
-        await sleep(patientRetryMs);
-      }
-    }
+  #usableBy(endMs: number): Promise<OpenSession> {
+    const retryIf = (error: unknown) =>
+      hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy") &&
+      !this.#shared.closed;
+    const options = { clock: this.#clock, timeoutMs: endMs - this.#clock.monotonicMs(), retryIf };
+    return withRetries(policies.reconnect, options, () => this.#usable());
   }
 
   #start(): Promise<OpenSession> {

@@ -15,6 +15,8 @@ import type { Logger } from "../../lib/logger.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import { rootOfMountNamespace } from "../../lib/os/mount-namespace.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { TrustHistory } from "../../security/tier-trust.ts";
 import type { Workers } from "../workers.ts";
 import { ContainerTier } from "./container-tier.ts";
@@ -28,7 +30,7 @@ export const refusalMs = 1000;
  * Delay before checking again a worker whose tier directories this process could not access. It
  * doubles with each such answer, because a client may read from hundreds of remote workers.
  */
-const foreignMs = { first: 30_000, max: 3_600_000 };
+const foreign: RetryPolicy = { firstMs: 30_000, maxMs: 3_600_000 };
 /** Maximum lease renewal interval. Renewals also detect a lost worker. */
 const renewEveryMs = 2000;
 /** The statfs(2) f_type of tmpfs. Reads from it never block, so they are synchronous. */
@@ -78,8 +80,8 @@ export class ColocatedWorker {
 interface Proof {
   readonly proof: Promise<ColocatedWorker | undefined>;
   untilMs: number;
-  /** The delay that follows if this proof fails. */
-  retryMs: number;
+  /** Yields the delay that follows if this proof fails. */
+  readonly retry: Retry;
   /**
    * The connection on which the worker accepted this client as co-located. After a reconnect the
    * check must be repeated.
@@ -139,19 +141,19 @@ export class ColocatedWorkers {
     const isLost = known?.link !== undefined && known.link !== connection.link;
     if (known !== undefined && !isLost && clock.monotonicMs() < known.untilMs) return known.proof;
     if (isLost) this.#options.onLost(connection);
+    const retry = known?.retry ?? new Retry(foreign);
     const proof = this.#proveAt(connection).catch((error: unknown) => {
-      state.retryMs = foreignMs.first;
+      retry.reset();
       logger.debug({ worker: id, error: String(error) }, "short-circuit access is unavailable");
       return undefined;
     });
-    const retryMs = known?.retryMs ?? foreignMs.first;
-    const state: Proof = { proof, untilMs: Infinity, retryMs, link: undefined, host };
+    const state: Proof = { proof, untilMs: Infinity, retry, link: undefined, host };
     this.#proofs.set(address, state);
     void proof.then((shared) => {
       if (shared !== undefined) state.link = connection.link;
       if (state.link !== undefined) this.#everProven.add(id);
-      else state.untilMs = clock.monotonicMs() + state.retryMs;
-      state.retryMs = shared ? foreignMs.first : Math.min(2 * state.retryMs, foreignMs.max);
+      else state.untilMs = clock.monotonicMs() + retry.nextPauseMs();
+      if (shared !== undefined) retry.reset();
     });
     return proof;
   }
@@ -203,7 +205,7 @@ export class ColocatedWorkers {
     this.#proofs.set(connection.address, {
       proof: Promise.resolve(undefined),
       untilMs: this.#options.clock.monotonicMs() + refusalMs,
-      retryMs: foreignMs.first,
+      retry: new Retry(foreign),
       link: undefined,
     });
     this.#options.onLost(connection);

@@ -9,12 +9,13 @@
  * 3. Data on workers is discarded only if its commit is certain never to be applied.
  */
 import { assert } from "../../lib/assert.ts";
-import { backoffMs } from "../../lib/backoff.ts";
 import { type BlockFileWriter, writeChunks } from "../../blocks/types.ts";
-import { sleep } from "../../lib/clock.ts";
+import { sleepOn } from "../../lib/clock.ts";
 import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { extentsOf, type Piece } from "./pending-extents.ts";
 import type { WholeContent } from "./block-file-opener.ts";
@@ -26,10 +27,6 @@ import { SpaceWait } from "./space-wait.ts";
 import { NeverReached } from "../../blocks/nats-connection/pool.ts";
 import { isSilence, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
-/**
- * Polling interval while waiting for another worker, for a write that requires all its replicas.
- */
-const othersPauseMs = 200;
 /**
  * How often in a row the data is resent to a worker that drops out of the chain but responds. Each
  * thread of the largest default pool may crash once before the main thread takes over.
@@ -82,6 +79,9 @@ interface Flush {
   /** Whether this is the last commit to the block file. */
   readonly isLast: boolean;
 }
+
+/** Each attempt sends all uncommitted data again, so the pause grows longer than usual. */
+const chainFailure: RetryPolicy = { ...policies.transient, maxMs: 1000 };
 
 /** The number of failed attempts at a step, and the time that is left for further ones. */
 interface Retry {
@@ -342,7 +342,7 @@ export class BlockFileUpload {
           return;
         }
         if (clock.monotonicMs() >= endMs) break;
-        await sleep(othersPauseMs);
+        await sleepOn(clock, policies.reconnect.firstMs);
       }
     }
     const reason = `only ${writer.workers.length} of ${required} required replicas were written`;
@@ -554,7 +554,7 @@ export class BlockFileUpload {
       { inode: this.#inode, error: failure.message },
       "replication chain failed; retrying with another one",
     );
-    await sleep(backoffMs(attempt, 20, 1000));
+    await sleepOn(clock, backoffMs(chainFailure, attempt));
     // If the block file was never opened, no data exists under its write id, so the retry can reuse
     // the id. A rejected block token is the exception: a new write id comes with a new token.
     if (old === undefined && !this.#isWriteIdSpent && failure.code !== "Unauthenticated") return;

@@ -6,10 +6,11 @@
  * are closed. Older handles are ignored. Otherwise a daemon that keeps its log open would block
  * write-back after logrotate truncates the log.
  */
-import { sleep } from "../../lib/clock.ts";
 import { addCount } from "../../lib/collections/counts.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Changed } from "./lease.ts";
@@ -17,8 +18,6 @@ import type { WriteTargets } from "./targets.ts";
 
 export type DraftKind = NonNullable<FileStatus["draft"]>;
 export type DraftOutcome = Extract<ClientCommand, { kind: "endDraft" }>["outcome"];
-
-const retryMs = 1000;
 
 export class Draft {
   /** One object for each open handle that must close before the file counts as fully written. */
@@ -158,7 +157,8 @@ async function retry(
   id: SessionId,
   send: () => Promise<unknown>,
 ): Promise<void> {
-  do await sleep(retryMs);
+  const pauses = new Retry(policies.slow);
+  do await pauses.pause();
   while (session.current === id && (await send().then(() => false, isTransient)));
 }
 

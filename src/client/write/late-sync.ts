@@ -3,9 +3,11 @@
  * Active writers sync their own data.
  */
 import type { BlockFileId } from "../../blocks/types.ts";
-import { type Clock, sleep } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { DirtyBlockFile, Layouts } from "../read/layouts.ts";
@@ -16,20 +18,13 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 
 /** Block files per RPC. */
 const pageLength = 1000;
-/**
- * Maximum number of failed sync attempts. Without it, concurrent writes could force endless
- * retries.
- */
-const maxRounds = 5;
-/** Delay before retrying workers that could not be reached. */
-const retryPauseMs = 200;
 
 type DirtyBlockFiles = ReadonlyMap<WriteId, DirtyBlockFile>;
 
 interface SyncParts {
   readonly layouts: Pick<Layouts, "dirtyBlockFiles">;
   readonly workers: Workers;
-  readonly clock: Pick<Clock, "monotonicMs">;
+  readonly clock: Clock;
   readonly operationTimeoutMs: number;
   readonly outages?: Outages | undefined;
 }
@@ -51,13 +46,16 @@ interface Round {
  * @throws WeirError `Unavailable` if no worker could sync some part of the file
  */
 export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<number> {
-  const endMs = parts.clock.monotonicMs() + parts.operationTimeoutMs;
+  const { clock, operationTimeoutMs: timeoutMs } = parts;
   const wait = new OutageWait(parts.outages);
+  const reconnects = new Retry(policies.reconnect, { clock, timeoutMs, extension: wait });
+  // Without a limit, concurrent writes could force endless retries.
+  const rounds = new Retry(policies.costlyRace);
   let failed: DirtyBlockFiles = new Map();
-  for (let round = 0; ; ) {
+  for (let mayRetry = true; ; ) {
     const { status, blockFiles } = await parts.layouts.dirtyBlockFiles(inode);
     if (blockFiles.size === 0) return status.version;
-    if (round === maxRounds || isHopeless(blockFiles, failed)) {
+    if (!mayRetry || isHopeless(blockFiles, failed)) {
       const reason = "some of its data could not be written to disk on any worker";
       throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
     }
@@ -68,13 +66,13 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
     const left = [...blockFiles].filter(([writeId]) => !synced.has(writeId));
     if (left.length === 0) return status.version;
     await wait.extendIfSilent(left.flatMap(([, { holders }]) => [...holders]));
-    const hasTime = parts.clock.monotonicMs() < endMs || wait.leftMs > 0;
+    const hasTime = !reconnects.isLate;
     const mayComeBack = ({ holders }: DirtyBlockFile) =>
       hasTime && [...holders].some((each) => unreachable.has(each));
     failed = new Map(left.filter(([, blockFile]) => !mayComeBack(blockFile)));
-    if (failed.size > 0) round++;
+    if (failed.size > 0) mayRetry = await rounds.again();
     if (failed.size === left.length) continue;
-    await sleep(retryPauseMs);
+    await reconnects.pause();
     // Refresh the worker list before retrying, because a restarted worker may have a new address.
     await parts.workers.refresh().catch(() => undefined);
   }

@@ -1,8 +1,8 @@
 /** Back-pressure: how long a writer waits for workers that are full. */
-import { backoffMs } from "../../lib/backoff.ts";
-import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { WriteTargets } from "./targets.ts";
 
 /**
@@ -10,8 +10,8 @@ import type { WriteTargets } from "./targets.ts";
  * view of the workers may be out of date.
  */
 const minWaitMs = 5000;
-const firstPauseMs = 100;
-const maxPauseMs = 800;
+/** If competing writers retried together, they would split the freed space and none get enough. */
+const fullTiers: RetryPolicy = { firstMs: 150, maxMs: 1200, hasJitter: true };
 
 /**
  * Spaces out the retries of an upload while workers are full, for as long as space is being freed.
@@ -19,7 +19,7 @@ const maxPauseMs = 800;
 export class SpaceWait {
   readonly #inode: InodeId;
   readonly #targets: WriteTargets;
-  #pauses = 0;
+  readonly #retry: Retry;
   /**
    * When the leader last reported that space is being freed. `#possibleAtMs` is the same, but also
    * counts reports that space might be freed.
@@ -30,6 +30,7 @@ export class SpaceWait {
   constructor(inode: InodeId, targets: WriteTargets) {
     this.#inode = inode;
     this.#targets = targets;
+    this.#retry = new Retry(fullTiers, { clock: targets.clock });
   }
 
   /** Whether the wait has lasted long enough for the leader to know that workers are full. */
@@ -53,8 +54,6 @@ export class SpaceWait {
       const message = `Cannot write inode ${this.#inode}: the tiers are full, and ${reason}`;
       throw new WeirError("NoSpace", message, { cause });
     }
-    // Randomize the pause. If competing writers retried together, they would split the freed space
-    // and none would get enough.
-    await sleep((0.5 + Math.random()) * backoffMs(this.#pauses++, firstPauseMs, maxPauseMs));
+    await this.#retry.pause();
   }
 }

@@ -1,18 +1,17 @@
 /** Waits for write-back of a file to the UFS. */
-import { backoffMs } from "../../lib/backoff.ts";
 import { endWait, startWait } from "../../lib/waits.ts";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { ageText } from "../../lib/units.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus, WriteType } from "../../rpc/protocol/namespace.ts";
 import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 
-const firstPauseMs = 20;
-const longestPauseMs = 250;
 /** Write-back below this throughput counts as stalled. */
 export const slowestBytesPerMs = 1000;
 
@@ -42,12 +41,11 @@ export async function untilPersisted(
   },
 ): Promise<void> {
   const { clock, attemptTimeoutMs } = options;
-  const never = new AbortController().signal;
   const beganMs = clock.monotonicMs();
   let wait = new OutageWait(options.outages);
   let target = options.version;
-  for (let retries = 0; ; retries++) {
-    const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
+  for (const retry = new Retry(policies.poll); ; ) {
+    const pauseMs = retry.nextPauseMs();
     const now = await options.progress(inode).catch(undefinedOn("NotFound"));
     if (now === undefined || now.status.nlink === 0) return;
     const { status, storedVersion, error, quietMs } = now;
@@ -68,7 +66,7 @@ export async function untilPersisted(
           `${operation}: it is being overwritten; close or fsync it first`,
         );
       }
-      await sleepOn(clock, pauseMs, never);
+      await sleepOn(clock, pauseMs);
       continue;
     }
     // The state "none" means that no write-back is queued. If the file is still at the awaited
@@ -95,7 +93,7 @@ export async function untilPersisted(
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
     const startMs = startWait();
-    await sleepOn(clock, pauseMs, never);
+    await sleepOn(clock, pauseMs);
     endWait(startMs, { server: "worker", ufsMs: pauseMs });
   }
 }
@@ -117,20 +115,17 @@ export async function untilTagged(
   const { clock, defaultWriteType, timeoutMs } = options;
   const waits = (type: WriteType) => type === "CACHE_THROUGH" || type === "THROUGH";
   if (writeType !== undefined && !waits(writeType)) return;
-  const never = new AbortController().signal;
-  const endMs = clock.monotonicMs() + timeoutMs;
   const wait = new OutageWait(options.outages);
   const unknown = { outcome: "unknown" } as const;
-  for (let retries = 0; ; retries++) {
+  for (const retry = new Retry(policies.poll, { clock, timeoutMs }); ; await retry.pause()) {
     const tagging = (await options.progress(inode).catch(undefinedOn("NotFound")))?.tagging;
     if (tagging === undefined || !waits(tagging.writeType ?? defaultWriteType)) return;
     if (tagging.failure !== undefined)
       throw new WeirError("NotSupported", tagging.failure, unknown);
-    if (clock.monotonicMs() >= endMs && (await wait.isUfsWaitOver())) {
+    if (retry.isLate && (await wait.isUfsWaitOver())) {
       const message = `Cannot persist the tags of inode ${inode}: they are still queued`;
       throw new WeirError("DeadlineExceeded", message, unknown);
     }
-    await sleepOn(clock, backoffMs(retries, firstPauseMs, longestPauseMs), never);
   }
 }
 

@@ -1,12 +1,12 @@
 /** Makes unpublished data durable without a disk tier, by spilling it to the UFS. */
-import { type Clock, sleep } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { StagingProgress } from "../../rpc/protocol/durability.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { slowestBytesPerMs } from "./until-persisted.ts";
 import { type Outages, OutageWait } from "../../rpc/leader-discovery/outages.ts";
-
-const pauseMs = 50;
 
 /**
  * Calls `stage` until all the file's data is in staging objects.
@@ -21,13 +21,14 @@ export async function untilStaged(
     timeoutMs,
     outages,
   }: {
-    readonly clock: Pick<Clock, "monotonicMs">;
+    readonly clock: Clock;
     readonly timeoutMs: number;
     readonly outages?: Outages | undefined;
   },
 ): Promise<void> {
   const endMs = clock.monotonicMs() + timeoutMs + size / slowestBytesPerMs;
   const wait = new OutageWait(outages);
+  const retry = new Retry(policies.poll, { clock });
   for (let healthyAtMs = clock.monotonicMs(); ; ) {
     const { isDone, error } = await stage();
     if (isDone) return;
@@ -38,6 +39,6 @@ export async function untilStaged(
       const reason = `neither a disk tier nor the UFS accepted the data (${error ?? "timed out"})`;
       throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
     }
-    await sleep(pauseMs);
+    await retry.pause();
   }
 }

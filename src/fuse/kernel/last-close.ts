@@ -5,6 +5,7 @@
  */
 import { readdir, readFile } from "node:fs/promises";
 import type { InodeId } from "../../lib/ids.ts";
+import { waitAtMost } from "../../lib/clock.ts";
 
 /**
  * Time limit for searching /proc, which breaks a possible deadlock: reading /proc can block on a
@@ -17,15 +18,7 @@ const timeoutMs = 2000;
  * Processes that cannot be inspected count as not having it open.
  */
 export async function isLastClose(pid: number, inode: InodeId): Promise<boolean> {
-  let timer: NodeJS.Timeout | undefined;
-  const timedOut = new Promise<true>((resolve) => {
-    timer = setTimeout(resolve, timeoutMs, true);
-  });
-  try {
-    return !(await Promise.race([isOpenInFamily(pid, inode), timedOut]));
-  } finally {
-    clearTimeout(timer);
-  }
+  return (await waitAtMost(timeoutMs, isOpenInFamily(pid, inode))) === false;
 }
 
 async function isOpenInFamily(pid: number, inode: InodeId): Promise<boolean> {

@@ -4,10 +4,12 @@
  * Invariant: every request that expects a reply gets exactly one, whatever its outcome.
  */
 import type { Loan } from "../../client/file-system.ts";
-import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";
+import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { errnoOf, hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { AccessDetails } from "../../lib/access-log.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { Activity } from "../activity.ts";
 import { errnoFor } from "../failures.ts";
 import { isControlFile } from "../control-files.ts";
@@ -143,16 +145,15 @@ export class KernelServer implements DeviceListener {
     whenIdle?: () => Promise<void>,
   ): Promise<string[]> {
     const { clock } = this.#options;
-    const endMs = clock.monotonicMs() + drainTimeoutMs;
+    const retry = new Retry(policies.localPoll, { clock, timeoutMs: drainTimeoutMs });
     const finish = async (matches: (request: InFlight) => boolean) => {
-      for (;;) {
+      for (retry.reset(); ; ) {
         const slow = [...this.#inFlight.values()].find(matches);
         if (slow === undefined) return;
-        if (clock.monotonicMs() > endMs) {
+        if (!(await retry.again())) {
           const text = `Cannot hand over the mount to a new process: a ${slow.kind} call is still running; try again later`;
           throw new WeirError("Busy", text);
         }
-        await sleep(5);
       }
     };
     const parked: string[] = (this.#parked = []);
@@ -165,7 +166,7 @@ export class KernelServer implements DeviceListener {
       await finish(({ copy }) => copy === undefined);
       // The mount is frozen now, so it must not wait out an outage. The commits go on.
       const idle = Promise.resolve(whenIdle?.()).then(() => true);
-      if ((await waitAtMost(drainTimeoutMs, idle)) === undefined) {
+      if ((await waitAtMost(drainTimeoutMs, idle, clock)) === undefined) {
         const text =
           "Cannot hand over the mount to a new process: writes are not committed yet; try again later";
         throw new WeirError("Busy", text);

@@ -9,9 +9,10 @@
  * 4. Summed counters never decrease.
  */
 import type { Socket } from "node:net";
-import { backoffMs } from "../../lib/backoff.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { runningRelease } from "../../lib/os/threads.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { MetricSamples } from "../../metrics/registry.ts";
 import type { Gateway } from "../context.ts";
 import type { Service } from "../service.ts";
@@ -37,7 +38,7 @@ export class ProcessPool {
   readonly #turns = new WeakMap<Member, number>();
   #accepted = 1;
   #endedSamples: readonly MetricSamples[] = [];
-  #failedStarts = 0;
+  readonly #starts = new Retry({ ...policies.background, firstMs: tickMs });
   #nextStartMs = 0;
   /** Undefined while there are neither children nor connections. */
   #timer: NodeJS.Timeout | undefined;
@@ -143,7 +144,7 @@ export class ProcessPool {
     void child.ended.then((status) => {
       this.#children = this.#children.filter((each) => each !== child);
       this.#endedSamples = withCountersOf(this.#endedSamples, child.samples);
-      if (child.hasServed) this.#failedStarts = 0;
+      if (child.hasServed) this.#starts.reset();
       if (child.isStopping) logger.info({ child: child.pid }, "child process has stopped");
       else this.#onFailure({ child: child.pid, status });
     });
@@ -151,7 +152,7 @@ export class ProcessPool {
 
   #onFailure(fields: object): void {
     this.failures++;
-    this.#nextStartMs = performance.now() + backoffMs(this.#failedStarts++, tickMs, 60_000);
+    this.#nextStartMs = performance.now() + this.#starts.nextPauseMs();
     this.#gateway.logger.error(fields, "child process failed");
   }
 

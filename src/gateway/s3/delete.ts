@@ -3,6 +3,8 @@ import { posix } from "node:path";
 import pMap from "p-map";
 import { z } from "zod";
 import { hasCode } from "../../lib/errors.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { isExpected } from "../http/conditions.ts";
 import { S3Error, toS3Error } from "./errors.ts";
@@ -17,7 +19,6 @@ import type { S3Operation, S3Reply, S3Request } from "./request.ts";
 import { readXml, type XmlDocument } from "./xml.ts";
 import type { Observation } from "../../rpc/protocol/conflicts.ts";
 
-const maxAttempts = 20;
 /** How many keys of a batch are deleted concurrently, which lets them share a Raft log entry. */
 const concurrency = 64;
 /** This header is accepted and ignored: Weir has no Object Lock, so there is nothing to bypass. */
@@ -139,25 +140,27 @@ async function deleteKey(
   if ((object.VersionId || "null") !== "null") {
     throw new S3Error("NotImplemented", "Cannot delete a version: buckets are not versioned");
   }
-  for (let attempt = 1; attempt <= maxAttempts; attempt++) {
+  const retry = new Retry(policies.race);
+  do {
+    const isFirst = retry.failures === 0;
     let observed: Observation | undefined;
     try {
-      const observe = (attempt === 1 ? shared : undefined) ?? batchObserver(request, [object]);
+      const observe = (isFirst ? shared : undefined) ?? batchObserver(request, [object]);
       observed = await observe(object);
       return await deleteCurrent(request, object, observed);
     } catch (error) {
       // Check the preconditions against the version that the UFS turned out to hold.
-      if (attempt === 1 && hasCode(error, "Conflict")) continue;
+      if (isFirst && hasCode(error, "Conflict")) continue;
       // Write-back has moved Weir's file aside, and the observed object is not loaded yet.
       if (observed?.unloaded !== undefined && hasCode(error, "NotFound")) continue;
       // The key is gone, or something that is not an object is in its place.
       if (hasCode(error, "NotFound", "NotDirectory", "IsDirectory", "NotEmpty")) return false;
       // `PermissionDenied` can also mean that the parent directory has just been removed. Retry
       // once to tell the two cases apart.
-      const mayBeRemoved = attempt === 1 && hasCode(error, "PermissionDenied");
+      const mayBeRemoved = isFirst && hasCode(error, "PermissionDenied");
       if (!mayBeRemoved && !hasCode(error, "VersionConflict")) throw error;
     }
-  }
+  } while (await retry.again());
   throw new S3Error("SlowDown", `Cannot delete "${object.Key}": it keeps changing`);
 }
 

@@ -2,15 +2,15 @@
  * Asks the other masters whether they have replaced an unresponsive leader. Silence alone is no
  * reason to fail over, because the leader may just be slow.
  */
-import { sleep } from "../../lib/clock.ts";
 import type { RpcClient } from "../tcp/client.ts";
 import { masterApi } from "../protocol/master-api.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 /** Long-poll time: how long a master waits to learn of another leader before it responds. */
 const waitMs = 500;
 /** Extra time allowed for the response. */
 const graceMs = 500;
-const retryMs = 50;
 
 /**
  * Returns the address of the first leader other than `suspect` that one of `others` reports.
@@ -23,6 +23,7 @@ export async function otherLeader(
   const found = new AbortController();
   const { signal } = found;
   const ask = async (master: RpcClient): Promise<string | undefined> => {
+    const retry = new Retry(policies.busy, { signal });
     while (suspect.isSilent && !signal.aborted) {
       try {
         const { leaderAddress } = await master.call(
@@ -32,7 +33,7 @@ export async function otherLeader(
         );
         if (leaderAddress !== undefined && leaderAddress !== suspect.address) return leaderAddress;
       } catch {
-        await sleep(retryMs);
+        await retry.pause();
       }
     }
     return undefined;

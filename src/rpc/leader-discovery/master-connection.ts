@@ -7,13 +7,14 @@
  */
 import { masterApi } from "../protocol/master-api.ts";
 import { publicApi } from "../protocol/master/logins.ts";
-import { backoffMs } from "../../lib/backoff.ts";
 import { sleep, type Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RpcClient } from "../tcp/client.ts";
 import type { SessionId } from "../../lib/ids.ts";
 import { durationText } from "../../lib/units.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { Method } from "../tcp/method.ts";
 import type { Actor, Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
@@ -22,8 +23,8 @@ import type { Credentials } from "../../security/tls/credentials.ts";
 import { type Outages, OutageWait } from "./outages.ts";
 import { ReaderChoice } from "./reader-choice.ts";
 
-const firstPauseMs = 5;
-const longestPauseMs = 100;
+/** Shorter than `policies.busy`, because the last pause adds to every failover. */
+const failover: RetryPolicy = { firstMs: 5, maxMs: 100 };
 /**
  * The maximum number of master addresses to remember. It leaves space for the new addresses that a
  * client learns even if every configured master is replaced.
@@ -188,7 +189,7 @@ export class MasterConnection {
     const elapsedMs = () => this.#clock.monotonicMs() - startMs;
     const leftMs = () => Math.max(options.deadlineMs - elapsedMs(), wait.leftMs);
     const { signal, idempotent } = options;
-    let pauseMs = firstPauseMs;
+    const retry = new Retry(failover);
     let mayBeApplied = false;
     let hintsFollowed = 0;
     let tried = firstTried;
@@ -270,18 +271,18 @@ export class MasterConnection {
         else hintsFollowed = 0;
       }
       if (pauses || tokenPauseMs !== undefined) {
+        const pauseMs = retry.nextPauseMs();
         // The leader responds with `Busy` while the data that it needs is on suspect workers.
         if (pauseMs >= leftMs() && failure.code === "Busy") await wait.extendIfSilent("any");
         if (pauseMs >= leftMs()) throw tooLate(failure);
         try {
-          await sleep(tokenPauseMs ?? pauseMs, signal);
+          await sleep(tokenPauseMs ?? pauseMs, signal, this.#clock);
         } catch (cause) {
           throw new WeirError("Cancelled", `Cannot finish "${method.name}": it was cancelled`, {
             cause,
             outcome: mayBeApplied ? "unknown" : "notApplied",
           });
         }
-        pauseMs = backoffMs(1, pauseMs, longestPauseMs);
       }
 
       tried = this.#targets.current;

@@ -24,7 +24,7 @@ function readWhile(isThrottled: boolean): Promise<number> {
   };
   const layout = layoutInStore({ size: 10, blockSizeBytes: 100, fingerprint: "one" });
   const reader = readerOf(layout, { read }, [1 as WorkerId], { clock, outages });
-  return reader.readInto(Buffer.alloc(10), 0).finally(() => reader.close());
+  return clock.until(reader.readInto(Buffer.alloc(10), 0)).finally(() => reader.close());
 }
 
 describe("A read that finds no free stream", () => {

@@ -761,7 +761,7 @@ describe("the writer of a file", () => {
     writer = new InodeWriter({ ...file.targets, clock, blockFiles }, file.status);
     await writer.write(0, Buffer.from("new and longer"));
     const why = { code: "Unavailable", message: /the worker died/ };
-    await assert.rejects(writer.flush({ release: true, sync: false }), why);
+    await assert.rejects(clock.until(writer.flush({ release: true, sync: false })), why);
     await assert.rejects(writer.write(0, Buffer.from("x")), why);
     assert.equal(file.failures.length, 1);
     assert.equal(file.content().toString(), "old");
@@ -806,7 +806,7 @@ describe("the writer of a file", () => {
     file.holders = [2];
     writer = new InodeWriter({ ...file.targets, clock, blockFiles }, file.status);
     await writer.write(0, Buffer.from("kept"));
-    await writer.flush({ release: true, sync: false });
+    await clock.until(writer.flush({ release: true, sync: false }));
     assert.equal(file.content().toString(), "kept");
   });
 

@@ -10,6 +10,8 @@ import type { FileHandle } from "../../../client/file-system.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Logger } from "../../../lib/logger.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { Retry } from "../../../lib/retry/retry.ts";
 import type { Gateway } from "../../context.ts";
 import { sendRange } from "../../send-range.ts";
 import type { Api } from "../api.ts";
@@ -38,8 +40,6 @@ import {
  */
 const binaryType = "application/octet-stream";
 const formType = "application/x-www-form-urlencoded";
-/** How often to start again if the file is replaced before its first byte is read. */
-const maxAttempts = 5;
 const snapshotOptions = { read: true, write: false, snapshot: true, named: true };
 
 const content = { [binaryType]: { schema: fileBytes } };
@@ -89,7 +89,8 @@ async function download(reply: FastifyReply, query: ReadQuery, logger: Logger): 
   const { path, inode, baseEtag } = query;
   const { client } = reply.request;
   const lazy = reply.request.method === "HEAD";
-  for (let attempt = 1; !reply.sent; attempt++) {
+  // Start again if the file is replaced before its first byte is read.
+  for (const retry = new Retry(policies.costlyRace); !reply.sent; ) {
     const file =
       inode === undefined
         ? await client.openSnapshot(fromApiPath(path), {
@@ -108,7 +109,7 @@ async function download(reply: FastifyReply, query: ReadQuery, logger: Logger): 
       if (reply.raw.headersSent && !reply.raw.writableEnded) {
         logger.warn({ inode: file.status.inode, error: String(error) }, "download aborted");
         reply.raw.destroy();
-      } else if (!hasCode(error, "Stale", "Lost", "NotFound") || attempt === maxAttempts) {
+      } else if (!hasCode(error, "Stale", "Lost", "NotFound") || !(await retry.again())) {
         throw error;
       }
     } finally {

@@ -20,11 +20,10 @@ import type { S3Operation, S3Reply, S3Request } from "../request.ts";
 import { asMatched, preconditionFailed, readConditions, validatorsOf } from "./conditions.ts";
 import { openObject, requireObject, type S3Object } from "./describe.ts";
 import { contentHeaders, isStoredHeader } from "../../../lib/object-properties.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { Retry } from "../../../lib/retry/retry.ts";
 import { checksumTypeOf } from "./record.ts";
 import { isCached, maxSmallBytes, readSmall } from "./small-objects.ts";
-
-/** How often to start again if the object is replaced before its first byte is read. */
-const maxAttempts = 5;
 
 const common = {
   target: "object",
@@ -51,13 +50,14 @@ async function getObject(request: S3Request): Promise<S3Reply | undefined> {
   const withParts = query.has("partNumber");
   const willRead = withParts ? undefined : willReadOf(request);
   const options = { withLayout, withProperties: true, withParts, willRead };
-  for (let attempt = 1; ; attempt++) {
+  for (let retry: Retry | undefined; ; ) {
     try {
       const object = await requireObject(request, options);
       return await respond(request, asMatched(object, request.headers["if-match"]));
     } catch (error) {
       if (response.headersSent || !hasCode(error, "Stale", "Lost", "NotFound")) throw error;
-      if (attempt < maxAttempts) continue;
+      // The object was replaced before its first byte was read.
+      if (await (retry ??= new Retry(policies.costlyRace)).again()) continue;
       if (hasCode(error, "Lost")) throw error;
       throw new S3Error("SlowDown", "Cannot read the object: it keeps changing");
     }

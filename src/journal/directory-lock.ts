@@ -6,6 +6,8 @@
 import { link, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { WeirError } from "../lib/errors.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
 
 const lockName = "lock";
 /** The contents of the lock files that this process holds. Each is unique. */
@@ -27,7 +29,8 @@ export async function lockDirectory(directory: string): Promise<DirectoryLock> {
   await writeFile(own, token);
   try {
     // Retry after removing a stale lock or racing with another process.
-    for (let round = 0; round < 10; round++) {
+    const retry = new Retry(policies.race);
+    do {
       if (await linkNew(own, path)) {
         held.add(token);
         return {
@@ -44,7 +47,7 @@ export async function lockDirectory(directory: string): Promise<DirectoryLock> {
         throw new WeirError("Busy", `Cannot open "${directory}": process ${pid} has it open`);
       }
       await removeStale(path, holder, `${own}.stale`);
-    }
+    } while (await retry.again());
     throw new WeirError("Busy", `Cannot open "${directory}": other processes are opening it`);
   } finally {
     await rm(own, { force: true });

@@ -3,10 +3,11 @@
  *
  * Invariant: a new block file is used only if it has as many replicas as the ones it replaces.
  */
-import { backoffMs } from "../../lib/backoff.ts";
 import { type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
 import { spread } from "../../rpc/failure-domains.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { TaskResult } from "../../rpc/protocol/tasks.ts";
@@ -51,7 +52,7 @@ export function rewriteQueued(rewriter: BlockFileRewriter, queue: RewriteQueue):
 
 /** Schedules a file's next attempt with exponential backoff, between one second and one minute. */
 export function backOff({ clock }: BlockFileRewriter, retry: Retry): void {
-  retry.notBeforeMs = clock.monotonicMs() + backoffMs(retry.failures++, 1000, 60_000);
+  retry.notBeforeMs = clock.monotonicMs() + backoffMs(policies.background, retry.failures++);
 }
 
 /**

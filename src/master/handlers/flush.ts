@@ -2,8 +2,9 @@
  * RPC handlers that persist dirty data before a clean shutdown. See `rpc/flush.ts` for the client.
  */
 import pMap from "p-map";
-import { sleep } from "../../lib/clock.ts";
 import { type InodeId, type WorkerId, rootInodeId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { pollUntil } from "../../lib/retry/retry.ts";
 import {
   type DirtyFiles,
   type FlushProgress,
@@ -49,7 +50,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
   server.handle(masterApi.beginFlush, async ({ worker }, { signal }) => {
     const leader = await confirmedLeader(parts, signal);
     await treeBarrier(parts, rootInodeId, signal);
-    await untilSessionsClosed(metastore, signal);
+    await untilSessionsClosed(parts, signal);
     const batch: { kind: "persist"; inode: InodeId }[] = [];
     for await (const file of dirtyFilesOf(metastore, worker, signal)) {
       // A pending file with no active writer needs no `persist` command, because its write-back was
@@ -114,10 +115,15 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
  * Waits for sessions that are closing to finish. A session with many open files closes in several
  * steps, and each step may queue more write-back operations.
  */
-async function untilSessionsClosed(reader: StateReader, signal: AbortSignal): Promise<void> {
+async function untilSessionsClosed(
+  { metastore: reader, clock }: MasterParts,
+  signal: AbortSignal,
+): Promise<void> {
   for await (const page of sessionPages(reader, sessionsPerPage)) {
-    for (const { id } of page)
-      while (sessionOf(reader, id)?.closing === true) await sleep(20, signal);
+    for (const { id } of page) {
+      const isClosed = () => sessionOf(reader, id)?.closing !== true;
+      await pollUntil(policies.localPoll, { clock, signal }, isClosed);
+    }
   }
 }
 

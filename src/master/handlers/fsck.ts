@@ -80,7 +80,7 @@ function rateLimitOf(
     rows += count;
     const dueMs = rowsPerSecond === 0 ? 0 : startMs + (rows / rowsPerSecond) * 1000;
     const waitMs = dueMs - clock.monotonicMs();
-    if (waitMs >= 1) await sleep(waitMs, signal);
+    if (waitMs >= 1) await sleep(waitMs, signal, clock);
     else await nextTurn();
   };
 }

@@ -3,8 +3,9 @@
  * because the workers' block reports and the scanned snapshot differ in age. It is therefore
  * reported as lost only after each worker that should have it has sent a fresh report.
  */
-import { sleep } from "../../lib/clock.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { Finding } from "../../rpc/protocol/fsck-items.ts";
 import { hints } from "../fsck/finding.ts";
 import { blockFileOf, liveHoldersOf, pathOf, writerLeaseOf } from "../state/core/queries.ts";
@@ -13,7 +14,6 @@ import type { BlockFileName } from "../state/content/block-files.ts";
 
 /** How long to wait for fresh block reports, which workers send every few seconds. */
 const maxWaitMs = 15_000;
-const pollIntervalMs = 100;
 
 type Parts = Pick<MasterParts, "metastore" | "locations" | "registry" | "clock">;
 
@@ -59,17 +59,18 @@ export class MissingReplicas {
   /** Waits for fresh block reports and returns a finding for each block file still missing. */
   async decided(signal: AbortSignal): Promise<Finding[]> {
     const { registry, clock } = this.#parts;
-    const endMs = clock.monotonicMs() + maxWaitMs;
+    const retry = new Retry(policies.poll, { clock, signal, timeoutMs: maxWaitMs });
     const isDecided = ({ decidedBy }: Suspect) =>
       decidedBy.every(({ worker, sequence }) => {
         const report = registry.reportProgressOf(worker);
         return report !== undefined && report.completeSequence >= sequence;
       });
-    while (!this.#suspects.every(isDecided) && clock.monotonicMs() < endMs) {
+    while (!this.#suspects.every(isDecided) && !retry.isLate) {
       for (const { worker } of this.#suspects.flatMap(({ decidedBy }) => decidedBy)) {
         registry.pollOf(worker)?.answer([]);
       }
-      await sleep(pollIntervalMs, signal);
+      await retry.pause();
+      signal.throwIfAborted();
     }
     return this.#suspects.filter(isDecided).flatMap((suspect) => this.#findingOf(suspect));
   }

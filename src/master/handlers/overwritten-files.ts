@@ -1,12 +1,12 @@
 /** Describes files that are being overwritten to readers of objects (`asObject`). */
-import { sleepOn } from "../../lib/clock.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
 import { inodeOf, statusOf } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 const closeWaitMs = 2000;
-const pollMs = 10;
 
 /**
  * Waits briefly for overwrites that have just been flushed. The kernel reports the last close to a
@@ -23,9 +23,9 @@ export async function untilClosed(
     return at !== undefined && clock.wallMs() < at.sec * 1000 + at.nsec / 1e6 + closeWaitMs;
   };
   const drafts = files.filter(({ draft }) => draft !== undefined);
-  const endMs = clock.monotonicMs() + closeWaitMs;
-  while (drafts.some(mayBeClosed) && clock.monotonicMs() < endMs)
-    await sleepOn(clock, pollMs, signal);
+  if (drafts.length === 0) return;
+  const retry = new Retry(policies.localPoll, { clock, signal, timeoutMs: closeWaitMs });
+  while (drafts.some(mayBeClosed) && (await retry.again()));
 }
 
 /** Gives the entries of a listing the status of their last complete version. */

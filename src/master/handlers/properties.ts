@@ -2,6 +2,8 @@
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
@@ -9,8 +11,6 @@ import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { knownProperties } from "../ufs-sync/properties.ts";
 import { type MasterParts, nowMsOf } from "./context.ts";
 import { beforeOverwrite } from "../state/content/previous-content.ts";
-
-const maxAttempts = 10;
 
 /**
  * Runs `resolve` and adds the properties of the file that it finds. Starts again if the file is
@@ -23,7 +23,8 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
   signal: AbortSignal,
 ): Promise<T & { properties: ClientProperties }> {
   const { metastore, config } = parts;
-  for (let attempt = 1; attempt <= maxAttempts; attempt++) {
+  let retry: Retry | undefined;
+  do {
     const found = await resolve();
     const current = inodeOf(metastore, found.status.inode);
     if (current === undefined) continue;
@@ -46,6 +47,6 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
     const now = inodeOf(metastore, inode.id);
     const isSame = now?.persistedVersion === inode.persistedVersion && now.nlink > 0;
     if (isSame && now.link?.name === inode.link?.name) return { ...found, properties };
-  }
+  } while (await (retry ??= new Retry(policies.race)).again());
   throw new WeirError("Busy", "Cannot read the object's properties: it keeps changing");
 }

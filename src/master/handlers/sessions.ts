@@ -5,7 +5,6 @@
  * a UFS or a worker are recorded there too, so a retry cannot have a different outcome.
  */
 import { randomUUID } from "node:crypto";
-import { sleepOn } from "../../lib/clock.ts";
 import { waitForUfs } from "../../lib/waits.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId } from "../../lib/ids.ts";
@@ -45,6 +44,8 @@ import type { Link } from "../state/core/model.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { descriptorOf } from "../state/command-table.ts";
 import { resealText } from "../../lib/encrypted-text.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { accountOf } from "../state/access/users.ts";
 import { hashOf } from "../auth/token-keys.ts";
 
@@ -55,7 +56,6 @@ import { hashOf } from "../auth/token-keys.ts";
 const loadRounds = 8;
 /** The limit exceeds PATH_MAX because a client's name may include the path of its mount point. */
 const maxClientNameLength = 4200;
-const uploadPollMs = 20;
 /** Upper bound on request sequence numbers, so that adding `sequenceWindow` never exceeds 2^53. */
 const sequencesEnd = 2 ** 53 - 2 * sequenceWindow;
 
@@ -217,15 +217,10 @@ function endsWriteback({ commands }: Request): boolean {
 /** Starts the delayed uploads now, and waits up to `syncWaitMs` for them to finish. */
 async function finishDelayedUploads(parts: MasterParts, signal: AbortSignal): Promise<void> {
   const { metastore, clock, config } = parts;
-  const untilMs = clock.monotonicMs() + config.master.syncWaitMs;
+  const timeoutMs = config.master.syncWaitMs;
+  const retry = new Retry(policies.localPoll, { clock, signal, timeoutMs });
   for (const id of (await parts.leader(signal)).hurryWriteback()) {
-    while (
-      writebackOpOf(metastore, id) !== undefined &&
-      clock.monotonicMs() < untilMs &&
-      !signal.aborted
-    ) {
-      await sleepOn(clock, uploadPollMs, signal);
-    }
+    while (writebackOpOf(metastore, id) !== undefined && (await retry.again()));
   }
 }
 

@@ -2,7 +2,7 @@
  * Spills an unnamed file or an uncommitted append to the UFS at its writer's request. Neither can be
  * written back yet, so this is the only way to make it durable if no disk tier accepts its data.
  */
-import { sleep } from "../../lib/clock.ts";
+import { waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
@@ -30,7 +30,7 @@ export function serveStaging(server: RpcServer, parts: MasterParts): void {
     }
     const writeIds = await nextUnstaged(layouts, inode);
     const uploads = writeIds.map((writeId) => staging.upload({ inode, writeId }));
-    await Promise.race([Promise.all(uploads), sleep(maxWaitMs)]);
+    await waitAtMost(maxWaitMs, Promise.all(uploads), parts.clock);
     const isDone = (await nextUnstaged(layouts, inode)).length === 0;
     return { isDone, error: staging.errorOf(file.mountId) };
   });
@@ -50,7 +50,7 @@ export function serveStaging(server: RpcServer, parts: MasterParts): void {
       if (record === undefined || liveHoldersOf(metastore, record).length === 0) {
         throw new WeirError("Stale", `${operation}: its workers are lost; write it again`);
       }
-      await Promise.race([staging.upload({ inode: owner, writeId }), sleep(maxWaitMs)]);
+      await waitAtMost(maxWaitMs, staging.upload({ inode: owner, writeId }), parts.clock);
     }
     const isDone = blockFileOf(metastore, owner, writeId)?.staged !== undefined;
     return { isDone, error: staging.errorOf(file.mountId) };

@@ -13,8 +13,9 @@ import { confirmedLeader, type MasterParts, type MasterServer, noInode } from ".
 import { treeBarrier } from "./lease-barrier.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { requireAccess, requireSuperuser } from "../auth/read-permissions.ts";
-import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { nearestValue } from "../state/policies/path-policies.ts";
 
 /**
@@ -24,8 +25,8 @@ import { nearestValue } from "../state/policies/path-policies.ts";
 const maxPageSize = 1000;
 const pageLength = 500;
 const maxScanned = 20_000;
-const conditionalPollMs = 5;
-const conditionalPolls = 200;
+/** Each pause adds to the latency of a conditional write. The client asks again after a second. */
+const conditionalPoll: RetryPolicy = { firstMs: 5, maxMs: 5, attempts: 200 };
 
 export function serveWriteback(server: MasterServer, parts: MasterParts): void {
   const { metastore, leadership } = parts;
@@ -66,14 +67,15 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
 
   server.handle(masterApi.awaitConditional, async ({ inode }, { signal }) => {
     await confirmedLeader(parts, signal);
-    for (let polls = 0; ; polls++) {
+    for (const retry = new Retry(conditionalPoll, { clock: parts.clock, signal }); ; ) {
       const file = inodeOf(metastore, inode);
       if (file?.conditional === undefined) throw noInode(inode);
       const outcome = file.conditional;
-      if (outcome.state !== "pending" || polls === conditionalPolls) {
+      if (outcome.state !== "pending" || retry.isLast) {
         return { appliedIndex: metastore.appliedIndex, status: statusOf(file), outcome };
       }
-      await sleep(conditionalPollMs, signal);
+      await retry.pause();
+      signal.throwIfAborted();
     }
   });
 

@@ -10,12 +10,13 @@
  * 3. Deleting a lineage or abandoning an update also cancels its running attempt on the worker.
  */
 import { randomUUID } from "node:crypto";
-import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { logPath as logPathOf } from "../../lib/reserved-names.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command, CommandOf } from "../../rpc/protocol/commands.ts";
 import type { Job, JobOwner, LineageOutput } from "../../rpc/protocol/namespace.ts";
@@ -88,10 +89,6 @@ interface Started {
   readonly epoch: WriteId;
   readonly worker: WorkerId;
 }
-
-/** Backoff for retrying a commit while a client is writing one of the outputs. */
-const firstPauseMs = 100;
-const longestPauseMs = 2000;
 
 export class JobAttempts {
   readonly #options: JobAttemptsOptions;
@@ -223,8 +220,7 @@ export class JobAttempts {
     const wanted = writeReplicas > 1 ? { wanted: writeReplicas } : {};
     const keeps = await this.#options.keepsPrevious(lineage);
     const attempt = { lineage, epoch, worker, outputs, durationMs, metrics, keeps, ...wanted };
-    for (let retries = 0; ; retries++) {
-      const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
+    for (const retry = new Retry(policies.transient); ; ) {
       const committed = await this.publish({ kind: "commitAttempt", ...attempt, unrecordedCode });
       if (committed.ok) {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");
@@ -239,7 +235,7 @@ export class JobAttempts {
       // attempt would fail until the user moves that file.
       const isFinal = code === "AlreadyExists" || code === "NotEmpty";
       if (!mayWait) return { code, error, exitCode: 0, blameless: false, isFinal, durationMs };
-      await pause(pauseMs);
+      await pause(retry.nextPauseMs());
       if (workerOf(reader, worker)?.state !== "live") {
         const reason = `worker ${worker} was lost before its outputs were published`;
         return { code: "Unavailable", error: reason, exitCode: 0, blameless: true, durationMs };

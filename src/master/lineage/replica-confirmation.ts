@@ -3,11 +3,12 @@
  * out of date: if a worker restarts without its data, it is still listed as holding the data until
  * `HolderCheck` records the loss.
  */
-import { backoffMs } from "../../lib/backoff.ts";
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { type Clock, sleep } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { undefinedOn } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { layoutPageExtents } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Layouts } from "../reads/layouts.ts";
@@ -18,8 +19,6 @@ import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 
 /** A request waits for the worker timeout plus this long in total, and then trusts the metadata. */
 const marginMs = 15_000;
-const firstPauseMs = 2;
-const longestPauseMs = 200;
 
 interface Sources {
   readonly metastore: PointReader;
@@ -56,18 +55,14 @@ export function replicaConfirmation(
 
   let waitedMs = 0;
   return async (inode) => {
-    for (
-      let retries = 0;
-      waitedMs < workerTimeoutsOf(config.master).workerSuspectMs + marginMs;
-      retries++
-    ) {
+    const limitMs = workerTimeoutsOf(config.master).workerSuspectMs + marginMs;
+    for (const retry = new Retry(policies.busy); waitedMs < limitMs; ) {
       const workers = await awaitedWorkers(inode);
       if (workers.length === 0) return;
       // Answer the workers' pending heartbeats now, which makes them send their next block reports.
       for (const worker of workers) registry.pollOf(worker)?.answer([]);
-      const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
-      await sleepOn(clock, pauseMs, signal);
-      signal.throwIfAborted();
+      const pauseMs = retry.nextPauseMs();
+      await sleep(pauseMs, signal, clock);
       waitedMs += pauseMs;
     }
   };

@@ -9,11 +9,12 @@
  *    mount expires instead, and is compared with the UFS on its next access.
  */
 import pMap from "p-map";
-import { backoffMs } from "../../lib/backoff.ts";
 import type { MountId } from "../../lib/ids.ts";
 import type { ObjectEvent } from "../../rpc/protocol/notifications.ts";
 import { execute, type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { hasCode } from "../../lib/errors.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
 import { type MountTimers, withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import type { Mount } from "../state/core/model.ts";
 import { mountOf, mountsOf } from "../state/core/queries.ts";
@@ -27,7 +28,11 @@ const hintsPerRound = 256;
 /** A quarter of the lookups that one worker runs for a mount, so that readers need not queue. */
 const concurrency = 16;
 const checkTimeoutMs = 15_000;
-const maxDelayMs = { deferred: 2000, failed: 30_000 };
+/** A deferred check waits for Weir's own write-back, and a failed one for the UFS. */
+const rechecks = {
+  deferred: { firstMs: pauseMs, maxMs: 2000 },
+  failed: { firstMs: pauseMs, maxMs: 30_000 },
+} satisfies Record<string, RetryPolicy>;
 const maxAgeMs = 600_000;
 /** Expiry recalls the mount's directory leases, so a lasting flood must not repeat it often. */
 const expiryIntervalMs = 60_000;
@@ -137,7 +142,7 @@ export class ChangeHints {
     this.#runningCount--;
     this.checks[result]++;
     if (result === "deferred" || result === "failed") {
-      const dueMs = clusterTimeMs() + backoffMs(attempts, pauseMs, maxDelayMs[result]);
+      const dueMs = clusterTimeMs() + backoffMs(rechecks[result], attempts);
       if (dueMs - sinceMs > maxAgeMs) queue.mustExpire = true;
       else add(queue, path, { ...hint, dueMs, attempts: attempts + 1 });
     } else if (result === "unbounded") {

@@ -3,11 +3,13 @@
  * itself, and the leader collects the results. A master exits on an I/O error, so it is then down.
  */
 import { statfs } from "node:fs/promises";
-import { type Clock, sleep, waitAtMost } from "../../lib/clock.ts";
+import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import { cpuStarvation, cpuUse } from "../../lib/os/cpu-starvation.ts";
 import { ageText } from "../../lib/units.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
 import type { MemberStatus } from "../../raft/host/members.ts";
 import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
@@ -25,7 +27,6 @@ import { starvedMaster } from "./starvation.ts";
 const peerTimeoutMs = 1000;
 /** A master that still answers Raft heartbeats gets longer, because it may be starved. */
 const activePeerTimeoutMs = 3000;
-const pollIntervalMs = 50;
 const statfsTimeoutMs = 300;
 /** A journal write that takes this long indicates a failing disk. */
 const hungWriteMs = 10_000;
@@ -91,7 +92,7 @@ export class MasterChecks {
   async #ask({ nodeId, name, host, rpcPort, raftPort }: MemberStatus): Promise<Problem[]> {
     const { raft, clock } = this.#options;
     const address = `${host}:${rpcPort}`;
-    const endMs = clock.monotonicMs() + peerTimeoutMs;
+    const retry = new Retry(policies.localPoll, { clock, timeoutMs: peerTimeoutMs });
     const isSilent = () =>
       raft.members().some((each) => each.nodeId === nodeId && each.isActive === false);
     const peer = this.#peers.at(address);
@@ -104,7 +105,7 @@ export class MasterChecks {
     const own = [...response.problems];
     if (!own.every(isWarning)) return own;
     // A master that has just started or stalled needs a moment to answer a Raft heartbeat.
-    while (isSilent() && clock.monotonicMs() < endMs) await sleep(pollIntervalMs);
+    while (isSilent() && (await retry.again()));
     if (!isSilent()) return own;
     return [
       ...own,

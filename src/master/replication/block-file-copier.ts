@@ -8,7 +8,6 @@
  * 2. Failed copies are retried with backoff.
  * 3. Every copy has a timeout, so a live worker with a hung disk cannot block other copies forever.
  */
-import { backoffMs } from "../../lib/backoff.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
@@ -37,6 +36,8 @@ import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Repetition } from "../runtime/repetition.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { durationText } from "../../lib/units.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
 import { withMountTimeout } from "../rate-limits/mount-timeout.ts";
 import type { RateLimited } from "../rate-limits/ufs-rate-limits.ts";
 
@@ -44,10 +45,8 @@ const maxConcurrent = 8;
 /** Loads that may wait for rate limits, which should keep them busy until the next pass. */
 const maxThrottled = 256;
 const throttleCheckMs = 1000;
-const initialBackoffMs = 1000;
-const maxBackoffMs = 60_000;
-/** Stop trying to repair a damaged replica once the retry delay has grown to this value. */
-const lastRepairPauseMs = 4 * initialBackoffMs;
+/** Stop trying to repair a damaged replica after this many failures. */
+const maxRepairFailures = 3;
 /** A copy's timeout is this minimum plus its transfer time at `slowBytesPerMs`. */
 const minTimeoutMs = 120_000;
 const slowBytesPerMs = 1024;
@@ -115,7 +114,8 @@ interface Failure {
   /** The targets of the most recent failed attempts. */
   readonly targets: readonly WorkerId[];
   readonly isUnavailable: boolean;
-  readonly pauseMs: number;
+  /** All failures since the last success, whatever the progress. */
+  readonly count: number;
   readonly untilMs: number;
 }
 
@@ -146,7 +146,10 @@ export class BlockFileCopier {
   failing(): Repetition[] {
     const nowMs = this.#options.clock.monotonicMs();
     return [...this.#failures]
-      .filter(([name, { untilMs }]) => this.#inFlight.has(name) || nowMs < untilMs + maxBackoffMs)
+      .filter(
+        ([name, { untilMs }]) =>
+          this.#inFlight.has(name) || nowMs < untilMs + policies.background.maxMs,
+      )
       .map(([, each]) => ({ ...each, forMs: nowMs - each.sinceMs, error: each.reason }));
   }
 
@@ -296,7 +299,7 @@ export class BlockFileCopier {
   joinSoon(object: StoredObject, cached: CachedObject): void {
     const nowMs = this.#options.clock.monotonicMs();
     const name = nameOf(object.inode, object.writeId);
-    const isDue = nowMs >= (this.#joinedAtMs.get(name) ?? -Infinity) + maxBackoffMs;
+    const isDue = nowMs >= (this.#joinedAtMs.get(name) ?? -Infinity) + policies.background.maxMs;
     if (!isDue || this.#inFlight.has(name) || this.#count >= maxConcurrent / 2) return;
     for (const target of this.#stripedHolders(object, cached)) {
       this.#joinedAtMs.set(name, nowMs);
@@ -388,7 +391,7 @@ export class BlockFileCopier {
     const awaitsSource =
       failure?.isUnavailable === true && wholeReplicas(reader, locations, blockFile).length > 0;
     const isHopeless =
-      (failure !== undefined && failure.pauseMs >= lastRepairPauseMs && !awaitsSource) ||
+      (failure !== undefined && failure.count >= maxRepairFailures && !awaitsSource) ||
       this.#isExcluded(worker) ||
       !holders.includes(worker) ||
       holders.length === 1 ||
@@ -485,10 +488,10 @@ export class BlockFileCopier {
         const { code, message: reason } = toWeirError(thrown, "Cannot copy a block file");
         logger.info({ blockFile: name, worker: target, error: reason }, "replication postponed");
         const last = this.#failures.get(name);
-        const pauseMs = last ? backoffMs(1, last.pauseMs, maxBackoffMs) : initialBackoffMs;
+        const count = (last?.count ?? 0) + 1;
         const targets = [...(last?.targets ?? []).slice(-7), target];
         if (this.#failures.size >= maxFailures) this.#failures.clear();
-        const untilMs = clock.monotonicMs() + pauseMs;
+        const untilMs = clock.monotonicMs() + backoffMs(policies.background, count - 1);
         const progress = measure();
         const isRepeat = last !== undefined && progress <= last.progress;
         this.#failures.set(name, {
@@ -499,7 +502,7 @@ export class BlockFileCopier {
           reason,
           isUnavailable: code === "Unavailable",
           targets,
-          pauseMs,
+          count,
           untilMs,
         });
       });

@@ -3,10 +3,12 @@
  * of its stripes, so the file may exceed any one worker's capacity. Progress is derived from what the
  * workers have, so a retry or a new leader copies only the remainder.
  */
-import { type Clock, sleep, sleepOn } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
+import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { maxJoinedBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { type BlockFileCopier, noTargetError } from "./block-file-copier.ts";
@@ -17,12 +19,10 @@ import type { Caches } from "./cached-replicas.ts";
 import { partsOf } from "./target-replicas.ts";
 
 /**
- * Maximum consecutive attempts without progress. They outlast the first probe of a circuit breaker,
- * which a worker's own stall can open.
+ * Consecutive attempts without progress. They outlast the first probe of a circuit breaker, which
+ * a worker's own stall can open.
  */
-const attempts = 6;
-const retryMs = 500;
-const silentPollMs = 500;
+const copying: RetryPolicy = { firstMs: 500, maxMs: 2000, attempts: 6 };
 
 export interface FileReplicasOptions extends Caches {
   readonly reader: StateReader;
@@ -73,11 +73,11 @@ export async function copyFile(
 ): Promise<void> {
   const { replicas, onProgress, signal } = request;
   let fewestLeft = Infinity;
-  for (let attempt = 1; ; attempt++) {
+  for (const retry = new Retry(copying, { clock: options.clock, signal }); ; ) {
     const pieces = await piecesOf(inode, request, options);
     if (pieces.length === 0) return;
     let left = pieces.reduce((sum, { bytes, missing }) => sum + bytes * missing, 0);
-    if (left < fewestLeft) attempt = 1;
+    if (left < fewestLeft) retry.reset();
     fewestLeft = Math.min(left, fewestLeft);
     onProgress({ bytes: 0, leftBytes: Math.ceil(left / replicas) });
     try {
@@ -101,8 +101,9 @@ export async function copyFile(
       // The tier will still be too small, and the UFS will still refuse. Other errors, such as a
       // lost worker, may be transient.
       const isFinal = hasCode(thrown, "NoSpace") || failureClassOf(thrown) === "refused";
-      if (attempt === attempts || isFinal) throw thrown;
-      await sleep(retryMs * attempt, signal);
+      if (retry.isLast || isFinal) throw thrown;
+      await retry.pause();
+      signal.throwIfAborted();
     }
   }
 }
@@ -131,11 +132,12 @@ async function piecesOf(
   const object = objectOf(options, inode);
   if (object === undefined) return pieces;
   let shortfall: Shortfall | undefined;
+  const retry = new Retry(policies.slow, { clock, signal });
   while (shortfall === undefined) {
     signal.throwIfAborted();
     const cached = await lookup.find(allOf(object));
     shortfall = await copier.planLoad(object, cached, replicas);
-    if (shortfall === undefined) await sleepOn(clock, silentPollMs, signal);
+    if (shortfall === undefined) await retry.pause();
     else await copier.join(object, cached, limits);
   }
   for (const { stripes, bytes, targets, ...piece } of shortfall.pieces) {

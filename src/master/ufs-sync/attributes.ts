@@ -4,6 +4,8 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
@@ -21,11 +23,6 @@ const inodesPerTask = 64;
  */
 const requestsPerWorker = 48;
 const maxReadAhead = 128;
-/**
- * Maximum attempts to fetch an inode's attributes. A fetch must be repeated if a rename moves the
- * UFS object while it is in flight, or if a prefix's task overtakes that of its parent.
- */
-const maxAttempts = 10;
 const operation = "Cannot read attributes from the UFS";
 
 /**
@@ -50,10 +47,13 @@ export async function loadAttributes(
   const needed = new Set(
     inodes.filter(isPending).flatMap((id) => [...ancestorsOf(reader, id)].reverse()),
   );
-  for (let attempt = 0; ; attempt++) {
+  if (needed.size === 0) return;
+  // A fetch must be repeated if a rename moves the UFS object while it is in flight, or if a
+  // prefix's task overtakes that of its parent.
+  for (const retry = new Retry(policies.race); ; await retry.pause()) {
     const pending = [...needed].filter(isPending);
     if (pending.length === 0) return;
-    if (attempt === maxAttempts) {
+    if (retry.isLast) {
       throw new WeirError("Unavailable", `${operation}: the file is being moved, try again`);
     }
     await abortable(Promise.all(pending.map((id) => enqueue(sync, id, reads))), signal, operation);

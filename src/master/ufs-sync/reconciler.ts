@@ -12,12 +12,13 @@
  * 6. In an as-of mount, nothing changes once it is loaded, and a loaded directory gains no names.
  */
 import pMap from "p-map";
-import { backoffMs } from "../../lib/backoff.ts";
-import { sleep } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -49,8 +50,8 @@ import { stoppedWaiting } from "./wait-policy.ts";
 const namesPerCommand = 250;
 /** Concurrent lookups of changed entries. */
 const lookups = { concurrency: 16 };
-/** Maximum retries of a page that is rejected as stale. */
-const maxStaleRetries = 20;
+/** A page that is rejected as stale is listed again, for about 15 s. */
+const stalePages: RetryPolicy = { firstMs: 20, maxMs: 1000, attempts: 21 };
 
 /** Parameters and progress of one directory sync. */
 export interface SyncRun extends Pick<ListRequest, "hint" | "withSelf"> {
@@ -92,6 +93,7 @@ interface ReconcilerOptions {
   readonly groupCommit: GroupCommit;
   readonly propose: Propose;
   readonly leaderTerm: { readonly signal: AbortSignal };
+  readonly clock: Clock;
   readonly clusterTimeMs: () => number;
 }
 
@@ -124,7 +126,7 @@ export class Reconciler {
     const { directory, startedAtMs } = run;
     if (this.#isFinal(directory)) return "whole";
     let { after } = run;
-    let retries = 0;
+    const retry = new Retry(stalePages, { clock: this.#options.clock, signal });
     const syncPage = async (): Promise<SyncEnd | undefined> => {
       const marker = inodeOf(reader, directory)?.loaded ? this.#markerOf(directory) : undefined;
       const request = { after, marker };
@@ -135,12 +137,12 @@ export class Reconciler {
       await order.announce(run, order.ownStatus(directory, listing), view);
       const isStale = await this.#applyListing(run, listing, after, signal);
       if (isStale) {
-        await this.#backOff(directory, retries++, signal);
+        await this.#backOff(directory, retry, signal);
         return undefined;
       }
       run.counts.names += listing.entries.length;
       if (listing.self !== undefined) freshness.noteRights(directory, startedAtMs, listing.self);
-      retries = 0;
+      retry.reset();
       after = listing.upTo;
       if (after !== undefined) return run.onPage?.(after) === false ? "partial" : undefined;
       freshness.noteListing(directory, startedAtMs);
@@ -308,8 +310,8 @@ export class Reconciler {
     if (this.#isFinal(run.directory)) return "known";
     const { order } = this.#options;
     const request = { only: name, hint: run.hint, withSelf: run.withSelf };
-    for (let retries = 0; ; retries++) {
-      const listing = await (run.first && retries === 0
+    for (const retry = new Retry(stalePages, { clock: this.#options.clock, signal }); ; ) {
+      const listing = await (run.first && retry.failures === 0
         ? this.#findFirst(run, request, signal)
         : this.#options.lister.list(run.directory, request, signal));
       if (listing === undefined) return "unsure";
@@ -331,7 +333,7 @@ export class Reconciler {
         }
         return listing.isSteady ? "known" : "unsure";
       }
-      await this.#backOff(run.directory, retries, signal);
+      await this.#backOff(run.directory, retry, signal);
     }
   }
 
@@ -394,14 +396,15 @@ export class Reconciler {
     return edge === undefined ? [] : [{ name, child: edge.child }];
   }
 
-  async #backOff(directory: InodeId, retries: number, signal: AbortSignal): Promise<void> {
-    if (retries >= maxStaleRetries) {
+  async #backOff(directory: InodeId, retry: Retry, signal: AbortSignal): Promise<void> {
+    if (retry.isLast) {
       throw new WeirError(
         "Stale",
         `Cannot load directory ${directory}: concurrent changes through Weir keep invalidating the UFS listing; retry later`,
       );
     }
-    await sleep(backoffMs(retries, 20, 1000), signal);
+    await retry.pause();
+    signal.throwIfAborted();
   }
 
   /**

@@ -4,11 +4,11 @@
  * write-back, and names in directories that Weir has just created or does not know.
  */
 import pMap from "p-map";
-import { backoffMs } from "../../lib/backoff.ts";
-import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { isExpectedVersion, pickVersion } from "../../rpc/inode-rules/object-versions.ts";
 import {
@@ -41,7 +41,6 @@ import { isMoving, type SyncContext } from "./context.ts";
 /** A page of a listing is cheaper than looking up this many names. */
 const minNamesPerPage = 8;
 const concurrency = 32;
-const markerAttempts = 5;
 
 /** See `masterApi.observeNames`. */
 export interface NamesRequest {
@@ -193,13 +192,14 @@ async function syncMarker(
   signal: AbortSignal,
 ): Promise<void> {
   const { reader, reconciler } = sync;
-  for (let attempt = 1; attempt <= markerAttempts; attempt++) {
+  const retry = new Retry(policies.costlyRace);
+  do {
     const before = inodeOf(reader, parent)?.removedIndex;
     if (isMoving(sync, directory)) return;
     await reconciler.lookUp({ parent: directory, name: "" }, {}, signal);
     // `noteMarker` ignores a lookup that overlaps write-back in the parent.
     if (inodeOf(reader, parent)?.removedIndex === before) return;
-  }
+  } while (await retry.again());
 }
 
 /** Follows the path to a name as far as Weir has directories for it. */
@@ -253,9 +253,10 @@ async function waitWhile(
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  for (let polls = 0; isPending(); polls++) {
+  for (const retry = new Retry(policies.localPoll, { clock: sync.clock, signal }); isPending(); ) {
     sync.hurry(inode);
-    await sleep(backoffMs(polls, 5, 100), signal);
+    await retry.pause();
+    signal.throwIfAborted();
   }
 }
 

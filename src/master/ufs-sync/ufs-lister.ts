@@ -1,10 +1,12 @@
 /** Sends the observer's requests to a UFS, through a worker. */
-import { sleep, sleepOn } from "../../lib/clock.ts";
+import { sleep } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { EarlyProperties, LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -27,7 +29,6 @@ export const pageLength = 1000;
 /** Timeout for listing one page. It is long because a huge directory on a disk can take minutes. */
 const pageTimeoutMs = 600_000;
 const lookupTimeoutMs = 60_000;
-const movePauseMs = 20;
 /** How long a listing waits for a pending rename, which may be slow or blocked by a failure. */
 const moveTimeoutMs = 600_000;
 const outagePauseMs = 1000;
@@ -140,13 +141,13 @@ export class UfsLister {
     const { reader, propose, clock, moveOf } = this.#options;
     let location = this.#locationOf(directory);
     if (location !== undefined) this.#checkWorkers();
-    const untilMs = clock.monotonicMs() + moveTimeoutMs;
+    const retry = new Retry(policies.localPoll, { clock, signal, timeoutMs: moveTimeoutMs });
     while (location !== undefined) {
       const move = moveOf(location.mount.id, location.path);
       if (move === undefined) break;
-      if (move.failed !== undefined || clock.monotonicMs() >= untilMs)
-        throw notMoved(location, move);
-      await sleep(movePauseMs, signal);
+      if (move.failed !== undefined || retry.isLate) throw notMoved(location, move);
+      await retry.pause();
+      signal.throwIfAborted();
       location = this.#locationOf(directory);
     }
     if (location === undefined) return undefined;
@@ -365,9 +366,8 @@ export class UfsLister {
     );
   }
 
-  async #pause(signal: AbortSignal): Promise<void> {
-    await sleepOn(this.#options.clock, outagePauseMs, signal);
-    signal.throwIfAborted();
+  #pause(signal: AbortSignal): Promise<void> {
+    return sleep(outagePauseMs, signal, this.#options.clock);
   }
 
   /** Looks up the requested entries that a rename of the directory has not been able to move. */

@@ -1,5 +1,5 @@
 /** Measures the free space of a UFS, for `df`. */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import type { MountId } from "../../lib/ids.ts";
 import type { Mount } from "../state/core/model.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
@@ -40,7 +40,7 @@ export class UfsFreeSpace {
 
   /** Returns the free bytes of a mount's UFS, or the last known value if the query times out. */
   async bytesOf(mount: Mount): Promise<number> {
-    const { clock, leaderTerm } = this.#options;
+    const { clock } = this.#options;
     const { uri } = mount.layers?.find(({ name }) => name === mount.writeLayer) ?? mount;
     if (!uri.startsWith("file:")) return unlimitedBytes;
     const known = this.#known.get(mount.id) ?? {
@@ -50,10 +50,7 @@ export class UfsFreeSpace {
     };
     this.#known.set(mount.id, known);
     if (clock.monotonicMs() >= known.expiresAtMs) {
-      known.done = Promise.race([
-        this.#measure(uri, known),
-        sleepOn(clock, timeoutMs, leaderTerm.signal),
-      ]);
+      known.done = waitAtMost(timeoutMs, this.#measure(uri, known), clock);
     }
     await known.done;
     return known.freeBytes;

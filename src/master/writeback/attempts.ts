@@ -48,11 +48,11 @@ import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
 
 /** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
 const resultsPerEntry = 64;
-const initialBackoffMs = 1000;
-const maxBackoffMs = 60_000;
 /** Attempts before a refused operation is marked as failed. Another worker may have more rights. */
 const permanentErrorAttempts = 5;
 /** Delay before recomputing a lost file, since a restarting worker may still have its data. */
@@ -350,9 +350,8 @@ export class WritebackAttempts {
     const { attempts } = pending;
     // Do not increase the backoff after `Cancelled`, which a worker also reports when it merely
     // loses contact with the leader.
-    const growth = error.code === "Cancelled" ? 1 : 2;
-    pending.pauseMs = Math.max(initialBackoffMs, Math.min(growth * pending.pauseMs, maxBackoffMs));
-    pending.notBeforeMs = clock.monotonicMs() + pending.pauseMs;
+    if (error.code !== "Cancelled" || pending.pauses === 0) pending.pauses++;
+    pending.notBeforeMs = clock.monotonicMs() + backoffMs(policies.background, pending.pauses - 1);
     if (op.isConditional === true && attempts >= conditionalAttempts) {
       this.#propose([pending], [done(op, { error: error.message })]).then(
         () => this.#resync(op),
@@ -458,7 +457,7 @@ export class WritebackAttempts {
     for (const pending of ended) pending.phase = "done";
     await propose(commands, leaderTerm.signal).catch((thrown: unknown) => {
       // Back off, because a Raft log that is full or busy would reject an immediate retry too.
-      const soonestMs = clock.monotonicMs() + initialBackoffMs;
+      const soonestMs = clock.monotonicMs() + policies.background.firstMs;
       for (const pending of ended) pending.notBeforeMs = Math.max(pending.notBeforeMs, soonestMs);
       throw thrown;
     });

@@ -1,12 +1,13 @@
 /** Backpressure: background work pauses while a mount has a large write-back backlog. */
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
 /** Number of queued operations in a mount at which background work pauses. */
 export const fullQueue = 5000;
-const pollIntervalMs = 500;
 
 export interface BacklogOptions {
   readonly reader: PointReader;
@@ -28,7 +29,6 @@ export async function untilUfsCatchesUp(
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  while (!signal.aborted && isUfsBehind(options, inode)) {
-    await sleepOn(options.clock, pollIntervalMs, signal);
-  }
+  const retry = new Retry(policies.slow, { clock: options.clock, signal });
+  while (isUfsBehind(options, inode) && (await retry.again()));
 }

@@ -5,7 +5,7 @@
  * confirmed this leader. The next leader's term begins after that start, however long a deposed
  * leader takes to step down.
  */
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import type { Leadership } from "../runtime/leadership.ts";
 
 /** Shorter than the deadline of a heartbeat. */
@@ -69,14 +69,6 @@ function confirmedTerm(
 ): Promise<number | undefined> {
   const term = leadership.leaderTerm?.term;
   if (term === undefined) return Promise.resolve(undefined);
-  return new Promise((resolve) => {
-    const cancel = clock.after(timeoutMs, () => resolve(undefined));
-    void raft
-      .readIndex()
-      .then(
-        () => resolve(term),
-        () => resolve(undefined),
-      )
-      .finally(cancel);
-  });
+  const confirmed = raft.readIndex().then(() => term);
+  return waitAtMost(timeoutMs, confirmed, clock).catch(() => undefined);
 }

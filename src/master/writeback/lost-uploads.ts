@@ -3,8 +3,9 @@
  * was committed. The bytes cannot be compared any more, so the object is recognized by the record
  * that preceded the upload (see `ufsAttempt`).
  */
-import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../metastore/types.ts";
@@ -18,7 +19,6 @@ import { fileToUpload } from "../state/writeback/superseded.ts";
 
 /** A reader waits this long for the search, which needs a worker and the UFS. */
 const readerWaitMs = 5000;
-const pollMs = 50;
 
 /** Returns the search for a file's current version, or undefined if no upload of it began. */
 function searchFor(reader: PointReader, op: WritebackOp) {
@@ -64,13 +64,14 @@ export async function untilSearched(
   inode: InodeId,
   hurry: (op: WritebackOp) => boolean,
 ): Promise<void> {
-  const endMs = clock.monotonicMs() + readerWaitMs;
-  while (clock.monotonicMs() < endMs && !leaderTerm.signal.aborted) {
+  const { signal } = leaderTerm;
+  const retry = new Retry(policies.localPoll, { clock, signal, timeoutMs: readerWaitMs });
+  while (!retry.isLate && !signal.aborted) {
     const file = inodeOf(reader, inode);
     // The reader of a job's output waits for its recomputation instead.
     if (file === undefined || file.lineageId !== undefined) return;
     const op = persistOpOf(reader, file);
     if (op === undefined || op.failed || !searchFor(reader, op) || !hurry(op)) return;
-    await sleepOn(clock, pollMs, leaderTerm.signal);
+    await retry.pause();
   }
 }

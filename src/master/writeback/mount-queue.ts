@@ -61,8 +61,8 @@ export interface PendingWriteback {
   notBeforeMs: number;
   /** Monotonic start time of the latest attempt. */
   beganMs: number;
-  /** The current retry delay. If it is zero, the next failure uses the initial backoff. */
-  pauseMs: number;
+  /** The failures that count toward the backoff. */
+  pauses: number;
   /** True for an operation that can be batched. */
   isBatchable: boolean;
   /** True during an attempt that passes the backlog (expedited.ts). */
@@ -221,7 +221,7 @@ export class MountQueue {
       isLost: false,
       notBeforeMs,
       beganMs: 0,
-      pauseMs: 0,
+      pauses: 0,
       isBatchable: isSmall || (isFileDelete(op) && op.isConditional !== true),
       isExpedited: false,
       cancel: undefined,
@@ -373,7 +373,7 @@ export class MountQueue {
     for (const pending of batch) {
       if (pending.error === undefined) continue;
       pending.notBeforeMs = 0;
-      pending.pauseMs = 0;
+      pending.pauses = 0;
     }
     this.#pausedUntilMs = 0;
   }

@@ -11,6 +11,8 @@ import { randomUUID } from "node:crypto";
 import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { isOwnedBy, stagingPath } from "../../lib/reserved-names.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { withRetries } from "../../lib/retry/retry.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
@@ -31,7 +33,8 @@ import type { BlockFileName } from "../state/content/block-files.ts";
 import { RangeWalk } from "../reads/tree-walk.ts";
 
 const sweepEveryMs = 500;
-const retryMs = 2000;
+/** Callers ask again at once, so a failed upload or delete returns only after this delay. */
+const failureDelayMs = 2000;
 const deletesAtOnce = 8;
 /** How long the error of a failed upload is remembered. A successful upload clears it earlier. */
 const failureLifetimeMs = 60_000;
@@ -97,7 +100,7 @@ export class StagingObjects {
     this.#uploading.delete(blockFileKey(id.inode, id.writeId));
     if (error === undefined || leaderTerm.signal.aborted) return;
     logger.warn({ ...id, error }, "a block file could not be spilled to the UFS");
-    await sleepOn(clock, retryMs, leaderTerm.signal);
+    await sleepOn(clock, failureDelayMs, leaderTerm.signal);
   }
 
   /** Has a worker upload the block file. Returns the worker's error message if that fails. */
@@ -127,14 +130,9 @@ export class StagingObjects {
   /** Proposes a command through Raft, retrying until it gets a result or leadership is lost. */
   async #decide(command: Command): Promise<CommandResult> {
     const { propose, leaderTerm, clock } = this.#options;
-    for (;;) {
-      try {
-        return (await propose([command], leaderTerm.signal))[0]!;
-      } catch (error) {
-        if (leaderTerm.signal.aborted) throw error;
-        await sleepOn(clock, retryMs, leaderTerm.signal);
-      }
-    }
+    const { signal } = leaderTerm;
+    const options = { clock, signal, retryIf: () => !signal.aborted };
+    return (await withRetries(policies.slow, options, () => propose([command], signal)))[0]!;
   }
 
   async #sweep(): Promise<void> {
@@ -161,7 +159,7 @@ export class StagingObjects {
       const batch = objects.splice(0, deletesAtOnce);
       const deleted = await Promise.all(batch.map((each) => this.#delete(each).catch(() => false)));
       if (deleted.includes(true)) continue;
-      await sleepOn(clock, retryMs, leaderTerm.signal);
+      await sleepOn(clock, failureDelayMs, leaderTerm.signal);
       break;
     }
     this.#cleaning.delete(mount);

@@ -9,6 +9,7 @@
  */
 import type { Clock } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { type Move, type MemberAddress, validateMove } from "../membership/member-change.ts";
 import type { Transport } from "./network/transport.ts";
 import type { Member, NodeId } from "../types.ts";
@@ -35,6 +36,7 @@ export interface AddressChangesOptions {
 
 export class AddressChanges {
   readonly #options: AddressChangesOptions;
+  readonly #failures: FailureLog;
   #isChecking = false;
   /** Reasons why the previous check rejected address changes. */
   #refused: ReadonlySet<string> = new Set();
@@ -42,6 +44,7 @@ export class AddressChanges {
 
   constructor(options: AddressChangesOptions) {
     this.#options = options;
+    this.#failures = new FailureLog("the change of member addresses", options);
   }
 
   /**
@@ -102,13 +105,12 @@ export class AddressChanges {
     const names = moves.map(({ nodeId }) => members.nameOf(nodeId) ?? nodeId);
     try {
       await changes.move(moves);
+      this.#failures.succeeded();
       for (const [i, { place }] of moves.entries()) {
         logger.info({ member: names[i], ...place }, "a member has moved");
       }
     } catch (error) {
-      // Log only at debug level, because the next check retries. If the cause persists, the
-      // operator sees it at the next membership change.
-      logger.debug({ members: names, error: String(error) }, "address changes postponed");
+      this.#failures.failed(error, { members: names });
     }
   }
 

@@ -12,10 +12,10 @@
  * 3. Bootstrap does not start while a configured master is unreachable or has data.
  */
 import { randomUUID } from "node:crypto";
-import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { Journal } from "../journal.ts";
 import { type Peer, type Transport, Refusal } from "./network/transport.ts";
 import type { Term } from "../types.ts";
@@ -29,7 +29,6 @@ import {
   type Identity,
 } from "./network/handshake.ts";
 
-const pollMs = 100;
 const replyTimeoutMs = 5000;
 const written = Buffer.from("written");
 
@@ -120,7 +119,8 @@ export class Bootstrapper {
    * @throws WeirError `ConfigInvalid` if the configured masters cannot form a cluster
    */
   async run(transport: Transport, signal: AbortSignal): Promise<void> {
-    let rounds = 0;
+    // The masters start at about the same time, and the cluster waits for the last one to look.
+    const retry = new Retry({ firstMs: 100, maxMs: 100 }, { signal });
     while (this.#identity.stage !== "member") {
       signal.throwIfAborted();
       const others = this.#options.peers.filter((peer) => peer.name !== this.#options.name);
@@ -130,8 +130,8 @@ export class Bootstrapper {
       );
       signal.throwIfAborted();
       if (await this.#act(transport, views)) return;
-      if (rounds++ % 50 === 10) this.#logWaiting(views);
-      await sleep(pollMs, signal);
+      if (retry.failures % 50 === 10) this.#logWaiting(views);
+      await retry.pause();
     }
   }
 

@@ -12,7 +12,7 @@
  *    too, except election messages, so those entries are never acknowledged.
  * 5. While the disk is full, only the newest message per kind and peer is retained.
  */
-import type { Clock } from "../../lib/clock.ts";
+import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Journal } from "../journal.ts";
@@ -187,9 +187,7 @@ export class Persister {
     const { sequence, entries } = batch;
     const messages = newestOfEach(batch.messages.filter((message) => !isVote(message)));
     this.#queue.unshift({ sequence, hardState: undefined, reset: undefined, entries, messages });
-    await new Promise<void>((resolve) => {
-      clock.after(fullDiskRetryMs, resolve);
-    });
+    await sleepOn(clock, fullDiskRetryMs);
   }
 
   /**

@@ -339,10 +339,14 @@ describe("data jobs", () => {
 
   /** Completes write-back operations until the job ends. */
   const persisted = (id: TreeOpId) =>
-    eventually("the end", () => {
-      fixture.machine.settle();
-      return stateOf(id).state === "done" ? stateOf(id) : undefined;
-    });
+    fixture.clock.until(
+      eventually("the end", () => {
+        fixture.machine.settle();
+        return stateOf(id).state === "done" ? stateOf(id) : undefined;
+      }),
+    );
+  const polled = (count: number) =>
+    fixture.clock.until(eventually("the job to wait", () => polls > count));
 
   /** Renames /t/a to /t/e. */
   function renameDirectory(): void {
@@ -358,7 +362,7 @@ describe("data jobs", () => {
       renameDirectory();
       leaderTerm();
       const id = start(path, { what: "persist", pattern });
-      await eventually("the job to wait", () => polls > 2);
+      await polled(2);
       assert.equal(stateOf(id).state, "running");
       assert.deepEqual((await persisted(id)).failures, []);
     });
@@ -373,7 +377,7 @@ describe("data jobs", () => {
     machine.run({ kind: "ufsFailed", op: upload!.id, error: "no", attempts: 5 });
     leaderTerm();
     const id = start("/t/e/1", { what: "persist" });
-    await eventually("the job to wait", () => polls > 1);
+    await polled(1);
     clock.advance(30_000);
     assert.match((await end(id)).failures[0]!.detail, /does not reach the UFS/);
   });

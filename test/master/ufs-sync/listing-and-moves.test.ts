@@ -86,7 +86,7 @@ describe("a listing during directory renames", () => {
     move("/b", "/c");
     store = { "": ["c/"], c: ["x"] };
     machine.settle();
-    await load;
+    await fixture.clock.until(load);
     assert(machine.exists("/c/x"));
   });
 
@@ -110,7 +110,7 @@ describe("a listing during directory renames", () => {
     const op = machine.pending()[2]!.id;
     const waiting = sync("/a");
     machine.done({ kind: "ufsFailed", op, error: "no such names here", attempts: 5 });
-    await assert.rejects(waiting, (error) => {
+    await assert.rejects(fixture.clock.until(waiting), (error) => {
       assert(hasCode(error, "Unavailable"));
       assert.match(error.message, /no such names here/);
       return true;

@@ -174,7 +174,7 @@ describe("UfsObserver", () => {
       }
       return { kind: "listed", taskId, entries: [entryOf("here")], last: true };
     });
-    await observer.load(rootInodeId, never);
+    await fixture.clock.until(observer.load(rootInodeId, never));
     assert.equal(asked.length, 2);
     assert(machine.exists("/here"));
     assert(!machine.exists("/gone"));
@@ -205,7 +205,7 @@ describe("UfsObserver", () => {
     await observer.load(rootInodeId, never);
     const store = { uri: "file:///m", readOnly: false, options: {} };
     machine.done({ kind: "mount", parent: rootInodeId, name: "m", ...store });
-    await observer.load(machine.at("/m").id, never);
+    await fixture.clock.until(observer.load(machine.at("/m").id, never));
     assert(!machine.exists("/m"));
   });
 
@@ -236,7 +236,7 @@ describe("UfsObserver", () => {
     await new Promise((resolve) => setImmediate(resolve));
     assert.equal(asked.length, 0);
     move = undefined;
-    await load;
+    await fixture.clock.until(load);
     assert.equal(asked.length, 1);
   });
 

@@ -5,10 +5,12 @@
  * replaced by the job's next run.
  */
 import { posix } from "node:path";
-import { sleepOn } from "../../../lib/clock.ts";
+import { sleep } from "../../../lib/clock.ts";
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import { hasCode, undefinedOn } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
+import { policies, type RetryPolicy } from "../../../lib/retry/policies.ts";
+import { Retry } from "../../../lib/retry/retry.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import {
@@ -40,10 +42,8 @@ import { unwrap } from "../../../rpc/protocol/command-result.ts";
 
 const sliceMs = 10;
 const sweepEveryMs = 500;
-const pollMs = 20;
-/** Maximum number of times to list a job's inputs again because they changed during recording. */
-const maxRetries = 5;
-const retryPauseMs = 200;
+/** Lists a job's inputs again if they have changed meanwhile. The pause lets their writer finish. */
+const relisting: RetryPolicy = { firstMs: 200, maxMs: 200, attempts: 6 };
 /** A job fails if it has waited this long for one input file to be persisted. */
 const persistTimeoutMs = 600_000;
 
@@ -82,7 +82,7 @@ export class InputExpander {
    */
   async expand(id: LineageId, upstream: Upstream): Promise<void> {
     const { reader, leaderTerm } = this.#options;
-    for (let retries = 0; ; retries++) {
+    for (const retry = new Retry(relisting); ; ) {
       const record = lineageOf(reader, id);
       if (record?.committed !== false || record.running !== undefined) return;
       const view = this.#viewOf(callerOf(record), leaderTerm.signal);
@@ -96,8 +96,8 @@ export class InputExpander {
         await this.#record(view, id, entries);
       } catch (error) {
         const hasChanged = hasCode(error, "VersionConflict", "NotFound", "Stale", "Busy");
-        if (!hasChanged || retries === maxRetries) throw error;
-        await this.#pause(retryPauseMs);
+        if (!hasChanged || retry.isLast) throw error;
+        await this.#pause(retry);
         continue;
       }
       if (files.length > 0) await upstream.restore(files.map(({ inode }) => inode));
@@ -182,7 +182,7 @@ export class InputExpander {
   }
 
   async #listComputed(view: NamespaceView, id: LineageId, record: Lineage, upstream: Upstream) {
-    for (let retries = 0; ; retries++) {
+    for (const retry = new Retry(policies.costlyRace); ; await retry.pause()) {
       const { files, producers, unrun, absent } = await listInputs(view, id, record);
       for (const [producer, { path }] of producers) {
         // A job may wait only for jobs recorded before it (smaller ids), so that two jobs can never
@@ -191,7 +191,7 @@ export class InputExpander {
           const reason = "a later job produces it. Hint: update this job with weir repro";
           throw inputError("InvalidArgument", path, reason);
         }
-        if (unrun.has(producer) && retries === maxRetries) {
+        if (unrun.has(producer) && retry.isLast) {
           throw inputError("VersionConflict", path, "its job keeps being updated");
         }
       }
@@ -235,7 +235,7 @@ export class InputExpander {
 
   async #untilPersisted(file: InputFile, limit: AbortSignal): Promise<void> {
     const { reader } = this.#options;
-    for (;;) {
+    for (const retry = new Retry(policies.localPoll); ; ) {
       const inode = this.#unchanged(file);
       if (inode.persistence === "persisted") return;
       const error = writebackErrorOf(reader, inode);
@@ -243,7 +243,7 @@ export class InputExpander {
         const reason = error ?? "its write-back has not finished";
         throw inputError("Unavailable", file.path, `it could not be persisted: ${reason}`);
       }
-      await this.#pause(pollMs);
+      await this.#pause(retry);
     }
   }
 
@@ -266,17 +266,16 @@ export class InputExpander {
   /** Proposes commands, waiting while the leader is busy. Returns the last `manifest`. */
   async #propose(lineage: LineageId, commands: readonly Command[]): Promise<number | undefined> {
     const { propose, leaderTerm } = this.#options;
-    for (;;) {
+    for (const retry = new Retry(policies.busy); ; ) {
       const results = await propose(commands, leaderTerm.signal).catch(undefinedOn("Busy"));
       const result = results?.find(({ ok }) => !ok) ?? results?.at(-1);
-      if (result === undefined) await this.#pause(retryPauseMs);
+      if (result === undefined) await this.#pause(retry);
       else return unwrap(result, `Cannot record the inputs of lineage ${lineage}`).manifest;
     }
   }
 
-  async #pause(delayMs: number): Promise<void> {
+  #pause(retry: Retry): Promise<void> {
     const { clock, leaderTerm } = this.#options;
-    await sleepOn(clock, delayMs, leaderTerm.signal);
-    leaderTerm.signal.throwIfAborted();
+    return sleep(retry.nextPauseMs(), leaderTerm.signal, clock);
   }
 }

@@ -5,12 +5,13 @@
  * 1. `emit` never waits, so an endpoint that is down or hangs cannot delay a job.
  * 2. The queue is bounded. When it is full, its oldest events are dropped.
  */
-import { backoffMs } from "../../../lib/backoff.ts";
-import { type Clock, sleepOn, timeoutSignal } from "../../../lib/clock.ts";
+import { type Clock, timeoutSignal } from "../../../lib/clock.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import type { Logger } from "../../../lib/logger.ts";
 import { proxyFailureIn } from "../../../lib/proxy/connection.ts";
 import { createFetch } from "../../../lib/proxy/dispatcher.ts";
+import type { RetryPolicy } from "../../../lib/retry/policies.ts";
+import { Retry } from "../../../lib/retry/retry.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { clusterOf, lineageOf } from "../../state/core/queries.ts";
 import { type EventType, type ObservedAttempt, runEventOf } from "./events.ts";
@@ -18,10 +19,8 @@ import { type EventType, type ObservedAttempt, runEventOf } from "./events.ts";
 export const maxQueuedEvents = 10_000;
 const maxQueuedBytes = 16 * 2 ** 20;
 const requestTimeoutMs = 10_000;
-/** An event is given up after this many requests, so that it cannot block the queue forever. */
-const maxRequests = 10;
-const firstPauseMs = 200;
-const longestPauseMs = 30_000;
+/** An event is given up after about 80 s, so that it cannot block the queue forever. */
+const delivery: RetryPolicy = { firstMs: 200, maxMs: 30_000, attempts: 10 };
 
 export interface OpenLineageOptions {
   readonly settings: NonNullable<Config["master"]["openLineage"]>;
@@ -89,18 +88,16 @@ export class OpenLineageEmitter {
   /** Posts an event, with retries. Returns the reason if it was not accepted. */
   async #deliver(body: Buffer): Promise<string | undefined> {
     const { clock, leaderTerm } = this.#options;
-    for (let requests = 1; ; requests++) {
+    for (const retry = new Retry(delivery, { clock, signal: leaderTerm.signal }); ; ) {
       const status = await this.#post(body).catch(
         (thrown: unknown) => proxyFailureIn(thrown) ?? "no response",
       );
       const hasResponse = typeof status === "number";
       if (hasResponse && status < 300) return undefined;
       const isTransient = !hasResponse || status >= 500 || status === 408 || status === 429;
-      if (!isTransient || requests === maxRequests || leaderTerm.signal.aborted) {
+      if (!isTransient || !(await retry.again())) {
         return hasResponse ? `HTTP status ${status}` : status;
       }
-      const pauseMs = backoffMs(requests - 1, firstPauseMs, longestPauseMs);
-      await sleepOn(clock, pauseMs, leaderTerm.signal);
     }
   }
 

@@ -2,8 +2,9 @@
  * Replicates the outputs of jobs that have just run, while the jobs that read them go ahead. Lives
  * for one leader term. The next leader's background scan finishes the copies that this one began.
  */
-import { backoffMs } from "../../../lib/backoff.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { Retry } from "../../../lib/retry/retry.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { lineageOf } from "../../state/core/queries.ts";
 import { producersOf } from "../../state/lineage/inputs.ts";
@@ -20,9 +21,6 @@ export interface OutputReplicationOptions {
   /** Sleeps. Rejects with `NotLeader` when the leader term ends. */
   pause(delayMs: number): Promise<void>;
 }
-
-const firstRetryMs = 100;
-const longestRetryMs = 5000;
 
 export class OutputReplication {
   readonly #options: OutputReplicationOptions;
@@ -60,8 +58,9 @@ export class OutputReplication {
     const { reader, survey } = this.#options;
     const files = () =>
       survey.remainingOutputs(id, outputFilesOf(reader, lineageOf(reader, id)?.outputs ?? []));
-    for (let retries = 0; !(await this.#options.replicate(files())); retries++) {
-      await this.#options.pause(backoffMs(retries, firstRetryMs, longestRetryMs));
+    const retry = new Retry(policies.restart);
+    while (!(await this.#options.replicate(files()))) {
+      await this.#options.pause(retry.nextPauseMs());
       await this.#options.restore(await survey.missingAmong(files()));
     }
   }

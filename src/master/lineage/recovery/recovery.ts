@@ -11,11 +11,12 @@
  *    leader term ends, waiters are redirected to the next leader.
  */
 import { joinSignals } from "../../../lib/abort.ts";
-import { backoffMs } from "../../../lib/backoff.ts";
-import { sleepOn } from "../../../lib/clock.ts";
+import { sleep } from "../../../lib/clock.ts";
 import { addCount } from "../../../lib/collections/counts.ts";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { Retry, withRetries } from "../../../lib/retry/retry.ts";
 import type { PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
 import { type CommandResult, unwrap } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
@@ -103,8 +104,6 @@ interface ReaderWait {
  * caller is still waiting for its outputs, it is then planned and started again.
  */
 const maxBlameless = 10;
-const firstPauseMs = 200;
-const longestPauseMs = 5000;
 /** A new leader scans all job records for running jobs. It pauses this long after each page. */
 const pagePauseMs = 20;
 const pageLimit = 500;
@@ -357,7 +356,7 @@ export class RecoveryService {
     };
     const seenRuns = new Set<JobRun>();
     let wasDone = false;
-    for (let pauseMs = firstPauseMs; ; ) {
+    for (const retry = new Retry(policies.restart); ; ) {
       const runs = await wait(this.#runsFor(targets, viewer));
       if (runs === undefined) {
         return { jobs: [...seenRuns].filter(({ result }) => result === "done").length };
@@ -382,10 +381,7 @@ export class RecoveryService {
       const isDone = results.every((result) => result === "done");
       // After a success, recheck the files at once. Otherwise back off, and also after two
       // successes in a row, which mean that the outputs were lost again right after being rebuilt.
-      if (!isDone || wasDone) {
-        await wait(this.#pause(pauseMs));
-        pauseMs = backoffMs(1, pauseMs, longestPauseMs);
-      }
+      if (!isDone || wasDone) await wait(this.#pause(retry.nextPauseMs()));
       wasDone = isDone;
     }
   }
@@ -483,8 +479,7 @@ export class RecoveryService {
     let persistentErrors = 0;
     /** The worker of the previous attempt. */
     let avoid: WorkerId | undefined;
-    for (let retries = 0; ; retries++) {
-      const pauseMs = backoffMs(retries, firstPauseMs, longestPauseMs);
+    for (const retry = new Retry(policies.restart); ; ) {
       const record = this.#lineage(id);
       if (record.state === "failed") throw await this.#failedBefore(id, record);
       const slot =
@@ -515,7 +510,7 @@ export class RecoveryService {
       const after = this.#lineage(id);
       // Report a final failure without waiting for the backoff.
       if (after.state === "failed") throw await this.#failedBefore(id, after);
-      await this.#pause(pauseMs);
+      await this.#pause(retry.nextPauseMs());
     }
   }
 
@@ -621,21 +616,14 @@ export class RecoveryService {
 
   /** Proposes a command, retrying with backoff while the leader is busy. */
   async #propose(command: Command): Promise<CommandResult> {
-    for (let retries = 0; ; retries++) {
-      const pauseMs = backoffMs(retries, 50, longestPauseMs);
-      try {
-        return (await this.#options.propose([command]))[0]!;
-      } catch (thrown) {
-        if (!hasCode(thrown, "Busy")) throw thrown;
-      }
-      await this.#pause(pauseMs);
-    }
+    const { propose, clock, leaderTerm } = this.#options;
+    const retryIf = (thrown: unknown) => hasCode(thrown, "Busy");
+    const options = { clock, signal: leaderTerm.signal, retryIf };
+    return (await withRetries(policies.transient, options, () => propose([command])))[0]!;
   }
 
   /** Sleeps. @throws WeirError `NotLeader` when the leader term ends */
-  async #pause(delayMs: number): Promise<void> {
-    const { signal } = this.#options.leaderTerm;
-    await sleepOn(this.#options.clock, delayMs, signal);
-    signal.throwIfAborted();
+  #pause(delayMs: number): Promise<void> {
+    return sleep(delayMs, this.#options.leaderTerm.signal, this.#options.clock);
   }
 }

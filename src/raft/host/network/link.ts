@@ -1,14 +1,13 @@
 /** An outgoing connection for Raft messages that reconnects with exponential backoff. */
-import { backoffMs } from "../../../lib/backoff.ts";
 import type { Clock } from "../../../lib/clock.ts";
 import { hasCode } from "../../../lib/errors.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { Retry } from "../../../lib/retry/retry.ts";
 import type { NodeId } from "../../types.ts";
 import type { FramedSocket } from "./framed-socket.ts";
 import type { Accepted } from "./handshake.ts";
 import type { Build } from "../../../lib/codec/format-version.ts";
 
-const firstRetryMs = 20;
-const longestRetryMs = 500;
 /** A connection that lasted less than this is reopened only after a backoff. */
 const settledMs = 1000;
 /** Keep-alive interval. The connection closes after `maxSilentBeats` intervals without traffic. */
@@ -56,7 +55,7 @@ export class Link {
   #build: Build | undefined;
   #wasOpen = false;
   #refusal: Error | undefined;
-  #retryMs = firstRetryMs;
+  readonly #backoff = new Retry(policies.transient);
   #cancelRetry: (() => void) | undefined;
   #isClosed = false;
 
@@ -93,7 +92,7 @@ export class Link {
   /** Reconnects without waiting for the backoff, because the peer is known to be up. */
   reconnectNow(): void {
     this.#refusal = undefined;
-    this.#retryMs = firstRetryMs;
+    this.#backoff.reset();
     if (this.#cancelRetry === undefined) return;
     this.#cancelRetry();
     this.#cancelRetry = undefined;
@@ -135,7 +134,7 @@ export class Link {
     const { clock, onFrame } = this.#options;
     this.#socket = socket;
     this.#wasOpen = true;
-    this.#retryMs = firstRetryMs;
+    this.#backoff.reset();
     const heard = watchSilence(socket, clock, () => socket.write([beat]));
     socket.onFrame((payload) => {
       heard();
@@ -152,11 +151,10 @@ export class Link {
 
   #retry(): void {
     if (this.#isClosed) return;
-    this.#cancelRetry = this.#options.clock.after(this.#retryMs, () => {
+    this.#cancelRetry = this.#options.clock.after(this.#backoff.nextPauseMs(), () => {
       this.#cancelRetry = undefined;
       void this.#open();
     });
-    this.#retryMs = backoffMs(1, this.#retryMs, longestRetryMs);
   }
 }
 

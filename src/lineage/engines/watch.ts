@@ -3,9 +3,11 @@
  * read and are polled often. The engine itself is polled with backoff, and immediately once those
  * files show that the job has ended.
  */
-import { sleepOn, systemClock, timeoutSignal } from "../../lib/clock.ts";
+import { sleepOn, systemClock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { durationText } from "../../lib/units.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { pollUntil } from "../../lib/retry/retry.ts";
 import type { OutputSink } from "../runner.ts";
 import type { EngineState } from "./engine.ts";
 import type { Mailbox } from "./mailbox.ts";
@@ -75,12 +77,10 @@ export async function untilStopped(
   mailbox: Mailbox,
   { beatMs, killGraceMs }: NodeTimes,
 ): Promise<void> {
-  const timeout = timeoutSignal(killGraceMs + 5 * beatMs);
-  while (!timeout.aborted) {
+  await pollUntil(policies.poll, { timeoutMs: killGraceMs + 5 * beatMs }, async () => {
     const { runCount, isOver } = await mailbox.report();
-    if (runCount === 0 || isOver) return;
-    await sleepOn(systemClock, shortestPauseMs, timeout);
-  }
+    return runCount === 0 || isOver;
+  });
 }
 
 /** Treats the job as running while the engine is down or its credentials are being rotated. */

@@ -7,6 +7,8 @@ import { randomUUID } from "node:crypto";
 import { mkdir, readdir, readFile, rmdir, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { withRetries } from "../../lib/retry/retry.ts";
 import type { Job } from "../../rpc/protocol/namespace.ts";
 
 export type JobLimits = Pick<Job, "cpuMillis" | "memoryBytes">;
@@ -20,7 +22,6 @@ const controllers = ["cpu", "memory"];
 const periodMicros = 100_000;
 /** How long to wait for killed processes to leave the cgroup. */
 const emptyWaitMs = 2000;
-const emptyPollMs = 10;
 
 export class JobGroups {
   readonly #prefix: string;
@@ -114,16 +115,9 @@ export class JobGroup {
   async remove(): Promise<void> {
     // Linux before 5.14 lacks cgroup.kill. The process group has been killed anyway.
     await writeFile(join(this.path, "cgroup.kill"), "1").catch(ignoreAbsentFile);
-    for (let waitedMs = 0; ; waitedMs += emptyPollMs) {
-      try {
-        await rmdir(this.path);
-        return;
-      } catch (error) {
-        const isBusy = (error as NodeJS.ErrnoException).code === "EBUSY";
-        if (!isBusy || waitedMs >= emptyWaitMs) throw error;
-      }
-      await new Promise((resolve) => setTimeout(resolve, emptyPollMs));
-    }
+    const retryIf = (error: unknown) => (error as NodeJS.ErrnoException).code === "EBUSY";
+    const options = { timeoutMs: emptyWaitMs, retryIf };
+    await withRetries(policies.localPoll, options, () => rmdir(this.path));
   }
 }
 

@@ -8,11 +8,12 @@
 import type { Agent } from "node:http";
 import { isDeepStrictEqual } from "node:util";
 import type { BlobRequestConditions, BlockBlobClient, ContainerClient } from "@azure/storage-blob";
-import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { unsafeInAzure } from "../../lib/escaped-names.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { requireExpected } from "../conditions.ts";
 import { ignoreCodes, refuseIfAborted, requirePermit } from "../errors.ts";
 import { below, timestampOf } from "../object-store/keys.ts";
@@ -44,10 +45,6 @@ import type { Conditional, ReadOptions, Warn } from "../types.ts";
 import { BlobLister } from "./listing.ts";
 import { BlobProperties, creationOptions, headersOf, headOf } from "./properties.ts";
 import { azureError, blobAt, ignoreServiceCodes, request } from "./requests.ts";
-
-/** Limits retries when clients outside Weir keep writing the same blob. */
-const maxAttempts = 5;
-const copyPollMs = 500;
 
 interface Connection {
   readonly client: ContainerClient;
@@ -268,7 +265,8 @@ export class Container extends ObjectStore {
       return fingerprint;
     };
     let seen = control.expected === undefined ? await look() : (control.expected ?? undefined);
-    for (let attempt = 1; attempt <= maxAttempts; attempt++) {
+    const retry = new Retry(policies.costlyRace);
+    do {
       const conditions = seen === undefined ? { ifNoneMatch: "*" } : ifMatch(seen);
       try {
         return await withGrace(control.signal, ({ abortSignal }) =>
@@ -288,7 +286,7 @@ export class Container extends ObjectStore {
         if (now === seen) throw thrown;
         seen = now;
       }
-    }
+    } while (await retry.again());
     throw new WeirError("Busy", `${operation}: other clients keep overwriting the blob`);
   }
 }
@@ -346,7 +344,7 @@ async function finishedCopy(
   operation: string,
   signal: AbortSignal | undefined,
 ) {
-  for (;;) {
+  for (const retry = new Retry(policies.slow); ; await retry.pause()) {
     const found = await request(operation, signal, (options) => blob.getProperties(options));
     const status = found.copyId === copyId ? found.copyStatus : "replaced";
     if (status === "success") return found;
@@ -354,7 +352,6 @@ async function finishedCopy(
       throw new WeirError("Busy", `${operation}: the copy ended as "${status}"`, {
         outcome: "unknown",
       });
-    await sleep(copyPollMs);
   }
 }
 

@@ -10,6 +10,8 @@ import { randomBytes } from "node:crypto";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { encodeTags } from "../../lib/object-properties.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { requireExpected } from "../conditions.ts";
 import { connectionError, ignoreCodes } from "../errors.ts";
 import { discard } from "../http/client.ts";
@@ -47,8 +49,6 @@ import {
 } from "./resources.ts";
 import { uploadInChunks, uploadWhole } from "./upload.ts";
 
-/** Limits retries when clients outside Weir keep writing the same object. */
-const maxAttempts = 5;
 /** Keeps each request short when a copy has to move data, as between storage classes. */
 const maxBytesRewrittenPerCall = 256 * 1024 ** 2;
 const listedFields = "items(name,size,generation,timeCreated),prefixes,nextPageToken";
@@ -332,7 +332,10 @@ export class GcsBucket extends ObjectStore {
     key: string,
     call: Call & Conditional,
     send: (ifGenerationMatch: string | number, seen: Resource | undefined) => Promise<Resource>,
-    { attempts = maxAttempts, assumed }: { attempts?: number; assumed?: Resource | undefined } = {},
+    {
+      attempts = policies.costlyRace.attempts,
+      assumed,
+    }: { attempts?: number; assumed?: Resource | undefined } = {},
   ): Promise<string> {
     const look = async () => {
       const found = await this.#find(key, call);
@@ -340,7 +343,8 @@ export class GcsBucket extends ObjectStore {
       return found;
     };
     let seen = assumed ?? (await look());
-    for (let attempt = 1; attempt <= attempts; attempt++) {
+    const retry = new Retry({ ...policies.costlyRace, attempts });
+    do {
       try {
         const { generation, timeCreated } = await send(seen?.generation ?? 0, seen);
         if (timeCreated) call.onWritten?.(Math.floor(Date.parse(timeCreated) / 1000));
@@ -352,7 +356,7 @@ export class GcsBucket extends ObjectStore {
           throw thrown;
         seen = now;
       }
-    }
+    } while (await retry.again());
     throw new WeirError("Busy", `${call.operation}: other clients keep overwriting the object`);
   }
 }

@@ -8,6 +8,8 @@ import { randomUUID } from "node:crypto";
 import { crc32c } from "@node-rs/crc32";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { timeoutSignal } from "../../lib/clock.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { ignoreCodes } from "../errors.ts";
 import { discard } from "../http/client.ts";
 import { type PartOptions, sendParts, smallestPartBytes } from "../object-store/parts.ts";
@@ -18,7 +20,7 @@ import { type Call, type JsonApi, jsonBody, jsonOf, type Query } from "./api.ts"
 import { encodeChecksum, type Resource, resourceOf } from "./resources.ts";
 
 /** A failed upload starts over, so a chunk gets many rounds of the usual retries. */
-const chunkRounds = 20;
+const chunkRounds: RetryPolicy = { firstMs: 0, maxMs: 0, attempts: 20 };
 const cancelTimeoutMs = 2000;
 const resumeIncomplete = 308;
 
@@ -125,7 +127,9 @@ async function sendChunk(
 ): Promise<Resource | undefined> {
   const end = offset + bytes.length;
   const hash = end === call.size && { "x-goog-hash": `crc32c=${encodeChecksum(crc)}` };
-  for (let [from, round] = [offset, 1]; from >= offset && round <= chunkRounds; round++) {
+  const retry = new Retry(chunkRounds);
+  let from = offset;
+  do {
     const headers = { "content-range": `bytes ${from}-${end - 1}/${call.size}`, ...hash };
     const chunk = {
       headers,
@@ -143,9 +147,9 @@ async function sendChunk(
       if (hasCode(thrown, "NotFound", "UfsRejected")) {
         throw new WeirError("Busy", thrown.message, { outcome: "unknown" });
       }
-      if (!hasCode(thrown, "Unavailable", "Busy") || round === chunkRounds) throw thrown;
+      if (!hasCode(thrown, "Unavailable", "Busy") || retry.isLast) throw thrown;
     }
-  }
+  } while (from >= offset && (await retry.again()));
   throw new WeirError("Busy", `${call.operation}: the server does not keep the uploaded bytes`);
 }
 

@@ -6,13 +6,13 @@ import { type IncomingHttpHeaders, type IncomingMessage, request as plainRequest
 import { request as secureRequest } from "node:https";
 import { Readable } from "node:stream";
 import { finished } from "node:stream/promises";
-import { setTimeout as pause } from "node:timers/promises";
 import type { Dispatcher } from "undici";
 import { WeirError } from "../../lib/errors.ts";
 import { agentFor } from "../../lib/proxy/agents.ts";
 import { createDispatcher } from "../../lib/proxy/dispatcher.ts";
 import { connectionError, isTransient } from "../errors.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
+import { sleep } from "../../lib/clock.ts";
 import { Retries } from "../resilience/retries.ts";
 
 export interface HttpRequest {
@@ -168,7 +168,7 @@ export class HttpClient {
       }
       if (!(result instanceof WeirError)) discard(result);
       token = next;
-      await pause(token.getRetryDelay(), null, { signal: request.signal }).catch(() => undefined);
+      await sleep(token.getRetryDelay(), request.signal).catch(() => undefined);
     }
   }
 

@@ -19,6 +19,8 @@ import {
   requireComplete,
 } from "../errors.ts";
 import { isUriWithin } from "../../lib/ufs-uri.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { flagReader } from "../object-store/options.ts";
 import {
   discard,
@@ -46,7 +48,6 @@ import {
 const maxListingBytes = 64 * 1024 ** 2;
 /** How long the index file and the most recent directory listing are cached. */
 const listingMs = 60_000;
-const bodyAttempts = 4;
 
 const directory: UfsStat = { ...defaultDirectory, mode: 0o555 };
 
@@ -144,7 +145,7 @@ class HttpFiles {
     const url = this.#urlOf(path, operation);
     const { signal } = options;
     let { offset, length, fingerprint } = options;
-    for (let failures = 0; length > 0; ) {
+    for (let retry: Retry | undefined; length > 0; ) {
       let received = 0;
       try {
         const headers = {
@@ -171,8 +172,8 @@ class HttpFiles {
         requireComplete(length, operation);
       } catch (thrown) {
         const error = connectionError(thrown, operation, signal);
-        failures = received > 0 ? 1 : failures + 1;
-        if (error.code !== "Unavailable" || failures >= bodyAttempts) throw error;
+        if (retry === undefined || received > 0) retry = new Retry(policies.download);
+        if (error.code !== "Unavailable" || !(await retry.again())) throw error;
       }
     }
   }

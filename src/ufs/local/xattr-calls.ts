@@ -7,14 +7,14 @@
  * followed if they are symbolic links, so pass those of open descriptors (anchor.ts).
  */
 import { createRequire } from "node:module";
-import { setTimeout as sleep } from "node:timers/promises";
 import { getSystemErrorName } from "node:util";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 /** Linux's limit for a value and for the list of names (XATTR_SIZE_MAX and XATTR_LIST_MAX). */
 const maxBytes = 65_536;
 /** Enough for most values, and small enough to come from Node's buffer pool. */
 const usualBytes = 256;
-const fullQueuePauseMs = 5;
 
 async function load() {
   const { default: koffi } = await import("koffi");
@@ -42,7 +42,7 @@ async function call(
   });
   const libc = await loading;
   if (libc === undefined) return "ENOSYS";
-  for (;;) {
+  for (let retry: Retry | undefined; ; ) {
     try {
       return await new Promise((resolve) => {
         libc[name].async(...args, (_: unknown, result: number) => {
@@ -52,7 +52,7 @@ async function call(
     } catch (thrown) {
       // Apart from wrong arguments, koffi refuses a call only while 256 others are in flight.
       if (thrown instanceof TypeError) throw thrown;
-      await sleep(fullQueuePauseMs);
+      await (retry ??= new Retry(policies.localPoll)).pause();
     }
   }
 }

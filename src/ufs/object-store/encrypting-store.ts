@@ -7,6 +7,8 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import { encryptHiddenOption, isDisplacedPath } from "../../lib/reserved-names.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { requireComplete } from "../errors.ts";
 import type { Conditional, ReadOptions } from "../types.ts";
 import { below } from "./keys.ts";
@@ -21,7 +23,6 @@ export type HiddenKey = () => Promise<string>;
 
 /** A copy reads ranges of this size, so that no download is open while its upload waits. */
 const copyRangeBytes = 4 * 1024 ** 2;
-const rangeAttempts = 4;
 /** Nothing else ends a stalled copy: a rename has no timeout, and a request's ends with its headers. */
 const idleTimeoutMs = 30_000;
 
@@ -149,7 +150,7 @@ class EncryptingStore extends ObjectStore {
   }
 
   async #range(key: string, wanted: ReadOptions, operation: string): Promise<Uint8Array> {
-    for (let attempt = 1; ; attempt++) {
+    for (let retry: Retry | undefined; ; ) {
       const idle = new AbortController();
       const timer = setTimeout(() => idle.abort(), idleTimeoutMs);
       const signal = wanted.signal ? AbortSignal.any([wanted.signal, idle.signal]) : idle.signal;
@@ -166,7 +167,8 @@ class EncryptingStore extends ObjectStore {
         const error = idle.signal.aborted
           ? new WeirError("Unavailable", `${operation}: the download has stalled`)
           : this.toError(thrown, operation, wanted.signal);
-        if (error.code !== "Unavailable" || attempt === rangeAttempts) throw error;
+        retry ??= new Retry(policies.download);
+        if (error.code !== "Unavailable" || !(await retry.again())) throw error;
       } finally {
         clearTimeout(timer);
       }

@@ -81,9 +81,8 @@ import { readClientProperties, withChange, writeClientProperties } from "./clien
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { contentTypeOf } from "../../lib/content-types.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
-
-/** Maximum attempts to resume an interrupted download without receiving any data. */
-const bodyAttempts = 4;
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 export class ObjectFileSystem implements UnderFileSystem {
   readonly uri: string;
@@ -237,7 +236,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     let replaced: string | undefined;
     const { signal, buffered } = options;
     let { offset, length, fingerprint } = options;
-    let failures = 0;
+    let retry: Retry | undefined;
     while (length > 0) {
       refuseIfAborted(signal, operation);
       let received = 0;
@@ -270,8 +269,8 @@ export class ObjectFileSystem implements UnderFileSystem {
           ({ key, fingerprint } = copy);
           continue;
         }
-        failures = received > 0 ? 1 : failures + 1;
-        if (error.code !== "Unavailable" || failures >= bodyAttempts) throw error;
+        if (retry === undefined || received > 0) retry = new Retry(policies.download);
+        if (error.code !== "Unavailable" || !(await retry.again())) throw error;
       }
     }
   }

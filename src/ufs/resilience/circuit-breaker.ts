@@ -5,16 +5,17 @@
  *
  * Invariant: at most one probe is in flight, and none while the UFS is healthy.
  */
-import { backoffMs } from "../../lib/backoff.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { ageText } from "../../lib/units.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { isPartialOutage, isUnreachable } from "../errors.ts";
 
 /** Number of consecutive failures that mark a UFS as unhealthy. */
 const failureThreshold = 3;
-const firstProbeMs = 2000;
-const longestProbeMs = 15_000;
+/** All calls fail until a probe succeeds, so the pause stays well below `policies.background`. */
+const probing: RetryPolicy = { firstMs: 2000, maxMs: 15_000 };
 
 export interface Unhealthy {
   /** Time since the UFS became unhealthy. */
@@ -28,7 +29,7 @@ export class CircuitBreaker {
   readonly #waiting = new Set<(error: WeirError) => void>();
   #failures = 0;
   #since: { readonly startMs: number; reason: string } | undefined;
-  #pauseMs = firstProbeMs;
+  readonly #probes = new Retry(probing);
   #cancelProbe: (() => void) | undefined;
   #closed = false;
 
@@ -64,7 +65,7 @@ export class CircuitBreaker {
     this.#failures = 0;
     if (this.#since === undefined) return;
     this.#since = undefined;
-    this.#pauseMs = firstProbeMs;
+    this.#probes.reset();
     this.#cancelProbe?.();
   }
 
@@ -88,8 +89,7 @@ export class CircuitBreaker {
 
   #planProbe(): void {
     if (this.#closed) return;
-    this.#cancelProbe = this.#clock.after(this.#pauseMs, () => {
-      this.#pauseMs = backoffMs(1, this.#pauseMs, longestProbeMs);
+    this.#cancelProbe = this.#clock.after(this.#probes.nextPauseMs(), () => {
       this.#probe().then(
         () => this.recordResponse(),
         (error: unknown) => {

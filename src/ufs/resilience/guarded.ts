@@ -636,7 +636,7 @@ export class GuardedUfs implements UnderFileSystem {
         );
         if (this.#clock.monotonicMs() >= untilMs) throw thrown;
       }
-      await sleepOn(this.#clock, throttledPauseMs, signal ?? new AbortController().signal);
+      await sleepOn(this.#clock, throttledPauseMs, signal);
       refuseIfAborted(signal, operation);
     }
   }

@@ -5,25 +5,23 @@
  * a throttling UFS is not mistaken for an unreachable one.
  */
 
-import { backoffMs } from "../../lib/backoff.ts";
 import { httpStatusOf } from "../errors.ts";
 import { isRetryableStatus } from "../../lib/ufs-failures.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
 
 /** p-map options that limit the concurrent UFS requests of one listing, rename or batch. */
 export const requestConcurrency = { concurrency: 16 } as const;
 
-interface Kind {
-  /** Upper bound of the first delay. The bound doubles with each retry. */
-  readonly firstPauseMs: number;
-  readonly longestPauseMs: number;
+interface Kind extends RetryPolicy {
   /** The sum of all delays. The last one is shortened to fit, so jitter cannot end retries early. */
   readonly totalPauseMs: number;
 }
 
-const throttling: Kind = { firstPauseMs: 500, longestPauseMs: 4000, totalPauseMs: 6000 };
+const throttling: Kind = { firstMs: 500, maxMs: 4000, hasJitter: true, totalPauseMs: 6000 };
 const kinds: Readonly<Record<string, Kind>> = {
   /** Failed or dropped connections, and clock skew. */
-  TRANSIENT: { firstPauseMs: 100, longestPauseMs: 800, totalPauseMs: 1750 },
+  TRANSIENT: { firstMs: 100, maxMs: 800, hasJitter: true, totalPauseMs: 1750 },
   /** Responses that report throttling or an outage. */
   THROTTLING: throttling,
 };
@@ -70,8 +68,7 @@ export class Retries {
     const attempts = isTimeout ? maxTimeoutAttempts : maxAttempts;
     if (kind === undefined || count >= attempts)
       return Promise.reject(new Error("No retries left"));
-    const longest = backoffMs(count - 1, kind.firstPauseMs, kind.longestPauseMs);
-    const drawnMs = drawn(longest, this.#random());
+    const drawnMs = backoffMs(kind, count - 1, this.#random);
     const requestedAtMs = (error.retryAfterHint?.getTime() ?? 0) - Date.now();
     const leftMs = kind.totalPauseMs - spentMs;
     if (leftMs <= 0 || requestedAtMs > leftMs) return Promise.reject(new Error("No retries left"));
@@ -82,11 +79,6 @@ export class Retries {
   recordSuccess(): void {
     // Calls share no retry budget, so there is nothing to record.
   }
-}
-
-/** Returns a delay between half of `longestMs` and all of it. `random` is in [0, 1). */
-function drawn(longestMs: number, random: number): number {
-  return Math.ceil(longestMs * (0.5 + random / 2));
 }
 
 function tokenOf(count: number, delayMs: number, spentMs: number): Token {

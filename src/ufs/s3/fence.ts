@@ -4,6 +4,8 @@
  * compared just before the request.
  */
 import { WeirError } from "../../lib/errors.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { requirePermit, s3Error, httpStatusOf } from "../errors.ts";
 import type { OperationControl } from "../types.ts";
 
@@ -19,9 +21,6 @@ export interface Assumed {
 
 /** Wraps a request that creates an object: calls `send` with the precondition headers to use. */
 export type Guard = <T>(send: (condition: Condition) => Promise<T>) => Promise<T>;
-
-/** Limits retries when clients outside Weir keep writing the same key. */
-const maxAttempts = 5;
 
 /**
  * ETag formats to try in If-Match. Ceph's gateway compares the value literally, quotes included.
@@ -50,7 +49,8 @@ export class Fence {
     // A server that has rejected the first format no longer behaves as it did in the probe.
     const assumed = this.#form === 0 ? options.assumed : undefined;
     let seen = assumed === undefined ? await options.look() : assumed.etag;
-    for (let attempt = 1; attempt <= maxAttempts; attempt++) {
+    const retry = new Retry(policies.costlyRace);
+    do {
       requirePermit(options, options.operation);
       const form = this.#form;
       const written = forms[form];
@@ -74,7 +74,7 @@ export class Fence {
         if (now !== undefined && now === seen) this.#form = Math.max(this.#form, form + 1);
         seen = now;
       }
-    }
+    } while (await retry.again());
     throw new WeirError("Busy", `${options.operation}: other clients keep overwriting the object`);
   }
 }

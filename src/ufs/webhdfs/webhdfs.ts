@@ -20,6 +20,8 @@ import {
   temporaryPrefix,
   unlinkedDirectory,
 } from "../../lib/reserved-names.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
 import { requireExpected } from "../conditions.ts";
 import {
@@ -73,7 +75,6 @@ import { nameOf, partOf } from "./names.ts";
 import { sweepDirectory } from "./sweep.ts";
 
 const writePrefix = `${temporaryPrefix}write-`;
-const readAttempts = 4;
 
 /** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openWebHdfs(
@@ -177,7 +178,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const operation = cannot(this, "read", path);
     const { signal } = options;
     let { offset, length, fingerprint } = options;
-    for (let failures = 0; length > 0; ) {
+    for (let retry: Retry | undefined; length > 0; ) {
       refuseIfAborted(signal, operation);
       let received = 0;
       try {
@@ -200,8 +201,8 @@ class WebHdfsFileSystem implements UnderFileSystem {
         requireComplete(length, operation);
       } catch (thrown) {
         const error = connectionError(thrown, operation, signal);
-        failures = received > 0 ? 1 : failures + 1;
-        if (error.code !== "Unavailable" || failures >= readAttempts) throw error;
+        if (retry === undefined || received > 0) retry = new Retry(policies.download);
+        if (error.code !== "Unavailable" || !(await retry.again())) throw error;
       }
     }
   }

@@ -7,6 +7,7 @@ import type { BlockFileId } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { Medium, MisplacedPins } from "../../rpc/protocol/namespace.ts";
 import type { Summary } from "../storage/block-file-index.ts";
 import type { BlockStore } from "../storage/block-store.ts";
@@ -41,14 +42,15 @@ export class Pins {
 
   /** Periodically fetches pins and moves pinned replicas to their medium, until `signal` aborts. */
   async watch(signal: AbortSignal): Promise<void> {
-    const { logger } = this.#options;
+    const failures = new FailureLog("the check of pins", this.#options);
     while (!signal.aborted) {
       try {
         await this.#askRound(signal);
         await this.#place(signal);
+        failures.succeeded();
       } catch (error) {
         if (signal.aborted) return;
-        logger.debug({ error: String(error) }, "failed to fetch pins; will retry");
+        failures.failed(error);
       }
       await sleep(roundPauseMs, signal).catch(() => undefined);
     }

@@ -10,11 +10,14 @@
  */
 import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
-import { sleep, systemClock } from "../../lib/clock.ts";
+import { sleep, sleepOn, systemClock } from "../../lib/clock.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { cpuStarvation } from "../../lib/os/cpu-starvation.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
@@ -83,7 +86,7 @@ export interface Registration {
   readonly blockSizeBytes: number | undefined;
 }
 
-const retryMs = 200;
+const minBeatMs = 20;
 /** A late response still renews the write-back lease. Pings detect a master that is gone. */
 const responseTimeoutMs = 15_000;
 const resultsPerCall = 64;
@@ -168,7 +171,8 @@ export class WorkerHeartbeat {
   async #register(): Promise<void> {
     const { masters, blockStore, identity, logger, onFatal } = this.#options;
     const { signal } = this.#stopping;
-    for (let complained = false; ; complained = true) {
+    const retry = new Retry(policies.reconnect, { signal });
+    for (;;) {
       signal.throwIfAborted();
       const secretFingerprints = this.#options.secretFingerprints?.();
       try {
@@ -216,8 +220,9 @@ export class WorkerHeartbeat {
           onFatal(toWeirError(err, "Cannot register the worker"));
           throw err;
         }
-        if (!complained) logger.warn({ err }, "no leader to register with; will keep trying");
-        await sleep(retryMs, signal);
+        if (retry.failures === 0)
+          logger.warn({ err }, "no leader to register with; will keep trying");
+        await retry.pause();
       }
     }
   }
@@ -274,6 +279,7 @@ export class WorkerHeartbeat {
   async #reportTo(master: RpcClient, reporting: Reporting, signal: AbortSignal): Promise<void> {
     const { blockStore, heartbeatMs, logger } = this.#options;
     const reporter = new Reporter(blockStore);
+    const failures = new FailureLog(`the heartbeat to ${master.address}`, this.#options);
     let silent = false;
     let hadTasks = false;
     let repeatedMs = 0;
@@ -334,17 +340,18 @@ export class WorkerHeartbeat {
         if (reply.leader && reply.term >= this.#tasks.term)
           this.#options.masters.noteLeader(master);
         await this.#handleReply(master, reply, startedMs);
+        failures.succeeded();
         // Avoid a busy loop if the master responds immediately without tasks.
         const tookMs = performance.now() - startedMs;
-        if (!report.more && reply.tasks.length === 0 && tookMs < 20) await sleep(20, signal);
+        if (!report.more && reply.tasks.length === 0 && tookMs < minBeatMs)
+          await sleep(minBeatMs, signal);
       } catch (err) {
         if (signal.aborted) return;
-        if (!silent) {
-          const level = hasCode(err, "PermissionDenied") ? "warn" : "debug";
-          logger[level]({ err, master: master.address }, "heartbeat failed");
-        }
+        if (!silent && hasCode(err, "PermissionDenied"))
+          logger.warn({ err, master: master.address }, "heartbeat failed");
+        else failures.failed(err);
         silent = true;
-        await sleep(Math.min(retryMs, heartbeatMs), signal).catch(() => undefined);
+        await sleepOn(systemClock, Math.min(policies.reconnect.firstMs, heartbeatMs), signal);
       }
     }
   }
@@ -389,8 +396,10 @@ export class WorkerHeartbeat {
   }
 
   async #deliver(): Promise<void> {
-    const { masters, logger } = this.#options;
+    const { masters } = this.#options;
     const { signal } = this.#stopping;
+    const retry = new Retry(policies.reconnect, { signal });
+    const failures = new FailureLog("the delivery of task results", this.#options);
     while (!signal.aborted) {
       const results = this.#tasks.results(resultsPerCall);
       if (results.length === 0) {
@@ -405,11 +414,11 @@ export class WorkerHeartbeat {
         const options = { deadlineMs: 5000, signal, idempotent: true };
         await masters.call(masterApi.taskResults, { worker, results }, options);
         this.#tasks.delivered(results);
+        failures.succeeded();
       } catch (thrown) {
         if (signal.aborted) return;
-        const err = toWeirError(thrown, "Cannot deliver results");
-        logger.warn({ err, results: results.length }, "failed to deliver task results; retrying");
-        await sleep(retryMs, signal).catch(() => undefined);
+        failures.failed(thrown, { results: results.length });
+        await retry.pause();
       }
     }
   }

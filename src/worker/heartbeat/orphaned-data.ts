@@ -8,6 +8,9 @@
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { HeartbeatReply } from "../../rpc/protocol/tasks.ts";
@@ -16,7 +19,6 @@ import type { BlockStore } from "../storage/block-store.ts";
 const pageSize = 500;
 /** The masters limit the rate of all sweeps, so a request may have to wait for its turn. */
 const deadlineMs = 60_000;
-const retryMs = 2000;
 /** Finds data that was still loading when it was announced. */
 const sweepEveryMs = 60 * 60_000;
 
@@ -67,7 +69,9 @@ export class OrphanedData {
   }
 
   async #check(blockFiles: readonly BlockFileId[], signal: AbortSignal): Promise<void> {
-    const { masters, blockStore, logger } = this.#options;
+    const { masters, blockStore } = this.#options;
+    const retry = new Retry(policies.restart, { signal });
+    const failures = new FailureLog("the check of cached data", this.#options);
     const options = { deadlineMs, idempotent: true, from: "any", signal } as const;
     while (!signal.aborted) {
       try {
@@ -77,8 +81,8 @@ export class OrphanedData {
         for (const id of found.orphaned) await this.#drop(id);
         return;
       } catch (error) {
-        logger.debug({ error: String(error) }, "failed to check cached data; will retry");
-        await sleep(retryMs, signal).catch(() => undefined);
+        failures.failed(error);
+        await retry.pause();
       }
     }
   }

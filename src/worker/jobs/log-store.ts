@@ -13,6 +13,8 @@ import { sleepOn, systemClock, waitAtMost } from "../../lib/clock.ts";
 import { decode, encode, list } from "../../lib/codec/schema.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
 import { type LogChunk, logChunk, type LogPage } from "../../rpc/protocol/lineage/job-logs.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
@@ -24,7 +26,6 @@ const attributes = { mode: 0o600 };
 /** A running job's log is stored after a tenth of its run time, within these bounds. */
 const saveIntervalMs = { min: 2000, max: 60_000 };
 const saveWaitMs = 2000;
-const retryMs = 10_000;
 const cacheBytes = 64 * 1024 * 1024;
 
 export class LogStore {
@@ -87,9 +88,8 @@ export class LogStore {
     }
     const { signal } = this.#closed;
     // Give up once newer logs have displaced this one, so that an outage cannot exhaust the memory.
-    while (!(await save()) && this.#recent.has(path) && !signal.aborted) {
-      await sleepOn(systemClock, retryMs, signal);
-    }
+    const retry = new Retry(policies.restart, { signal });
+    while (!(await save()) && this.#recent.has(path) && !signal.aborted) await retry.pause();
   }
 
   async #save(path: string, bytes: Buffer): Promise<boolean> {

@@ -13,13 +13,13 @@ import { closeSync, openSync, unlinkSync, writeFileSync, fstatSync, writeSync } 
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
-import { backoffMs } from "../../lib/backoff.ts";
-import { sleep } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { findListener, type LoopbackListener } from "../../lib/os/loopback-listener.ts";
 import { hasVersion, natsCommand } from "../../lib/os/nats-program.ts";
 import { rateLimited } from "../../lib/rate-limited-logger.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 export interface ChildServerOptions {
   /** 0 selects a free port. */
@@ -40,8 +40,6 @@ export interface ChildServerOptions {
 const operation = "Cannot start nats-server";
 /** A server that fails this many checks in a row is hung, and is replaced. */
 const hungAfterChecks = 30;
-const firstRestartMs = 100;
-const longestRestartMs = 5000;
 /** A server that has run for this long is restarted without backoff. */
 const stableMs = 10_000;
 const startTimeoutMs = 60_000;
@@ -119,16 +117,15 @@ export class ChildServer {
   async #supervise(): Promise<void> {
     const { signal } = this.#stopping;
     const timer = setInterval(() => this.#check(), this.#options.checkMs ?? 1000);
-    for (let restarts = 0; ; restarts++) {
+    for (const retry = new Retry(policies.restart, { signal }); ; ) {
       const startMs = performance.now();
       await this.#ended;
       if (signal.aborted) break;
       const { exitCode, signalCode } = this.#child!;
       this.#logger.warn({ exitCode, signalCode }, "nats-server has ended; restarting it");
-      if (performance.now() - startMs > stableMs) restarts = 0;
+      if (performance.now() - startMs > stableMs) retry.reset();
       try {
-        await sleep(backoffMs(restarts, firstRestartMs, longestRestartMs), signal);
-        await this.#launch();
+        if (await retry.again()) await this.#launch();
       } catch (err) {
         if (!signal.aborted) this.#logger.error({ err }, "cannot restart nats-server");
       }

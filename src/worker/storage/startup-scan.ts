@@ -12,9 +12,10 @@ import { join } from "node:path";
 import pMap from "p-map";
 import { pageBytes } from "../../blocks/pages.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
-import { sleep } from "../../lib/clock.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { withRetries } from "../../lib/retry/retry.ts";
 import type { BlockFile, Tier } from "./block-file.ts";
 import { isPackName } from "../packs/pack.ts";
 import { isSuspect, readPack, verifyRecord } from "../packs/recovery.ts";
@@ -33,7 +34,6 @@ import { SidecarThread } from "./sidecar-thread.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 
 const parallel = 16;
-const lackPauseMs = 100;
 /** Directory entries read per batch. */
 const namesAtOnce = 1024;
 /**
@@ -371,13 +371,6 @@ async function pageOf(names: Dir): Promise<readonly string[]> {
 }
 
 /** Retries `look` while it fails from resource exhaustion, such as EMFILE. */
-async function retryOnExhaustion<T>(look: () => Promise<T>): Promise<T> {
-  for (;;) {
-    try {
-      return await look();
-    } catch (error) {
-      if (!isResourceExhaustion(error)) throw error;
-      await sleep(lackPauseMs);
-    }
-  }
+function retryOnExhaustion<T>(look: () => Promise<T>): Promise<T> {
+  return withRetries(policies.busy, { retryIf: isResourceExhaustion }, look);
 }

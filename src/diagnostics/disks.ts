@@ -1,9 +1,9 @@
 /** Measures the free space of a server's directories, even while a disk hangs. */
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
-import { setTimeout } from "node:timers/promises";
 import type { Config } from "../lib/config/config.ts";
 import { ignoring } from "../lib/os/file-io.ts";
+import { waitAtMost } from "../lib/clock.ts";
 import type { DiskSpace, ProcessEntry } from "../rpc/protocol/process-api.ts";
 
 type Space = Omit<DiskSpace, "path" | "purpose">;
@@ -23,8 +23,8 @@ export function disksOf(kind: ProcessEntry["kind"], config: Config): Promise<Dis
         .catch((error: unknown) => unknownSpace((error as Error).message))
         .finally(() => running.delete(path));
     running.set(path, space);
-    const late = setTimeout(timeoutMs, unknownSpace("the disk does not respond"), { ref: false });
-    return { path, purpose, ...(await Promise.race([space, late])) };
+    const found = await waitAtMost(timeoutMs, space);
+    return { path, purpose, ...(found ?? unknownSpace("the disk does not respond")) };
   });
   return Promise.all(measured);
 }

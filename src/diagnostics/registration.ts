@@ -4,10 +4,11 @@
  * even without a quorum.
  */
 import { hostname } from "node:os";
-import { sleepOn, systemClock } from "../lib/clock.ts";
 import { decode, encode } from "../lib/codec/schema.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { silentLogger } from "../lib/logger.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import {
   type Registration,
@@ -18,8 +19,6 @@ import {
 import { RpcClient } from "../rpc/tcp/client.ts";
 import type { Method } from "../rpc/tcp/method.ts";
 import { type DiagnosticsOptions, type DiagnosticsServer, serveDiagnostics } from "./service.ts";
-
-const retryMs = 1000;
 
 /**
  * Keeps the process registered until the returned function is called. Does nothing with an ordinary
@@ -38,6 +37,7 @@ export function registerProcess(
   const { signal } = stopping;
 
   const poll = async (master: RpcClient) => {
+    const retry = new Retry(policies.slow, { signal });
     let results: RelayedResult[] = [];
     while (!signal.aborted) {
       try {
@@ -46,7 +46,7 @@ export function registerProcess(
         results = await Promise.all(calls.map((call) => server.answer(call)));
       } catch {
         results = [];
-        await sleepOn(systemClock, retryMs, signal);
+        await retry.pause();
       }
     }
     master.close();

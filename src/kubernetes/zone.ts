@@ -6,12 +6,12 @@
  */
 import { writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
-import { sleep } from "../lib/clock.ts";
 import { WeirError } from "../lib/errors.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { Retry } from "../lib/retry/retry.ts";
 import { connectKubernetes, kubernetesError } from "./client.ts";
 
 const operation = "Cannot find the node's zone";
-const pollMs = 1000;
 const timeoutMs = 60_000;
 
 export async function run(args: string[]): Promise<void> {
@@ -23,8 +23,8 @@ export async function run(args: string[]): Promise<void> {
   }
   const { discovery, namespace } = connectKubernetes();
   const labelSelector = `kubernetes.io/service-name=${service}`;
-  const deadlineMs = performance.now() + timeoutMs;
-  while (performance.now() < deadlineMs) {
+  const retry = new Retry(policies.slow, { timeoutMs });
+  do {
     const { items } = await discovery
       .listNamespacedEndpointSlice({ namespace, labelSelector })
       .catch((thrown: unknown) => {
@@ -38,7 +38,6 @@ export async function run(args: string[]): Promise<void> {
       writeFileSync(out, own.zone ?? "");
       return;
     }
-    await sleep(pollMs);
-  }
+  } while (await retry.again());
   throw new WeirError("NotFound", `${operation}: the Service "${service}" does not list this pod`);
 }

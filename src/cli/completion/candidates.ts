@@ -2,7 +2,7 @@
 import { homedir } from "node:os";
 import type { Argument, Command, Option } from "commander";
 import { fromText } from "../../client/path-names.ts";
-import { systemClock } from "../../lib/clock.ts";
+import { waitAtMost } from "../../lib/clock.ts";
 import { type CliContext, withClient } from "../context.ts";
 import { isWeirPath, namespacePrefix, placeholderOf } from "../path-operands.ts";
 import { parsePath, showPath } from "../paths.ts";
@@ -109,9 +109,6 @@ async function entriesAt(
 }
 
 /** Treats an error or a timeout as an empty result. */
-function inTime(entries: Promise<Candidate[]>): Promise<Candidate[]> {
-  return new Promise((resolve) => {
-    const cancel = systemClock.after(timeoutMs, () => resolve([]));
-    void entries.then(resolve, () => resolve([])).finally(cancel);
-  });
+async function inTime(entries: Promise<Candidate[]>): Promise<Candidate[]> {
+  return (await waitAtMost(timeoutMs, entries).catch(() => undefined)) ?? [];
 }

@@ -3,9 +3,10 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, fstatSync, mkdirSync, openSync, readSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
-import { sleep } from "../../lib/clock.ts";
 import { type ErrorCode, exitCodeOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { nodeArguments } from "../../lib/package.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 /**
  * How long to wait for the mount process to become ready. Only a hung process takes this long; a
@@ -56,18 +57,17 @@ export async function mountInBackground(options: {
   child.on("error", () => undefined);
   child.unref();
   try {
-    for (const endMs = performance.now() + readyTimeoutMs; ; ) {
+    const retry = new Retry(policies.localPoll, { signal, timeoutMs: readyTimeoutMs });
+    do {
       const hasEnded =
         child.pid === undefined || child.exitCode !== null || child.signalCode !== null;
       const logText = textFrom(log, offset);
       const ready = readinessIn(logText, child.pid);
       if (ready !== undefined) return ready;
       if (hasEnded) throw failureOf(logText, child, path);
-      if (performance.now() > endMs) {
-        throw new WeirError("DeadlineExceeded", `Cannot mount: timed out; see "${path}"`);
-      }
-      await sleep(20, signal);
-    }
+    } while (await retry.again());
+    signal.throwIfAborted();
+    throw new WeirError("DeadlineExceeded", `Cannot mount: timed out; see "${path}"`);
   } catch (error) {
     child.kill("SIGTERM");
     throw error;

@@ -1,5 +1,4 @@
 /** Unmounts a FUSE mount and waits until its process has flushed pending writes. */
-import { sleep } from "../../lib/clock.ts";
 import { isDeadMount } from "../../lib/os/dead-mount.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isWeirMount, mountAt, mountTable } from "../../lib/os/mount-table.ts";
@@ -8,6 +7,8 @@ import { abortConnection, unmount } from "../../lib/os/unmount.ts";
 import { usersOfMount } from "./mount-users.ts";
 import type { FuseMountStatus } from "./list.ts";
 import { shellWord } from "../../lib/shell-word.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { pollUntil } from "../../lib/retry/retry.ts";
 
 const exitTimeoutMs = 15_000;
 const maxNamed = 5;
@@ -40,15 +41,12 @@ export async function unmountAndWait(
   // After a lazy unmount, files that are still open keep the mount process running, so ask it to
   // exit.
   if (lazy && served !== undefined) signalProcess(served, "SIGTERM");
-  const endMs = performance.now() + exitTimeoutMs;
-  while (served !== undefined && isAlive(served)) {
-    if (performance.now() > endMs) {
-      throw new WeirError(
-        "DeadlineExceeded",
-        `Cannot finish unmounting "${directory}": it is detached, but process ${String(pid)} is still flushing writes or serving containers that have it mounted`,
-      );
-    }
-    await sleep(20);
+  const hasExited = () => served === undefined || !isAlive(served);
+  if (!(await pollUntil(policies.localPoll, { timeoutMs: exitTimeoutMs }, hasExited))) {
+    throw new WeirError(
+      "DeadlineExceeded",
+      `Cannot finish unmounting "${directory}": it is detached, but process ${String(pid)} is still flushing writes or serving containers that have it mounted`,
+    );
   }
 }
 

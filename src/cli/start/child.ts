@@ -8,12 +8,13 @@
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, fstatSync, openSync, readSync } from "node:fs";
-import { backoffMs } from "../../lib/backoff.ts";
-import { sleep, systemClock } from "../../lib/clock.ts";
+import { systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { type Layout, logOf } from "../../lib/config/local-layout.ts";
 import { removePidFile, writePidFile } from "../../lib/os/pid-file.ts";
 import { durationText } from "../../lib/units.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { inheritedEnvironment } from "./settings.ts";
 
 export interface ChildSpec {
@@ -38,8 +39,6 @@ export interface Readiness {
   readonly s3Url?: string;
 }
 
-const firstBackoffMs = 200;
-const longestBackoffMs = 5000;
 /** The backoff resets once a process has run for this long. */
 const stableAfterMs = 10_000;
 /** `ready` rejects after this many failed starts. */
@@ -53,7 +52,7 @@ export class SupervisedChild {
   #process: ChildProcess | undefined;
   #readiness: Readiness | undefined;
   #logOffset = 0;
-  #failures = 0;
+  readonly #restarts = new Retry(policies.restart);
   #hasExitedCleanly = false;
   #cancelRestart: (() => void) | undefined;
 
@@ -79,7 +78,7 @@ export class SupervisedChild {
   /** Starts the process and keeps it running. */
   async start(): Promise<void> {
     this.#shouldRun = true;
-    this.#failures = 0;
+    this.#restarts.reset();
     if (this.#process === undefined) await this.#spawn();
   }
 
@@ -102,16 +101,15 @@ export class SupervisedChild {
    * @throws WeirError `Unavailable` with its last error if it keeps exiting or times out
    */
   async ready(timeoutMs: number, signal?: AbortSignal): Promise<Readiness> {
-    const endMs = performance.now() + timeoutMs;
-    for (;;) {
+    const retry = new Retry(policies.localPoll, { signal, timeoutMs });
+    do {
       const readiness = this.readiness();
       if (readiness !== undefined) return readiness;
-      if (this.#failures >= attemptsToBecomeReady) throw this.#failure("it exited immediately");
-      if (performance.now() > endMs) {
-        throw this.#failure(`it was not ready within ${durationText(timeoutMs)}`);
-      }
-      await sleep(20, signal);
-    }
+      if (this.#restarts.failures >= attemptsToBecomeReady)
+        throw this.#failure("it exited immediately");
+    } while (await retry.again());
+    signal?.throwIfAborted();
+    throw this.#failure(`it was not ready within ${durationText(timeoutMs)}`);
   }
 
   /** Returns the running process's readiness report, or undefined if it is not ready. */
@@ -170,8 +168,8 @@ export class SupervisedChild {
     this.#hasExitedCleanly = child.exitCode === 0;
     removePidFile(this.#layout.run, this.name);
     if (!this.#shouldRun) return;
-    this.#failures = performance.now() - startedMs > stableAfterMs ? 1 : this.#failures + 1;
-    const delayMs = backoffMs(this.#failures - 1, firstBackoffMs, longestBackoffMs);
+    if (performance.now() - startedMs > stableAfterMs) this.#restarts.reset();
+    const delayMs = this.#restarts.nextPauseMs();
     this.#onEvent(`${this.name} exited (${exitReason}); restarting in ${durationText(delayMs)}`);
     this.#cancelRestart = systemClock.after(delayMs, () => {
       this.#spawn().catch((error: unknown) => {

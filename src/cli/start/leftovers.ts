@@ -4,13 +4,14 @@
  */
 import { readdirSync, rmdirSync } from "node:fs";
 import { join } from "node:path";
-import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { isWeirMount, mountAt } from "../../lib/os/mount-table.ts";
 import { isAlive, signalProcess } from "../../lib/os/process-identity.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { abortConnection, detachAll } from "../../lib/os/unmount.ts";
 import { readPidFiles, removePidFile } from "../../lib/os/pid-file.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { pollUntil } from "../../lib/retry/retry.ts";
 import { removeTree } from "./remove-tree.ts";
 
 const supervisorName = "supervisor";
@@ -81,6 +82,5 @@ export function safeList(directory: string): string[] {
 }
 
 async function untilGone(identities: readonly Parameters<typeof isAlive>[0][]): Promise<void> {
-  const endMs = performance.now() + graceMs;
-  while (identities.some(isAlive) && performance.now() < endMs) await sleep(20);
+  await pollUntil(policies.localPoll, { timeoutMs: graceMs }, () => !identities.some(isAlive));
 }

@@ -8,7 +8,7 @@
  */
 import { existsSync, mkdirSync } from "node:fs";
 import { dirname } from "node:path";
-import { sleep, systemClock } from "../../lib/clock.ts";
+import { systemClock } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { natsCommand } from "../../lib/os/nats-program.ts";
@@ -49,6 +49,8 @@ import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutd
 import { StopChannel } from "./stop-channel.ts";
 import { nodeArguments } from "../../lib/package.ts";
 import { durationText } from "../../lib/units.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 export interface LocalClusterOptions {
   readonly home: string;
@@ -290,7 +292,7 @@ async function prepareMountPoint(layout: Layout): Promise<void> {
 
 /** Waits until there is a leader, all workers are live and the file system is mounted. */
 async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
-  const endMs = performance.now() + readyTimeoutMs;
+  const retry = new Retry(policies.localPoll, { signal, timeoutMs: readyTimeoutMs });
   const connection = connectMasters(parts.config);
   try {
     for (;;) {
@@ -298,14 +300,14 @@ async function untilServing(parts: Parts, signal: AbortSignal): Promise<void> {
       const live = view.workers.filter((worker) => worker.state === "live").length;
       const mounted = parts.mount === undefined || mountAt(parts.layout.mountPoint) !== undefined;
       if (view.leader !== undefined && live >= parts.workers.length && mounted) return;
-      if (performance.now() > endMs) {
+      if (!(await retry.again())) {
+        signal.throwIfAborted();
         const seen = `leader ${view.leader ?? "none"}, ${live} workers, ${mounted ? "mounted" : "not mounted"}`;
         throw new WeirError(
           "Unavailable",
           `Cannot bring the cluster up: after ${durationText(readyTimeoutMs)} it has ${seen}. Logs: ${parts.layout.logs}`,
         );
       }
-      await sleep(20, signal);
     }
   } finally {
     connection.close();

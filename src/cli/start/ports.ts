@@ -45,7 +45,7 @@ function reserve(port: number): Promise<boolean> {
 /** Reserves `count` free ports below the range from which the kernel assigns ports itself. */
 export async function freePorts(count: number): Promise<number[]> {
   const found = new Set<number>();
-  for (let attempt = 0; attempt < 1000 && found.size < count; attempt++) {
+  for (let drawn = 0; drawn < 1000 && found.size < count; drawn++) {
     const port = 20_200 + Math.floor(Math.random() * 12_000);
     if ((await reserve(port)) && (await isFree(port))) found.add(port);
   }

@@ -5,14 +5,14 @@
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
-import { sleep } from "../../lib/clock.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { withRetries } from "../../lib/retry/retry.ts";
 
 const joinMs = 20_000;
-const pollMs = 50;
 
 /**
  * If `weir start` generated the configuration file at `path`, returns its cluster's directories.
@@ -55,23 +55,16 @@ export async function addMasters(
   if (names.length === 0) return;
   const connection = connectMasters(config);
   try {
-    const endMs = performance.now() + joinMs;
+    // `Unavailable` usually means that the new master is still starting.
+    const retryIf = (error: unknown) => hasCode(error, "Unavailable");
+    // Adding the same member again is safe.
+    const options = { deadlineMs: joinMs, idempotent: true, signal };
     for (const { name, host, raftPort, rpcPort } of config.masters) {
       if (!names.includes(name)) continue;
       const member = { name, host, raftPort, rpcPort, promote: true };
-      for (;;) {
-        try {
-          // Adding the same member again is safe.
-          const options = { deadlineMs: joinMs, idempotent: true, signal };
-          await connection.call(masterApi.addMember, member, options);
-          break;
-        } catch (thrown) {
-          // `Unavailable` usually means that the new master is still starting, so retry until the
-          // deadline.
-          if (!hasCode(thrown, "Unavailable") || performance.now() > endMs) throw thrown;
-          await sleep(pollMs, signal);
-        }
-      }
+      await withRetries(policies.busy, { retryIf, signal, timeoutMs: joinMs }, () =>
+        connection.call(masterApi.addMember, member, options),
+      );
     }
   } finally {
     connection.close();

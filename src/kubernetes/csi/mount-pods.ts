@@ -2,8 +2,9 @@
 import { createHash } from "node:crypto";
 import { join } from "node:path";
 import type { V1Pod } from "@kubernetes/client-node";
-import { sleep } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import { type Kubernetes, undefinedIfNotFound } from "../client.ts";
 import { isServing } from "./binds.ts";
 import { type MountState, sharedDirectories } from "./mount-state.ts";
@@ -11,7 +12,6 @@ import type { Volume } from "./volume.ts";
 
 const driverLabel = "weir.io/csi-driver";
 const zoneLabel = "topology.kubernetes.io/zone";
-const pollMs = 500;
 /**
  * How long to wait for a mount pod. This must be below kubelet's own timeout of two minutes, or the
  * pod's events would not show why the mount failed.
@@ -73,15 +73,14 @@ export class MountPods {
 
   /** @throws WeirError `Unavailable`, with the pod's own error message if it failed */
   async awaitServing(mount: MountState): Promise<void> {
-    const deadlineMs = performance.now() + startTimeoutMs;
+    const retry = new Retry(policies.slow, { timeoutMs: startTimeoutMs });
     while (!(await isServing(mount.mountPoint))) {
       const pod = await this.#read(mount);
-      const isLate = performance.now() > deadlineMs;
-      const reason = failureOf(pod) ?? (isLate ? delayOf(pod!) : undefined);
+      const reason = failureOf(pod) ?? (retry.isLate ? delayOf(pod!) : undefined);
       if (reason !== undefined) {
         throw new WeirError("Unavailable", `Cannot mount "${mount.volume().path}": ${reason}`);
       }
-      await sleep(pollMs);
+      await retry.pause();
     }
   }
 
@@ -89,18 +88,17 @@ export class MountPods {
   async stop(mount: MountState): Promise<void> {
     const { core, namespace } = this.#kubernetes;
     const { name } = mount;
-    const deadlineMs = performance.now() + 2 * stopSeconds * 1000;
+    const retry = new Retry(policies.slow, { timeoutMs: 2 * stopSeconds * 1000 });
     await core
       .deleteNamespacedPod({ namespace, name, gracePeriodSeconds: stopSeconds })
       .catch(undefinedIfNotFound);
     while ((await this.#read(mount)) !== undefined) {
-      if (performance.now() > deadlineMs) {
+      if (!(await retry.again())) {
         throw new WeirError(
           "Unavailable",
           `Cannot stop the pod "${name}": it is still terminating`,
         );
       }
-      await sleep(pollMs);
     }
   }
 

@@ -124,8 +124,8 @@ export class Mounts {
     // Find an unused name. The name derives from the token, but a mount that started with this
     // token may have been given a newer one since. The old token may be revoked, so its holder must
     // not share that mount.
-    for (let attempt = 0; ; attempt++) {
-      const mount = new MountState(stateDir, `${pods.nameOf(volume)}-${attempt}`);
+    for (let suffix = 0; ; suffix++) {
+      const mount = new MountState(stateDir, `${pods.nameOf(volume)}-${suffix}`);
       if (!mount.isUsed()) return mount;
     }
   }

@@ -5,13 +5,14 @@
  * 1. A resource has at most one pass at a time, which sees the status that the previous one saved.
  * 2. A slow or failing resource does not delay the others.
  */
-import { backoffMs } from "../../lib/backoff.ts";
 import { sleepOn, systemClock } from "../../lib/clock.ts";
+import { backoffMs } from "../../lib/retry/retry.ts";
 import { kubernetesError } from "../client.ts";
 import { finalizer, type OperatorContext, Pass, type Resource, weirApi } from "./resource.ts";
 
 export const pollMs = 2000;
-const maxBackoffMs = 30_000;
+/** Also the longest pause after a failure: a user who has repaired the cause is waiting. */
+const idleMs = 30_000;
 
 /** If a method throws, the error becomes a false `Ready` condition and an event, and is retried. */
 export interface Controller<Spec, Status> {
@@ -82,6 +83,7 @@ export async function runTasks(
   list: () => Promise<Task[]>,
 ): Promise<void> {
   const schedules = new Map<string, Schedule>();
+  const policy = { firstMs: everyMs, maxMs: idleMs };
   for (;;) {
     await sleepOn(systemClock, everyMs, signal);
     if (signal.aborted) return;
@@ -108,8 +110,7 @@ export async function runTasks(
       void task.run().then((delayMs) => {
         schedule.failures = delayMs === undefined ? schedule.failures + 1 : 0;
         schedule.endedMs = performance.now();
-        schedule.dueMs =
-          schedule.endedMs + (delayMs ?? backoffMs(schedule.failures - 1, everyMs, maxBackoffMs));
+        schedule.dueMs = schedule.endedMs + (delayMs ?? backoffMs(policy, schedule.failures - 1));
       });
     }
   }
@@ -129,7 +130,7 @@ async function runPass<Spec, Status>(
       await pass.save();
       return delayMs;
     }
-    if (!isHeld) return maxBackoffMs;
+    if (!isHeld) return idleMs;
     const isDone = await finalize(controller, pass);
     await (isDone ? pass.setFinalizer(false) : pass.save());
     return pollMs;

@@ -6,6 +6,8 @@
  */
 import { readlinkSync } from "node:fs";
 import { readdir, readFile } from "node:fs/promises";
+import { policies } from "../retry/policies.ts";
+import { Retry } from "../retry/retry.ts";
 
 export const loopbackHost = "127.0.0.1";
 
@@ -18,9 +20,6 @@ export interface LoopbackListener {
   readonly socket: string;
 }
 
-/** The kernel's table is no snapshot, and can skip a row while other sockets close. */
-const attempts = 3;
-
 /** Returns the socket with which a process listens on `port`, or undefined if /proc shows none. */
 export async function findListener(
   pid: number,
@@ -29,7 +28,9 @@ export async function findListener(
   const address = `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")}`;
   // State 0A is LISTEN, and the inode is the sixth column after it; see proc_net(5).
   const row = new RegExp(`: ${address} 0+:0+ 0A(?: +\\S+){5} +(\\d+) `);
-  for (let attempt = 0; attempt < attempts; attempt++) {
+  // The kernel's table is no snapshot, and can skip a row while other sockets close.
+  const retry = new Retry(policies.costlyRace);
+  do {
     const inode = row.exec(await readFile("/proc/net/tcp", "latin1").catch(() => ""))?.[1];
     if (inode === undefined) continue;
     const socket = `socket:[${inode}]`;
@@ -37,7 +38,7 @@ export async function findListener(
     return names
       .map((name) => ({ port, descriptorPath: `/proc/${pid}/fd/${name}`, socket }))
       .find(isStillHeld);
-  }
+  } while (await retry.again());
   return undefined;
 }
 

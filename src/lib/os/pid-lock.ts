@@ -7,6 +7,7 @@ import { dirname } from "node:path";
 import { WeirError } from "../errors.ts";
 import { identify, isAlive, type ProcessIdentity } from "./process-identity.ts";
 import { readPidFile } from "./pid-file.ts";
+import { policies } from "../retry/policies.ts";
 
 export interface Lock {
   release(): void;
@@ -19,7 +20,7 @@ export function takeLock(path: string): Lock {
   const draft = `${path}.${process.pid}`;
   writeFileSync(draft, `${JSON.stringify(own)}\n`);
   try {
-    for (let attempt = 0; attempt < 10; attempt++) {
+    for (let left: number = policies.race.attempts; left > 0; left--) {
       try {
         linkSync(draft, path);
         return { release: () => rmSync(path, { force: true }) };

@@ -5,11 +5,12 @@
  * Invariant: no work depends on the pool. If it has no thread, the caller does the work itself.
  */
 import { isMainThread, parentPort, type Worker, workerData } from "node:worker_threads";
-import { backoffMs } from "../backoff.ts";
 import { WeirError } from "../errors.ts";
 import type { Logger } from "../logger.ts";
 import { assertRelease, runningRelease, startThread } from "../os/threads.ts";
 import { Channel, type Functions } from "./channel.ts";
+import { policies } from "../retry/policies.ts";
+import { Retry } from "../retry/retry.ts";
 
 export interface ThreadPoolOptions {
   /** The threads' entry point, which calls `serveThread`. scripts/build.sh must list it. */
@@ -74,7 +75,7 @@ export class ThreadPool<Remote extends Functions<Remote>> {
   /** Ends when the thread that is starting is ready or has failed. */
   #starting: Promise<void> | undefined;
   #turns = 0;
-  #failures = 0;
+  readonly #starts = new Retry(policies.background);
   #nextStartMs = 0;
   #sweeper: NodeJS.Timeout | undefined;
   #isClosed = false;
@@ -166,7 +167,7 @@ export class ThreadPool<Remote extends Functions<Remote>> {
 
   #onFailure(err: unknown): void {
     this.#options.logger.error({ err }, "data thread failed; other threads take over its work");
-    this.#nextStartMs = performance.now() + backoffMs(this.#failures++, 1000, 60_000);
+    this.#nextStartMs = performance.now() + this.#starts.nextPauseMs();
   }
 
   #endIdle(): void {

@@ -1,9 +1,10 @@
 /** `weir cluster`: shows and changes the Raft membership of the masters, through the leader. */
 import type { Command } from "commander";
-import { sleep } from "../../../lib/clock.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import { durationText, spanText } from "../../../lib/units.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { Retry } from "../../../lib/retry/retry.ts";
 import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
@@ -28,7 +29,6 @@ const changeTimeoutMs = 60_000;
 /** How long `--wait` waits for a new member to catch up. */
 const catchUpMs = 3_600_000;
 const catchingUp = { label: "Catching up", unit: "entries" };
-const pollMs = 200;
 const readOptions = { deadlineMs: 10_000, idempotent: true };
 const parsePort = integerUpTo(65_535, "port");
 
@@ -269,8 +269,8 @@ async function waitFor(
   promote: boolean,
   progress: Progress,
 ): Promise<void> {
-  const until = performance.now() + catchUpMs;
-  while (performance.now() < until) {
+  const retry = new Retry(policies.poll, { timeoutMs: catchUpMs });
+  do {
     const { members } = await membersOf(connection);
     const member = members.find((each) => each.name === name && each.role !== "outgoing");
     if (member === undefined) {
@@ -278,8 +278,7 @@ async function waitFor(
     }
     if (promote ? member.role === "voter" : member.isActive === true && member.lag === 0) return;
     if (member.lag !== undefined) progress.remaining(member.lag);
-    await sleep(pollMs);
-  }
+  } while (await retry.again());
   throw new WeirError("DeadlineExceeded", `Timed out waiting for "${name}" to catch up`);
 }
 

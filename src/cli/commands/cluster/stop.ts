@@ -4,7 +4,6 @@
  */
 import { resolve } from "node:path";
 import type { Command } from "commander";
-import { sleep } from "../../../lib/clock.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { isAlive, signalProcess } from "../../../lib/os/process-identity.ts";
 import { type CliContext, type CommonOptions, outputOf, withCommonOptions } from "../../context.ts";
@@ -13,6 +12,8 @@ import { existsTrusted, findHome } from "../../../lib/config/find-config.ts";
 import { type Layout, layoutOf } from "../../../lib/config/local-layout.ts";
 import { lockHolder } from "../../../lib/os/pid-lock.ts";
 import { readPidFiles } from "../../../lib/os/pid-file.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { pollUntil } from "../../../lib/retry/retry.ts";
 import type { ShutdownReport } from "../../start/shutdown.ts";
 import { StopChannel } from "../../start/stop-channel.ts";
 import { parseDuration } from "../../format/units.ts";
@@ -55,14 +56,14 @@ export function registerStop(program: Command, context: CliContext): void {
       signalProcess(supervisor, "SIGCONT");
       const report = await withShutdownProgress(context, options, async (onStep) => {
         let last: ShutdownReport | undefined;
-        for (let isRunning = true; isRunning; ) {
-          await sleep(50);
-          isRunning = isAlive(supervisor);
+        await pollUntil(policies.localPoll, {}, () => {
+          const isRunning = isAlive(supervisor);
           for (const message of channel.receive()) {
             if (message.progress !== undefined) onStep(message.progress);
             last ??= message.report;
           }
-        }
+          return !isRunning;
+        });
         return last;
       });
       channel.close();

@@ -1,10 +1,11 @@
 /** `weir data-jobs`: manages the work on files and trees that the masters do in the background. */
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Command } from "commander";
 import { dataJobOf } from "../../../api/policies.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { TreeOpId } from "../../../lib/ids.ts";
+import { policies } from "../../../lib/retry/policies.ts";
+import { Retry } from "../../../lib/retry/retry.ts";
 import type { TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import { withPaths } from "../../attempt.ts";
 import {
@@ -27,7 +28,6 @@ import { detailsText, progressText, timeText, workText } from "./data-job-text.t
 import { type Progress, type Task, withProgress } from "../../progress/progress.ts";
 import { walkingTask, removingTask } from "../../progress/tasks.ts";
 
-const pollMs = 250;
 const labels = {
   load: "Loading",
   free: "Freeing",
@@ -127,15 +127,16 @@ export async function untilFinished(
   signal?: AbortSignal,
 ): Promise<TreeOpInfo> {
   const { id } = started;
+  const retry = new Retry(policies.poll, { signal });
   let current = started;
   while (current.openDirectories > 0 || current.pendingFiles > 0) {
     report(current, progress);
-    await sleep(pollMs, undefined, { signal }).catch(() => {
+    if (!(await retry.again())) {
       throw new WeirError(
         "Cancelled",
         `Cannot wait for data job ${id} any longer: it is still running, see \`weir data-jobs wait ${id}\``,
       );
-    });
+    }
     current = await client.treeOps.get(id);
   }
   return current;

@@ -5,14 +5,16 @@
  * Datasets that do not fit in the cache would evict and load each other forever.
  */
 import type { WeirClient } from "../../../client/client.ts";
-import { backoffMs } from "../../../lib/backoff.ts";
 import type { DataJob, TreeOpInfo } from "../../../rpc/protocol/namespace.ts";
 import type { Pin } from "../../../rpc/protocol/path-policy.ts";
 import { pathOf } from "./identity.ts";
 import { type DatasetPass, refreshMs, warn } from "./resource.ts";
 import { areSettled, fingerprintOf, type Worker } from "./workers.ts";
+import type { RetryPolicy } from "../../../lib/retry/policies.ts";
+import { backoffMs } from "../../../lib/retry/retry.ts";
 
-const maxPauseMs = 6 * 3_600_000;
+/** A load can take hours, and may itself be what makes the workers restart. */
+const interrupted: RetryPolicy = { firstMs: refreshMs, maxMs: 6 * 3_600_000 };
 
 /** A new value of this annotation repeats the preload. */
 const reloadAnnotation = "weir.io/reload";
@@ -104,8 +106,7 @@ async function follow(pass: DatasetPass, job: TreeOpInfo, fingerprint: string): 
   const state = pass.status.preload!;
   state.finished = job.state !== "running";
   if (state.finished && state.workers !== fingerprint) {
-    // Back off, because the load itself may be what makes the workers restart.
-    state.notBeforeMs = Date.now() + backoffMs(state.interruptions++, refreshMs, maxPauseMs);
+    state.notBeforeMs = Date.now() + backoffMs(interrupted, state.interruptions++);
     awaitWorkers(pass);
     return;
   }

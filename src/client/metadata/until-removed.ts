@@ -19,7 +19,7 @@ export async function untilRemoved(
   metadata: Pick<InodeMetadata, "read">,
   clock = systemClock,
 ): Promise<number | undefined> {
-  for (const retry = new Retry(policies.busy, { clock }); ; await retry.pause()) {
+  for (const retry = new Retry(policies.busy, { clock }); ; ) {
     const { treeOps, appliedIndex } = await metadata.read(masterApi.treeOps, {});
     const treeOp = treeOps.find((each) => each.id === id);
     if (treeOp === undefined) return undefined;
@@ -27,6 +27,7 @@ export async function untilRemoved(
       throw new WeirError("Cancelled", `${operation}: it was cancelled`);
     if (treeOp.failed > 0 && treeOp.state === "done") throw remains(treeOp, operation);
     if (treeOp.state === "done") return appliedIndex;
+    await retry.pause();
   }
 }
 

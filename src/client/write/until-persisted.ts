@@ -117,7 +117,7 @@ export async function untilTagged(
   if (writeType !== undefined && !waits(writeType)) return;
   const wait = new OutageWait(options.outages);
   const unknown = { outcome: "unknown" } as const;
-  for (const retry = new Retry(policies.poll, { clock, timeoutMs }); ; await retry.pause()) {
+  for (const retry = new Retry(policies.poll, { clock, timeoutMs }); ; ) {
     const tagging = (await options.progress(inode).catch(undefinedOn("NotFound")))?.tagging;
     if (tagging === undefined || !waits(tagging.writeType ?? defaultWriteType)) return;
     if (tagging.failure !== undefined)
@@ -126,6 +126,7 @@ export async function untilTagged(
       const message = `Cannot persist the tags of inode ${inode}: they are still queued`;
       throw new WeirError("DeadlineExceeded", message, unknown);
     }
+    await retry.pause();
   }
 }
 

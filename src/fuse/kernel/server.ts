@@ -147,7 +147,8 @@ export class KernelServer implements DeviceListener {
     const { clock } = this.#options;
     const retry = new Retry(policies.localPoll, { clock, timeoutMs: drainTimeoutMs });
     const finish = async (matches: (request: InFlight) => boolean) => {
-      for (retry.reset(); ; ) {
+      retry.reset();
+      for (;;) {
         const slow = [...this.#inFlight.values()].find(matches);
         if (slow === undefined) return;
         if (!(await retry.again())) {

@@ -50,13 +50,14 @@ export async function loadAttributes(
   if (needed.size === 0) return;
   // A fetch must be repeated if a rename moves the UFS object while it is in flight, or if a
   // prefix's task overtakes that of its parent.
-  for (const retry = new Retry(policies.race); ; await retry.pause()) {
+  for (const retry = new Retry(policies.race); ; ) {
     const pending = [...needed].filter(isPending);
     if (pending.length === 0) return;
     if (retry.isLast) {
       throw new WeirError("Unavailable", `${operation}: the file is being moved, try again`);
     }
     await abortable(Promise.all(pending.map((id) => enqueue(sync, id, reads))), signal, operation);
+    await retry.pause();
   }
 }
 

@@ -344,7 +344,7 @@ async function finishedCopy(
   operation: string,
   signal: AbortSignal | undefined,
 ) {
-  for (const retry = new Retry(policies.slow); ; await retry.pause()) {
+  for (const retry = new Retry(policies.slow); ; ) {
     const found = await request(operation, signal, (options) => blob.getProperties(options));
     const status = found.copyId === copyId ? found.copyStatus : "replaced";
     if (status === "success") return found;
@@ -352,6 +352,7 @@ async function finishedCopy(
       throw new WeirError("Busy", `${operation}: the copy ended as "${status}"`, {
         outcome: "unknown",
       });
+    await retry.pause();
   }
 }
 

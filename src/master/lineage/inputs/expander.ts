@@ -182,7 +182,7 @@ export class InputExpander {
   }
 
   async #listComputed(view: NamespaceView, id: LineageId, record: Lineage, upstream: Upstream) {
-    for (const retry = new Retry(policies.costlyRace); ; await retry.pause()) {
+    for (const retry = new Retry(policies.costlyRace); ; ) {
       const { files, producers, unrun, absent } = await listInputs(view, id, record);
       for (const [producer, { path }] of producers) {
         // A job may wait only for jobs recorded before it (smaller ids), so that two jobs can never
@@ -198,6 +198,7 @@ export class InputExpander {
       if (unrun.size > 0) await Promise.all([...unrun].map((each) => upstream.run(each)));
       else if (absent.length === 0) return files;
       else throw inputError("NotFound", absent[0]!, "no file or directory matches it");
+      await retry.pause();
     }
   }
 

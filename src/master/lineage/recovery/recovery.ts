@@ -616,10 +616,11 @@ export class RecoveryService {
 
   /** Proposes a command, retrying with backoff while the leader is busy. */
   async #propose(command: Command): Promise<CommandResult> {
-    const { propose, clock, leaderTerm } = this.#options;
+    const { clock, leaderTerm } = this.#options;
     const retryIf = (thrown: unknown) => hasCode(thrown, "Busy");
     const options = { clock, signal: leaderTerm.signal, retryIf };
-    return (await withRetries(policies.transient, options, () => propose([command])))[0]!;
+    const propose = () => this.#options.propose([command]);
+    return (await withRetries(policies.transient, options, propose))[0]!;
   }
 
   /** Sleeps. @throws WeirError `NotLeader` when the leader term ends */

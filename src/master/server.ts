@@ -28,7 +28,7 @@ import { serveLogins } from "./auth/oidc/serve.ts";
 import { serveSessionHolds } from "./sessions/holds.ts";
 import { Identities } from "./auth/identities.ts";
 import { RecallTimers } from "./directory-leases/recall-timers.ts";
-import { LeaderServices } from "./runtime/leader-services.ts";
+import { type LeaderServices, startLeaderServices } from "./runtime/leader-services.ts";
 import { Leadership, type LeaderTerm } from "./runtime/leadership.ts";
 import { Locations } from "./workers/locations.ts";
 import { type AppliedEvent, MachineHost } from "./runtime/machine-host.ts";
@@ -242,7 +242,7 @@ async function start(
     isBootstrapped: () => clusterOf(metastore) !== undefined,
     onEmpty: () => proposer.bootstrap(bootstrapCommand(config, keyring?.current)),
     onLeaderTerm: (leaderTerm: LeaderTerm) => {
-      late.services = new LeaderServices({
+      late.services = startLeaderServices({
         config,
         reader: metastore,
         appliedIndex: () => metastore.appliedIndex,

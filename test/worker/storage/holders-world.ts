@@ -13,7 +13,10 @@ import { rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { RecallTimers } from "../../../src/master/directory-leases/recall-timers.ts";
-import { LeaderServices } from "../../../src/master/runtime/leader-services.ts";
+import {
+  type LeaderServices,
+  startLeaderServices,
+} from "../../../src/master/runtime/leader-services.ts";
 import type { Leadership } from "../../../src/master/runtime/leadership.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import type { MasterParts } from "../../../src/master/handlers/context.ts";
@@ -81,7 +84,7 @@ class Master {
     const propose = (commands: readonly Command[]) => world.propose(this, commands);
     const proposer = { propose } as unknown as Proposer;
     const clusterTimeMs = () => machine.clusterTimeMs;
-    this.services = new LeaderServices({
+    this.services = startLeaderServices({
       recallTimers: new RecallTimers(state, clock),
       config,
       reader: state,

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import type { WorkerId } from "../../../src/lib/ids.ts";
-import { jobHosts } from "../../../src/master/runtime/leader-services.ts";
-import type { Heartbeat } from "../../../src/master/workers/registry.ts";
-import { LeaderFixture } from "../support/leader-fixture.ts";
+import type { WorkerId } from "../../../../src/lib/ids.ts";
+import { jobHosts } from "../../../../src/master/runtime/services/lineage.ts";
+import type { Heartbeat } from "../../../../src/master/workers/registry.ts";
+import { LeaderFixture } from "../../support/leader-fixture.ts";
 
 describe("the workers for jobs", () => {
   let fixture: LeaderFixture;

@@ -12,7 +12,7 @@ import { mkdtemp } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { loadConfig } from "../src/lib/config/config.ts";
+import { heartbeatTicks, loadConfig } from "../src/lib/config/config.ts";
 import { type InodeId, rootInodeId } from "../src/lib/ids.ts";
 import { masterApi } from "../src/rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../src/rpc/leader-discovery/master-connection.ts";
@@ -59,7 +59,7 @@ export async function run({ kills }: BenchOptions): Promise<Figure[]> {
     observer.close();
     await cluster.close();
   }
-  const { tickMs, heartbeatTicks, electionTicks } = loadConfig({ flags: {} }).master;
+  const { tickMs, electionTicks } = loadConfig({ flags: {} }).master;
   const timers = { heartbeatMs: heartbeatTicks * tickMs, electionMs: electionTicks * tickMs };
   for (const [name, signal] of [
     ["kill-p50", "SIGKILL"],

@@ -16,36 +16,27 @@ masters:
 master:
   # Directory for the journal and metastore. Each master needs its own.
   dataDir: /var/lib/weir/master
-  # Duration of one Raft tick.
+  # Unit of Raft's timers. The election timeout is 16 to 32 ticks. Raise it on a slow network.
   tickMs: 20ms
-  # Interval between the leader's heartbeats, in ticks.
-  heartbeatTicks: 3
-  # Minimum election timeout in ticks. The actual timeout is random, up to twice this value. Must be
-  # at least 3 × `heartbeatTicks`.
-  electionTicks: 16
   # Maximum number of ticks by which recent delays, as on a busy machine, extend the election
   # timeout. 0 keeps the timeout fixed.
   electionGraceTicks: 144
-  # Maximum number of applied log entries retained for slow followers.
-  retainedEntries: 50000
-  # Maximum size of the retained log entries, which use both memory and disk.
+  # Maximum size of the log entries kept for slow followers, in memory and on disk.
   retainedBytes: 128MiB
   # Memory for cached metadata. LevelDB's block cache takes up to half as much again.
   cacheBytes: 128MiB
-  # Size of one journal segment file.
-  segmentBytes: 64MiB
   # Metadata writes fail with `DiskFull` when free disk space is below this.
   reservedDiskBytes: 64MiB
   # Time after which an unresponsive client loses its leases and locks.
   sessionTimeoutMs: 30s
   # Time without heartbeats after which a worker is suspect: others take over its uploads and copy
-  # its unpersisted data, but its jobs go on. Must be at least 2 × `worker.heartbeatMs`.
+  # its unpersisted data, but its jobs go on. At least 2 s.
   workerSuspectMs: 30s
   # Time that a worker whose process has exited gets to return before it counts as lost.
   workerRestartMs: 10s
   # Time without heartbeats after which a worker, its jobs and its replicas count as lost, even if
   # it may still be running. Only then do others take over its share of the cache.
-  # Must be at least 2 × `worker.heartbeatMs`.
+  # At least 2 s.
   workerTimeoutMs: 10min
   # How long deleted or overwritten content stays readable through open files. Limited to 2 ×
   # `sessionTimeoutMs` while tiers are nearly full.
@@ -108,14 +99,10 @@ worker:
   hiddenPaths: []
   # Block size. It cannot be changed after the cluster's first start.
   blockSizeBytes: 64MiB
-  # Controls when and in which order cached data is evicted from a tier.
-  eviction: { protectMs: 1h, highWatermark: 0.95, lowWatermark: 0.85 }
-  # Interval between the worker's heartbeats.
-  heartbeatMs: 1s
+  # Controls the order in which cached data is evicted from a tier.
+  eviction: { protectMs: 1h }
   # How long a stopping worker waits for write-back. Remaining dirty data moves to disk.
   shutdownTimeoutMs: 1min
-  # Duration of a client's lease on a block file for short-circuit access.
-  blockLeaseMs: 30s
   # A tier directory is out of service while a disk call takes longer than this. An fsync may take
   # ten times as long.
   diskTimeoutMs: 30s
@@ -211,8 +198,6 @@ security:
   # Source of group memberships on trusted mounts: the client, the master's /etc/group (`system`),
   # or `staticGroups` (`static`).
   groupMapping: client
-  # How long a master caches /etc/passwd and /etc/group.
-  groupCacheMs: 1min
   # Maps each uid to its gids, with the primary group first.
   staticGroups: {}
   # Callers on trusted mounts who become anonymous: none, uid 0, or all but superusers.
@@ -245,8 +230,6 @@ fuse:
   rootSquash: false
   # Forbids executing programs from the mount.
   noExec: false
-  # Source name shown by df(1) and mount(8).
-  source: weir
   # Shows this uid as the owner of all files, and runs all calls as this user.
   # uid: 1000
   # Shows this gid as the group of all files, and runs all calls with this group.

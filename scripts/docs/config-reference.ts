@@ -73,6 +73,7 @@ function sections(schema: Schema, prefix: string, declaredIn: string, title: str
     const key = prefix + name;
     const text = docstrings.get(`${declaredIn}.${name}`) ?? docstrings.get(`common.${name}`);
     if (text === undefined) throw new Error(`Cannot document "${key}": add a docstring to it`);
+    if (text.startsWith("@internal")) continue;
     const fallback = schema.required?.includes(name) ? "required" : defaultText(value);
     rows.push(
       `| \`${key}\` | ${quantityOf(name) ?? typeText(value)} | ${fallback} | ${text.replaceAll("|", "\\|")} |`,

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { AwakeClock } from "../lib/awake-clock.ts";
 import { type Clock, sleep, systemClock, systemRandom, timeoutSignal } from "../lib/clock.ts";
 import type { ClusterSecret } from "../lib/config/cluster-secret.ts";
-import type { Config, MasterAddress } from "../lib/config/config.ts";
+import { type Config, heartbeatTicks, type MasterAddress } from "../lib/config/config.ts";
 import { WeirError } from "../lib/errors.ts";
 import type { Logger } from "../lib/logger.ts";
 import { packageVersion } from "../lib/package.ts";
@@ -303,7 +303,7 @@ async function start(
     random: systemRandom,
     logger,
     tickMs: config.master.tickMs,
-    heartbeatTicks: config.master.heartbeatTicks,
+    heartbeatTicks,
     electionTicks: config.master.electionTicks,
     maxGraceTicks: config.master.electionGraceTicks,
     retainedEntries: config.master.retainedEntries,

@@ -138,12 +138,11 @@ export async function startWorker(
     maxAtOnce: threadsPerDevice,
   });
   const isRestored = await restoreSaved(tiers, stateDir);
-  const { protectMs, highWatermark, lowWatermark } = own.eviction;
+  const { protectMs } = own.eviction;
   const blockStore = await BlockStore.open({
     tiers,
     blockSizeBytes: own.blockSizeBytes,
     protectMs,
-    watermarks: { high: highWatermark, low: lowWatermark },
     clock: systemClock,
     logger,
   });
@@ -280,7 +279,7 @@ export async function startWorker(
           idempotent: true,
         }),
     });
-  const leases = new BlockLeases({ blockStore, clock: systemClock, leaseMs: own.blockLeaseMs });
+  const leases = new BlockLeases({ blockStore, clock: systemClock });
 
   let id: WorkerId | undefined;
   // A failed read restarts a job or an upload, so wait for a silent holder until it is suspect.

@@ -88,7 +88,6 @@ export function twoTiers(root: string, quotas: readonly [number, number]): TierC
 
 export const evictionOptions = {
   protectMs: 3_600_000,
-  watermarks: { high: 0.95, low: 0.85 },
   clock: systemClock,
 };
 

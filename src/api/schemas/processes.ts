@@ -50,7 +50,7 @@ export type ProcessInfo = z.infer<typeof processInfo>;
 export const processConfig = z.object({
   settings: z.array(
     z.object({
-      key: z.string().describe("Dotted key, such as worker.heartbeatMs"),
+      key: z.string().describe("Dotted key, such as worker.jobSlots"),
       value: z.unknown(),
       isDefault: z.boolean(),
     }),

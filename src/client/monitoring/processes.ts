@@ -27,7 +27,7 @@ export type ProcessInfo = Infer<typeof processApi.processInfo.response> & {
 export type ProcessCredentials = Infer<typeof processApi.processCredentials.response>;
 
 export interface Setting {
-  /** A dotted key, such as `worker.heartbeatMs`. */
+  /** A dotted key, such as `worker.jobSlots`. */
   readonly key: string;
   readonly value: unknown;
   readonly isDefault: boolean;

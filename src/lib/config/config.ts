@@ -4,6 +4,8 @@
  *
  * A variable's name is the key's path in upper snake case: `WEIR_WORKER_BLOCK_SIZE_BYTES=1MiB`
  * sets `worker.blockSizeBytes`. Lists and objects are given as JSON.
+ *
+ * A key marked `@internal` is set only by tests or by Weir itself, and the reference omits it.
  */
 import { parseDocument, YAMLError } from "yaml";
 import * as z from "zod";
@@ -19,10 +21,12 @@ import { duration, interval, size } from "../units.ts";
 const port = z.number().int().min(0).max(65535);
 const milliseconds = measure(duration, 1, 86_400_000);
 const bytes = measure(size, 1);
-const part = z.number().gt(0).max(1);
 const host = z.string().min(1);
 /** A uid or gid. The kernel reserves the largest 32-bit value. */
 const userId = z.number().int().min(0).max(0xffff_fffe);
+
+/** Interval between the Raft leader's heartbeats. */
+export const heartbeatTicks = 3;
 
 const masterAddress = z.strictObject({
   /** Unique name of the master, as passed to `weir master --name`. */
@@ -81,27 +85,29 @@ export const configSchema = z
       .strictObject({
         /** Directory for the journal and metastore. Each master needs its own. */
         dataDir: z.string().startsWith("/").default("/var/lib/weir/master"),
-        /** Duration of one Raft tick. */
-        tickMs: milliseconds.prefault("20ms"),
-        /** Interval between the leader's heartbeats, in ticks. */
-        heartbeatTicks: z.number().int().min(1).default(3),
         /**
-         * Minimum election timeout in ticks. The actual timeout is random, up to twice this value.
-         * Must be at least 3 × `heartbeatTicks`.
+         * Unit of Raft's timers. The leader sends a heartbeat every 3 ticks, and the election
+         * timeout is 16 to 32 ticks. Raise it on a slow network.
          */
-        electionTicks: z.number().int().min(2).default(16),
+        tickMs: milliseconds.prefault("20ms"),
+        /** @internal Minimum election timeout. The actual one is random, up to twice this. */
+        electionTicks: z
+          .number()
+          .int()
+          .min(3 * heartbeatTicks)
+          .default(16),
         /**
          * Maximum number of ticks by which recent delays, as on a busy machine, extend the election
          * timeout. 0 keeps the timeout fixed.
          */
         electionGraceTicks: z.number().int().min(0).default(144),
-        /** Maximum number of applied log entries retained for slow followers. */
+        /** @internal Maximum number of applied log entries retained for slow followers. */
         retainedEntries: z.number().int().min(1).default(50_000),
-        /** Maximum size of the retained log entries, which use both memory and disk. */
+        /** Maximum size of the log entries kept for slow followers, in memory and on disk. */
         retainedBytes: bytes.prefault("128MiB"),
         /** Memory for cached metadata. LevelDB's block cache takes up to half as much again. */
         cacheBytes: bytes.prefault("128MiB"),
-        /** Size of one journal segment file. */
+        /** @internal Size of one journal segment file. */
         segmentBytes: bytes.prefault("64MiB"),
         /** Metadata writes fail with `DiskFull` when free disk space is below this. */
         reservedDiskBytes: bytes.prefault("64MiB"),
@@ -109,7 +115,7 @@ export const configSchema = z
         sessionTimeoutMs: milliseconds.prefault("30s"),
         /**
          * Time without heartbeats after which a worker is suspect: others take over its uploads and
-         * copy its unpersisted data, but its jobs go on. Must be at least 2 × `worker.heartbeatMs`.
+         * copy its unpersisted data, but its jobs go on. At least 2 s.
          */
         workerSuspectMs: milliseconds.prefault("30s"),
         /** Time that a worker whose process has exited gets to return before it counts as lost. */
@@ -117,7 +123,7 @@ export const configSchema = z
         /**
          * Time without heartbeats after which a worker, its jobs and its replicas count as lost,
          * even if it may still be running. Only then do others take over its share of the cache.
-         * Must be at least 2 × `worker.heartbeatMs`.
+         * At least 2 s.
          */
         workerTimeoutMs: milliseconds.prefault("10min"),
         /**
@@ -251,25 +257,19 @@ export const configSchema = z
         hiddenPaths: z.array(z.string().startsWith("/")).default([]),
         /** Block size. It cannot be changed after the cluster's first start. */
         blockSizeBytes: bytes.prefault("64MiB"),
-        /** Controls when and in which order cached data is evicted from a tier. */
+        /** Controls the order in which cached data is evicted from a tier. */
         eviction: z
           .strictObject({
             /** How much longer reused data stays cached than data that was used once. */
             protectMs: milliseconds.prefault("1h"),
-            /** Fraction of a tier's quota at which background eviction starts. */
-            highWatermark: part.default(0.95),
-            /** Fraction of a tier's quota down to which data moves to slower tiers with room. */
-            lowWatermark: part.default(0.85),
           })
           .prefault({}),
-        /** Interval between the worker's heartbeats. The masters shorten it to at most 2 s. */
+        /** @internal Interval between the worker's heartbeats. The masters cap it at 2 s. */
         heartbeatMs: milliseconds.prefault("1s"),
         /** How long a stopping worker waits for write-back. Remaining dirty data moves to disk. */
         shutdownTimeoutMs: milliseconds.prefault("1min"),
         /** Lets mounts with `client.containerReads` read the tiers, with any user's token. */
         containerReads: z.boolean().default(false),
-        /** Duration of a client's lease on a block file for short-circuit access. */
-        blockLeaseMs: milliseconds.prefault("30s"),
         /**
          * A tier directory is out of service while a disk call takes longer than this. An fsync may
          * take ten times as long.
@@ -525,8 +525,6 @@ export const configSchema = z
          * (`system`), or `staticGroups` (`static`).
          */
         groupMapping: z.enum(["client", "system", "static"]).default("client"),
-        /** How long a master caches /etc/passwd and /etc/group. */
-        groupCacheMs: milliseconds.prefault("1min"),
         /** Maps each uid to its gids, with the primary group first. */
         staticGroups: z.record(z.string().regex(/^\d{1,10}$/), z.array(userId).min(1)).default({}),
         /**
@@ -595,7 +593,7 @@ export const configSchema = z
         leases: z.boolean().default(true),
         /** Forbids executing programs from the mount. */
         noExec: z.boolean().default(false),
-        /** Source name shown by df(1) and mount(8). */
+        /** @internal Source name shown by df(1) and mount(8). */
         source: z.string().min(1).default("weir"),
       })
       .prefault({}),
@@ -608,27 +606,12 @@ export const configSchema = z
     if (new Set(masters.map((each) => each.name)).size !== masters.length) {
       addIssue(["masters"], masters.map((each) => each.name).join(", "), "expected unique names");
     }
-    if (master.electionTicks < 3 * master.heartbeatTicks) {
-      addIssue(
-        ["master", "electionTicks"],
-        master.electionTicks,
-        `expected at least 3 × master.heartbeatTicks (${String(3 * master.heartbeatTicks)})`,
-      );
-    }
     for (const key of ["workerSuspectMs", "workerTimeoutMs"] as const) {
       if (master[key] >= 2 * worker.heartbeatMs) continue;
       addIssue(
         ["master", key],
         master[key],
-        `expected at least 2 × worker.heartbeatMs (${String(2 * worker.heartbeatMs)})`,
-      );
-    }
-    const { highWatermark, lowWatermark } = worker.eviction;
-    if (lowWatermark > highWatermark) {
-      addIssue(
-        ["worker", "eviction", "lowWatermark"],
-        lowWatermark,
-        `expected at most worker.eviction.highWatermark (${String(highWatermark)})`,
+        `expected at least two heartbeat intervals (${String(2 * worker.heartbeatMs)} ms)`,
       );
     }
     if (worker.engine !== undefined && worker.jobUser !== undefined && !worker.jobNetwork) {

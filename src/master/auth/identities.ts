@@ -53,7 +53,6 @@ export class Identities {
     const system = await SystemGroups.open({
       clock,
       logger,
-      lifetimeMs: security.groupCacheMs,
       ...(read === undefined ? {} : { read }),
     });
     return new Identities(security, options, (uid) => system.of(uid));

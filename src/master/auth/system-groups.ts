@@ -15,11 +15,12 @@ import {
   usersOf,
 } from "../../lib/os/user-files.ts";
 
+const lifetimeMs = 60_000;
+
 export class SystemGroups {
   readonly #read: () => Promise<UserFiles>;
   readonly #clock: Clock;
   readonly #logger: Logger;
-  readonly #lifetimeMs: number;
   #users: ReadonlyMap<number, UserGroups>;
   #readAtMs: number;
   #isReading = false;
@@ -29,7 +30,6 @@ export class SystemGroups {
     read?: () => Promise<UserFiles>;
     clock: Clock;
     logger: Logger;
-    lifetimeMs: number;
   }): Promise<SystemGroups> {
     const { read = readUserFiles, ...rest } = options;
     try {
@@ -44,21 +44,19 @@ export class SystemGroups {
     read: () => Promise<UserFiles>;
     clock: Clock;
     logger: Logger;
-    lifetimeMs: number;
     readAtMs: number;
     users: ReadonlyMap<number, UserGroups>;
   }) {
     this.#read = options.read;
     this.#clock = options.clock;
     this.#logger = options.logger;
-    this.#lifetimeMs = options.lifetimeMs;
     this.#readAtMs = options.readAtMs;
     this.#users = options.users;
   }
 
   /** Returns the user's groups, or undefined if this machine does not know the user. */
   of(uid: number): UserGroups | undefined {
-    const isOld = this.#clock.monotonicMs() - this.#readAtMs >= this.#lifetimeMs;
+    const isOld = this.#clock.monotonicMs() - this.#readAtMs >= lifetimeMs;
     if (isOld && !this.#isReading) void this.#refresh();
     return this.#users.get(uid);
   }

@@ -20,10 +20,10 @@ export class BlockLeases {
   readonly #holders = new Map<number, Holder>();
   #cancelSweep: () => void = () => undefined;
 
-  constructor(options: { blockStore: BlockStore; clock: Clock; leaseMs: number }) {
+  constructor(options: { blockStore: BlockStore; clock: Clock; leaseMs?: number }) {
     this.#blockStore = options.blockStore;
     this.#clock = options.clock;
-    this.leaseMs = options.leaseMs;
+    this.leaseMs = options.leaseMs ?? 30_000;
     this.#sweep();
   }
 

@@ -38,7 +38,7 @@ import { FileRemovals } from "./file-removals.ts";
 import { DirtyBlockFiles } from "./dirty-block-files.ts";
 import { VerifiedFiles } from "../passthrough/verified-files.ts";
 import { Placement } from "../tiers/placement.ts";
-import { Capacity, type WatermarkParts } from "../tiers/capacity.ts";
+import { Capacity } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 import { limitMemory } from "../tiers/tiers.ts";
@@ -48,7 +48,6 @@ export interface BlockStoreOptions {
   readonly blockSizeBytes: number;
   /** How much longer reused data stays cached than data that was used once. */
   readonly protectMs: number;
-  readonly watermarks: WatermarkParts;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -81,7 +80,7 @@ export class BlockStore {
   private constructor(options: BlockStoreOptions) {
     this.#options = options;
     this.blockSizeBytes = options.blockSizeBytes;
-    const { tiers, watermarks, protectMs, clock, logger } = options;
+    const { tiers, protectMs, clock, logger } = options;
     const index = (this.index = new BlockFileIndex(options));
     this.#removals = new FileRemovals(logger);
     const open = (blockFile: BlockFile) =>
@@ -109,7 +108,7 @@ export class BlockStore {
     });
     const drop = (blockFile: BlockFile) => this.drop(blockFile);
     const dropClean = (blockFile: BlockFile) => this.dropClean(blockFile);
-    this.space = new Capacity({ tiers, index, watermarks, dropClean, clock, logger });
+    this.space = new Capacity({ tiers, index, dropClean, clock, logger });
     this.uses = new CacheUses({ tiers, index, space: this.space, protectMs, clock });
     this.placement = new Placement({
       tiers,

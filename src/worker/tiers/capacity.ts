@@ -15,11 +15,11 @@ import type { BlockFile, NewBlockFile, Tier } from "../storage/block-file.ts";
 import type { BlockFileIndex } from "../storage/block-file-index.ts";
 import { chooseVictims, isEvictable, isMovable, type Watermarks } from "../eviction/eviction.ts";
 
-/** Fractions of a tier's capacity. Above `high`, space is freed until usage reaches `low`. */
-export interface WatermarkParts {
-  readonly high: number;
-  readonly low: number;
-}
+/**
+ * Background eviction starts at the fraction `high` of a tier's quota. Data moves to slower tiers
+ * with space down to `low`.
+ */
+const watermarks = { high: 0.95, low: 0.85 };
 
 /**
  * Number of block files above which searching a tier for eviction candidates is expensive. After
@@ -31,7 +31,6 @@ const longSearchCount = 1000;
 export interface CapacityOptions {
   readonly tiers: readonly Tier[];
   readonly index: BlockFileIndex;
-  readonly watermarks: WatermarkParts;
   readonly clock: Clock;
   readonly dropClean: (blockFile: BlockFile) => void;
   readonly logger: Logger;
@@ -58,7 +57,7 @@ export class Capacity {
   }
 
   watermarksOf({ limitBytes }: Tier): Watermarks {
-    const { high, low } = this.#options.watermarks;
+    const { high, low } = watermarks;
     return { highBytes: high * limitBytes, lowBytes: low * limitBytes };
   }
 

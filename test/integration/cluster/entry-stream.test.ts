@@ -9,7 +9,7 @@ import { eventually } from "../../support/eventually.ts";
 import { ListingWorker, MasterCluster, TestSession } from "../support/master-cluster.ts";
 
 const within = { deadlineMs: 30_000, idempotent: true };
-const master = { tickMs: 100, heartbeatTicks: 5 };
+const master = { tickMs: 150 };
 const range = { family: "fcntl", from: 0, to: 1 } as const;
 
 describe("During a stream of entries, a follower learns at once", () => {

@@ -28,11 +28,11 @@ client: { operationTimeoutMs: 2min }`;
   });
 
   it("lets variables override the file and flags override variables", () => {
-    const file = { path: "weir.yaml", text: "worker: { heartbeatMs: 100, blockLeaseMs: 100 }" };
-    const environment = { WEIR_WORKER_HEARTBEAT_MS: "200", WEIR_WORKER_BLOCK_LEASE_MS: "200" };
+    const file = { path: "weir.yaml", text: "worker: { heartbeatMs: 100, diskTimeoutMs: 100 }" };
+    const environment = { WEIR_WORKER_HEARTBEAT_MS: "200", WEIR_WORKER_DISK_TIMEOUT_MS: "200" };
     const { worker } = loadConfig({ file, environment, flags: { "worker.heartbeatMs": 300 } });
     assert.equal(worker.heartbeatMs, 300);
-    assert.equal(worker.blockLeaseMs, 200);
+    assert.equal(worker.diskTimeoutMs, 200);
   });
 
   it("accepts a Google Cloud Storage bucket as the root UFS", () => {
@@ -50,7 +50,7 @@ client: { operationTimeoutMs: 2min }`;
 
   it("reports the key, the invalid value and the expected form", () => {
     assert.throws(() => load("master: { tickMs: 0 }"), /"master.tickMs" is 0: .*>=1/);
-    assert.throws(() => load("master: { electionTicks: 4 }"), /expected at least 3 × master.heart/);
+    assert.throws(() => load("master: { electionTicks: 4 }"), /"master.electionTicks" is 4: .*>=9/);
     for (const url of ["nats://", "host:4222", "nats://a b:1", "nats://u:p@host"]) {
       assert.throws(
         () => load(`worker: { nats: { url: "${url}" } }`),

@@ -127,7 +127,7 @@ describe("identities", () => {
       reads++;
       return Promise.resolve(files);
     };
-    const flags = { groupMapping: "system", groupCacheMs: 1000 };
+    const flags = { groupMapping: "system" };
     const identities = await identitiesOf(flags, { clock, files: read });
     const asked = { uid: 1000, gid: 0, groups: [0] };
     assert.deepEqual(identities.of(asked), { uid: 1000, gid: 1000, groups: [27] });
@@ -135,7 +135,7 @@ describe("identities", () => {
     files = { ...files, group: "sudo:x:27:\nwheel:x:10:ann\n" };
     assert.deepEqual((identities.of(asked) as Caller).groups, [27]);
     assert.equal(reads, 1);
-    clock.advance(1000);
+    clock.advance(60_000);
     assert.deepEqual(
       (identities.of(asked) as Caller).groups,
       [27],

@@ -29,6 +29,7 @@ import type { StateReader } from "../metastore/types.ts";
 import { conflictCommand } from "./conflicts.ts";
 import {
   type WritebackWork,
+  assertSealed,
   attemptOf,
   done,
   isUnchanged,
@@ -189,6 +190,7 @@ export class WritebackAttempts {
       const attempt = attemptOf(op, work);
       if (attempt.length > 0) await this.#options.propose(attempt, leaderTerm.signal);
       if (!isUnchanged(reader, op)) return;
+      assertSealed(reader, op);
       // The best placed worker may lack the disk, so retries go to each worker in turn.
       const rotates = pending.attempts > 0 && mount.disks !== undefined;
       const live = rotates ? workersOf(reader).filter(({ state }) => state === "live") : [];

@@ -12,6 +12,7 @@
  *    operation that could not run in a batch runs individually from then on.
  * 4. Uploads of the same file run in order, even if they use different paths.
  */
+import { assert } from "../../lib/assert.ts";
 import type { ErrorCode } from "../../lib/errors.ts";
 import { getHeapStatistics } from "node:v8";
 import type { WritebackOpId } from "../../lib/ids.ts";
@@ -20,6 +21,7 @@ import { maxExamples } from "../../rpc/protocol/problems.ts";
 import type { WritebackOp } from "../state/core/model.ts";
 import { remainingPathsOf } from "../state/core/queries.ts";
 import { PathOrder } from "./path-order.ts";
+import { RunningPaths } from "./running-paths.ts";
 
 const lookAhead = 256;
 const checksPerCount = 8;
@@ -102,6 +104,7 @@ export class MountQueue {
   readonly #started = new Set<PendingWriteback>();
   readonly #startedInBatches = new Set<PendingWriteback>();
   readonly #failed = new Set<PendingWriteback>();
+  readonly #runningPaths = new RunningPaths();
   #lastId: WritebackOpId | undefined;
 
   /** The highest operation id ever loaded. */
@@ -322,6 +325,10 @@ export class MountQueue {
   }
 
   start(pending: PendingWriteback): void {
+    const isRunning = this.#started.has(pending) || this.#startedInBatches.has(pending);
+    assert(!isRunning, "a write-back operation has two attempts at once");
+    // A failed operation starts only to be dropped, which needs no order.
+    if (pending.op.failed === undefined) this.#runningPaths.add(pending.op, pathsOf(pending.op));
     this.#failed.delete(pending);
     (pending.isBatchable ? this.#startedInBatches : this.#started).add(pending);
     pending.phase = "inFlight";
@@ -458,6 +465,7 @@ export class MountQueue {
   #forget(pending: PendingWriteback): void {
     if (pending.phase === "ready") this.#readyOf(pending).delete(pending.op.id);
     this.#paused.delete(pending);
+    this.#runningPaths.delete(pending.op);
     this.#started.delete(pending);
     this.#startedInBatches.delete(pending);
     this.#failed.delete(pending);

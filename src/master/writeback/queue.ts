@@ -5,6 +5,7 @@
  * Invariant: an attempt starts only when no earlier attempt of the same operation is running,
  * whether for this leader or an earlier one.
  */
+import { assert } from "../../lib/assert.ts";
 import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
@@ -339,6 +340,7 @@ export class WritebackQueue {
 
   #add({ writeback, deletes }: MountState, op: WritebackOp): void {
     if (writeback.get(op.id) !== undefined) return;
+    assert(op.id > (writeback.lastId ?? 0), "a write-back operation is loaded after a later one");
     const { pacer, reader } = this.#options;
     const isBusy =
       pacer !== undefined &&

@@ -17,6 +17,7 @@ import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { PendingWriteback } from "./mount-queue.ts";
 import {
+  assertSealed,
   attemptOf,
   done,
   isUnchanged,
@@ -104,6 +105,7 @@ export async function executeBatch(
     return;
   }
   const current = prepared.filter(({ pending }) => isUnchanged(options.reader, pending.op));
+  for (const { pending } of current) assertSealed(options.reader, pending.op);
   await Promise.all(byWorker(current).map((share) => run(share, options)));
 }
 

@@ -7,6 +7,7 @@
  * committed. Checking this leader's own uploads is enough, because only the leader that started an
  * upload can commit it.
  */
+import { assert } from "../../lib/assert.ts";
 import { randomUUID } from "node:crypto";
 import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
@@ -170,6 +171,8 @@ export class StagingObjects {
     const current = mountOf(reader, recorded.id);
     const mount =
       current?.readOnly === false ? mountTargetOf(current) : { ...recorded, id: unmountedId };
+    const { staged } = blockFileOf(reader, object.inode, object.writeId) ?? {};
+    assert(staged?.path !== object.path, "a staging object with unpersisted data is deleted");
     const task = { kind: "deleteStaging", mount, path: object.path } as const;
     // An object that came with a backup may be the original cluster's only copy of its data.
     if (isOwnedBy(object.path, ufsOwnerOf(reader))) {

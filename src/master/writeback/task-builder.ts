@@ -1,4 +1,5 @@
 /** Builds the worker task for a write-back operation from the current state. */
+import { assert } from "../../lib/assert.ts";
 import { isDeepStrictEqual } from "node:util";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { BaseVersion, KnownDirectory } from "../../rpc/protocol/conflicts.ts";
@@ -342,6 +343,12 @@ export function attemptOf(
 export function isUnchanged(reader: StateReader, { id, revision }: WritebackOp): boolean {
   const now = writebackOpOf(reader, id);
   return now !== undefined && now.revision === revision;
+}
+
+/** Call before sending a task. A change that was merged into its operation later would be lost. */
+export function assertSealed(reader: StateReader, { id }: WritebackOp): void {
+  const { mergeable } = writebackOpOf(reader, id) ?? {};
+  assert(mergeable === undefined, "a worker receives a write-back operation that can still change");
 }
 
 /** Returns the command that ends an operation. */

@@ -6,6 +6,7 @@
  * Invariant: an object written outside Weir is never moved, deleted or replaced with other bytes.
  * Actions on Weir's own hidden files have no base version and are unconditional.
  */
+import { assert } from "../../lib/assert.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import {
   hasGivenTime,
@@ -169,6 +170,7 @@ export class WritebackExecutor {
           (seen) => seen.target === target && this.#checks.mayBelongTo(seen, attributes?.uid),
         );
         if (expected === false) return occupied(path);
+        assertConditional(base, expected);
         await ufs.symlink(path, target, { ...attempt, expected, attributes });
         return {
           rights:
@@ -352,6 +354,7 @@ export class WritebackExecutor {
       };
       const [ufs, checks] = [this.#ufs, this.#checks];
       const write = async () => {
+        assertConditional(base, options.expected);
         const fingerprint = await ufs.write(path, checkedBytes(), options);
         return { fingerprint, ...written };
       };
@@ -411,6 +414,7 @@ export class WritebackExecutor {
       return (await this.#ufs.stat(path)) === undefined ? {} : skipped;
     }
     const fingerprint = await this.#deletable(path, base);
+    assertConditional(base, fingerprint);
     const end =
       typeof fingerprint === "object"
         ? fingerprint
@@ -429,6 +433,7 @@ export class WritebackExecutor {
     const batch: (FileToRemove & { readonly op: number })[] = [];
     for (const { op, path, base, aside } of files) {
       const fingerprint = await this.#deletable(path, base);
+      assertConditional(base, fingerprint);
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
       else batch.push({ op, path, fingerprint, aside, isExpectedTime: timeTestOf(base) });
     }
@@ -462,6 +467,7 @@ export class WritebackExecutor {
         !isRewritten(source, base);
       const conditions = { expected, source: fingerprint, isSourceTime: timeTestOf(base) };
       const { written, onWritten } = storeTime();
+      assertConditional(targetBase, conditions.expected);
       const done = await ufs.rename(from, to, {
         ...options,
         ...conditions,
@@ -631,6 +637,11 @@ export class WritebackExecutor {
       ...this.#attempt,
     });
   }
+}
+
+/** A UFS call without a condition would replace or delete an object that was written outside Weir. */
+function assertConditional(base: BaseVersion | undefined, condition: unknown): void {
+  assert(base === undefined || condition !== undefined, "write-back ignores the base version");
 }
 
 function mayHaveBucket(ufs: UnderFileSystem): boolean {

@@ -13,6 +13,7 @@
  * 4. A command touches the rows it adds plus a bounded number of others. Larger deletions run
  *    incrementally (truncation.ts). Larger overwrites continue when the command is resent.
  */
+import { assert } from "../../../lib/assert.ts";
 import type { WriteId } from "../../../lib/ids.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
 import { startClearing } from "./clearing.ts";
@@ -317,6 +318,7 @@ export function markPersisted(
   persisted: { readonly version: number; readonly size: number },
   fingerprint: string,
 ): void {
+  assert(persisted.version >= inode.persistedVersion, "a file's persisted version decreases");
   if (inode.version === persisted.version) {
     const writeId = adoptableWrite(context, inode) ?? (context.position as number as WriteId);
     const lastHolders =

@@ -6,6 +6,7 @@
  * Invariant: only entries known to have been in the UFS are removed or replaced. Dirty files, files
  * being written, non-empty directories and names with queued write-back are kept.
  */
+import { assert } from "../../../lib/assert.ts";
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import { pickVersion } from "../../../rpc/inode-rules/object-versions.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
@@ -337,6 +338,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
     patchInternal(context, inode.id, { source: { ...source, fingerprint } });
     return;
   }
+  assert(inode.extentCount === 0, "a UFS listing replaces unpersisted data");
   adoptContent(context, inode, entry);
   const now = inodeOf(context.state, inode.id)!;
   for (const each of linksOf(context.state, inode.id).slice(1)) queueHardLink(context, now, each);
@@ -388,6 +390,7 @@ function removeIfClean(
   const node = inodeOf(context.state, inode)!;
   if (hasReservedEntries(context.state, inode)) return false;
   if (node.childCount > 0 || survivesUfsRemoval(node, mount, { isReplaced })) return false;
+  assert(node.extentCount === 0, "a UFS listing removes unpersisted data");
   const link: Link = { parent: directory.id, name };
   const needsSuccessor =
     node.kind === "file" && node.nlink > 1 && isPrimaryLink(context.state, node, link);

@@ -4,6 +4,7 @@
  */
 import { collectDefaultMetrics, Gauge, type Metric, Registry } from "prom-client";
 import type { Logger } from "../lib/logger.ts";
+import { FailureLog } from "../lib/retry/failure-log.ts";
 import { residentBytes } from "../lib/os/page-watch.ts";
 import { catalog, type MetricDefinition, type MetricName, runtimeMetrics } from "./catalog.ts";
 import { LatencyHistogram } from "./histogram.ts";
@@ -34,12 +35,12 @@ export interface MetricSamples {
 
 export class Metrics {
   readonly #registry = new Registry();
-  readonly #logger: Logger;
+  readonly #failures: FailureLog;
   #render = () => this.#registry.metrics();
   #rendering: Promise<string> | undefined;
 
   constructor(logger: Logger) {
-    this.#logger = logger;
+    this.#failures = new FailureLog("the reading of a metric", { logger });
   }
 
   /** Adds the CPU, memory and garbage collection metrics of Node. */
@@ -76,11 +77,12 @@ export class Metrics {
         void Promise.resolve()
           .then(read)
           .catch((err: unknown): Reading => {
-            this.#logger.debug({ err, name }, "cannot read a metric");
+            this.#failures.failed(err, { name }, name);
             return undefined;
           })
           .then((reading) => {
             clearTimeout(timer);
+            if (reading !== undefined) this.#failures.succeeded(name);
             latest = { reading, atMs: performance.now() };
             pending = undefined;
             resolve();

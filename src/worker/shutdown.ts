@@ -1,6 +1,7 @@
 /** Gets a stopping worker's dirty data out of memory: to the UFS, to disk, or to another worker. */
 import pMap from "p-map";
 import { sleepOn, systemClock } from "../lib/clock.ts";
+import { FailureLog } from "../lib/retry/failure-log.ts";
 import { toWeirError } from "../lib/errors.ts";
 import type { WorkerId } from "../lib/ids.ts";
 import type { Logger } from "../lib/logger.ts";
@@ -109,10 +110,15 @@ async function moveToDisk({ blockStore, writers, logger }: ShutdownParts): Promi
   // Handle memory tiers first, in case this process is killed midway. Data in disk tiers is at less
   // risk, because the kernel flushes it anyway.
   dirty.sort((a, b) => Number(a.directory.persistent) - Number(b.directory.persistent));
+  const failures = new FailureLog(
+    "saving dirty data to disk",
+    { logger },
+    { graceMs: 0, hint: "Check the disks of this worker's tiers" },
+  );
   const sync = async (blockFile: BlockFile) => {
     if (!isDirty(blockFile) || blockFile.directory.hangs) return;
     await writers.sync(blockFile.id, 0, { toDisk: true }).catch((err: unknown) => {
-      logger.debug({ err, blockFile: blockFile.key }, "cannot put a block file on a disk tier");
+      if (isDirty(blockFile)) failures.failed(err, { blockFile: blockFile.key });
     });
   };
   const packed = dirty.filter(({ record }) => record !== undefined);

@@ -5,6 +5,7 @@ import { join } from "node:path";
 import fc from "fast-check";
 import type { BlockFileId, BlockFileSink } from "../../src/blocks/types.ts";
 import { systemClock } from "../../src/lib/clock.ts";
+import { FailureLog } from "../../src/lib/retry/failure-log.ts";
 import { bufferChecksumOf, unitBytes } from "../../src/lib/codec/chunk-checksums.ts";
 import type { WorkerId } from "../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
@@ -161,7 +162,7 @@ async function startWorker(root: string) {
     }),
     stored((blockFile) => blockStore.placement.leave(blockFile)),
     stored((blockFile) => blockStore.placement.promote(blockFile, { isAsked: true })),
-    () => compactPacks({ blockStore, logger }, never),
+    () => compactPacks({ blockStore, failures: new FailureLog("compaction", { logger }) }, never),
   ];
   const stop = async () => {
     client.close();

@@ -3,49 +3,86 @@ import { type Clock, systemClock } from "../clock.ts";
 import type { Logger } from "../logger.ts";
 
 /** Longer than an election or a restart, which make all work fail for a moment. */
-const graceMs = 10_000;
+const defaultGraceMs = 10_000;
 const warnEveryMs = 60_000;
+/** An item that has not failed for this long has gone, or has succeeded unnoticed. */
+const forgetAfterMs = 600_000;
+const maxItems = 1000;
+
+interface Series {
+  failures: number;
+  readonly sinceMs: number;
+  lastMs: number;
+  hasWarned: boolean;
+}
 
 /**
  * Logs failures at debug level at first. Once the work has failed for 10 s without a success, it
  * logs a warning, at most once a minute, and then one line when the work succeeds again.
+ *
+ * Work on many items names the `item`, so that the success of others cannot hide its failures.
  */
 export class FailureLog {
   readonly #logger: Logger;
   readonly #clock: Pick<Clock, "monotonicMs">;
   readonly #work: string;
-  #failures = 0;
-  #sinceMs = 0;
-  #warnedAtMs: number | undefined;
+  readonly #hint: string | undefined;
+  readonly #graceMs: number;
+  readonly #series = new Map<unknown, Series>();
+  #warnedAtMs = -Infinity;
 
-  /** @param work Names the work in messages, such as "pack compaction". */
+  /**
+   * @param work Names the work in messages, such as "pack compaction".
+   * @param hint Tells the operator what to check, in each warning.
+   * @param graceMs Pass 0 for work whose next attempt is more than a few minutes away.
+   */
   constructor(
     work: string,
     { logger, clock = systemClock }: { logger: Logger; clock?: Pick<Clock, "monotonicMs"> },
+    { hint, graceMs = defaultGraceMs }: { hint?: string; graceMs?: number } = {},
   ) {
     this.#work = work;
     this.#logger = logger;
     this.#clock = clock;
+    this.#hint = hint;
+    this.#graceMs = graceMs;
   }
 
-  failed(thrown: unknown, fields: object = {}): void {
+  failed(thrown: unknown, fields: object = {}, item?: unknown): void {
     const nowMs = this.#clock.monotonicMs();
-    if (this.#failures++ === 0) this.#sinceMs = nowMs;
-    const forMs = Math.round(nowMs - this.#sinceMs);
+    const series = this.#seriesOf(item, nowMs);
+    const failures = ++series.failures;
+    const forMs = Math.round(nowMs - series.sinceMs);
     const error = thrown instanceof Error ? thrown.message : String(thrown);
-    const line = { ...fields, error, failures: this.#failures, forMs };
-    if (forMs < graceMs || nowMs < (this.#warnedAtMs ?? -Infinity) + warnEveryMs) {
+    const line = { ...fields, error, failures, forMs };
+    if (forMs < this.#graceMs || nowMs < this.#warnedAtMs + warnEveryMs) {
       this.#logger.debug(line, `${this.#work} failed; retrying`);
       return;
     }
     this.#warnedAtMs = nowMs;
-    this.#logger.warn(line, `${this.#work} keeps failing; retrying`);
+    series.hasWarned = true;
+    const message = `${this.#work} ${failures === 1 ? "failed" : "keeps failing; retrying"}`;
+    this.#logger.warn({ ...line, hint: this.#hint }, message);
   }
 
-  succeeded(): void {
-    if (this.#warnedAtMs !== undefined)
-      this.#logger.info({ failures: this.#failures }, `${this.#work} works again`);
-    this.#failures = 0;
-    this.#warnedAtMs = undefined;
+  succeeded(item?: unknown): void {
+    const { failures, hasWarned } = this.#series.get(item) ?? {};
+    if (hasWarned === true) this.#logger.info({ failures }, `${this.#work} works again`);
+    this.#series.delete(item);
+  }
+
+  #seriesOf(item: unknown, nowMs: number): Series {
+    // The map is in the order of the latest failures.
+    for (const [each, { lastMs }] of this.#series) {
+      if (nowMs < lastMs + forgetAfterMs) break;
+      this.#series.delete(each);
+    }
+    const known = this.#series.get(item);
+    const series = known ?? { failures: 0, sinceMs: nowMs, lastMs: nowMs, hasWarned: false };
+    series.lastMs = nowMs;
+    this.#series.delete(item);
+    // Evicting the oldest item instead would hide more items than fit, if they fail in turn.
+    if (this.#series.size < maxItems) this.#series.set(item, series);
+    return series;
   }
 }

@@ -7,7 +7,8 @@
  * 2. A file stays queued while it has a sparse block file that cannot be emptied yet. Collection
  *    waits if the block file is still being written, and backs off if its holders are unavailable.
  */
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
@@ -61,10 +62,14 @@ interface Progress extends Retry {
 
 export class BlockFileCollector {
   readonly #options: BlockFileCollectorOptions;
+  readonly #failures: FailureLog;
   readonly #progress = new Map<InodeId, Progress>();
 
   constructor(options: BlockFileCollectorOptions) {
     this.#options = options;
+    this.#failures = new FailureLog("block file garbage collection", options, {
+      hint: "Run weir status to find workers that are down or full",
+    });
     rewriteQueued(options, {
       operation: "Cannot scan for block files to garbage-collect",
       list: (page) => {
@@ -83,7 +88,7 @@ export class BlockFileCollector {
   }
 
   async #collect(inode: InodeId, progress: Progress): Promise<void> {
-    const { reader, clock, leaderTerm, logger } = this.#options;
+    const { reader, clock, leaderTerm } = this.#options;
     const node = inodeOf(reader, inode);
     if (node === undefined || clock.monotonicMs() < progress.notBeforeMs) return;
     if (progress.pass === undefined && this.#shouldWait(node, progress)) return;
@@ -93,12 +98,12 @@ export class BlockFileCollector {
         if ((await pass.next()).done !== true) continue;
         progress.pass = undefined;
         progress.failures = 0;
+        this.#failures.succeeded(inode);
         return;
       }
     } catch (thrown) {
       if (leaderTerm.signal.aborted) throw thrown;
-      const { message } = toWeirError(thrown, operation(inode));
-      logger.info({ inode, error: message }, "block file garbage collection postponed");
+      this.#failures.failed(thrown, { inode }, inode);
       progress.pass = undefined;
       backOff(this.#options, progress);
     }

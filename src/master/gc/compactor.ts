@@ -7,7 +7,8 @@
  * 2. Failed compactions are retried with backoff. A range that was modified concurrently is retried
  *    after the ranges that follow it.
  */
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import { replaceLimit } from "../state/content/extent-rows.ts";
@@ -54,10 +55,14 @@ interface Progress extends Retry {
 
 export class Compactor {
   readonly #options: CompactorOptions;
+  readonly #failures: FailureLog;
   readonly #progress = new Map<InodeId, Progress>();
 
   constructor(options: CompactorOptions) {
     this.#options = options;
+    this.#failures = new FailureLog("file compaction", options, {
+      hint: "Run weir status to find workers that are down or full",
+    });
     rewriteQueued(options, {
       operation: "Cannot look for files to compact",
       list: (page) => inodesToCompact(options.reader, page),
@@ -66,7 +71,7 @@ export class Compactor {
   }
 
   async #compactFile(inode: InodeId, progress: Progress): Promise<void> {
-    const { clock, leaderTerm, logger } = this.#options;
+    const { clock, leaderTerm } = this.#options;
     if (clock.monotonicMs() < progress.notBeforeMs) return;
     try {
       for (let ranges = 0; ranges < rangesPerTurn; ranges++) {
@@ -74,8 +79,7 @@ export class Compactor {
       }
     } catch (thrown) {
       if (leaderTerm.signal.aborted) throw thrown;
-      const { message } = toWeirError(thrown, "Cannot compact a file");
-      logger.info({ inode, error: message }, "file compaction postponed");
+      this.#failures.failed(thrown, { inode }, inode);
       backOff(this.#options, progress);
     }
   }
@@ -166,6 +170,7 @@ export class Compactor {
       }
       const finish = { kind: "compactContent", inode, writeId, holders } as const;
       await execute(this.#options, finish, operation, leaderTerm.signal);
+      this.#failures.succeeded(inode);
       logger.debug({ inode, from, to, extents: range.extentCount }, "extents compacted");
       return true;
     } catch (error) {

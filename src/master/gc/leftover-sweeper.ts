@@ -10,6 +10,7 @@
  * 2. A file's previous version stays while the file has changes that are not written back.
  */
 import { sleepOn } from "../../lib/clock.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { decode } from "../../lib/codec/schema.ts";
 import { type InodeId, type LineageId, type MountId, rootMountId } from "../../lib/ids.ts";
 import {
@@ -69,9 +70,14 @@ const keepAll: Verdict = { unused: [], busy: [] };
 
 export class LeftoverSweeper {
   readonly #options: LeftoverSweeperOptions;
+  readonly #failures: FailureLog;
 
   constructor(options: LeftoverSweeperOptions) {
     this.#options = options;
+    this.#failures = new FailureLog("the sweep of hidden files", options, {
+      graceMs: 0,
+      hint: "Check that workers may list and delete in this UFS directory",
+    });
   }
 
   /** Repeats passes until the leader term ends. */
@@ -184,7 +190,7 @@ export class LeftoverSweeper {
 
   /** Sweeps one UFS directory. After a failure, leaves it to the next pass. */
   async #sweep(mountId: MountId, path: string, judge: Judge): Promise<void> {
-    const { reader, run, leaderTerm, logger, leftoverAgeMs: ageMs } = this.#options;
+    const { reader, run, leaderTerm, leftoverAgeMs: ageMs } = this.#options;
     let after: string | undefined;
     const step = async (verdict: Verdict) => {
       const mount = mountOf(reader, mountId);
@@ -204,7 +210,7 @@ export class LeftoverSweeper {
       } while (after !== undefined);
     } catch (thrown) {
       if (leaderTerm.signal.aborted) throw thrown;
-      logger.debug({ mountId, path, error: String(thrown) }, "cannot sweep a UFS directory");
+      this.#failures.failed(thrown, { mountId, path });
     }
   }
 

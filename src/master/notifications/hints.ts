@@ -9,6 +9,7 @@
  *    mount expires instead, and is compared with the UFS on its next access.
  */
 import pMap from "p-map";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { MountId } from "../../lib/ids.ts";
 import type { ObjectEvent } from "../../rpc/protocol/notifications.ts";
 import { execute, type LeaderContext, repeatWhileLeading } from "../runtime/leader-loop.ts";
@@ -61,11 +62,15 @@ export class ChangeHints {
   readonly checks = { checked: 0, uncached: 0, deferred: 0, unbounded: 0, invalid: 0, failed: 0 };
   expiries = 0;
   readonly #options: Options;
+  readonly #failures: FailureLog;
   readonly #queues = new Map<MountId, MountQueue>();
   #runningCount = 0;
 
   constructor(options: Options) {
     this.#options = options;
+    this.#failures = new FailureLog("the check of a notified key", options, {
+      hint: "Run weir status to see whether the UFS is reachable",
+    });
   }
 
   /** The number of paths that are waiting or being checked. */
@@ -121,7 +126,7 @@ export class ChangeHints {
   }
 
   async #check({ id, root }: Mount, queue: MountQueue, path: string): Promise<void> {
-    const { leaderTerm, clusterTimeMs, logger } = this.#options;
+    const { leaderTerm, clusterTimeMs } = this.#options;
     if (leaderTerm.signal.aborted || !this.#isMutable(id)) return;
     const hint = queue.hints.get(path)!;
     const { sinceMs, attempts } = hint;
@@ -134,9 +139,9 @@ export class ChangeHints {
       leaderTerm.signal,
       (signal) => checkPath(this.#options, { root, path, sinceMs }, signal),
     ).catch((error: unknown) => {
-      logger.debug({ mountId: id, error: String(error) }, "cannot check a notified key");
       // A forged event can name a key that the server never accepts.
       const isInvalid = hasCode(error, "InvalidArgument", "NameTooLong", "UfsRejected");
+      if (!isInvalid) this.#failures.failed(error, { mountId: id }, `${id}/${path}`);
       return { result: isInvalid ? "invalid" : "failed", emptied: undefined } as const;
     });
     this.#runningCount--;

@@ -12,8 +12,8 @@
  */
 import pMap from "p-map";
 import { linkAbort, withTimeout } from "../../lib/abort.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { sleepOn } from "../../lib/clock.ts";
-import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../rpc/protocol/path-policy.ts";
@@ -97,6 +97,8 @@ export interface UnderReplicatedFile {
 
 export class Replicator {
   readonly #options: ReplicatorOptions;
+  readonly #loadFailures: FailureLog;
+  readonly #copyFailures: FailureLog;
   readonly copier: BlockFileCopier;
   /** Scans that take priority over the periodic round. */
   readonly #urgent: (() => Files)[] = [];
@@ -110,6 +112,12 @@ export class Replicator {
 
   constructor(options: ReplicatorOptions) {
     this.#options = options;
+    this.#copyFailures = new FailureLog("the replication of job outputs", options, {
+      hint: "Run weir status to find workers that are down or full",
+    });
+    this.#loadFailures = new FailureLog("the load of a pinned directory", options, {
+      hint: "Check that workers may list this UFS directory",
+    });
     this.copier = new BlockFileCopier(options);
     void runRateLimitedDrains({
       ...options,
@@ -158,7 +166,7 @@ export class Replicator {
    * @throws WeirError `NotLeader`
    */
   async replicateNow(inodes: AsyncIterable<InodeId> | Iterable<InodeId>): Promise<boolean> {
-    const { reader, locations, wallTime, leaderTerm, logger } = this.#options;
+    const { reader, locations, wallTime, leaderTerm } = this.#options;
     const { signal } = leaderTerm;
     const replicate = async ({ node, policies }: ScannedFile) => {
       const target = targetReplicas(policies, node, wallTime());
@@ -178,10 +186,7 @@ export class Replicator {
       return true;
     } catch (thrown) {
       signal.throwIfAborted();
-      logger.info(
-        { error: toWeirError(thrown, "Cannot replicate").message },
-        "replication postponed",
-      );
+      this.#copyFailures.failed(thrown);
       return false;
     }
   }
@@ -332,14 +337,13 @@ export class Replicator {
 
   /** Loads a pinned directory, because pinned files are cached even before their first access. */
   async #loadPinned({ id, loaded }: Inode): Promise<void> {
-    const { reader, load, leaderTerm, logger } = this.#options;
+    const { reader, load, leaderTerm } = this.#options;
     if (loaded || !replicaPolicyOf(reader, id).has("pin")) return;
     try {
       await withTimeout(loadTimeoutMs, leaderTerm.signal, (signal) => load(id, signal));
     } catch (thrown) {
       leaderTerm.signal.throwIfAborted();
-      const { message } = toWeirError(thrown, "Cannot load a directory");
-      logger.info({ directory: id, error: message }, "cannot load a pinned directory yet");
+      this.#loadFailures.failed(thrown, { directory: id }, id);
     }
   }
 

@@ -9,7 +9,7 @@
  */
 import pMap from "p-map";
 import { sleepOn } from "../../lib/clock.ts";
-import { toWeirError } from "../../lib/errors.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { type FailureDomains, shareZone, spread } from "../../rpc/failure-domains.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
@@ -58,10 +58,14 @@ export function runZoneRepair(options: Options): Promise<void> {
 
 class ZoneRepair {
   readonly #options: Options;
+  readonly #failures: FailureLog;
   readonly #pausedUntilMs = new Map<WorkerId, number>();
 
   constructor(options: Options) {
     this.#options = options;
+    this.#failures = new FailureLog("the move of a replica to another zone", options, {
+      hint: "Run weir status to find workers that are down or full",
+    });
   }
 
   async scan(): Promise<void> {
@@ -113,7 +117,7 @@ class ZoneRepair {
 
   /** Moves one replica to a new zone if the block file is in fewer than `min` zones. */
   async #move(inode: InodeId, part: Part, min: number): Promise<void> {
-    const { reader, copier, propose, leaderTerm, clock, logger } = this.#options;
+    const { reader, copier, propose, leaderTerm, clock } = this.#options;
     const { writeId } = part;
     const holders = part.holders.map((id) => workerOf(reader, id)!);
     const surplus = holders.filter((one, i) => holders.slice(0, i).some((a) => shareZone(a, one)));
@@ -130,8 +134,7 @@ class ZoneRepair {
       // The worker is not to blame if the data was written back or deleted meanwhile.
       if (!this.#areSound(inode, part, part.holders)) return;
       this.#pausedUntilMs.set(target, clock.monotonicMs() + failurePauseMs);
-      const { message } = toWeirError(thrown, "Cannot copy a block file");
-      logger.info({ inode, worker: target, error: message }, "move to another zone postponed");
+      this.#failures.failed(thrown, { inode, worker: target }, inode);
       return;
     }
     const { id: worker } = surplus.at(-1)!;

@@ -3,11 +3,12 @@
  *
  * Invariants
  * 1. Steps never overlap. The pause starts when the previous step ends.
- * 2. The loop continues after a failure. Each error code is logged at most once a minute, and
- *    `Busy`, `NotLeader` and `DiskFull` are not logged.
+ * 2. The loop continues after a failure. It warns of `Busy`, `NotLeader` and `DiskFull` only if they
+ *    last, and of any other error at once.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
-import { type ErrorCode, hasCode, toWeirError } from "../../lib/errors.ts";
+import { hasCode } from "../../lib/errors.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { LeaderTerm } from "./leadership.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -16,7 +17,6 @@ import { type CommandResult, unwrap } from "../../rpc/protocol/command-result.ts
 
 /** Minimum pause after a failed step. */
 const failurePauseMs = 500;
-const logIntervalMs = 60_000;
 
 /** Proposes commands and resolves with one result for each, once they are applied. */
 export type Propose = (
@@ -64,7 +64,8 @@ export async function repeatWhileLeading(
   { operation, pauseMs, beginsAtOnce = false, step, isDone = () => false }: LeaderLoop,
 ): Promise<void> {
   const { signal } = leaderTerm;
-  const loggedAtMs = new Map<ErrorCode, number>();
+  const refusals = new FailureLog("background work", { logger, clock });
+  const errors = new FailureLog("background work", { logger, clock }, { graceMs: 0 });
   let delayMs = beginsAtOnce ? 0 : pauseMs;
   for (;;) {
     if (delayMs > 0) await sleepOn(clock, delayMs, signal);
@@ -72,15 +73,12 @@ export async function repeatWhileLeading(
     delayMs = pauseMs;
     try {
       await step();
+      refusals.succeeded();
     } catch (thrown) {
       if (signal.aborted) return;
       delayMs = Math.max(pauseMs, failurePauseMs);
-      if (hasCode(thrown, "Busy", "NotLeader", "DiskFull")) continue;
-      const { code, message } = toWeirError(thrown, operation);
-      const nowMs = clock.monotonicMs();
-      if (nowMs < (loggedAtMs.get(code) ?? Number.NEGATIVE_INFINITY) + logIntervalMs) continue;
-      loggedAtMs.set(code, nowMs);
-      logger.warn({ error: message }, `${operation}; retrying`);
+      const log = hasCode(thrown, "Busy", "NotLeader", "DiskFull") ? refusals : errors;
+      log.failed(thrown, { operation });
     }
   }
 }

@@ -15,7 +15,6 @@ import { toWeirError } from "../../lib/errors.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { compileGlob, compileGlobAbove } from "../../lib/glob.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
-import type { Logger } from "../../lib/logger.ts";
 import { type PendingChanges, untilChangesPersisted } from "../../rpc/pending-changes.ts";
 import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
@@ -52,7 +51,6 @@ export interface DataJobOptions extends FileActionsOptions {
   /** Called for each failed step that will be retried. */
   readonly onStepFailure?: (id: TreeOpId, thrown: unknown) => void;
   readonly clock: Clock;
-  readonly logger: Logger;
 }
 
 type Step = Extract<Command, { kind: "stepTreeOp" }>;
@@ -167,7 +165,7 @@ class Run {
   }
 
   async runToCompletion(): Promise<void> {
-    const { isInformed, logger } = this.#options;
+    const { isInformed } = this.#options;
     while (!this.#signal.aborted) {
       try {
         // Wait for all workers' block reports. Until then, existing replicas would seem to be
@@ -178,8 +176,6 @@ class Run {
         await this.#commitProgress();
       } catch (thrown) {
         if (this.#signal.aborted) return;
-        const { message } = toWeirError(thrown, "Cannot continue a data job");
-        logger.warn({ treeOp: this.#id, error: message }, "data job step failed; retrying");
         this.#options.onStepFailure?.(this.#id, thrown);
         await sleep(failurePauseMs, this.#signal).catch(() => undefined);
       }

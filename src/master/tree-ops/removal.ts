@@ -54,8 +54,6 @@ export async function removeTree(
       await removal.removeDirectories(parent, [{ name, child: treeOp.root }]);
     } catch (thrown) {
       if (signal.aborted) return;
-      const { message } = toWeirError(thrown, "Cannot continue a tree removal");
-      options.logger.warn({ treeOp: id, error: message }, "tree removal step failed; retrying");
       options.onStepFailure?.(id, thrown);
       await sleepOn(options.clock, failurePauseMs, signal);
     }

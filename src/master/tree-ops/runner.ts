@@ -132,7 +132,7 @@ export class TreeOps {
 
   /** Advances the active operations in round-robin order until all are done or suspended. */
   async #run(): Promise<void> {
-    const { clock, leaderTerm, logger } = this.#options;
+    const { clock, leaderTerm } = this.#options;
     while (this.#open.size > 0 && !leaderTerm.signal.aborted) {
       for (const id of [...this.#open]) {
         if (this.#suspendIfThrottled(id)) continue;
@@ -142,8 +142,6 @@ export class TreeOps {
           await this.#rest(clock.monotonicMs() - beginMs);
         } catch (thrown) {
           if (leaderTerm.signal.aborted) return;
-          const { message } = toWeirError(thrown, "Cannot continue a data job");
-          logger.warn({ treeOp: id, error: message }, "data job step failed; retrying");
           this.#options.onStepFailure?.(id, thrown);
           await this.#rest(failurePauseMs);
         }

@@ -1,7 +1,9 @@
-/** Counts the failed steps of each tree operation since its recorded progress last changed. */
+/** Logs and counts the failed steps of each tree operation since it last advanced. */
 import type { Clock } from "../../lib/clock.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { toWeirError } from "../../lib/errors.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
+import type { Logger } from "../../lib/logger.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { Repetition } from "../runtime/repetition.ts";
 import { treeOpOf } from "../state/core/queries.ts";
@@ -19,16 +21,19 @@ export class StepFailures {
   readonly #reader: StateReader;
   readonly #clock: Clock;
   readonly #failures = new Map<TreeOpId, Failures>();
+  readonly #log: FailureLog;
 
-  constructor({ reader, clock }: { readonly reader: StateReader; readonly clock: Clock }) {
-    this.#reader = reader;
-    this.#clock = clock;
+  constructor(options: { reader: StateReader; clock: Clock; logger: Logger }) {
+    this.#reader = options.reader;
+    this.#clock = options.clock;
+    this.#log = new FailureLog("a data job", options, { hint: "Run weir status for its path" });
   }
 
   add(id: TreeOpId, thrown: unknown): void {
     this.#prune();
     const progress = this.#progressOf(id);
     if (progress === undefined) return;
+    this.#log.failed(thrown, { treeOp: id }, `${id}/${progress}`);
     const lastMs = this.#clock.monotonicMs();
     const { attempts = 0, sinceMs = lastMs } = this.#failures.get(id) ?? {};
     const inode = treeOpOf(this.#reader, id)!.root;

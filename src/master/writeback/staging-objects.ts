@@ -8,6 +8,8 @@
  * upload can commit it.
  */
 import { assert } from "../../lib/assert.ts";
+import { failureOf } from "../ufs-sync/ufs-lister.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { randomUUID } from "node:crypto";
 import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
@@ -53,6 +55,7 @@ interface Unused extends BlockFileName {
 
 export class StagingObjects {
   readonly #options: StagingObjectsOptions;
+  readonly #deleteFailures: FailureLog;
   readonly #walk: RangeWalk;
   /** Names of the block files that are being uploaded. */
   readonly #uploading = new Set<string>();
@@ -69,6 +72,9 @@ export class StagingObjects {
 
   constructor(options: StagingObjectsOptions) {
     this.#options = options;
+    this.#deleteFailures = new FailureLog("the deletion of a staging object", options, {
+      hint: "Check that workers may delete in this UFS",
+    });
     this.#walk = new RangeWalk(options.reader);
     this.#sweepFromMs = options.clock.monotonicMs() + writebackLeaseMsOf(options.workerSuspectMs);
     void repeatWhileLeading(options, {
@@ -155,10 +161,15 @@ export class StagingObjects {
   /** Deletes unused objects. If a whole batch fails, leaves the rest to a later sweep. */
   async #clean(mount: MountId, objects: Unused[]): Promise<void> {
     const { clock, leaderTerm } = this.#options;
+    const tryDelete = (object: Unused) =>
+      this.#delete(object).catch((thrown: unknown) => {
+        this.#deleteFailures.failed(thrown, { mountId: mount, path: object.path }, object.path);
+        return false;
+      });
     this.#cleaning.add(mount);
     while (objects.length > 0) {
       const batch = objects.splice(0, deletesAtOnce);
-      const deleted = await Promise.all(batch.map((each) => this.#delete(each).catch(() => false)));
+      const deleted = await Promise.all(batch.map(tryDelete));
       if (deleted.includes(true)) continue;
       await sleepOn(clock, failureDelayMs, leaderTerm.signal);
       break;
@@ -177,7 +188,7 @@ export class StagingObjects {
     // An object that came with a backup may be the original cluster's only copy of its data.
     if (isOwnedBy(object.path, ufsOwnerOf(reader))) {
       const result = await run(task, { urgent: false }, leaderTerm.signal);
-      if (result.kind !== "dropped") return false;
+      if (result.kind !== "dropped") throw failureOf(result, "Cannot delete a staging object");
     }
     return (await this.#decide({ kind: "forgetStaging", ...object })).ok;
   }

@@ -7,6 +7,7 @@
  * Invariant: balancing uses at most a tenth of the process's time and half of the disks' time.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { BlockStore } from "../storage/block-store.ts";
@@ -31,10 +32,14 @@ export interface BalancerOptions {
 
 export class Balancer {
   readonly #options: BalancerOptions;
+  readonly #failures: FailureLog;
   readonly #retryAtMs = new WeakMap<BlockFile, number>();
 
   constructor(options: BalancerOptions) {
     this.#options = options;
+    this.#failures = new FailureLog("the move of a block file between tiers", options, {
+      hint: "Check the disks of this worker's tiers",
+    });
   }
 
   /** Rebalances the tiers periodically, until `signal` aborts. */
@@ -154,7 +159,7 @@ export class Balancer {
     try {
       return await move;
     } catch (err) {
-      this.#options.logger.debug({ err, blockFile: blockFile.key }, "failed to move a block file");
+      this.#failures.failed(err, { blockFile: blockFile.key }, blockFile.key);
       this.#retryLater(blockFile);
       return false;
     }

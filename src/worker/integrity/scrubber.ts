@@ -2,6 +2,7 @@
  * Verifies all replicas in the background, to find corruption while an intact replica still exists.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { Column } from "../../lib/collections/column.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { BlockStore } from "../storage/block-store.ts";
@@ -23,8 +24,12 @@ export interface ScrubberOptions {
 
 /** Verifies the checksums of all replicas at most once a day, until `signal` aborts. */
 export async function scrub(options: ScrubberOptions, signal: AbortSignal): Promise<void> {
-  const { blockStore, bytesPerSecond, clock, logger } = options;
+  const { blockStore, bytesPerSecond, clock } = options;
   if (bytesPerSecond === 0) return;
+  const failures = new FailureLog("the checksum scan", options, {
+    graceMs: 0,
+    hint: "Check the disks of this worker's tiers",
+  });
   await blockStore.scanned;
   const rateLimit = async (bytes: number): Promise<void> => {
     await sleepOn(clock, (bytes / bytesPerSecond) * 1000, signal);
@@ -40,7 +45,8 @@ export async function scrub(options: ScrubberOptions, signal: AbortSignal): Prom
         return;
       }
       await blockStore.checks.check(blockFile, rateLimit).catch((err: unknown) => {
-        logger.debug({ err, blockFile: blockFile.key }, "failed to scrub a replica");
+        if (!signal.aborted && !blockFile.dropped)
+          failures.failed(err, { blockFile: blockFile.key });
       });
     };
     // Start with the replicas that were unsynced at a reboot: they are most at risk.

@@ -5,6 +5,7 @@
  */
 import pMap from "p-map";
 import { type Clock, sleepOn } from "../../lib/clock.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { hasCode } from "../../lib/errors.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -28,30 +29,34 @@ const threshold = { normal: 1 / 2, short: 1 / 8 };
 
 interface CompactionOptions {
   readonly blockStore: BlockStore;
-  readonly logger: Logger;
+  readonly failures: FailureLog;
 }
 
 /** Periodically reclaims the space of deleted data in pack files, until `signal` aborts. */
 export async function watchPacks(
-  options: CompactionOptions & { readonly clock: Clock },
+  options: { readonly blockStore: BlockStore; readonly logger: Logger; readonly clock: Clock },
   signal: AbortSignal,
 ): Promise<void> {
-  await options.blockStore.scanned;
+  const { blockStore } = options;
+  const failures = new FailureLog("pack compaction", options, {
+    hint: "Check the disks of this worker's tiers",
+  });
+  await blockStore.scanned;
   while (!signal.aborted) {
-    await compactPacks(options, signal);
+    await compactPacks({ blockStore, failures }, signal);
     await sleepOn(options.clock, roundIntervalMs, signal);
   }
 }
 
 /** Compacts the pack files with enough deleted data, starting with the emptiest. Never rejects. */
 export async function compactPacks(options: CompactionOptions, signal: AbortSignal): Promise<void> {
-  const { blockStore, logger } = options;
+  const { blockStore, failures } = options;
   const move = async (pack: Pack, owner: Owner): Promise<void> => {
     const blockFile =
       typeof owner === "number" ? blockStore.index.at(owner) : blockStore.peek(owner);
     if (signal.aborted || blockFile?.record?.pack !== pack) return;
     await moveOut(blockStore, blockFile).catch((err: unknown) => {
-      logger.debug({ err, blockFile: blockFile.key }, "failed to move a record out of its pack");
+      failures.failed(err, { blockFile: blockFile.key }, blockFile.key);
     });
   };
   for (const tier of blockStore.tiers) {

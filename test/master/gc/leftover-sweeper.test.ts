@@ -26,17 +26,21 @@ describe("LeftoverSweeper", function () {
   /** Whether the results of uploads are lost. */
   let isLosing: boolean;
   let uploads: number;
+  let isSweepDenied: boolean;
+  let warnings: Record<string, unknown>[];
 
   beforeEach(async () => {
     root = await mkdtemp(join(tmpdir(), "weir-leftovers-"));
     const real = await openUfs({ uri: `file://${root}`, readOnly: false, options: {} });
     world = new World(seededRandom(1), { real });
-    [isLosing, uploads] = [false, 0];
+    [isLosing, uploads, isSweepDenied, warnings] = [false, 0, false, []];
     world.execute = async (task, run) => {
       const lost = { kind: "failed", taskId: task.taskId, code: "Busy", message: "lost" } as const;
       const action = task.kind === "writebackOp" ? task.action.kind : undefined;
       // As if the leader died right after each commit.
       if (action === "forgetReplaced") return lost;
+      if (task.kind === "sweep" && task.path === "" && isSweepDenied)
+        return { ...lost, code: "PermissionDenied", message: "access denied" };
       const work = run();
       world.realWork = Promise.all([world.realWork, work]);
       const result = await work;
@@ -56,7 +60,7 @@ describe("LeftoverSweeper", function () {
     const sweeper = new LeftoverSweeper({
       reader: machine.state,
       clock,
-      logger: silentLogger,
+      logger: { ...silentLogger, warn: (fields) => warnings.push({ ...fields }) },
       leftoverAgeMs: anyAge.ageMs,
       leaderTerm: { term: leader.term, signal: AbortSignal.any([]), sinceMs: 0 },
       propose: (commands) => world.propose(leader, commands),
@@ -75,6 +79,14 @@ describe("LeftoverSweeper", function () {
       .filter((path) => path.includes(".weir-tmp-"))
       .sort();
   }
+
+  it("warns of a directory that it cannot sweep", async () => {
+    await sweep();
+    assert.equal(warnings.length, 0);
+    isSweepDenied = true;
+    await sweep();
+    assert.match(JSON.stringify(warnings), /"path":"".*access denied.*"hint":"Check that workers/);
+  });
 
   it("deletes a previous version only after its upload is committed", async () => {
     const made = createCommand(world.top, "d", { fileKind: "directory", mode: 0o755 });

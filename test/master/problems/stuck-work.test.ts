@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
 import type { WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { findFrequentElections } from "../../../src/master/problems/starvation.ts";
 import {
@@ -78,7 +79,7 @@ describe("work without progress", () => {
     const root = machine.at("/a").id;
     const change = { mode: { absolute: 0o700, clauses: [] }, uid: undefined, gid: undefined };
     const id = machine.done({ kind: "startTreeOp", inode: root, change }).treeOp!;
-    const failures = new StepFailures({ reader: machine.state, clock });
+    const failures = new StepFailures({ reader: machine.state, clock, logger: silentLogger });
     const examples = () => stuckTreeOps(machine.state, failures.list())[0]?.examples;
     for (let i = 0; i < 3; i++) {
       assert.equal(examples(), undefined);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type ErrorCode, WeirError } from "../../../src/lib/errors.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type LeaderLoop, repeatWhileLeading } from "../../../src/master/runtime/leader-loop.ts";
 import { ManualClock, turn } from "../../support/manual-clock.ts";
@@ -27,7 +27,8 @@ describe("a leader loop", () => {
     const logger = {
       ...silentLogger,
       warn: (fields: object, message: string) => {
-        told.push(`${message}: ${(fields as { error: string }).error}`);
+        const { operation, error } = fields as { operation: string; error: string };
+        told.push(`${message}: ${operation}: ${error}`);
       },
     };
     return repeatWhileLeading(
@@ -86,17 +87,23 @@ describe("a leader loop", () => {
     assert.equal(steps, 3);
   });
 
-  it("survives failures and logs each code once a minute", async () => {
-    const codes: (ErrorCode | undefined)[] = ["Corrupt", "Busy", undefined, "Corrupt", "NotLeader"];
+  it("survives failures, and warns once a minute of lasting ones", async () => {
     const step = async () => {
-      const code = codes[steps++ % codes.length];
-      if (code !== undefined) throw new WeirError(code, `Cannot read row ${steps}`);
+      if (++steps !== 5) throw new WeirError("DiskFull", `Cannot write row ${steps}`);
     };
     void repeat({ step });
     await pass(1000, 50);
     assert.equal(steps, 50);
-    assert.deepEqual(told, ["Cannot tidy up; retrying: Cannot read row 1"]);
-    await pass(1000, 20);
+    assert.deepEqual(told, [
+      "background work keeps failing; retrying: Cannot tidy up: Cannot write row 16",
+    ]);
+    await pass(1000, 30);
     assert.equal(told.length, 2);
+  });
+
+  it("warns of an unexpected error at once", async () => {
+    void repeat({ step: () => Promise.reject(new Error("no")) });
+    await pass(1000, 5);
+    assert.deepEqual(told, ["background work failed: Cannot tidy up: no"]);
   });
 });

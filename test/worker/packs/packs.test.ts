@@ -6,9 +6,12 @@ import { mock } from "node:test";
 import { LocalBlockFile } from "../../../src/client/short-circuit/local-block-file.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { DiskCalls } from "../../../src/lib/os/disk-calls.ts";
+import { watchPacks } from "../../../src/worker/packs/compaction.ts";
 import { slotBytes } from "../../../src/worker/packs/pack.ts";
 import { secureDirtyData } from "../../../src/worker/shutdown.ts";
 import { restoreSaved } from "../../../src/worker/tiers/saved-memory.ts";
+import { eventually } from "../../support/eventually.ts";
+import { ManualClock } from "../../support/manual-clock.ts";
 import { blockFileOf, flipByte } from "../tools.ts";
 import { contentOf, range, World } from "./world.ts";
 import { encodeSlot } from "../../../src/worker/packs/slots.ts";
@@ -154,6 +157,27 @@ describe("packed block files", () => {
       await world.compact();
       assert.deepEqual(world.files(), []);
       await assertHolds(world, [2, 3, 4]);
+    }));
+
+  it("cause a warning if their compaction keeps failing", () =>
+    World.with(["SSD"], async (world) => {
+      await world.put(range(0, 4));
+      await world.restart("process");
+      world.directory.openForPieces = () => Promise.reject(new Error("too many open files"));
+      await world.drop([0, 1, 2]);
+      const warnings: string[] = [];
+      const warn = (fields: object, text: string) => warnings.push(text + JSON.stringify(fields));
+      const [clock, stop] = [new ManualClock(), new AbortController()];
+      const options = { blockStore: world.blockStore, clock, logger: { ...silentLogger, warn } };
+      const watching = watchPacks(options, stop.signal);
+      for (let round = 0; round < 20; round++) {
+        await eventually("the end of a round", () => clock.waiting > 0);
+        clock.advance(1000);
+      }
+      stop.abort();
+      await watching;
+      assert.equal(warnings.length, 1);
+      assert.match(warnings[0]!, /^pack compaction keeps failing.*too many open files.*"hint"/);
     }));
 
   it("are checked, rescued and repaired one by one", () =>

@@ -3,6 +3,7 @@ import { createHash } from "node:crypto";
 import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { systemClock } from "../../../src/lib/clock.ts";
+import { FailureLog } from "../../../src/lib/retry/failure-log.ts";
 import type { TierConfig } from "../../../src/lib/config/config.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { compactPacks } from "../../../src/worker/packs/compaction.ts";
@@ -111,7 +112,8 @@ export class World {
   }
 
   async compact(): Promise<void> {
-    await compactPacks({ blockStore: this.blockStore, logger: silentLogger }, never);
+    const failures = new FailureLog("pack compaction", { logger: silentLogger });
+    await compactPacks({ blockStore: this.blockStore, failures }, never);
     await this.blockStore.settle();
   }
 

@@ -170,6 +170,16 @@ describe("MountQueue", () => {
     assert.deepEqual(start(0), [3]);
   });
 
+  it("asserts that an operation starts once, and after the earlier ones above it", () => {
+    for (const op of [make(1, "a"), make(2, "a/b/c"), make(3, "ab")]) writeback.put(op, 0);
+    assert.deepEqual(start(0), [1, 3]);
+    const force = (id: number) => () => writeback.start(writeback.get(id as WritebackOpId)!);
+    assert.throws(force(1), /two attempts at once/);
+    assert.throws(force(2), /overtakes an earlier one/);
+    end(1);
+    assert.deepEqual(start(0), [2]);
+  });
+
   it("counts only runnable operations toward its limit", () => {
     writeback.put(make(1, "d"), 0);
     for (let id = 2; id <= 1000; id++) writeback.put(make(id, `d/${String(id)}`), 0);

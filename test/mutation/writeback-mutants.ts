@@ -70,7 +70,7 @@ export const writebackMutants: readonly Mutant[] = [
     replace: "{}",
     suites: ["test/ufs/s3/faults.test.ts"],
   },
-  // Each of the following also trips an assertion.
+  // Outside tests, an assertion stops each of the following.
   {
     name: "starts an operation before an earlier one on its parent directory",
     file: "src/master/writeback/path-order.ts",

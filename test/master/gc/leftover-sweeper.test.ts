@@ -80,6 +80,40 @@ describe("LeftoverSweeper", function () {
       .sort();
   }
 
+  /** Deletes unused staging objects until `signal` aborts. */
+  function cleanStaging(signal: AbortSignal): StagingObjects {
+    const { leader, clock, machine } = world;
+    return new StagingObjects({
+      reader: machine.state,
+      clock,
+      logger: silentLogger,
+      workerSuspectMs: 0,
+      leaderTerm: { term: leader.term, signal, sinceMs: 0 },
+      propose: (commands) => world.propose(leader, commands),
+      run: leader.dispatcher.run.bind(leader.dispatcher),
+      packedLayoutOf: () => assert.fail("nothing is uploaded"),
+    });
+  }
+
+  it("keeps a staging object that holds a block file", async () => {
+    const { machine, mounted } = world;
+    const objects = [];
+    for (const name of ["used", "unused"]) {
+      const holders = world.workers.map(({ worker }) => worker);
+      const options = { holders, session: world.session, writeType: "MUST_CACHE" } as const;
+      const path = stagingPath(randomUUID(), "cluster");
+      objects.push({ ...machine.write(`/${name}`, 10, options), path });
+      machine.done({ kind: "startStaging", ...objects.at(-1)! });
+      await put(mounted, path, "x");
+    }
+    machine.done({ kind: "finishStaging", ...objects[0]!, fingerprint: "print" });
+    const ending = new AbortController();
+    cleanStaging(ending.signal);
+    await world.runUntil(() => machine.state.entries("staging/").length === 1);
+    ending.abort();
+    assert.deepEqual(await sweep(), [objects[0]!.path]);
+  });
+
   it("warns of a directory that it cannot sweep", async () => {
     await sweep();
     assert.equal(warnings.length, 0);
@@ -139,7 +173,7 @@ describe("LeftoverSweeper", function () {
   });
 
   it("after a restore, reads the original cluster's hidden files but deletes none", async () => {
-    const { machine, mounted, leader, clock } = world;
+    const { machine, mounted } = world;
     for (const name of ["old", "new"]) world.write(world.top, name);
     await world.settle();
     const session = machine.openSession();
@@ -174,16 +208,7 @@ describe("LeftoverSweeper", function () {
     for (const each of [old, fresh]) machine.done({ kind: "release", inode: each }, session);
     machine.done({ kind: "reapGarbage", keys: machine.state.entries("garbage/").map(([k]) => k) });
     const ending = new AbortController();
-    const staging = new StagingObjects({
-      reader: machine.state,
-      clock,
-      logger: silentLogger,
-      workerSuspectMs: 0,
-      leaderTerm: { term: leader.term, signal: ending.signal, sinceMs: 0 },
-      propose: (commands) => world.propose(leader, commands),
-      run: leader.dispatcher.run.bind(leader.dispatcher),
-      packedLayoutOf: () => assert.fail("nothing is uploaded"),
-    });
+    const staging = cleanStaging(ending.signal);
     await world.runUntil(() => machine.state.entries("staging/").length === 0);
     ending.abort();
     assert.equal(staging.errorOf(machine.inode(inode).mountId), undefined);

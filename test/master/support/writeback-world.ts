@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import { setMaxListeners } from "node:events";
 import { buffer, text } from "node:stream/consumers";
+import { setAssertionHandler } from "../../../src/lib/assert.ts";
 import type { Random } from "../../../src/lib/clock.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -294,6 +295,9 @@ export class World {
   /** File content by version and inode. */
   readonly #contents = new Map<string, string>();
   #incarnations = 0;
+  /** A failed assertion would end a server. Here it would be caught, and the operation retried. */
+  #violation: Error | undefined;
+  readonly #formerHandler = setAssertionHandler((error) => (this.#violation ??= error));
 
   constructor(
     random: Random,
@@ -515,6 +519,7 @@ export class World {
     this.isCalm = true;
     for (const place of this.workers.keys()) this.cutOff(place, false);
     for (let round = 0; !isOver(); round++) {
+      assert.ifError(this.#violation);
       assert(round < 20_000, `it does not end: ${JSON.stringify(this.machine.pending()[0])}`);
       await turn();
       await this.realWork;
@@ -556,6 +561,8 @@ export class World {
       process.isDead = true;
       process.tasks.stop(new WeirError("Cancelled", "The test is over"));
     }
+    setAssertionHandler(this.#formerHandler);
+    assert.ifError(this.#violation);
   }
 
   #start(worker: WorkerId): void {

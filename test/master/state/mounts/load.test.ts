@@ -6,7 +6,14 @@ import { noPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { syncIntervalOf } from "../../../../src/master/state/mounts/sync-interval.ts";
 import { modifiedAt } from "../../../../src/gateway/s3/listing/parameters.ts";
 import { statusOf } from "../../../../src/master/state/core/queries.ts";
-import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
+import {
+  commitCommand,
+  createCommand,
+  entryOf,
+  extentsOver,
+  Machine,
+  pageOf,
+} from "../machine-fixture.ts";
 
 /**
  * Builds a refresh page for a loaded directory, with the vanished names and the listing's start.
@@ -123,6 +130,22 @@ describe("a refresh listing", () => {
     machine.done(refreshOf(machine, root, [], { entries: [entryOf("a")] }));
     machine.done(command);
     assert.ok(machine.exists("/m/a"));
+  });
+
+  it("neither replaces nor removes a file with unpersisted extents", () => {
+    const [session, inode] = [machine.openSession(), machine.at("/m/a").id];
+    const { size, version: baseVersion } = machine.inode(inode);
+    const writeId = machine.done({ kind: "lease", inode }, session).writeId!;
+    const written = {
+      extents: extentsOver(writeId, size, size + 1),
+      holders: [machine.worker("w")],
+    };
+    const commit = { inode, writeId, baseVersion, size: size + 1, ...written, release: true };
+    machine.done(commitCommand(commit), session);
+    const before = machine.inode(inode);
+    machine.done(refreshOf(machine, root, [], { entries: [entryOf("a", { fingerprint: "new" })] }));
+    machine.done(refreshOf(machine, root, ["a"]));
+    assert.deepEqual(machine.at("/m/a"), before);
   });
 
   it("keeps unpersisted or open files, nonempty directories and mounts", () => {

@@ -623,6 +623,19 @@ describe("write-back operations", () => {
     assert.equal(machine.at("/m/x").version, 2);
   });
 
+  it("that report an older version than the persisted one are ignored", () => {
+    const machine = Machine.make();
+    const of = { holders: [machine.worker("w")], session: machine.openSession() };
+    const { inode } = machine.write("/f", 10, of);
+    machine.settle();
+    const { persistedVersion } = machine.inode(inode);
+    machine.done({ kind: "truncate", inode, size: 5 }, of.session);
+    const { id: op } = machine.pending().at(-1)!;
+    const written = { version: persistedVersion - 1, size: 0 };
+    machine.done({ kind: "ufsDone", op, fingerprint: "old", error: undefined, written });
+    assert.equal(machine.inode(inode).persistedVersion, persistedVersion);
+  });
+
   it("that do not exist are refused", () => {
     const machine = Machine.make();
     machine.refused("NotFound", {

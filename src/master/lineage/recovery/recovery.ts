@@ -14,7 +14,7 @@ import { joinSignals } from "../../../lib/abort.ts";
 import { sleep } from "../../../lib/clock.ts";
 import { addCount } from "../../../lib/collections/counts.ts";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../../lib/errors.ts";
-import type { InodeId, LineageId, WorkerId, WriteId } from "../../../lib/ids.ts";
+import type { InodeId, LineageId, WriteId } from "../../../lib/ids.ts";
 import { policies } from "../../../lib/retry/policies.ts";
 import { Retry, withRetries } from "../../../lib/retry/retry.ts";
 import type { PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
@@ -25,7 +25,6 @@ import type { StateEvent } from "../../state/core/context.ts";
 import type { Lineage } from "../../state/core/model.ts";
 import { inodeOf, lineageOf } from "../../state/core/queries.ts";
 import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
-import { hasTreeInputs } from "../../state/lineage/inputs.ts";
 import { outputFilesOf } from "../../state/lineage/outputs.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import { AttemptInputs, type InputSource } from "../attempt-inputs.ts";
@@ -36,34 +35,25 @@ import {
   markRead,
   persistentErrorOf,
   progressOf,
-  type RunResult,
-  transientCodes,
 } from "../job-runs.ts";
-import { failureOf, shownOutputs } from "../attempt-verdict.ts";
-import { type AttemptEnd, JobAttempts, type JobAttemptsOptions } from "../job-attempts.ts";
-import {
-  type JobHost,
-  type JobNeeds,
-  JobScheduler,
-  type JobSlot,
-  type JobSlotRequest,
-} from "../job-scheduler.ts";
+import { JobAttempts, type JobAttemptsOptions } from "../job-attempts.ts";
+import { type JobHost, type JobNeeds, JobScheduler } from "../job-scheduler.ts";
 import { repeatWhileLeading } from "../../runtime/leader-loop.ts";
 import type { LeaderTerm } from "../../runtime/leadership.ts";
 import { lineagesPage } from "../../reads/listings.ts";
 import { RecoveryHistory } from "./history.ts";
+import { JobExecution, type JobExecutionOptions } from "./job-execution.ts";
 import { OutputReplication, type OutputReplicationOptions } from "./output-replication.ts";
 import { RecoverySurvey, type RecoverySurveyOptions } from "./survey.ts";
 import { abortable } from "../../runtime/signals.ts";
 import { maySee, type Viewer, withRedactedError } from "../visibility.ts";
 import { Reuse } from "../reuse.ts";
 import type { HistoryPolicy } from "../../gc/job-outputs.ts";
-import { Checkout } from "../checkout.ts";
-import type { InputVersions } from "../inputs/versions.ts";
 
 export interface RecoveryOptions
   extends Omit<RecoverySurveyOptions, "rest" | "versions">,
     Pick<OutputReplicationOptions, "replicate">,
+    JobExecutionOptions,
     Omit<JobAttemptsOptions, "propose" | "pause" | "keepsPrevious"> {
   /** Resolves with one result per command once applied. Rejects with `NotLeader` or `Busy`. */
   propose(commands: Command[]): Promise<readonly CommandResult[]>;
@@ -73,23 +63,9 @@ export interface RecoveryOptions
   expectsWorkerFor(needs: JobNeeds): boolean;
   /** Returns the first `max` extents of a file's layout. The worker fetches the rest. */
   layoutOf(inode: InodeId, max: number): Promise<FileLayout>;
-  /** Records the files that a job's directory and glob inputs select, before its first run. */
-  expandInputs(lineage: LineageId, upstream: Upstream): Promise<void>;
-  /**
-   * Delays a job's first run until recomputing its inputs, should they be lost, would take no
-   * longer than the configured limit on recovery time.
-   */
-  untilMayRun(lineage: LineageId): Promise<void>;
-  /**
-   * Returns whether full cache tiers may soon have space because job outputs are being persisted.
-   */
-  readonly mayGetSpace: () => boolean;
-  /** Quotes the end of the output of a job's last attempt, or returns "". Never rejects. */
-  quoteLog(record: Lineage): Promise<string>;
   /** Called with the jobs that run because `goal` needs them. */
   onAwaited(goal: LineageId, jobs: readonly LineageId[]): void;
   readonly history: HistoryPolicy;
-  readonly versions?: Pick<InputVersions, "check" | "faultOf" | "record" | "resume">;
   readonly leaderTerm: Pick<LeaderTerm, "signal">;
 }
 
@@ -99,11 +75,6 @@ interface ReaderWait {
   readonly viewer: Viewer;
 }
 
-/**
- * Give up on a job after this many attempts were interrupted through no fault of the job. If a
- * caller is still waiting for its outputs, it is then planned and started again.
- */
-const maxBlameless = 10;
 /** A new leader scans all job records for running jobs. It pauses this long after each page. */
 const pagePauseMs = 20;
 const pageLimit = 500;
@@ -114,10 +85,10 @@ export class RecoveryService {
   readonly #options: RecoveryOptions;
   readonly survey: RecoverySurvey;
   readonly #attemptInputs: AttemptInputs;
-  readonly #reuse: Reuse;
   readonly #attempts: JobAttempts;
   readonly #scheduler: JobScheduler;
   readonly #replication: OutputReplication;
+  readonly #execution: JobExecution;
   readonly #runs = new Map<LineageId, JobRun>();
   /** For each file, the number of running or queued jobs that have it as an input. */
   readonly #inputs = new Map<InodeId, number>();
@@ -136,7 +107,7 @@ export class RecoveryService {
     const rest = () => time.rest(options.leaderTerm.signal);
     this.survey = new RecoverySurvey({ ...options, rest });
     this.#attemptInputs = new AttemptInputs({ ...options, survey: this.survey });
-    this.#reuse = new Reuse({ reader: options.reader, rest }, this.survey);
+    const reuse = new Reuse({ reader: options.reader, rest }, this.survey);
     this.#scheduler = new JobScheduler(options);
     const pause = (delayMs: number) => this.#pause(delayMs);
     this.#replication = new OutputReplication({
@@ -149,7 +120,18 @@ export class RecoveryService {
       ...options,
       propose: (command) => this.#propose(command),
       pause,
-      keepsPrevious: (id) => this.#reuse.keepsPrevious(id, options.history),
+      keepsPrevious: (id) => reuse.keepsPrevious(id, options.history),
+    });
+    this.#execution = new JobExecution(options, {
+      survey: this.survey,
+      attemptInputs: this.#attemptInputs,
+      reuse,
+      attempts: this.#attempts,
+      scheduler: this.#scheduler,
+      replication: this.#replication,
+      upstreamFor: (goal, owner) => this.#upstreamFor(goal, owner),
+      recordOf: (id) => this.#lineage(id),
+      pause,
     });
   }
 
@@ -434,7 +416,8 @@ export class RecoveryService {
       const record = lineageOf(this.#options.reader, lineage);
       this.#countInputs(record, 1);
       this.history.started(lineage);
-      const ended = this.#execute(lineage, parents, () => run)
+      const ended = this.#execution
+        .execute(lineage, parents, () => run)
         .then((result) => (run.result = result))
         .finally(() => {
           this.#runs.delete(lineage);
@@ -466,77 +449,6 @@ export class RecoveryService {
     return progressOf(run);
   }
 
-  /**
-   * Runs a job with retries. `own` returns the job's `JobRun` record. Do not call it before the
-   * first await, because the caller has not created the record until then.
-   */
-  async #execute(id: LineageId, parents: readonly JobRun[], own: () => JobRun): Promise<RunResult> {
-    const parentResult = await this.#awaitParents(id, parents);
-    if (parentResult !== "done") return parentResult;
-    const { committed } = this.#lineage(id);
-    const checkout = await this.#prepare(id);
-    let blameless = 0;
-    let persistentErrors = 0;
-    /** The worker of the previous attempt. */
-    let avoid: WorkerId | undefined;
-    for (const retry = new Retry(policies.restart); ; ) {
-      const record = this.#lineage(id);
-      if (record.state === "failed") throw await this.#failedBefore(id, record);
-      const slot =
-        record.running === undefined
-          ? await this.#slotFor(checkout?.replay ?? record, { avoid, isRead: () => own().isRead })
-          : this.#scheduler.occupy(record.running.worker);
-      if (typeof slot === "string") return slot;
-      const end = await this.#attempt(id, slot.worker, checkout).finally(() => slot.free());
-      if (end === "inputsGone") return end;
-      if (end === "committed") {
-        // A rerun has just shown that the job can reproduce its outputs, so their copies can wait.
-        if (!committed) this.#replication.start(id);
-        return "done";
-      }
-      if (end !== "failed") {
-        own().interruption = end;
-        // The worker may have found an input changed in the UFS before the masters did.
-        if (checkout !== undefined) await checkout.interrupted(end);
-        else if (hasCode(end, "Stale", "NotFound")) await this.survey.compareInputs(record);
-        const isSpaceComing = end.code === "NoSpace" && this.#options.mayGetSpace();
-        if (!transientCodes.includes(end.code) && !isSpaceComing) persistentErrors++;
-        // Do not stop for repeated errors while a reader is waiting, because the reader would just
-        // start a new run.
-        const shouldStop = persistentErrors >= this.#options.jobAttempts && !own().isRead;
-        if (++blameless >= maxBlameless || shouldStop) return "interrupted";
-      }
-      avoid = slot.worker;
-      const after = this.#lineage(id);
-      // Report a final failure without waiting for the backoff.
-      if (after.state === "failed") throw await this.#failedBefore(id, after);
-      await this.#pause(retry.nextPauseMs());
-    }
-  }
-
-  /** Makes a job's inputs ready for its attempts. Returns the checkout, if the job is one. */
-  async #prepare(id: LineageId): Promise<Checkout | undefined> {
-    const { reader, versions } = this.#options;
-    const { survey } = this;
-    const record = this.#lineage(id);
-    const { committed, state, owner, history } = record;
-    const isNew = !committed && state === "recorded";
-    const upstream = this.#upstreamFor(id, owner.isAdmin ? "admin" : owner);
-    if (!committed && history?.copies === "checkout") {
-      const checkout = new Checkout(id, { reader, survey, reuse: this.#reuse, upstream });
-      if (isNew) await checkout.prepare();
-      return checkout;
-    }
-    // The permission to read an old version depends on the file that is at its path now.
-    if (await survey.readsVersions(id, record)) await survey.compareInputs(record);
-    if (isNew) {
-      await this.#options.expandInputs(id, upstream);
-      await versions?.record(id);
-      await this.#options.untilMayRun(id);
-    }
-    return undefined;
-  }
-
   /** Computes the inputs of a new job. Errors reveal only the jobs that its owner may see. */
   #upstreamFor(goal: LineageId, owner: Viewer): Upstream {
     const {
@@ -553,59 +465,6 @@ export class RecoveryService {
       restore,
       run: (id) => restore(this.survey.remainingOutputs(id, this.#lineage(id).outputs)),
     };
-  }
-
-  async #slotFor(
-    record: Lineage,
-    options: Pick<JobSlotRequest, "avoid" | "isRead">,
-  ): Promise<JobSlot | "inputsGone" | "noWorker"> {
-    // The job's list of input files (its manifest) is incomplete while it is being listed again.
-    // End this run; the next run lists the inputs again.
-    if (hasTreeInputs(record) && record.expansion?.isComplete !== true) return "inputsGone";
-    const holders = await this.#attemptInputs.holders(record);
-    if (holders === undefined) return "inputsGone";
-    const prefer = holders.filter((worker) => worker !== options.avoid);
-    const request = { ...options, prefer, job: record.job, needsIsolation: !record.owner.isAdmin };
-    return (await this.#scheduler.take(request)) ?? "noWorker";
-  }
-
-  /** Runs the job once on `worker`, or waits for the attempt that a previous leader started. */
-  async #attempt(
-    id: LineageId,
-    worker: WorkerId,
-    checkout: Checkout | undefined,
-  ): Promise<AttemptEnd | "inputsGone"> {
-    const record = this.#lineage(id);
-    if (record.running !== undefined) {
-      return this.#attempts.resume(id, record, record.running);
-    }
-    if (record.history?.isArchived === true) return "inputsGone";
-    // Look up the inputs again, because they may have moved while the job waited for a free worker.
-    const plan = await (checkout?.plan(record) ?? this.#reuse.plan(id, record));
-    const reads = checkout?.replay ?? (plan?.source === undefined ? record : undefined);
-    const inputs = reads === undefined ? [] : await this.#attemptInputs.declared(reads);
-    if (plan === undefined || inputs === undefined) return "inputsGone";
-    return this.#attempts.run(id, record, { worker, inputs, ...plan });
-  }
-
-  /** Waits for the parent jobs. A parent's failure also fails this job. */
-  async #awaitParents(id: LineageId, parents: readonly JobRun[]): Promise<RunResult> {
-    try {
-      const results = await Promise.all(parents.map(({ ended }) => ended));
-      return results.find((result) => result !== "done") ?? "done";
-    } catch (thrown) {
-      const cause = toWeirError(thrown, "Cannot run a job");
-      if (cause.code === "NotLeader") throw cause;
-      throw new WeirError(
-        cause.code,
-        `Cannot rebuild ${shownOutputs(this.#lineage(id))}: an input could not be rebuilt: ${cause.message}`,
-        { cause },
-      );
-    }
-  }
-
-  async #failedBefore(id: LineageId, record: Lineage): Promise<WeirError> {
-    return new WeirError("JobFailed", failureOf(id, record, await this.#options.quoteLog(record)));
   }
 
   #lineage(id: LineageId): Lineage {

@@ -68,6 +68,21 @@ export const upgrade = z.object({
 });
 export type Upgrade = z.infer<typeof upgrade>;
 
+/** Body of `POST /cluster/upgrade/finalize` */
+export const finalizeRequest = z
+  .strictObject({
+    version: count.optional().describe("Fail unless the result is this cluster version"),
+    force: z
+      .boolean()
+      .optional()
+      .describe("End the sessions of clients that are too old for the new version"),
+  })
+  .nullish();
+export const finalizedUpgrade = z.object({
+  from: count.describe("The previous cluster version; equals `to` if there was nothing to do"),
+  to: count,
+});
+
 /** Response of `GET /cluster`, which works even if the masters have no quorum. */
 export const cluster = z.object({
   name: z.string(),

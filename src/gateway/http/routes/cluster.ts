@@ -1,9 +1,10 @@
-/** Routes for the state of the cluster, its problems and its workers. */
+/** Routes for the state of the cluster, its upgrade, its problems and its workers. */
 import { clusterOf, workerOf } from "../../../api/cluster.ts";
 import { reportCluster } from "../../../client/monitoring/cluster-report.ts";
 import { checkHealth } from "../../../client/monitoring/problems.ts";
 import { findNamedWorker, forgetWorker } from "../../../client/admin/workers.ts";
 import type { WeirClient } from "../../../client/client.ts";
+import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { WorkerInfo } from "../../../rpc/protocol/namespace.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import type { Gateway } from "../../context.ts";
@@ -30,6 +31,20 @@ export function clusterRoutes(api: Api, { config, quorum }: Gateway): void {
       }),
     },
     async ({ client }) => clusterOf(await reportCluster(client.masters, config, timeoutMs())),
+  );
+
+  api.post(
+    "/cluster/upgrade/finalize",
+    describe("finalizeUpgrade", "Raise the cluster version, which cannot be undone", {
+      body: schemas.finalizeRequest,
+      response: { 200: schemas.finalizedUpgrade },
+    }),
+    ({ client, body }) =>
+      client.masters.call(
+        masterApi.finalizeUpgrade,
+        { version: body?.version, force: body?.force === true },
+        { deadlineMs: config.client.operationTimeoutMs, idempotent: true },
+      ),
   );
 
   api.get(

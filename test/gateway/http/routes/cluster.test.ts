@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import type { Cluster, ProblemList, WorkerDetail } from "../../../../src/api/schemas/cluster.ts";
+import { formatVersion } from "../../../../src/lib/codec/format-version.ts";
 import { masterApi } from "../../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../../support/eventually.ts";
+import { configOfUser } from "../../../support/users.ts";
 import { AdminApi } from "./admin-api.ts";
 
 describe("The cluster routes", function () {
@@ -44,6 +46,23 @@ describe("The cluster routes", function () {
     assert.equal((await api.ok<WorkerDetail>("DELETE /workers/1/drain")).state, "live");
     await api.fails("409 Busy", "DELETE /workers/1?force=true");
     await api.fails("404 NotFound", "GET /workers/9007199254740991");
+  });
+
+  it("let only admins finalize an upgrade, and only to the servers' version", async () => {
+    const finalize = "POST /cluster/upgrade/finalize";
+    const viewer = (await configOfUser(api.cluster, { uid: 1235, role: "read-only" })).security
+      .token;
+    const { upgrade } = await api.ok<Cluster>("GET /cluster", undefined, viewer);
+    assert.deepEqual([upgrade?.state, upgrade?.clusterVersion], ["current", formatVersion]);
+    for (const token of [viewer, api.user]) {
+      await api.fails("403 NotPermitted", finalize, {}, token);
+    }
+    for (const body of [undefined, { version: formatVersion, force: true }]) {
+      assert.deepEqual(await api.ok(finalize, body), { from: formatVersion, to: formatVersion });
+    }
+    for (const version of [formatVersion - 1, formatVersion + 1, "next"]) {
+      await api.fails("400 InvalidArgument", finalize, { version });
+    }
   });
 
   it("record an election, and keep answering when the next leader freezes", async () => {

@@ -11,7 +11,7 @@ spec:
     Weir presents buckets and directories as one POSIX file system, and caches their data on the
     nodes that use it.
 
-    - A **WeirCluster** runs masters, workers and gateways, with ordered upgrades and backups.
+    - A **WeirCluster** runs masters, workers and gateways, with rolling upgrades and backups.
       Create it in any namespace except the operator's.
     - A **Dataset** turns a bucket into a cached claim, and makes pods prefer the caching nodes.
     - A **StorageClass** with the provisioner `csi.weir.io` gives each claim a directory with a quota.

@@ -4,6 +4,7 @@ import type { CoreV1EventList, V1Pod } from "@kubernetes/client-node";
 import { parse } from "yaml";
 import type { ClusterStatus } from "../../../src/kubernetes/operator/cluster/status.ts";
 import type { Resource } from "../../../src/kubernetes/operator/resource.ts";
+import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 import type { ClusterMember } from "../../../src/rpc/protocol/master/cluster.ts";
 import type { Worker } from "../../../src/api/schemas/cluster.ts";
 import { codeBlocks } from "../../support/page-commands.ts";
@@ -84,6 +85,19 @@ describe("The operator [needs: kubernetes]", function () {
     await change({ image: null });
     await reaches("Ready");
     assert.match(await follow("Creating a cluster"), /weir +Ready +3\/3 +2\/2 +weir-master-\d/);
+  });
+
+  it("reports the cluster version, and refuses one that the servers cannot use", async () => {
+    const columns = new RegExp(` \\d+\\.\\d+\\.\\S+ +${formatVersion} +Finalized `);
+    assert.match(await tenant.kubectl("get", "weirclusters"), columns);
+    await change({ clusterVersion: formatVersion + 1 });
+    await reaches("UnsupportedVersion");
+    await reaches("UnsupportedVersion", "Finalized");
+    await change({ clusterVersion: formatVersion - 1 });
+    assert.match(await reaches("ConfigInvalid"), /cannot be undone/);
+    await follow("Finalizing an upgrade");
+    await reaches("Ready");
+    await reaches("Finalized", "Finalized");
   });
 
   it("drains a worker that has the only replica of a file before removing it", async () => {

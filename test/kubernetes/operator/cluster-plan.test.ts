@@ -1,4 +1,8 @@
 import assert from "node:assert/strict";
+import {
+  checkClusterVersion,
+  planFinalization,
+} from "../../../src/kubernetes/operator/cluster/finalization.ts";
 import { checkRootClaim } from "../../../src/kubernetes/operator/cluster/objects.ts";
 import {
   checkMasterCount,
@@ -9,7 +13,9 @@ import {
   stuckMs,
   type WorkerState,
 } from "../../../src/kubernetes/operator/cluster/plan.ts";
+import { valuesOf } from "../../../src/kubernetes/operator/cluster/render.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
+import type { UpgradeStatus } from "../../../src/rpc/protocol/upgrade.ts";
 
 type Pods = Record<string, Partial<PodState> | "absent">;
 
@@ -18,10 +24,12 @@ interface Changes {
   leader?: string;
   learner?: string;
   lastWorker?: Partial<WorkerState>;
+  versions?: Partial<UpgradeStatus>;
 }
 
 /** Returns a healthy cluster whose pods are all outdated. */
-function cluster({ pods = {}, leader = "master-1", learner, lastWorker }: Changes): ClusterState {
+function cluster(changes: Changes): ClusterState {
+  const { pods = {}, leader = "master-1", learner, lastWorker, versions } = changes;
   const running = {
     isTerminating: false,
     hasStarted: true,
@@ -55,8 +63,23 @@ function cluster({ pods = {}, leader = "master-1", learner, lastWorker }: Change
     isDraining: false,
     ...own,
   }));
-  return { workloads, weir: { clusterId: "id", members, workers }, hasFormed: true };
+  const upgrade = {
+    clusterVersion: 1,
+    targetVersion: 1,
+    servers: [],
+    clients: [],
+    blockers: [],
+    ...versions,
+  };
+  return { workloads, weir: { clusterId: "id", members, workers, upgrade }, hasFormed: true };
 }
+
+const allCurrent: Pods = Object.fromEntries(
+  ["master-0", "master-1", "master-2", "worker-0", "worker-1"].map((name) => [
+    name,
+    { isCurrent: true },
+  ]),
+);
 
 function holding(blockFiles: number, soleReplicas: number, more = false) {
   return { unpersisted: { blockFiles, soleReplicas, more, bytes: blockFiles } };
@@ -106,6 +129,22 @@ describe("The operator's rollout", () => {
     assert.equal(stepOf(cluster({ pods })), "wait");
   });
 
+  it("stops at the first worker that the cluster refuses, and replaces it once the image is corrected", () => {
+    const refused = { ...crashed, hasRestarted: true, problem: "this worker runs release 0.1.0" };
+    const lastWorker = { isLive: false, ...holding(1, 0) };
+    // A pod in a crash loop is running now and then.
+    for (const isRunning of [false, true]) {
+      const pod = { ...refused, isRunning };
+      const pods = { "worker-1": { ...pod, isCurrent: true } };
+      assert.deepEqual(planRollout(cluster({ pods, lastWorker })), {
+        kind: "wait",
+        reason: `Pod worker-1 is not ready: ${refused.problem}`,
+      });
+      const corrected = cluster({ pods: { ...allCurrent, "worker-1": pod }, lastWorker });
+      assert.equal(stepOf(corrected), "replace worker-1");
+    }
+  });
+
   it("keeps the pod of a crashed worker whose memory tier may have the only replica", () => {
     const state = (pod: Partial<PodState>, soleReplicas: number) =>
       cluster({
@@ -117,6 +156,48 @@ describe("The operator's rollout", () => {
     assert.equal(stepOf({ ...state(crashed, 0), weir: undefined }), "wait");
     assert.equal(stepOf(state(crashed, 0)), "replace worker-1");
     assert.equal(stepOf(state(pending, 1)), "replace worker-1");
+  });
+});
+
+describe("The operator's finalization", () => {
+  const upgraded = { pods: allCurrent, versions: { targetVersion: 2 } };
+
+  function outcome(changes: Changes, wanted: number | undefined, operatorFormat = 2): string {
+    const operator = { release: "0.2.0", oldestFormat: 1, newestFormat: operatorFormat };
+    const step = planFinalization(cluster(changes), wanted, operator);
+    return step.kind === "wait" ? step.reason : step.kind;
+  }
+
+  it("happens only if the spec names the new version", () => {
+    assert.equal(outcome(upgraded, undefined), "ReadyToFinalize");
+    assert.equal(outcome(upgraded, 1), "ReadyToFinalize");
+    assert.equal(outcome(upgraded, 2), "finalize");
+    assert.equal(outcome(upgraded, 3), "UnsupportedVersion");
+    assert.equal(outcome({ pods: allCurrent }, 2), "UnsupportedVersion");
+    for (const wanted of [undefined, 1]) assert.equal(outcome({}, wanted), "done");
+  });
+
+  it("waits for the rollout, even one that goes back, and for healthy pods", () => {
+    const unready = { ...allCurrent, "worker-1": { isCurrent: true, unreadyMs: 0 } };
+    assert.equal(outcome({}, 2), "Upgrading");
+    for (const pods of [{}, unready]) assert.equal(outcome({ ...upgraded, pods }, 2), "Upgrading");
+  });
+
+  it("locks out neither a client nor the operator", () => {
+    const versions = { targetVersion: 2, blockers: ["a client would stop working"] };
+    assert.equal(outcome({ pods: allCurrent, versions }, 2), "Blocked");
+    assert.equal(outcome(upgraded, 2, 1), "finalize");
+    assert.equal(outcome(upgraded, 2, 0), "OperatorTooOld");
+  });
+
+  it("cannot be undone by the spec", () => {
+    assert.throws(() => checkClusterVersion({ wanted: 1, current: 2 }), { code: "ConfigInvalid" });
+    for (const wanted of [undefined, 2, 3]) checkClusterVersion({ wanted, current: 2 });
+    checkClusterVersion({ wanted: 1, current: undefined });
+  });
+
+  it("is hidden from the chart, which would reject the field", () => {
+    assert.deepEqual(valuesOf({ clusterVersion: 2 }, {}), valuesOf({}, {}));
   });
 });
 

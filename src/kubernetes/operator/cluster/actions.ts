@@ -1,8 +1,10 @@
 /** The changes that the operator makes to a running cluster. Each is safe to repeat. */
 import { hasCode } from "../../../lib/errors.ts";
+import { thisBuild } from "../../../lib/package.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { hasStatus } from "../../client.ts";
 import { type Admin, withAdmin } from "../admin.ts";
+import { planFinalization } from "./finalization.ts";
 import { type ClusterState, planRollout, type Scaling, workloadOf } from "./plan.ts";
 import type { Activity, ClusterPass } from "./status.ts";
 
@@ -117,4 +119,36 @@ export async function rollOut(
       if (!hasStatus(thrown, 404, 409)) throw thrown;
     });
   return { reason, message };
+}
+
+/**
+ * Finalizes an upgrade if the spec asks for it, and records the condition `Finalized`. Returns why
+ * the cluster is not at the spec's version, if it has one.
+ */
+export async function finalizeUpgrade(
+  pass: ClusterPass,
+  state: ClusterState,
+): Promise<Activity | undefined> {
+  const wanted = pass.resource.spec.clusterVersion;
+  const step = planFinalization(state, wanted, thisBuild);
+  if (step.kind === "unknown") return undefined;
+  if (step.kind === "wait") {
+    const { reason, message } = step;
+    if (pass.condition("Finalized", false, reason, message) && reason !== "Upgrading") {
+      await pass.event(reason === "ReadyToFinalize" ? "Normal" : "Warning", reason, message);
+    }
+    const isOwed = wanted !== undefined && wanted !== pass.status.clusterVersion;
+    // During a rollout, the state of the pods says more.
+    return isOwed && reason !== "Upgrading" ? step : undefined;
+  }
+  const { version } = step;
+  if (step.kind === "finalize") {
+    await asAdmin(pass, ({ client }) =>
+      client.masters.call(masterApi.finalizeUpgrade, { version, force: false }, changeLimits),
+    );
+    pass.status.clusterVersion = version;
+    await pass.event("Normal", "Finalized", `Raised the cluster version to ${version}`);
+  }
+  pass.condition("Finalized", true, "Finalized", `The cluster is at version ${version}`);
+  return undefined;
 }

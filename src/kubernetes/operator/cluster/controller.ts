@@ -6,7 +6,8 @@ import { LRUCache } from "lru-cache";
 import { WeirError } from "../../../lib/errors.ts";
 import { kubernetesError } from "../../client.ts";
 import { type Controller, pollMs } from "../controller.ts";
-import { admitMasters, asAdmin, drainWorkers, rollOut } from "./actions.ts";
+import { admitMasters, asAdmin, drainWorkers, finalizeUpgrade, rollOut } from "./actions.ts";
+import { checkClusterVersion } from "./finalization.ts";
 import { applyObjects } from "./objects.ts";
 import { observeWeir, observeWorkloads } from "./observe.ts";
 import { checkMasterCount, type ClusterState, planScaling, workloadOf } from "./plan.ts";
@@ -18,6 +19,7 @@ import {
   reportAvailability,
   reportBackups,
   reportReadiness,
+  reportVersions,
 } from "./status.ts";
 
 const pauseAnnotation = "weir.io/paused";
@@ -55,6 +57,7 @@ export class ClusterController implements Controller<ClusterSpec, ClusterStatus>
     // Admit masters before rendering the spec, so that an invalid spec cannot keep a master from
     // rejoining.
     const admission = await admitMasters(pass, state);
+    checkClusterVersion({ wanted: spec.clusterVersion, current: pass.status.clusterVersion });
 
     const applied = this.#applied.get(uid);
     const isApplied = applied?.generation === generation;
@@ -79,8 +82,10 @@ export class ClusterController implements Controller<ClusterSpec, ClusterStatus>
     const latest = { ...state, workloads };
     const draining = await drainWorkers(pass, latest, scaling);
     const upgrade = await rollOut(pass, latest);
+    const finalization = await finalizeUpgrade(pass, latest);
     await reportBackups(pass, find("CronJob", "backup") !== undefined);
-    const isReady = await reportReadiness(pass, latest, admission ?? draining ?? upgrade);
+    const activity = admission ?? draining ?? upgrade ?? finalization;
+    const isReady = await reportReadiness(pass, latest, activity);
     return isReady ? idlePollMs : pollMs;
   }
 
@@ -100,7 +105,10 @@ async function observe(pass: ClusterPass): Promise<ClusterState> {
       ).catch((thrown: unknown) => kubernetesError(thrown, "Cannot reach the leader").message)
     : "No master is running";
   const [weir, error] = typeof answer === "string" ? [undefined, answer] : [answer, undefined];
-  if (weir !== undefined) pass.status.clusterId = weir.clusterId;
+  if (weir !== undefined) {
+    pass.status.clusterId = weir.clusterId;
+    reportVersions(pass, weir.upgrade);
+  }
   const state = { workloads, weir, hasFormed: pass.status.clusterId !== undefined };
   await reportAvailability(pass, state, error);
   return state;

@@ -63,6 +63,15 @@ export async function credentialsProblem(
   return pod && `Pod ${pod.name} has not created the Secrets: ${pod.problem!}`;
 }
 
+/**
+ * Returns the line of a failed container's log that says why it failed. The error is plain text, but
+ * a worker then logs its shutdown in JSON.
+ */
+export function lastWordsOf(log: string | undefined): string | undefined {
+  const lines = log?.trim().split("\n");
+  return lines?.findLast((line) => !line.endsWith("}")) ?? lines?.at(-1);
+}
+
 function podStateOf({ metadata = {}, status = {} }: V1Pod, revision?: string): PodState {
   const condition = (type: string) => status.conditions?.find((each) => each.type === type);
   const containers = status.containerStatuses ?? [];
@@ -72,7 +81,7 @@ function podStateOf({ metadata = {}, status = {} }: V1Pod, revision?: string): P
   const ready = condition("Ready");
   const since = ready?.lastTransitionTime ?? metadata.creationTimestamp!;
   const culprit = status.initContainerStatuses?.find((each) => !each.ready) ?? stopped;
-  const lastWords = culprit?.lastState?.terminated?.message?.trim().split("\n").at(-1);
+  const lastWords = lastWordsOf(culprit?.lastState?.terminated?.message);
   return {
     name: metadata.name!,
     uid: metadata.uid!,
@@ -88,8 +97,8 @@ function podStateOf({ metadata = {}, status = {} }: V1Pod, revision?: string): P
 }
 
 /**
- * Asks the leader for the masters and for the workers that are the cluster's pods. Counting a
- * worker's unpersisted data is a scan, so it is done only for the workers that `counts` selects.
+ * Asks the leader for the masters, the versions, and the workers that are the cluster's pods.
+ * Counting a worker's unpersisted data is a scan, so it is done only for those that `counts` selects.
  */
 export async function observeWeir(
   client: WeirClient,
@@ -98,6 +107,7 @@ export async function observeWeir(
 ): Promise<WeirState> {
   const limits = { deadlineMs: 5000, idempotent: true };
   const { clusterId, members } = await client.masters.call(masterApi.clusterMembers, {}, limits);
+  const upgrade = await client.masters.call(masterApi.upgradeStatus, {}, limits);
   const ownHost = new RegExp(`^${cluster.name}-worker-(\\d+)(?=[.:])`);
   const own = (await client.replicas.workers()).flatMap(
     ({ id, address, state, draining, isSuspect }) => {
@@ -118,5 +128,5 @@ export async function observeWeir(
     counts(worker)
       ? { ...worker, unpersisted: await client.replicas.unpersistedOn(worker.id) }
       : worker;
-  return { clusterId, members, workers: await pMap(own, withCount, { concurrency: 4 }) };
+  return { clusterId, members, upgrade, workers: await pMap(own, withCount, { concurrency: 4 }) };
 }

@@ -9,6 +9,7 @@ import type { Unpersisted } from "../../../client/admin/replicas.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WorkerId } from "../../../lib/ids.ts";
 import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
+import type { UpgradeStatus } from "../../../rpc/protocol/upgrade.ts";
 
 export interface PodState {
   readonly name: string;
@@ -52,6 +53,7 @@ export interface WeirState {
     "name" | "nodeId" | "role" | "isLeader" | "isActive"
   >[];
   readonly workers: readonly WorkerState[];
+  readonly upgrade: UpgradeStatus;
 }
 
 export interface ClusterState {
@@ -67,6 +69,7 @@ export type RolloutStep =
   | { readonly kind: "wait"; readonly reason: string }
   | { readonly kind: "replace" | "transferLeadership"; readonly pod: PodState };
 
+/** Workers go first, so that an image which the cluster refuses costs no master. */
 const rolloutOrder = ["worker", "master"];
 
 /** A pod that has not been ready for this long is not expected to recover by itself. */

@@ -11,6 +11,8 @@ import type { ClusterName } from "../admin.ts";
 
 /** The chart's values. Helm validates them against the chart's schema. */
 export interface ClusterSpec {
+  /** The version to which the operator finalizes upgrades. It is not a value of the chart. */
+  readonly clusterVersion?: number | undefined;
   readonly image?: object;
   readonly cluster?: object;
   readonly master?: { readonly allowResize?: boolean; readonly maintenance?: boolean };
@@ -88,6 +90,7 @@ export function valuesOf(spec: ClusterSpec, defaults: ClusterSpec): ClusterSpec 
   return {
     ...defaults,
     ...spec,
+    clusterVersion: undefined,
     image: { ...defaults.image, ...spec.image },
     cluster: { ...spec.cluster, enabled: true, updateStrategy: "OnDelete" },
   };

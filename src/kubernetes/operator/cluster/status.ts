@@ -1,5 +1,6 @@
 /** The status of a WeirCluster, and the events that accompany its changes. */
 import type { WorkerId } from "../../../lib/ids.ts";
+import { serverReleasesOf, type UpgradeStatus } from "../../../rpc/protocol/upgrade.ts";
 import type { Pass } from "../resource.ts";
 import { credentialsProblem, selectorOf } from "./observe.ts";
 import { type ClusterState, stuckMs, unhealthyReason, workloadOf } from "./plan.ts";
@@ -11,6 +12,12 @@ export interface ClusterStatus {
   /** Ready and total pods, such as "2/3". */
   masters: string;
   workers: string;
+  /** The releases that the masters and workers run, such as "0.1.0,0.2.0". */
+  release: string;
+  /** These three are from `UpgradeStatus`. Like `release`, they stay while no leader answers. */
+  clusterVersion: number;
+  targetVersion: number;
+  upgradeBlockers: readonly string[];
   /** The workers that the operator drains. It never cancels a drain that an admin started. */
   draining: readonly WorkerId[];
   lastBackupTime: string;
@@ -43,6 +50,13 @@ export async function reportAvailability(
   } else if (pass.condition("Available", false, "NotServing", message) && state.hasFormed) {
     await pass.event("Warning", "NotServing", message);
   }
+}
+
+export function reportVersions({ status }: ClusterPass, upgrade: UpgradeStatus): void {
+  status.release = serverReleasesOf(upgrade).join();
+  status.clusterVersion = upgrade.clusterVersion;
+  status.targetVersion = upgrade.targetVersion;
+  status.upgradeBlockers = upgrade.blockers;
 }
 
 /** Records the condition `Ready`, and returns whether it holds. */

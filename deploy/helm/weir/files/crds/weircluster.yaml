@@ -16,6 +16,11 @@ spec:
         - { name: Masters, type: string, jsonPath: .status.masters }
         - { name: Workers, type: string, jsonPath: .status.workers }
         - { name: Leader, type: string, jsonPath: .status.leader }
+        - { name: Release, type: string, jsonPath: .status.release }
+        - { name: Version, type: integer, jsonPath: .status.clusterVersion }
+        - name: Upgrade
+          type: string
+          jsonPath: '.status.conditions[?(@.type=="Finalized")].reason'
         - { name: Backup, type: date, jsonPath: .status.lastBackupTime }
         - { name: Age, type: date, jsonPath: .metadata.creationTimestamp }
         - name: Message
@@ -32,10 +37,17 @@ spec:
               properties:
                 name: { type: string, maxLength: 32, pattern: "^[a-z][-a-z0-9]*$" }
             spec:
-              description: The values of Weir's Helm chart, except for csi and operator.
+              description: The values of Weir's Helm chart, except for csi and operator, and clusterVersion.
               type: object
               default: {}
               x-kubernetes-preserve-unknown-fields: true
+              properties:
+                clusterVersion:
+                  description: >-
+                    Finalizes an upgrade to this version once all pods support it, which cannot be
+                    undone. Without it, the operator finalizes no upgrade.
+                  type: integer
+                  minimum: 1
             status:
               type: object
               properties:
@@ -44,13 +56,22 @@ spec:
                 leader: { type: string, description: The pod of the leading master. }
                 masters: { type: string, description: Ready and total master pods. }
                 workers: { type: string, description: Ready and total worker pods. }
+                release: { type: string, description: The releases of the masters and workers. }
+                clusterVersion: { type: integer, description: The format in use. }
+                targetVersion:
+                  description: The newest format that any master or worker supports.
+                  type: integer
+                upgradeBlockers:
+                  description: Why the upgrade to targetVersion cannot be finalized yet.
+                  type: array
+                  items: { type: string }
                 draining:
                   description: The ids of the workers that the operator is draining.
                   type: array
                   items: { type: integer }
                 lastBackupTime: { type: string, format: date-time }
                 conditions:
-                  description: Ready, Available and BackedUp.
+                  description: Ready, Available, Finalized and BackedUp.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

@@ -3,6 +3,7 @@ import * as icons from "lucide-preact";
 import type { ComponentType } from "preact";
 import { Masters } from "../screens/cluster/masters.tsx";
 import { Overview } from "../screens/cluster/overview.tsx";
+import { Upgrade } from "../screens/cluster/upgrade.tsx";
 import { Workers } from "../screens/cluster/workers.tsx";
 import { DataJobs } from "../screens/data-jobs.tsx";
 import { Audit } from "../screens/diagnostics/audit.tsx";
@@ -27,6 +28,7 @@ const cluster: Screen[] = [
   { path: "/masters", title: "Masters", icon: icons.Network, view: Masters },
   { path: "/workers", title: "Workers", icon: icons.Server, view: Workers },
   { path: "/data-jobs", title: "Data jobs", icon: icons.ListChecks, view: DataJobs },
+  { path: "/upgrade", title: "Upgrade", icon: icons.CircleArrowUp, view: Upgrade },
 ];
 
 /** Screens about the stored data. */

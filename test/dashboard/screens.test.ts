@@ -81,7 +81,7 @@ describe("The dashboard [needs: browser]", function () {
       defects.push(...(await inspect(page, title.toLowerCase().replace(" ", "-"))));
     }
     assert.deepEqual(defects, []);
-    assert.equal(links.length, 11);
+    assert.equal(links.length, 12);
   });
 
   it("filters settings, and changes a log level, which is audited", async () => {

@@ -279,6 +279,13 @@ export class ControlledProcess {
     this.#child.on("error", () => undefined);
   }
 
+  /** Returns an unstarted process on loopback with these settings, but another `main.js`. */
+  withProgram(file: string): ControlledProcess {
+    const { args } = this.#options;
+    const own = [file, ...args.slice(args.indexOf("--config"))];
+    return new ControlledProcess({ ...this.#options, args: own });
+  }
+
   /** Returns the output since the latest start. */
   async log(): Promise<string> {
     return (await readFile(this.#options.logPath)).toString("utf8", this.#logFrom);

@@ -18,6 +18,7 @@ import { usePoll } from "../../lib/poll.ts";
 import { useUser } from "../../lib/session.ts";
 import { Problems } from "./problems.tsx";
 import { TierUsage } from "./tier-usage.tsx";
+import { VersionLink } from "./upgrade.tsx";
 import "./overview.css";
 
 const historyMs = 5 * 60_000;
@@ -42,11 +43,16 @@ async function loadStats(signal: AbortSignal, previous?: ClusterStats): Promise<
 export function Overview() {
   const { clusterName } = useUser();
   const { cluster, problems } = useHealth();
+  const upgrade = cluster.data?.upgrade;
   const stats = usePoll("stats", loadStats, 1000);
   // The list of problems already explains these failures.
   const isExplained = problems.error !== undefined || cluster.data?.hasQuorum === false;
   return (
-    <Page title="Overview" description={`Health and traffic of the cluster “${clusterName}”`}>
+    <Page
+      title="Overview"
+      description={`Health and traffic of the cluster “${clusterName}”`}
+      actions={upgrade && <VersionLink {...upgrade} />}
+    >
       <Problems />
       {cluster.data && <Totals cluster={cluster.data} stats={stats.data} />}
       {isExplained ? (

@@ -40,6 +40,7 @@ const details = [
   { path: "/writeback", label: "View the queue", kinds: ["stuckWriteback"] },
   { path: "/writeback", label: "View conflicts", kinds: ["conflicts"] },
   { path: "/lineage", label: "View lineage", kinds: ["lostFiles"] },
+  { path: "/upgrade", label: "View the upgrade", kinds: ["unfinalizedUpgrade"] },
 ];
 
 export function Problems() {

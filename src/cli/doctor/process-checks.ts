@@ -49,8 +49,13 @@ function checkAgreement(results: Results, processes: readonly Inspected[]): void
     const examples = [...values].map(([value, id]) => `${id} has ${value}`).join(", ");
     results.warn("configuration", `${subject} differs: ${examples}`, hint);
   };
-  const versions = new Map(processes.map(({ id, info }) => [info.version, id]));
-  compare("The Weir version", versions, "Finish the upgrade, and restart the older processes");
+  // Mounts may outlive an upgrade. The masters refuse those that are too old.
+  const upgraded = processes.filter(({ kind }) => kind !== "mount");
+  compare(
+    "The release",
+    new Map(upgraded.map(({ id, info }) => [info.version, id])),
+    "Finish the rolling upgrade, or go back; see weir cluster upgrade status",
+  );
   const masters = processes.filter(({ kind }) => kind === "master");
   for (const key of new Set(masters.flatMap(({ settings }) => settings.map((each) => each.key)))) {
     if (!sharedKey.test(key)) continue;

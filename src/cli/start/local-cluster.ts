@@ -19,6 +19,7 @@ import {
   viewThrough,
 } from "../../client/monitoring/cluster-view.ts";
 import { makePrivateDirectory, replaceFile } from "../../lib/os/private-files.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { ensureCredentials } from "../../security/tls/authority.ts";
 import { keepRenewing } from "./certificates.ts";
 import { SupervisedChild } from "./child.ts";
@@ -172,6 +173,19 @@ export class LocalCluster {
     } finally {
       connection.close();
     }
+  }
+
+  /** Returns whether this release has a newer format than the saved state. False if unknown. */
+  async canBeFinalized(): Promise<boolean> {
+    if (this.isNew) return false;
+    const connection = connectMasters(this.config);
+    return await connection
+      .call(masterApi.upgradeStatus, {}, { deadlineMs: 1000, idempotent: true })
+      .then(
+        ({ clusterVersion, targetVersion }) => targetVersion > clusterVersion,
+        () => false,
+      )
+      .finally(() => connection.close());
   }
 
   /** Saves dirty data and stops all processes. `keepLogs` keeps an ephemeral cluster's logs. */

@@ -65,15 +65,15 @@ describe("weir doctor without a cluster", function () {
 });
 
 describe("the doctor's comparison of processes", () => {
-  function findingsFor(...infos: Partial<Inspected["info"]>[]): string[] {
+  function findingsFor(...infos: Partial<Inspected["info"] & Pick<Inspected, "kind">>[]): string[] {
     const results = new Results();
     const settings = [{ key: "security.blockTokenLifetimeMs", value: 300_000, isDefault: true }];
     const healthy = { version: "1", clockSkewMs: 0, disks: [], certificateExpiresAtMs: undefined };
     checkProcesses(
       results,
-      infos.map((info, i) => ({
+      infos.map(({ kind = "master", ...info }, i) => ({
         id: `m${i}`,
-        kind: "master",
+        kind,
         settings,
         info: { ...healthy, ...info },
       })),
@@ -101,7 +101,11 @@ describe("the doctor's comparison of processes", () => {
     };
     assert.match(
       findingsFor({ version: "2" }, { disks: [disk] }).join(),
-      /version differs.*100 MB/,
+      /warning: The release differs.*100 MB/,
     );
+  });
+
+  it("accepts a mount of another release", () => {
+    assert.deepEqual(findingsFor({ version: "2" }, { kind: "mount" }), []);
   });
 });

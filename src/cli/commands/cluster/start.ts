@@ -36,6 +36,9 @@ interface StartOptions extends CommonOptions {
 }
 
 const exitStatusOf = { passed: 0, failed: 1, interrupted: 130 };
+const finalizeText =
+  "This cluster has the previous release's format, so the new features are off. To turn them on, " +
+  "which cannot be undone and must precede the next upgrade, run: weir cluster upgrade finalize";
 
 export function registerStart(program: Command, context: CliContext): void {
   program
@@ -151,6 +154,7 @@ async function start(options: StartOptions, context: CliContext): Promise<void> 
       events.quiet = false;
     } else {
       printEvent(output, readyText(cluster));
+      if (await cluster.canBeFinalized()) printEvent(output, finalizeText);
       if (options.tour === true) {
         printEvent(
           output,

@@ -49,7 +49,7 @@ export function wordAddedIn(schema: object, value: string): number {
 
 /** Returns the newest format of the additions that a value uses, or 0 if it uses none. */
 export function formatNeededBy<T>(schema: Schema<T>, value: T): number {
-  return finderOf(schema as Schema<unknown>)?.(value) ?? 0;
+  return finderOf(schema)?.(value) ?? 0;
 }
 
 /** Visits only those parts of a value that can hold an addition. Undefined if there are none. */

@@ -1,5 +1,6 @@
 /** The mutants that `npm run mutants` runs. */
 import { blockMutants } from "./block-mutants.ts";
+import { formatMutants } from "./format-mutants.ts";
 import { journalMutants } from "./journal-mutants.ts";
 import { lineageMutants } from "./lineage-mutants.ts";
 import type { Mutant } from "./mutant.ts";
@@ -14,4 +15,5 @@ export const allMutants: readonly Mutant[] = [
   ...blockMutants,
   ...writebackMutants,
   ...lineageMutants,
+  ...formatMutants,
 ];

@@ -6,6 +6,7 @@ import { outside } from "./outside/run.ts";
 import { progress } from "./progress/run.ts";
 import { onMasters } from "./run.ts";
 import { s3 } from "./s3/run.ts";
+import { upgrade } from "./upgrade/run.ts";
 import type { Workload } from "./workload.ts";
 
 export const workloads: Readonly<Record<string, Workload>> = {
@@ -26,4 +27,5 @@ export const workloads: Readonly<Record<string, Workload>> = {
   leases,
   s3,
   progress,
+  upgrade,
 };

@@ -78,7 +78,7 @@ export async function wrongStates(
 }
 
 /** The masters whose state differs at an equal index; empty when all agree. */
-async function divergence(masters: MasterConnection): Promise<string[]> {
+export async function divergence(masters: MasterConnection): Promise<string[]> {
   const reach = async () => {
     const all = await Promise.all(
       masters.each.map((master) =>

@@ -48,6 +48,8 @@ export interface Setup {
   readonly mounted?: (client: number) => boolean;
   /** Returns extra environment variables for a client's FUSE mount. */
   readonly mountEnvironment?: (client: number) => Readonly<Record<string, string>>;
+  /** Returns the directory of the package that a host has installed. Default: this tree. */
+  readonly packageOf?: LocalClusterOptions["packageOf"];
   /** Whether clock faults also strike the FUSE mounts. */
   readonly skewsMounts?: boolean;
 }
@@ -207,6 +209,7 @@ async function makeWorld(
     masters: mastersFor(faults),
     workers: names.workers.length,
     quotaBytes: setup.quotaBytes,
+    packageOf: setup.packageOf,
     ports: links instanceof Proxies ? links.ports : undefined,
     hostOf: (name) => {
       const { address, command } = hostIn(surroundings, name);
@@ -259,7 +262,7 @@ async function gatewaysOn(hosts: readonly string[], cluster: LocalCluster, aroun
   );
 }
 
-function namesOf({ faults, clients }: RunOptions, { workers }: Setup): Names {
+export function namesOf({ faults, clients }: RunOptions, { workers }: Setup): Names {
   const numbered = (what: string, length: number, first: number) =>
     Array.from({ length }, (_, i) => `${what}-${first + i}`);
   return {

@@ -212,6 +212,18 @@ export const plantedBugs: readonly PlantedBug[] = [
     workload: "s3",
     nemesis: "blackout",
   },
+
+  // Upgrades
+  {
+    bug: {
+      name: "changes the effect of a command in the next release without a gate",
+      file: "jepsen-like/upgrade/patch.ts",
+      find: "const dropsSticky = context.clusterVersion >= ",
+      replace: "const dropsSticky = Infinity >= ",
+    },
+    workload: "upgrade",
+    nemesis: "kill-leader",
+  },
 ];
 
 function mutant(name: string): Bug {

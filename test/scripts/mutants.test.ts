@@ -3,6 +3,7 @@ import { join } from "node:path";
 import { allMutants } from "../mutation/all.ts";
 import { misplaced, unjudged } from "../mutation/mutant.ts";
 import { plantedBugs } from "../../jepsen-like/planted/bugs.ts";
+import { patch } from "../../jepsen-like/upgrade/patch.ts";
 
 const root = join(import.meta.dirname, "../..");
 
@@ -19,5 +20,14 @@ describe("planted bugs", () => {
 
   it("have unique names", () => {
     assert.equal(new Set(allMutants.map(({ name }) => name)).size, allMutants.length);
+  });
+});
+
+describe("the patch of the upgrade workload", () => {
+  it("matches the current sources", () => {
+    assert.deepEqual(
+      patch.flatMap((edit) => misplaced(root, edit)),
+      [],
+    );
   });
 });

@@ -52,6 +52,8 @@ export interface LocalClusterOptions {
   readonly hostOf?: (name: string) => Host | undefined;
   /** Returns extra environment variables for the named process. */
   readonly environmentOf?: (name: string, config: Config) => Readonly<Record<string, string>>;
+  /** Returns the directory of the built package that the named process runs. Default: this tree. */
+  readonly packageOf?: ((name: string) => string) | undefined;
   /** Tier quotas of each worker. */
   readonly quotaBytes?: { readonly MEM: number; readonly SSD: number } | undefined;
   /** Extra processes to start with the cluster. They wait for the masters themselves. */
@@ -68,6 +70,7 @@ export class LocalCluster {
   readonly workers: readonly ControlledProcess[];
   readonly #hostOf: (name: string) => Host;
   readonly #environmentOf: LocalClusterOptions["environmentOf"];
+  readonly #packageOf: LocalClusterOptions["packageOf"];
 
   private constructor(options: LocalClusterOptions, configPath: string, config: Config) {
     this.directory = options.directory;
@@ -75,6 +78,7 @@ export class LocalCluster {
     this.config = config;
     this.#hostOf = hostsOf(options);
     this.#environmentOf = options.environmentOf;
+    this.#packageOf = options.packageOf;
     this.masters = config.masters.map(({ name }) =>
       this.process(name, "master", ["--name", name], {
         WEIR_MASTER_DATA_DIR: join(options.directory, name),
@@ -155,7 +159,7 @@ export class LocalCluster {
     args: readonly string[],
     environment: Readonly<Record<string, string>> = {},
   ): ControlledProcess {
-    const program = programOf(part);
+    const program = programOf(part, this.#packageOf?.(name));
     return new ControlledProcess({
       name,
       ...on(this.#hostOf(name), [
@@ -206,10 +210,13 @@ function on(host: Host, words: readonly string[]): { command: string; args: read
   return { command: command!, args };
 }
 
-/** Selects the built program, which starts faster, if `WEIR_TEST_DIST` is set, else the source. */
-export function programOf(part: string): readonly string[] {
-  if (process.env["WEIR_TEST_DIST"] === "1") {
-    return [join(repository, "dist/programs", part, "main.js")];
+/**
+ * Selects the built program, which starts faster, if `WEIR_TEST_DIST` is set or an `installed`
+ * package is given, else the source.
+ */
+export function programOf(part: string, installed?: string): readonly string[] {
+  if (installed !== undefined || process.env["WEIR_TEST_DIST"] === "1") {
+    return [join(installed ?? repository, "dist/programs", part, "main.js")];
   }
   return ["--import", "tsx", join(repository, "src", part, "main.ts")];
 }

@@ -79,8 +79,8 @@ export const plantedBugs: readonly PlantedBug[] = [
     bug: {
       name: "expires all sessions after a leader change",
       file: "src/master/sessions/expiry.ts",
-      find: "(session.closing || session.expiresAtMs <= now)",
-      replace: "(session.closing || context.clock.monotonicMs() - leaderTerm.sinceMs < 1000)",
+      find: "session.expiresAtMs <= now ||",
+      replace: "context.clock.monotonicMs() - leaderTerm.sinceMs < 1000 ||",
     },
     workload: "sessions",
     nemesis: "kill-leader",

@@ -5,7 +5,6 @@
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import type { Schema } from "../../src/lib/codec/schema.ts";
-import { addedIn, wordAddedIn } from "../../src/lib/codec/additions.ts";
 
 const source = new URL("../../src/", import.meta.url);
 const definesSchemas = /import \{[^}]*\b(struct|union|list|word)\b[^}]*\} from "[^"]*codec\/schema/;
@@ -53,6 +52,9 @@ export async function schemaLayouts(
   isSelected: (name: string) => boolean = () => true,
   version = Number.POSITIVE_INFINITY,
 ): Promise<Record<string, string>> {
+  // Under mocha, static imports are CommonJS and get other module instances than `import()` does.
+  // The marks are in the instance that the schemas were loaded with.
+  const { addedIn, wordAddedIn } = await import("../../src/lib/codec/additions.ts");
   const schemas = (await exportedSchemas()).filter(([name]) => isSelected(name));
   const names = new Map(schemas.map(([name, value]) => [value, name]));
   const mention = (value: unknown): string =>

@@ -97,7 +97,9 @@ export class Results {
   problem(problem: Problem): void {
     const { kind, message, hint, examples } = problem;
     const severity = isWarning(problem) ? "warning" : "error";
-    this.#findings.push({ check: checkOfProblem[kind], severity, kind, message, hint, examples });
+    // A newer master can report a kind that this release does not know.
+    const check = Object.hasOwn(checkOfProblem, kind) ? checkOfProblem[kind] : "masters";
+    this.#findings.push({ check, severity, kind, message, hint, examples });
   }
 
   /** Records a thrown error. A hint in its message takes precedence over `defaultHint`. */

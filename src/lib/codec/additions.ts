@@ -4,7 +4,7 @@
  *
  * Invariant: a value that uses no addition of a format has the same bytes as before that format.
  */
-import { type Appended, appended, type Schema, word } from "./schema.ts";
+import { type Appended, appended, type Schema, text, word } from "./schema.ts";
 
 type Fields = Readonly<Record<string, Schema<unknown>>>;
 
@@ -35,6 +35,14 @@ export function wordsSince<Old extends string, const New extends readonly string
   const added = words.map((each) => [each, version] as const);
   addedWords.set(extended, new Map([...(addedWords.get(older) ?? []), ...added]));
   return extended;
+}
+
+/**
+ * Like `word`, for labels in responses to which any release may add. Decoding accepts every text, so
+ * readers must expect a word that is not in the type.
+ */
+export function openWord<const W extends readonly string[]>(..._words: W): Schema<W[number]> {
+  return text;
 }
 
 /** Returns the format that added a field's schema or a variant's fields, or 0 if it is unmarked. */

@@ -9,8 +9,8 @@ import {
   text,
   union,
   unsigned,
-  word,
 } from "../../lib/codec/schema.ts";
+import { openWord } from "../../lib/codec/additions.ts";
 
 /**
  * The available checks:
@@ -31,7 +31,7 @@ import {
  * - `lost`: file data that is neither on a live worker nor in a UFS;
  * - `orphan`: unreferenced replicas on workers, which only waste space.
  */
-export const checkName = word(
+export const checkName = openWord(
   "row",
   "names",
   "links",

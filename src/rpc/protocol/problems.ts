@@ -9,8 +9,8 @@ import {
   struct,
   text,
   unsigned,
-  word,
 } from "../../lib/codec/schema.ts";
+import { openWord } from "../../lib/codec/additions.ts";
 import type { WritebackOpId } from "../../lib/ids.ts";
 import { mountId, workerId } from "./ids.ts";
 
@@ -49,7 +49,10 @@ export const problemKinds = [
   "unfinalizedUpgrade",
 ] as const;
 
-/** Returns whether the cluster works despite a problem. Clients list such warnings separately. */
+/**
+ * Returns whether the cluster works despite a problem. Clients list such warnings separately. A kind
+ * from a newer release is not a warning, because it may be serious.
+ */
 export function isWarning({ kind }: Problem): boolean {
   return [
     "starvedMaster",
@@ -70,7 +73,7 @@ export const maxExamples = 5;
 export const ufsTestTimeoutMs = 12_000;
 
 export const problem = struct({
-  kind: word(...problemKinds),
+  kind: openWord(...problemKinds),
   /** Description of the problem. It contains no file names, because every user may read it. */
   message: text,
   /** How to fix it. */

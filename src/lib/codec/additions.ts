@@ -85,6 +85,11 @@ function newFinder(schema: Schema<unknown>): Finder {
     }
     case "pair":
       return fieldsFinder({ 0: first, 1: second } as Fields);
+    case "either": {
+      const [ofWord, ofOther] = [first, second].map((each) => finderOf(each as Schema<unknown>));
+      if (ofWord === undefined && ofOther === undefined) return undefined;
+      return (value) => (typeof value === "string" ? ofWord : ofOther)?.(value) ?? 0;
+    }
     case "struct":
       return fieldsFinder(first as Fields);
     case "union": {

@@ -17,6 +17,7 @@ import {
   type Infer,
   list,
   pair,
+  type Schema,
   signed,
   struct,
   text,
@@ -25,6 +26,7 @@ import {
   word,
 } from "../../../src/lib/codec/schema.ts";
 import { returning } from "../../../src/rpc/protocol/command-result.ts";
+import { actor } from "../../../src/rpc/protocol/namespace.ts";
 
 const colour = word("red", "green");
 const older = struct({
@@ -93,5 +95,14 @@ describe("a schema with additions", () => {
     assert.equal(needs({ rows }), 7);
     assert.equal(needs({ rows, action: { kind: "wipe" } }), 8);
     assert.equal(needs({ action: { kind: "paint", colour: "pink" } }), 9);
+  });
+
+  it("finds an addition to the caller of a request", () => {
+    const newerCaller = struct({ uid: unsigned(), isConfined: fieldSince(7, boolean) });
+    const [kind, superuser] = actor.layout;
+    const newerActor = { ...actor, layout: [kind, superuser, newerCaller] } as Schema<unknown>;
+    assert.equal(formatNeededBy(newerActor, "superuser"), 0);
+    assert.equal(formatNeededBy(newerActor, { uid: 1 }), 0);
+    assert.equal(formatNeededBy(newerActor, { uid: 1, isConfined: true }), 7);
   });
 });

@@ -21,6 +21,7 @@ import { authenticate, type Method, type StreamMethod, wireNameOf } from "./meth
 import {
   type Body,
   decodeBody,
+  decodeResponse,
   encodeBody,
   type Frame,
   maxDeadlineMs,
@@ -130,7 +131,7 @@ class PendingCall<S> implements Pending {
     try {
       if (body === undefined)
         throw new WeirError("ProtocolError", `Cannot read the response: unexpected end of stream`);
-      this.#resolve(decodeBody(response, body, name));
+      this.#resolve(decodeResponse(response, body, name));
     } catch (thrown) {
       this.#reject(toWeirError(thrown, `Cannot read the response to "${name}"`));
     }
@@ -256,7 +257,7 @@ export class RpcClient {
       for (;;) {
         const item = items.shift();
         if (item !== undefined) {
-          yield decodeBody(method.item, item, method.name);
+          yield decodeResponse(method.item, item, method.name);
           if (++consumed >= streamWindow / 2) {
             link.send({ kind: "credit", id, count: consumed });
             consumed = 0;

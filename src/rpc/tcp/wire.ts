@@ -9,6 +9,7 @@ import { knownCode, type Outcome, WeirError } from "../../lib/errors.ts";
 import { Reader, needsSlowPath, Writer } from "../../lib/codec/msgpack.ts";
 import { checked } from "../../lib/codec/msgpack-limits.ts";
 import { shortenedWithJobOutput } from "../../lib/job-output.ts";
+import { thisBuild } from "../../lib/package.ts";
 import { list, type Schema, text, unsigned } from "../../lib/codec/schema.ts";
 
 /** Maximum message size. Bulk data is paged to stay below it. */
@@ -74,6 +75,17 @@ export function decodeBody<T>(schema: Schema<T>, body: Body, at: string): T {
     });
   }
   return schema.fromWire(wire, at);
+}
+
+/** Like `decodeBody`. A server's message is most likely unreadable because the client is older. */
+export function decodeResponse<T>(schema: Schema<T>, body: Body, at: string): T {
+  try {
+    return decodeBody(schema, body, at);
+  } catch (cause) {
+    if (!(cause instanceof WeirError)) throw cause;
+    const hint = `if the server is newer, upgrade this process from release ${thisBuild.release}`;
+    throw new WeirError(cause.code, `${cause.message}. Hint: ${hint}`, { cause });
+  }
 }
 
 const writer = new Writer();

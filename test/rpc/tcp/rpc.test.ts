@@ -73,6 +73,14 @@ describe("RPC", () => {
     });
   });
 
+  it("suggests an upgrade if it cannot decode a response", async () => {
+    const older = { ...double, response: struct({ value: text }) };
+    await assert.rejects(client.call(older, { value: 2 }, { deadlineMs: 5000 }), {
+      code: "ProtocolError",
+      message: /^Cannot decode "double.value": .* Hint: if the server is newer, upgrade/,
+    });
+  });
+
   it("serves single and concurrent calls", async () => {
     const answers = await Promise.all(
       Array.from({ length: 200 }, (_, value) =>

@@ -38,6 +38,7 @@ async function* backupItems(): AsyncGenerator<BackupItem> {
     index: machine.index,
     term: 1,
     takenMs: 1,
+    clusterVersion: formatVersion,
     stateHash: hash.digest(),
   };
   yield { kind: "rows", chunk: encodeChunk(rows) };

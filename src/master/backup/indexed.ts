@@ -2,7 +2,7 @@
 import { bisect } from "../../lib/collections/sorted-ids.ts";
 import type { BackupHeader } from "../../rpc/protocol/backup-items.ts";
 import type { KeyRange, KeyValue } from "../metastore/types.ts";
-import { BackupReader, openBackup } from "./read.ts";
+import { BackupReader, openBackup, requireSupportedBackup } from "./read.ts";
 
 export interface IndexedBackup {
   readonly header: BackupHeader;
@@ -20,13 +20,14 @@ interface Chunk {
 
 /**
  * Verifies and indexes a whole backup. Uses about 100 bytes of heap per 64 KiB of the file.
- * @throws WeirError `Corrupt` if the file is damaged
+ * @throws WeirError `Corrupt` if the file is damaged; `NotSupported` for its cluster version
  */
 export async function indexBackup(path: string): Promise<IndexedBackup> {
   const file = await openBackup(path);
   try {
     const reader = new BackupReader(path, file);
     const header = await reader.header();
+    requireSupportedBackup(path, header);
     const chunks: Chunk[] = [];
     let { offset } = reader;
     for await (const rows of reader.rows()) {

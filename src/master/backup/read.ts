@@ -16,7 +16,13 @@ import { decodeChunk } from "../metastore/snapshot/chunk-codec.ts";
 import { StateHash } from "../metastore/state-hash.ts";
 import type { KeyValue } from "../metastore/types.ts";
 import { backupMagic, backupSuffix, maxBackupFrameBytes } from "./format.ts";
-import { requireFormatVersion } from "../../lib/codec/format-version.ts";
+import {
+  formatVersion,
+  oldestFormatVersion,
+  rangeText,
+  requireFormatVersion,
+} from "../../lib/codec/format-version.ts";
+import { thisBuild } from "../../lib/package.ts";
 
 /** Receives the size of each part of a backup file that was read. */
 export type OnRead = (bytes: number) => void;
@@ -51,6 +57,21 @@ export async function verifyBackup(path: string, onRead?: OnRead): Promise<Verif
     while ((await rows.next()).done !== true);
     return { path, bytes: reader.offset, header, end: reader.end! };
   });
+}
+
+/**
+ * Checks that this build understands a backup's rows. Copying and verifying them does not need that.
+ * @throws WeirError `NotSupported`
+ */
+export function requireSupportedBackup(path: string, header: BackupHeader): void {
+  const { clusterVersion, version: release } = header;
+  if (oldestFormatVersion <= clusterVersion && clusterVersion <= formatVersion) return;
+  const supported = rangeText("version", oldestFormatVersion, formatVersion);
+  throw new WeirError(
+    "NotSupported",
+    `Cannot use the backup "${path}": it has cluster version ${clusterVersion}, and release ${thisBuild.release} supports ${supported}. ` +
+      `Hint: use release ${release}, which took it, or choose another with weir backup ls`,
+  );
 }
 
 /**

@@ -37,7 +37,13 @@ import { clockOf, mountsOf } from "../state/core/queries.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import type { Metastore } from "../metastore/types.ts";
 import { restoringName } from "./format.ts";
-import { type OnRead, rowsOfBackup, type VerifiedBackup, verifyBackup } from "./read.ts";
+import {
+  type OnRead,
+  requireSupportedBackup,
+  rowsOfBackup,
+  type VerifiedBackup,
+  verifyBackup,
+} from "./read.ts";
 import { isSealed } from "../../lib/encrypted-text.ts";
 import { decryptedOptions } from "../../rpc/protocol/credentials.ts";
 import { leaseHolders } from "../directory-leases/holders.ts";
@@ -88,7 +94,8 @@ export interface Restored {
 /**
  * Creates the data directory of a new single-master cluster from a backup.
  * @throws WeirError `Corrupt` for a damaged backup; `AlreadyExists` if the directory is not empty;
- *   `ConfigInvalid` if the configuration has no master with this name, or the wrong secret
+ *   `ConfigInvalid` if the configuration has no master with this name, or the wrong secret;
+ *   `NotSupported` for a cluster version that this build does not support
  */
 export async function restoreBackup(options: RestoreOptions): Promise<Restored> {
   const { name, config } = options;
@@ -103,6 +110,7 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
   }
   await requireEmpty(dataDir);
   const backup = await verifyBackup(options.backup, options.onRead);
+  requireSupportedBackup(backup.path, backup.header);
   const { host, raftPort, rpcPort } = own;
   const member: Member = { nodeId: randomUUID(), name, host, raftPort, rpcPort, promote: false };
   const clusterId = randomUUID();

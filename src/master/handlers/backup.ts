@@ -49,10 +49,10 @@ async function* backupOf(
       throw new WeirError("Unavailable", `Cannot back up from "${name}": it has no state yet`);
     }
     const { index, term, hash: stateHash } = snapshot;
-    const { clusterId, clusterName } = cluster;
+    const { clusterId, clusterName, version: clusterVersion } = cluster;
     const takenMs = Math.floor(clock.wallMs());
     const about = { index, term, stateHash, takenMs, master: name, version };
-    yield { kind: "header", clusterId, clusterName, ...about };
+    yield { kind: "header", clusterId, clusterName, ...about, clusterVersion };
     let chunks = 0;
     let rows = 0;
     let inodes = 0;

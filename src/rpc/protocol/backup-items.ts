@@ -19,6 +19,8 @@ const header = {
   /** Name and software version of the source master. */
   master: text,
   version: text,
+  /** The format of the rows. Only a release that supports it can restore them. */
+  clusterVersion: unsigned(),
 };
 const end = {
   chunks: unsigned(),

@@ -2,6 +2,11 @@ import assert from "node:assert/strict";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { formatVersion } from "../../../src/lib/codec/format-version.ts";
+import { loadConfig } from "../../../src/lib/config/config.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { restoreBackup } from "../../../src/master/backup/restore.ts";
+import { checkOffline } from "../../../src/master/fsck/offline.ts";
 import { rowsOfBackup, verifyBackup } from "../../../src/master/backup/read.ts";
 import { writeBackup } from "../../../src/master/backup/write.ts";
 import { pieces } from "../../../src/master/handlers/backup.ts";
@@ -17,13 +22,14 @@ const row = (key: string, bytes: number): KeyValue => [key, new Uint8Array(bytes
 /** Yields backup items as a master sends them, modified by `changes`. */
 async function* itemsOf(
   rows: readonly KeyValue[],
-  changes: { stateHash?: string; rows?: number; chunks?: number } = {},
+  changes: { stateHash?: string; rows?: number; chunks?: number; clusterVersion?: number } = {},
 ): AsyncGenerator<BackupItem> {
   const hash = new StateHash();
   for (const [key, value] of rows) hash.add(key, value);
   const about = { clusterId: "c", clusterName: "weir", index: 7, term: 1, takenMs: 1 };
   const stateHash = changes.stateHash ?? hash.digest();
-  yield { kind: "header", ...about, stateHash, master: "master-1", version: "1" };
+  const { clusterVersion = formatVersion } = changes;
+  yield { kind: "header", ...about, stateHash, master: "master-1", version: "1", clusterVersion };
   let chunks = 0;
   for (const piece of pieces(rows)) {
     chunks++;
@@ -55,6 +61,18 @@ describe("Writing a backup", () => {
     }
     await writeBackup(path, itemsOf(rows));
     assert.equal((await verifyBackup(path)).end.rows, 2);
+  });
+
+  it("works for a newer cluster version, but fsck and restore refuse the file", async () => {
+    const backup = join(base, "newer.weirbackup");
+    await writeBackup(backup, itemsOf([row("a", 10)], { clusterVersion: formatVersion + 1 }));
+    assert.equal((await verifyBackup(backup)).header.clusterVersion, formatVersion + 1);
+    const refusal = { code: "NotSupported", message: /cluster version \d+.*Hint: use release 1,/ };
+    await assert.rejects(checkOffline(backup, { limit: 1, onProgress: () => undefined }), refusal);
+    const text = "masters: [{name: master-1, rpcPort: 1, raftPort: 2}]\n";
+    const config = loadConfig({ file: { path: "/weir.yaml", text } });
+    const target = { dataDir: join(base, "data"), name: "master-1", config, logger: silentLogger };
+    await assert.rejects(restoreBackup({ backup, ...target }), refusal);
   });
 
   it("keeps each item within the message limit despite large rows [slow]", async () => {

@@ -97,11 +97,12 @@ export function registerBackup(program: Command, context: CliContext): void {
     const found = await listBackups(resolve(context.cwd, directory));
     printResult(outputOf(context, options), found, () =>
       table(
-        ["BACKUP", "TAKEN", "FROM", "INDEX", "INODES", "SIZE", "STATE"],
+        ["BACKUP", "TAKEN", "FROM", "VERSION", "INDEX", "INODES", "SIZE", "STATE"],
         found.map(({ path, header, end, bytes, damage }) => [
           path,
           header === undefined ? "-" : new Date(header.takenMs).toISOString(),
           header === undefined ? "-" : `${header.clusterName} ${header.master}`,
+          header?.clusterVersion ?? "-",
           header?.index ?? "-",
           end === undefined ? "-" : countText(end.inodes),
           bytesText(bytes),
@@ -126,6 +127,7 @@ export function registerBackup(program: Command, context: CliContext): void {
         ["size", bytesText(bytes)],
         ["taken", new Date(header.takenMs).toISOString()],
         ["cluster", `${header.clusterName} (${header.clusterId})`],
+        ["version", `${header.version}, cluster version ${header.clusterVersion}`],
         ["index", header.index],
         ["inodes", countText(end.inodes)],
         ["state hash", header.stateHash],

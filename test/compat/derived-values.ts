@@ -1,10 +1,15 @@
 /** Names, hashes and signatures that every release of one format must compute identically. */
 import { createPublicKey, createSecretKey, type X509Certificate } from "node:crypto";
-import { inboxRoot, workerSubject } from "../../src/blocks/messages.ts";
+import { inboxRoot, threadSubject, workerSubject } from "../../src/blocks/messages.ts";
+import { pageBytes, stripeBytes } from "../../src/blocks/pages.ts";
+import { unitBytes } from "../../src/lib/codec/chunk-checksums.ts";
+import { Placement } from "../../src/rpc/placement.ts";
+import * as feed from "../../src/rpc/protocol/master/feed.ts";
+import { maxMessageBytes, streamWindow } from "../../src/rpc/tcp/wire.ts";
 import * as objectRecord from "../../src/gateway/s3/objects/record.ts";
 import { frameHeader } from "../../src/lib/codec/framing.ts";
 import { createOutputHash } from "../../src/lib/codec/output-hash.ts";
-import type { InodeId, MountId, WorkerId, WriteId } from "../../src/lib/ids.ts";
+import type { InodeId, MountId, SessionId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import * as reservedNames from "../../src/lib/reserved-names.ts";
 import * as keys from "../../src/master/state/core/keys.ts";
 import * as xattrs from "../../src/rpc/inode-rules/xattr.ts";
@@ -46,6 +51,21 @@ function stringsOf(module: Record<string, unknown>): [string, string][] {
   );
 }
 
+/** Releases that disagree on the owners of stripes would each fill the cache with their own copy. */
+function stripeOwners(): string {
+  const placement = new Placement(
+    [1, 2, 3, 4].map((id) => ({
+      id: id as WorkerId,
+      uuid: `uuid-${id}`,
+      state: "live",
+      tiers: [{ quotaBytes: id * 2 ** 30 }],
+    })),
+  );
+  const stripe = { inode: blockFile.inode, blockSizeBytes: 2 ** 26 };
+  const rankOf = (index: number) => placement.rank({ ...stripe, offset: index * stripeBytes });
+  return Array.from({ length: 16 }, (_, index) => rankOf(index).join("")).join();
+}
+
 export async function derivedValues(): Promise<Record<string, string>> {
   const ufs = locationDigest({ mountId: 1 as MountId, path: "a", fingerprint: "etag" });
   const blockTokens = new BlockTokens(new Keyring(() => [secret]), 1000, { wallMs: () => 1 });
@@ -59,6 +79,17 @@ export async function derivedValues(): Promise<Record<string, string>> {
     frameHeader: frameHeader(Buffer.from("payload")).toString("hex"),
     workerSubject: workerSubject("weir", 1 as WorkerId),
     inboxRoot: inboxRoot("weir"),
+    threadSubject: threadSubject("weir", 1 as WorkerId, `${inboxRoot("weir")}.connection.stream`),
+    // With other numbers, an older mount would silently watch the wrong inodes.
+    feedTopics: [
+      feed.inodeTopic(blockFile.inode),
+      feed.directoryTopic(blockFile.inode),
+      feed.sessionTopic(7 as SessionId),
+      feed.leaseRecallsTopic,
+    ].join(),
+    // Both ends of a connection assume these, and no message carries them.
+    sizes: JSON.stringify({ unitBytes, pageBytes, stripeBytes, maxMessageBytes, streamWindow }),
+    stripeOwners: stripeOwners(),
     outputHash: createOutputHash().update("output").digest("hex"),
     secretFingerprint: secretFingerprint(secret),
     // Another id would make every revoked certificate valid again.

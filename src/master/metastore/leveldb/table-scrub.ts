@@ -10,6 +10,7 @@ import { open, readdir, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { type Clock, sleepOn } from "../../../lib/clock.ts";
 import type { Logger } from "../../../lib/logger.ts";
+import { FailureLog } from "../../../lib/retry/failure-log.ts";
 import { at, findTableCorruption, liveTables } from "./check.ts";
 import type { VerifiedTables } from "./verified-tables.ts";
 
@@ -36,18 +37,18 @@ export class TableScrub {
   readonly #stopping = new AbortController();
   /** Monotonic time at which this process last verified each table. */
   readonly #readMs = new Map<string, number>();
+  /** An error does not mean that a table is corrupt, so the next pass tries again. */
+  readonly #failures: FailureLog;
   readonly #ended: Promise<void>;
   /** Read buffer, reused across tables to avoid garbage collection pressure. */
   #memory = Buffer.alloc(0);
 
   constructor(options: TableScrubOptions) {
     this.#options = options;
-    this.#ended = this.#run().catch((thrown: unknown) => {
-      if (this.#stopping.signal.aborted) return;
-      // An error during the scrub does not mean that a table is corrupt. The remaining tables are
-      // verified when the master next starts.
-      options.logger.warn({ error: String(thrown) }, "cannot scrub the metastore tables");
+    this.#failures = new FailureLog("the checksum scan of the metastore", options, {
+      hint: "Check the disk of master.dataDir, and the limit on open files",
     });
+    this.#ended = this.#run();
   }
 
   async close(): Promise<void> {
@@ -59,16 +60,30 @@ export class TableScrub {
   async #run(): Promise<void> {
     const { clock, verified } = this.#options;
     const { signal } = this.#stopping;
+    const save = () => this.#attempt("VERIFIED", () => verified.save());
     while (!signal.aborted) {
       let unsaved = 0;
-      for (const name of await this.#due()) {
+      for (const name of (await this.#attempt(".", () => this.#due())) ?? []) {
         if (signal.aborted) break;
-        const bytes = await this.#read(name);
-        if (++unsaved % tablesPerSave === 0) await verified.save();
+        const bytes = await this.#attempt(name, () => this.#read(name));
+        if (bytes === undefined) continue;
+        if (++unsaved % tablesPerSave === 0) await save();
         await sleepOn(clock, Math.ceil(bytes / bytesPerMs), signal);
       }
-      if (unsaved > 0) await verified.save();
+      if (unsaved > 0) await save();
       await sleepOn(clock, idleMs, signal);
+    }
+  }
+
+  /** Runs a step on one file. Logs its failure, and then returns undefined. */
+  async #attempt<T>(file: string, step: () => Promise<T>): Promise<T | undefined> {
+    try {
+      const result = await step();
+      this.#failures.succeeded(file);
+      return result;
+    } catch (thrown) {
+      this.#failures.failed(thrown, { path: join(this.#options.directory, file) }, file);
+      return undefined;
     }
   }
 
@@ -83,9 +98,9 @@ export class TableScrub {
     const due: string[] = [];
     const old: string[] = [];
     for (const name of names) {
-      const stats = await statOf(directory, name);
-      if (stats === undefined) continue;
-      if (!verified.has(name, stats)) due.push(name);
+      // Reading the table reports the error.
+      const stats = await statOf(directory, name).catch(() => undefined);
+      if (stats === undefined || !verified.has(name, stats)) due.push(name);
       else if ((this.#readMs.get(name) ?? Number.NEGATIVE_INFINITY) < before) old.push(name);
     }
     return [...due, ...old];
@@ -94,9 +109,8 @@ export class TableScrub {
   /** Verifies a table and returns its size in bytes. */
   async #read(name: string): Promise<number> {
     const { directory, verified, clock } = this.#options;
-    const stats = await statOf(directory, name);
-    const table = await this.#bytesOf(name).catch(() => undefined);
-    // LevelDB has deleted the table in the meantime.
+    const stats = await statOf(directory, name).catch(ifDeleted);
+    const table = await this.#bytesOf(name).catch(ifDeleted);
     if (stats === undefined || table === undefined) return 0;
     const damaged = await findTableCorruption(table);
     if (damaged === undefined) {
@@ -131,12 +145,17 @@ export class TableScrub {
     const live = await liveTables(directory);
     if (live?.has(Number.parseInt(name, 10)) !== true) return;
     // Read the table again, because LevelDB may still have been writing it during the first read.
-    const table = await this.#bytesOf(name).catch(() => undefined);
+    const table = await this.#bytesOf(name).catch(ifDeleted);
     const damaged = table === undefined ? undefined : await findTableCorruption(table);
     if (damaged !== undefined) onDamage(at(name, offset));
   }
 }
 
 function statOf(directory: string, name: string) {
-  return stat(join(directory, name), { bigint: true }).catch(() => undefined);
+  return stat(join(directory, name), { bigint: true });
+}
+
+/** LevelDB may delete a table at any time. Rethrows any other error. */
+function ifDeleted(thrown: unknown): undefined {
+  if ((thrown as NodeJS.ErrnoException).code !== "ENOENT") throw thrown;
 }

@@ -2,12 +2,13 @@
  * Tests that startup skips verified tables and that background scrubbing finds corruption in them.
  */
 import assert from "node:assert/strict";
-import { readdir, readFile, stat, utimes, writeFile } from "node:fs/promises";
+import { mkdir, readdir, readFile, stat, utimes, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { systemClock } from "../../../../src/lib/clock.ts";
 import { hasCode, type WeirError } from "../../../../src/lib/errors.ts";
 import { silentLogger } from "../../../../src/lib/logger.ts";
 import { openMetastore } from "../../../../src/master/metastore/level-store.ts";
+import { TableScrub } from "../../../../src/master/metastore/leveldb/table-scrub.ts";
 import { VerifiedTables } from "../../../../src/master/metastore/leveldb/verified-tables.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { withTempDir } from "../../../support/temp-dir.ts";
@@ -72,6 +73,34 @@ describe("tables that were verified", () => {
         await assert.rejects(metastore.snapshot(), isDamage);
       } finally {
         await metastore.close();
+      }
+    }));
+
+  it("are scrubbed despite files that cannot be read or written, which cause warnings", () =>
+    withTempDir(async (root) => {
+      const table = await makeTable(root);
+      const directory = join(table, "..");
+      for (const name of ["000000.ldb", "VERIFIED.tmp"]) await mkdir(join(directory, name));
+      const [clock, warnings, damage] = [new ManualClock(), [] as string[], [] as string[]];
+      const scrub = new TableScrub({
+        directory,
+        verified: await VerifiedTables.load(directory, "a boot"),
+        clock,
+        logger: { ...silentLogger, warn: (fields) => warnings.push(JSON.stringify(fields)) },
+        onDamage: (text) => damage.push(text),
+      });
+      const until = (what: string, isDone: () => boolean) =>
+        eventually(what, () => {
+          clock.advance(3_600_000);
+          return isDone();
+        });
+      try {
+        await until("a warning", () => warnings.some((each) => /000000\.ldb.*EISDIR/.test(each)));
+        assert.deepEqual(damage, []);
+        await flip(table, false);
+        await until("the damage to be found", () => damage.length > 0);
+      } finally {
+        await scrub.close();
       }
     }));
 

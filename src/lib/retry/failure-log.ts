@@ -5,9 +5,9 @@ import type { Logger } from "../logger.ts";
 /** Longer than an election or a restart, which make all work fail for a moment. */
 const defaultGraceMs = 10_000;
 const warnEveryMs = 60_000;
-/** An item that has not failed for this long has gone, or has succeeded unnoticed. */
-const forgetAfterMs = 600_000;
 const maxItems = 1000;
+/** An item that has not failed for this long may have gone, so a new one can take its place. */
+const evictAfterMs = 600_000;
 
 interface Series {
   failures: number;
@@ -34,7 +34,7 @@ export class FailureLog {
   /**
    * @param work Names the work in messages, such as "pack compaction".
    * @param hint Tells the operator what to check, in each warning.
-   * @param graceMs Pass 0 for work whose next attempt is more than a few minutes away.
+   * @param graceMs Pass 0 for work whose next attempt is hours away, or that has none.
    */
   constructor(
     work: string,
@@ -72,16 +72,14 @@ export class FailureLog {
   }
 
   #seriesOf(item: unknown, nowMs: number): Series {
-    // The map is in the order of the latest failures.
-    for (const [each, { lastMs }] of this.#series) {
-      if (nowMs < lastMs + forgetAfterMs) break;
-      this.#series.delete(each);
-    }
     const known = this.#series.get(item);
     const series = known ?? { failures: 0, sinceMs: nowMs, lastMs: nowMs, hasWarned: false };
     series.lastMs = nowMs;
     this.#series.delete(item);
-    // Evicting the oldest item instead would hide more items than fit, if they fail in turn.
+    // The map is in the order of the latest failures. Evicting a recent one would hide all items,
+    // if more than fit fail in turn.
+    const [oldest] = this.#series.size < maxItems ? [] : this.#series;
+    if (oldest && nowMs >= oldest[1].lastMs + evictAfterMs) this.#series.delete(oldest[0]);
     if (this.#series.size < maxItems) this.#series.set(item, series);
     return series;
   }

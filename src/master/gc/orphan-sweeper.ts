@@ -4,6 +4,8 @@
  * A block file counts as orphaned only after the log entry that issued its write id was applied.
  */
 import { assert } from "../../lib/assert.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
+import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import { withTimeout } from "../../lib/abort.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
@@ -48,9 +50,13 @@ export class OrphanSweeper {
   #sweepPauseRounds = 0;
   /** Workers with an outstanding request to delete orphaned block files. */
   readonly #dropping = new Set<WorkerId>();
+  readonly #failures: FailureLog;
 
   constructor(options: OrphanSweeperOptions) {
     this.#options = options;
+    this.#failures = new FailureLog("the deletion of orphaned block files", options, {
+      hint: "Check the log and the disks of this worker",
+    });
   }
 
   /**
@@ -86,8 +92,14 @@ export class OrphanSweeper {
       withTimeout(30_000, leaderTerm.signal, (signal) =>
         dispatcher.run(task, { only: worker, urgent: true }, signal),
       )
-        // A failure can be ignored, because the next scan finds these orphans again.
-        .catch(() => undefined)
+        .then((result) => {
+          if (result.kind === "failed") throw failureOf(result, "Cannot delete block files");
+          this.#failures.succeeded(worker);
+        })
+        // The next scan finds these orphans again.
+        .catch((thrown: unknown) => {
+          if (!leaderTerm.signal.aborted) this.#failures.failed(thrown, { worker }, worker);
+        })
         .finally(() => this.#dropping.delete(worker));
     }
   }

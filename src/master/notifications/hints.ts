@@ -146,6 +146,7 @@ export class ChangeHints {
     });
     this.#runningCount--;
     this.checks[result]++;
+    if (result !== "failed") this.#failures.succeeded(`${id}/${path}`);
     if (result === "deferred" || result === "failed") {
       const dueMs = clusterTimeMs() + backoffMs(rechecks[result], attempts);
       if (dueMs - sinceMs > maxAgeMs) queue.mustExpire = true;

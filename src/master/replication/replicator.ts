@@ -181,12 +181,21 @@ export class Replicator {
         }
       });
     };
+    let failed: InodeId | undefined;
+    const tracked = (file: ScannedFile) =>
+      replicate(file).then(
+        () => this.#copyFailures.succeeded(file.node.id),
+        (thrown: unknown) => {
+          failed ??= file.node.id;
+          throw thrown;
+        },
+      );
     try {
-      await pMap(this.#throttled(inodes), replicate, { concurrency: awaitedConcurrency, signal });
+      await pMap(this.#throttled(inodes), tracked, { concurrency: awaitedConcurrency, signal });
       return true;
     } catch (thrown) {
       signal.throwIfAborted();
-      this.#copyFailures.failed(thrown);
+      this.#copyFailures.failed(thrown, { inode: failed }, failed);
       return false;
     }
   }
@@ -341,6 +350,7 @@ export class Replicator {
     if (loaded || !replicaPolicyOf(reader, id).has("pin")) return;
     try {
       await withTimeout(loadTimeoutMs, leaderTerm.signal, (signal) => load(id, signal));
+      this.#loadFailures.succeeded(id);
     } catch (thrown) {
       leaderTerm.signal.throwIfAborted();
       this.#loadFailures.failed(thrown, { directory: id }, id);

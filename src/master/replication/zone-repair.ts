@@ -129,6 +129,7 @@ class ZoneRepair {
       hasDiskTier(reader, target) || diskNeed(reader, inode, [writeId]) !== "required";
     try {
       await copier.addHolderAt(target, inode, part, replaces ? [] : part.holders);
+      this.#failures.succeeded(inode);
     } catch (thrown) {
       leaderTerm.signal.throwIfAborted();
       // The worker is not to blame if the data was written back or deleted meanwhile.

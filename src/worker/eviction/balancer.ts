@@ -157,7 +157,9 @@ export class Balancer {
   /** Awaits a move and returns whether it succeeded. Never rejects. */
   async #awaitMove(blockFile: BlockFile, move: Promise<boolean>): Promise<boolean> {
     try {
-      return await move;
+      const isMoved = await move;
+      if (isMoved) this.#failures.succeeded(blockFile.key);
+      return isMoved;
     } catch (err) {
       this.#failures.failed(err, { blockFile: blockFile.key }, blockFile.key);
       this.#retryLater(blockFile);

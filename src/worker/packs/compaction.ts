@@ -55,9 +55,11 @@ export async function compactPacks(options: CompactionOptions, signal: AbortSign
     const blockFile =
       typeof owner === "number" ? blockStore.index.at(owner) : blockStore.peek(owner);
     if (signal.aborted || blockFile?.record?.pack !== pack) return;
-    await moveOut(blockStore, blockFile).catch((err: unknown) => {
-      failures.failed(err, { blockFile: blockFile.key }, blockFile.key);
-    });
+    const { key } = blockFile;
+    await moveOut(blockStore, blockFile).then(
+      () => failures.succeeded(key),
+      (err: unknown) => failures.failed(err, { blockFile: key }, key),
+    );
   };
   for (const tier of blockStore.tiers) {
     for (const directory of tier.directories) {

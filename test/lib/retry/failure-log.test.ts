@@ -36,14 +36,23 @@ describe("FailureLog, for work on many items", () => {
     assert.equal(warningsOf(4, 5000, round), 1);
   });
 
-  it("does not warn of items that fail once, or once an hour", () => {
+  it("warns of an item whose attempts are an hour apart, among items that have gone", () => {
+    const round = (log: FailureLog, i: number) => {
+      if (i > 0) log.failed("no", {}, "a");
+      else for (let item = 0; item < 3000; item++) log.failed("no", {}, item);
+    };
+    assert.equal(warningsOf(3, 3_600_000, round), 1);
+  });
+
+  it("does not warn of items that fail once, or succeed in between", () => {
     assert.equal(
       warningsOf(100, 1000, (log, i) => log.failed("no", {}, i)),
       0,
     );
-    assert.equal(
-      warningsOf(5, 3_600_000, (log) => log.failed("no", {}, "a")),
-      0,
-    );
+    const round = (log: FailureLog) => {
+      log.failed("no", {}, "a");
+      log.succeeded("a");
+    };
+    assert.equal(warningsOf(5, 3_600_000, round), 0);
   });
 });

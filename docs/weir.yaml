@@ -99,8 +99,6 @@ worker:
   hiddenPaths: []
   # Block size. It cannot be changed after the cluster's first start.
   blockSizeBytes: 64MiB
-  # Controls the order in which cached data is evicted from a tier.
-  eviction: { protectMs: 1h }
   # How long a stopping worker waits for write-back. Remaining dirty data moves to disk.
   shutdownTimeoutMs: 1min
   # A tier directory is out of service while a disk call takes longer than this. An fsync may take

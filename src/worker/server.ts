@@ -22,6 +22,7 @@ import { WorkerList } from "../rpc/worker-list.ts";
 import { openUfs, preloadLibraries } from "../ufs/open.ts";
 import { openNats, type WorkerNats } from "./nats/worker-nats.ts";
 import { watchPacks } from "./packs/compaction.ts";
+import { defaultProtectMs } from "./eviction/eviction-policy.ts";
 import { Balancer } from "./eviction/balancer.ts";
 import { BlockLoader } from "./ufs-load/block-loader.ts";
 import { Peers } from "./ufs-load/peers.ts";
@@ -138,11 +139,10 @@ export async function startWorker(
     maxAtOnce: threadsPerDevice,
   });
   const isRestored = await restoreSaved(tiers, stateDir);
-  const { protectMs } = own.eviction;
   const blockStore = await BlockStore.open({
     tiers,
     blockSizeBytes: own.blockSizeBytes,
-    protectMs,
+    protectMs: defaultProtectMs,
     clock: systemClock,
     logger,
   });

@@ -21,10 +21,10 @@ describe("The effective configuration", () => {
   });
 
   it("marks the settings that differ from their defaults", () => {
-    const settings = settingsOf(configSchema.parse({ worker: { eviction: { protectMs: 5 } } }));
+    const settings = settingsOf(configSchema.parse({ worker: { nats: { port: 5 } } }));
     assert.deepEqual(
       settings.filter(({ isDefault }) => !isDefault),
-      [{ key: "worker.eviction.protectMs", json: "5", isDefault: false }],
+      [{ key: "worker.nats.port", json: "5", isDefault: false }],
     );
   });
 });

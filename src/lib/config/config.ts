@@ -257,13 +257,6 @@ export const configSchema = z
         hiddenPaths: z.array(z.string().startsWith("/")).default([]),
         /** Block size. It cannot be changed after the cluster's first start. */
         blockSizeBytes: bytes.prefault("64MiB"),
-        /** Controls the order in which cached data is evicted from a tier. */
-        eviction: z
-          .strictObject({
-            /** How much longer reused data stays cached than data that was used once. */
-            protectMs: milliseconds.prefault("1h"),
-          })
-          .prefault({}),
         /** @internal Interval between the worker's heartbeats. The masters cap it at 2 s. */
         heartbeatMs: milliseconds.prefault("1s"),
         /** How long a stopping worker waits for write-back. Remaining dirty data moves to disk. */

@@ -19,6 +19,9 @@ export interface Usage {
   readonly isReused: boolean;
 }
 
+/** How much longer reused data stays cached than data that was used once. */
+export const defaultProtectMs = 3_600_000;
+
 /** How to cache a miss: not at all, as used once, or as reused. */
 export type Verdict = "refused" | "once" | "reused";
 

@@ -14,7 +14,8 @@ import { decode, encode, list } from "../../lib/codec/schema.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { policies } from "../../lib/retry/policies.ts";
-import { Retry } from "../../lib/retry/retry.ts";
+import { Retry, withRetries } from "../../lib/retry/retry.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { OutputSink } from "../../lineage/runner.ts";
 import { type LogChunk, logChunk, type LogPage } from "../../rpc/protocol/lineage/job-logs.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
@@ -30,7 +31,7 @@ const cacheBytes = 64 * 1024 * 1024;
 
 export class LogStore {
   readonly #root: () => Promise<UnderFileSystem>;
-  readonly #logger: Logger;
+  readonly #failures: FailureLog;
   readonly #closed = new AbortController();
   readonly #running = new Map<string, JobLog>();
   /** Logs of recent attempts by path, and logs from the UFS by path and fingerprint. */
@@ -41,7 +42,7 @@ export class LogStore {
 
   constructor(root: () => Promise<UnderFileSystem>, logger: Logger) {
     this.#root = root;
-    this.#logger = logger;
+    this.#failures = new FailureLog("the upload of a job's log", { logger }, { graceMs: 0 });
   }
 
   /** Calls `run` with a new log, which is stored at `path` meanwhile and afterwards. */
@@ -63,7 +64,10 @@ export class LogStore {
   /** Returns a page as `pageOf` does. A log that does not exist is empty. */
   async read(path: string, offset: number | undefined, signal: AbortSignal): Promise<LogPage> {
     const own = this.#running.get(path)?.chunks() ?? this.#recent.get(path);
-    return pageOf(own ?? (await this.#load(path, signal)), offset);
+    // The job's worker may replace the file during the download, or the leader may delete it.
+    const retryIf = (error: unknown) => hasCode(error, "Stale", "NotFound");
+    const load = () => this.#load(path, signal);
+    return pageOf(own ?? (await withRetries(policies.costlyRace, { retryIf }, load)), offset);
   }
 
   /** Stops retrying uploads. */
@@ -88,7 +92,7 @@ export class LogStore {
     }
     const { signal } = this.#closed;
     // Give up once newer logs have displaced this one, so that an outage cannot exhaust the memory.
-    const retry = new Retry(policies.restart, { signal });
+    const retry = new Retry(policies.background, { signal });
     while (!(await save()) && this.#recent.has(path) && !signal.aborted) await retry.pause();
   }
 
@@ -96,14 +100,15 @@ export class LogStore {
     const options = { size: bytes.length, attributes, signal: this.#closed.signal };
     try {
       await (await this.#root()).write(path, Readable.from([bytes]), options);
+      this.#failures.succeeded(path);
       return true;
     } catch (error) {
-      this.#logger.warn({ path, error: String(error) }, "cannot store a job's log in the UFS");
+      this.#failures.failed(error, { path }, path);
       return false;
     }
   }
 
-  async #load(path: string, signal: AbortSignal, retries = 2): Promise<readonly LogChunk[]> {
+  async #load(path: string, signal: AbortSignal): Promise<readonly LogChunk[]> {
     const ufs = await this.#root();
     const stat = await ufs.stat(path, "likelyFile");
     if (stat === undefined) return [];
@@ -111,20 +116,9 @@ export class LogStore {
     if (length > maxLogBytes)
       throw new WeirError("Corrupt", `Cannot read "${path}": it is too large`);
     const key = `${path} ${fingerprint}`;
-    try {
-      const chunks =
-        this.#recent.get(key) ??
-        decode(
-          storedLog,
-          await buffer(ufs.read(path, { offset: 0, length, fingerprint, signal })),
-          path,
-        );
-      this.#recent.set(key, chunks);
-      return chunks;
-    } catch (error) {
-      // The job's worker has replaced the file, or the leader has deleted it.
-      if (retries === 0 || !hasCode(error, "Stale", "NotFound")) throw error;
-      return this.#load(path, signal, retries - 1);
-    }
+    const read = () => buffer(ufs.read(path, { offset: 0, length, fingerprint, signal }));
+    const chunks = this.#recent.get(key) ?? decode(storedLog, await read(), path);
+    this.#recent.set(key, chunks);
+    return chunks;
   }
 }

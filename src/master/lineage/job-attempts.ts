@@ -15,7 +15,7 @@ import { knownCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, LineageId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { logPath as logPathOf } from "../../lib/reserved-names.ts";
-import { policies } from "../../lib/retry/policies.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command, CommandOf } from "../../rpc/protocol/commands.ts";
@@ -89,6 +89,9 @@ interface Started {
   readonly epoch: WriteId;
   readonly worker: WorkerId;
 }
+
+/** Each retry is a log entry that lists all outputs, and a client may write one for hours. */
+const busyOutput: RetryPolicy = { firstMs: 100, maxMs: 2000 };
 
 export class JobAttempts {
   readonly #options: JobAttemptsOptions;
@@ -220,7 +223,7 @@ export class JobAttempts {
     const wanted = writeReplicas > 1 ? { wanted: writeReplicas } : {};
     const keeps = await this.#options.keepsPrevious(lineage);
     const attempt = { lineage, epoch, worker, outputs, durationMs, metrics, keeps, ...wanted };
-    for (const retry = new Retry(policies.transient); ; ) {
+    for (const retry = new Retry(busyOutput); ; ) {
       const committed = await this.publish({ kind: "commitAttempt", ...attempt, unrecordedCode });
       if (committed.ok) {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");

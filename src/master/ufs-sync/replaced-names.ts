@@ -7,7 +7,7 @@ import pMap from "p-map";
 import { WeirError } from "../../lib/errors.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { policies } from "../../lib/retry/policies.ts";
+import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { isExpectedVersion, pickVersion } from "../../rpc/inode-rules/object-versions.ts";
@@ -41,6 +41,8 @@ import { isMoving, type SyncContext } from "./context.ts";
 /** A page of a listing is cheaper than looking up this many names. */
 const minNamesPerPage = 8;
 const concurrency = 32;
+/** Each poll makes write-back commit at once, and many callers wait while a UFS is down. */
+const hurrying: RetryPolicy = { ...policies.localPoll, maxMs: 100 };
 
 /** See `masterApi.observeNames`. */
 export interface NamesRequest {
@@ -253,7 +255,7 @@ async function waitWhile(
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {
-  for (const retry = new Retry(policies.localPoll, { clock: sync.clock, signal }); isPending(); ) {
+  for (const retry = new Retry(hurrying, { clock: sync.clock, signal }); isPending(); ) {
     sync.hurry(inode);
     await retry.pause();
     signal.throwIfAborted();

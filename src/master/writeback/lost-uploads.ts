@@ -65,7 +65,8 @@ export async function untilSearched(
   hurry: (op: WritebackOp) => boolean,
 ): Promise<void> {
   const { signal } = leaderTerm;
-  const retry = new Retry(policies.localPoll, { clock, signal, timeoutMs: readerWaitMs });
+  // `hurry` skips the backoff, so each poll can cost a request to the UFS.
+  const retry = new Retry(policies.poll, { clock, signal, timeoutMs: readerWaitMs });
   while (!retry.isLate && !signal.aborted) {
     const file = inodeOf(reader, inode);
     // The reader of a job's output waits for its recomputation instead.

@@ -8,6 +8,6 @@ backoff='Math\.min\(2 \* (this\.#|state\.)?(pause|retry|delay|backoff)Ms|Ms \* 2
 unnamed_pause='\bsleep\([0-9]'
 other_timer='import \{[^}]*setTimeout[^}]*\} from "node:timers/promises"'
 
-# An upload restarts its deadline and passes its count between steps. The tour paces a display.
+# The tour paces a display.
 ! grep -rnE "$counted_loop|$backoff|$unnamed_pause|$other_timer" src --include='*.ts' |
-  grep -vE '^src/(lib/retry/|client/write/block-file-upload\.ts|cli/tour/)'
+  grep -vE '^src/(lib/retry/|cli/tour/)'

@@ -10,12 +10,11 @@
  */
 import { assert } from "../../lib/assert.ts";
 import { type BlockFileWriter, writeChunks } from "../../blocks/types.ts";
-import { sleepOn } from "../../lib/clock.ts";
 import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
-import { backoffMs } from "../../lib/retry/retry.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
 import { extentsOf, type Piece } from "./pending-extents.ts";
 import type { WholeContent } from "./block-file-opener.ts";
@@ -83,9 +82,9 @@ interface Flush {
 /** Each attempt sends all uncommitted data again, so the pause grows longer than usual. */
 const chainFailure: RetryPolicy = { ...policies.transient, maxMs: 1000 };
 
-/** The number of failed attempts at a step, and the time that is left for further ones. */
-interface Retry {
-  readonly attempt: number;
+/** The failed attempts at a step, and its deadline, which some failures move. */
+interface Attempts {
+  readonly retry: Retry;
   readonly endMs: number;
   readonly wait: OutageWait;
 }
@@ -203,7 +202,7 @@ export class BlockFileUpload {
     const { clock, operationTimeoutMs } = this.#targets;
     let endMs = clock.monotonicMs() + operationTimeoutMs;
     const wait = new OutageWait(this.#targets.outages);
-    for (let attempt = 0; ; attempt++) {
+    for (const retry = new Retry(chainFailure, { clock }); ; ) {
       await this.#send(to, flush);
       const extents = await this.#extentsOf(pieces);
       try {
@@ -223,8 +222,8 @@ export class BlockFileUpload {
         return result;
       } catch (error) {
         if (!hasCode(error, "Stale")) throw error;
-        if (attempt === 0) endMs = this.#withTimeForAnother(endMs);
-        await this.#replace(error, { attempt, endMs, wait });
+        if (retry.failures === 0) endMs = this.#withTimeForAnother(endMs);
+        await this.#replace(error, { retry, endMs, wait });
       }
     }
   }
@@ -235,7 +234,7 @@ export class BlockFileUpload {
     let wait = new OutageWait(this.#targets.outages);
     let lastError: unknown;
     let spaceWait: SpaceWait | undefined;
-    for (let attempt = 0; ; attempt++) {
+    for (const retry = new Retry(chainFailure, { clock }); ; ) {
       try {
         while (this.#sent < to) {
           const { chunks, end } = this.#unsent(to, { sealing: flush !== undefined });
@@ -247,7 +246,7 @@ export class BlockFileUpload {
             first.length <= wholeBytes;
           const whole = isWhole ? { content: first, sync: flush.sync } : undefined;
           const { writer, base } = (this.#blockFile ??= await this.#open(
-            { attempt, endMs, wait },
+            { retry, endMs, wait },
             whole,
           ));
           if (this.#prefersDisk()) writer.preferDisk?.();
@@ -256,7 +255,7 @@ export class BlockFileUpload {
           this.#sent = end;
         }
         if (flush === undefined) return;
-        await this.#flushed(flush, { attempt, endMs, wait }, spaceWait);
+        await this.#flushed(flush, { retry, endMs, wait }, spaceWait);
         this.#resends = 0;
         return;
       } catch (error) {
@@ -266,16 +265,19 @@ export class BlockFileUpload {
           endMs = clock.monotonicMs() + operationTimeoutMs;
           wait = new OutageWait(this.#targets.outages);
           lastError = error;
+          // `spaceWait` has paused. The count makes the next chain start at another worker.
+          retry.count();
           continue;
         }
+        const isFirst = retry.failures === 0;
         // The data could have been committed, so the retry must not fail for lack of time.
-        if (attempt === 0 && error instanceof TooFewReplicas && !this.#isStrict())
+        if (isFirst && error instanceof TooFewReplicas && !this.#isStrict())
           endMs = clock.monotonicMs() + operationTimeoutMs;
-        if (attempt === 0) endMs = this.#withTimeForAnother(endMs);
+        if (isFirst) endMs = this.#withTimeForAnother(endMs);
         // If the deadline cut the last attempt short, the previous error is more informative.
         const isCutShort = hasCode(error, "DeadlineExceeded") && clock.monotonicMs() >= endMs;
-        if (attempt === 0 || !isCutShort) lastError = error;
-        await this.#replace(lastError, { attempt, endMs, wait });
+        if (isFirst || !isCutShort) lastError = error;
+        await this.#replace(lastError, { retry, endMs, wait });
       }
     }
   }
@@ -301,7 +303,7 @@ export class BlockFileUpload {
    * Flushes the data on all workers of the chain and checks that there are enough replicas.
    * @throws WeirError `Unavailable` or `NoSpace` if the caller should retry to get more replicas
    */
-  async #flushed(flush: Flush, { attempt, endMs }: Retry, spaceWait?: SpaceWait): Promise<void> {
+  async #flushed(flush: Flush, { retry, endMs }: Attempts, spaceWait?: SpaceWait): Promise<void> {
     if (this.#blockFile === undefined) return;
     const { writer, chain } = this.#blockFile;
     await writer.flush(flush);
@@ -316,7 +318,7 @@ export class BlockFileUpload {
       targets.logger.warn({ inode: this.#inode, dropped }, "committing with fewer replicas");
     };
     // If retries approach the deadline, accept fewer replicas rather than fail the write.
-    if (!isStrict && attempt > 0 && clock.monotonicMs() > endMs - operationTimeoutMs / 2) {
+    if (!isStrict && retry.failures > 0 && clock.monotonicMs() > endMs - operationTimeoutMs / 2) {
       if (this.#resends > 0) targets.avoid(dropped);
       warnOfLoss();
       return;
@@ -336,13 +338,14 @@ export class BlockFileUpload {
     if (isHealthy && !isFull && !(await targets.hasOthers(chain))) this.#resends++;
     else {
       targets.avoid(dropped);
+      const timeoutMs = endMs - clock.monotonicMs();
+      const polls = new Retry(policies.reconnect, { clock, timeoutMs });
       while (!(await targets.hasOthers(chain))) {
         if (!isStrict) {
           warnOfLoss();
           return;
         }
-        if (clock.monotonicMs() >= endMs) break;
-        await sleepOn(clock, policies.reconnect.firstMs);
+        if (!(await polls.again())) break;
       }
     }
     const reason = `only ${writer.workers.length} of ${required} required replicas were written`;
@@ -482,10 +485,11 @@ export class BlockFileUpload {
     void this.#blockFile?.writer.abort().catch(() => undefined);
   }
 
-  async #open({ attempt, endMs, wait }: Retry, whole?: WholeContent): Promise<BlockFile> {
+  async #open({ retry, endMs, wait }: Attempts, whole?: WholeContent): Promise<BlockFile> {
     if (this.#isSealed) await this.#lease.renew();
     this.#isSealed = false;
     const writeReplicas = this.#writeReplicas();
+    const attempt = retry.failures;
     const chain = await this.#targets.chain({ inode: this.#inode, writeReplicas, attempt });
     this.#isWriteIdSpent = whole !== undefined;
     const extendedMs = Math.max(endMs, this.#targets.clock.monotonicMs() + wait.leftMs);
@@ -537,7 +541,7 @@ export class BlockFileUpload {
   }
 
   /** Prepares to resend uncommitted data to another chain, under a new write id. */
-  async #replace(error: unknown, { attempt, endMs, wait }: Retry): Promise<void> {
+  async #replace(error: unknown, { retry, endMs, wait }: Attempts): Promise<void> {
     const { clock, logger } = this.#targets;
     const failure = toWeirError(error, `Cannot write inode ${this.#inode}`);
     if (!isRetryable(failure)) throw failure;
@@ -554,7 +558,7 @@ export class BlockFileUpload {
       { inode: this.#inode, error: failure.message },
       "replication chain failed; retrying with another one",
     );
-    await sleepOn(clock, backoffMs(chainFailure, attempt));
+    await retry.pause();
     // If the block file was never opened, no data exists under its write id, so the retry can reuse
     // the id. A rejected block token is the exception: a new write id comes with a new token.
     if (old === undefined && !this.#isWriteIdSpent && failure.code !== "Unauthenticated") return;

@@ -64,6 +64,11 @@ export class Retry {
     return this.#failures + 1 >= (this.#policy.attempts ?? Infinity) || this.isLate;
   }
 
+  /** Counts a failure after which the caller has waited in another way. */
+  count(): void {
+    this.#failures++;
+  }
+
   /** Counts a failure, and returns the pause before the next attempt. Ignores the limits. */
   nextPauseMs(): number {
     return backoffMs(this.#policy, this.#failures++);

@@ -11,7 +11,7 @@
  *    lookups are repeated here, because a program waits for them. Write-back repeats changes.
  */
 import { joinSignals, linkAbort, raced } from "../../lib/abort.ts";
-import { type Clock, sleepOn } from "../../lib/clock.ts";
+import type { Clock } from "../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { cancellation, refuseIfAborted } from "../errors.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
@@ -48,6 +48,8 @@ import type {
 } from "../types.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import { durationText } from "../../lib/units.ts";
+import type { RetryPolicy } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 export interface GuardLimits {
   /** Timeout for a short call, such as a stat, a mkdir or one page of a listing. */
@@ -70,8 +72,8 @@ export const defaultLimits: Omit<GuardLimits, "inFlight"> = {
 const slowCancelMs = 5000;
 /** A throttled read or lookup is not repeated once it has taken this long. */
 const throttledLimitMs = 40_000;
-/** Delay before it is repeated. Its requests have already backed off (retries.ts). */
-const throttledPauseMs = 1000;
+/** The pause does not grow, because its requests have already backed off (retries.ts). */
+const throttled: RetryPolicy = { firstMs: 1000, maxMs: 1000 };
 /** Throttling lowers the concurrency limit to no less than this share. */
 const minConcurrencyShare = 1 / 8;
 
@@ -615,7 +617,7 @@ export class GuardedUfs implements UnderFileSystem {
     step: () => { promise: Promise<T>; settled: Promise<unknown> },
   ): Promise<T> {
     const { inFlight } = this.#limits;
-    const untilMs = this.#clock.monotonicMs() + throttledLimitMs;
+    const retry = new Retry(throttled, { clock: this.#clock, signal, timeoutMs: throttledLimitMs });
     for (;;) {
       let hasStarted = false;
       try {
@@ -634,9 +636,9 @@ export class GuardedUfs implements UnderFileSystem {
         this.#maxInFlight = Math.ceil(
           Math.max(this.#maxInFlight / 2, inFlight * minConcurrencyShare),
         );
-        if (this.#clock.monotonicMs() >= untilMs) throw thrown;
+        if (retry.isLate) throw thrown;
       }
-      await sleepOn(this.#clock, throttledPauseMs, signal);
+      await retry.pause();
       refuseIfAborted(signal, operation);
     }
   }

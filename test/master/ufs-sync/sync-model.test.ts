@@ -357,7 +357,7 @@ describe("a UFS changed both externally and through Weir", function () {
           );
           world.isQuiet = false;
           for (const each of steps) await world.take(each);
-          await world.settle();
+          await world.fixture.clock.until(world.settle());
         } finally {
           world.fixture.end();
         }

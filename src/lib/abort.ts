@@ -3,7 +3,7 @@
  * that: Node 20 records each derived signal in its sources forever, and fails after 2^24 of them.
  */
 import { setMaxListeners } from "node:events";
-import { durationText } from "./units.ts";
+import { systemClock, timeoutError } from "./clock.ts";
 
 /** Makes `controller` abort when `signal` does, until the returned function is called. */
 export function linkAbort(
@@ -36,16 +36,15 @@ export async function withTimeout<T>(
   delayMs: number,
   signal: AbortSignal | undefined,
   run: (signal: AbortSignal) => Promise<T>,
+  clock = systemClock,
 ): Promise<T> {
   const controller = new AbortController();
   const unlink = linkAbort(signal, controller);
-  const end = () =>
-    controller.abort(new DOMException(`timed out after ${durationText(delayMs)}`, "TimeoutError"));
-  const timer = setTimeout(end, delayMs).unref();
+  const cancel = clock.after(delayMs, () => controller.abort(timeoutError(delayMs)));
   try {
     return await run(controller.signal);
   } finally {
-    clearTimeout(timer);
+    cancel();
     unlink();
   }
 }

@@ -43,10 +43,13 @@ export async function sleep(
  */
 export function timeoutSignal(delayMs: number): AbortSignal {
   const controller = new AbortController();
-  const end = () =>
-    controller.abort(new DOMException(`timed out after ${durationText(delayMs)}`, "TimeoutError"));
-  setTimeout(end, delayMs).unref();
+  setTimeout(() => controller.abort(timeoutError(delayMs)), delayMs).unref();
   return controller.signal;
+}
+
+/** Returns the reason with which a signal aborts after `delayMs`. */
+export function timeoutError(delayMs: number): DOMException {
+  return new DOMException(`timed out after ${durationText(delayMs)}`, "TimeoutError");
 }
 
 /** Like `clock.after`, but starts over each time that `isExcused` returns true at the deadline. */

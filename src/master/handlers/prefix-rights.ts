@@ -3,7 +3,7 @@
  * Those without a marker inherit their rights when they are loaded (state/access/prefix-rights.ts),
  * so they are loaded first, and get a marker if they would be more open after a remount.
  */
-import { timeoutSignal } from "../../lib/clock.ts";
+import { withTimeout } from "../../lib/abort.ts";
 import type { Request } from "../../rpc/protocol/commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { namesBelow } from "../reads/listings.ts";
@@ -55,8 +55,9 @@ export async function preservePrefixRights(
     if (change.mayOpen) await preserveBelow(parts, change.after, signal);
     else {
       // Revoking access must not depend on the bucket.
-      const limited = AbortSignal.any([signal, timeoutSignal(parts.config.master.syncWaitMs)]);
-      await preserveBelow(parts, change.after, limited).catch(() => undefined);
+      const preserve = (limit: AbortSignal) => preserveBelow(parts, change.after, limit);
+      const { syncWaitMs } = parts.config.master;
+      await withTimeout(syncWaitMs, signal, preserve, parts.clock).catch(() => undefined);
     }
   }
 }

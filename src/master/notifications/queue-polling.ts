@@ -46,13 +46,13 @@ export class QueuePolling {
     }
     const isSteady = this.problems.length === 0 && isDeepStrictEqual(queues, this.#polled);
     const durationMs = isSteady ? longPollMs : shortPollMs;
-    const [result] = await withTimeout(taskTimeoutMs, leaderTerm.signal, (signal) =>
+    const poll = (signal: AbortSignal) =>
       Promise.all([
         run({ kind: "pollQueues", queues, durationMs }, { urgent: true }, signal),
         // The task ends at once if all queues fail.
         sleepOn(clock, shortPollMs, signal),
-      ]),
-    );
+      ]);
+    const [result] = await withTimeout(taskTimeoutMs, leaderTerm.signal, poll, clock);
     if (result.kind !== "polled") throw failureOf(result, operation);
     this.#polled = queues;
     this.problems = result.failures.map(({ mountId, uri, reason }) =>

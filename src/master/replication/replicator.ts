@@ -346,10 +346,10 @@ export class Replicator {
 
   /** Loads a pinned directory, because pinned files are cached even before their first access. */
   async #loadPinned({ id, loaded }: Inode): Promise<void> {
-    const { reader, load, leaderTerm } = this.#options;
+    const { reader, load, leaderTerm, clock } = this.#options;
     if (loaded || !replicaPolicyOf(reader, id).has("pin")) return;
     try {
-      await withTimeout(loadTimeoutMs, leaderTerm.signal, (signal) => load(id, signal));
+      await withTimeout(loadTimeoutMs, leaderTerm.signal, (signal) => load(id, signal), clock);
       this.#loadFailures.succeeded(id);
     } catch (thrown) {
       leaderTerm.signal.throwIfAborted();

@@ -7,9 +7,9 @@
  * locks do not: a client can lose a lock safely only with its whole session, so anyone who may read
  * one locked file could destroy its writes to all others.
  */
-import { timeoutSignal } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { SessionId } from "../../lib/ids.ts";
+import { withTimeout } from "../../lib/abort.ts";
 import { publicApi } from "../../rpc/protocol/master/logins.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import { hashOf } from "../auth/token-keys.ts";
@@ -53,7 +53,8 @@ async function renew(parts: MasterParts, id: SessionId, session: Session, { toke
   const isRevoked =
     isHeldAfterRevocation(session) || (isUnexpired && !tokens.some((each) => each.id === token.id));
   const command = { kind: "touchSessions", sessions: [id], isHold: true, isRevoked } as const;
-  await execute(parts.proposer, command, operationOn(id), timeoutSignal(session.timeoutMs));
+  const hold = (signal: AbortSignal) => execute(parts.proposer, command, operationOn(id), signal);
+  await withTimeout(session.timeoutMs, undefined, hold, parts.clock);
 }
 
 function operationOn(id: SessionId): string {

@@ -62,7 +62,7 @@ export class Workers {
     const mayBeBack = (worker: WorkerInfo) => isSilent(worker) && worker.isSuspect !== true;
     if ((await this.live()).some(mayBeBack)) this.refresh().catch(() => undefined);
     if (this.#fetching !== undefined) {
-      await waitAtMost(freshWaitMs, this.#fetching).catch(() => undefined);
+      await waitAtMost(freshWaitMs, this.#fetching, this.#clock).catch(() => undefined);
     }
     return this.liveNow();
   }

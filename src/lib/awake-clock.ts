@@ -32,8 +32,8 @@ export class AwakeClock implements Clock {
     return this.#clock.wallMs();
   }
 
-  after(delayMs: number, callback: () => void): () => void {
-    return this.#clock.after(delayMs, callback);
+  after(delayMs: number, callback: () => void, unref?: "unref"): () => void {
+    return this.#clock.after(delayMs, callback, unref);
   }
 
   close(): void {

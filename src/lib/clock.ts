@@ -6,8 +6,11 @@ export interface Clock {
   monotonicMs(): number;
   /** Returns wall-clock time in milliseconds since 1970. */
   wallMs(): number;
-  /** Calls `callback` once after `delayMs`; the returned function cancels it. */
-  after(delayMs: number, callback: () => void): () => void;
+  /**
+   * Calls `callback` once after `delayMs`; the returned function cancels it. With `unref`, the timer
+   * does not keep the process alive.
+   */
+  after(delayMs: number, callback: () => void, unref?: "unref"): () => void;
 }
 
 export interface Random {
@@ -18,8 +21,9 @@ export interface Random {
 export const systemClock: Clock = {
   monotonicMs: () => performance.now(),
   wallMs: () => Date.now(),
-  after: (delayMs, callback) => {
+  after: (delayMs, callback, unref) => {
     const timer = setTimeout(callback, delayMs);
+    if (unref !== undefined) timer.unref();
     return () => clearTimeout(timer);
   },
 };
@@ -41,9 +45,9 @@ export async function sleep(
  * instead of `AbortSignal.timeout`, which Node 20 garbage-collects before it fires if only
  * `AbortSignal.any` references it.
  */
-export function timeoutSignal(delayMs: number): AbortSignal {
+export function timeoutSignal(delayMs: number, clock = systemClock): AbortSignal {
   const controller = new AbortController();
-  setTimeout(() => controller.abort(timeoutError(delayMs)), delayMs).unref();
+  clock.after(delayMs, () => controller.abort(timeoutError(delayMs)), "unref");
   return controller.signal;
 }
 

@@ -144,7 +144,7 @@ export class CommitQueue {
     try {
       while (this.#changes.includes(last)) {
         const [oldest] = this.#changes;
-        await waitAtMost(this.#options.operationTimeoutMs, last.ended);
+        await waitAtMost(this.#options.operationTimeoutMs, last.ended, this.#options.clock);
         if (this.#changes[0] !== oldest) continue;
         if (!(await wait.isUfsWaitOver())) continue;
         const text =

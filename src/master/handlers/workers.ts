@@ -104,6 +104,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
       (await waitAtMost(
         readAheadMs,
         reading.then(() => true),
+        parts.clock,
       ));
     // Only the active leader knows for certain which workers are registered.
     const { state, isSuspect = false } = workerOf(metastore, beat.worker) ?? {};

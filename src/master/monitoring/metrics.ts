@@ -77,7 +77,9 @@ async function whyNotReady(parts: MasterParts): Promise<string | undefined> {
       ? "waiting for the other masters to form the cluster"
       : "no leader: a majority of the masters does not respond";
   }
-  return readBarrier(parts, "linearizable", { signal: timeoutSignal(readinessTimeoutMs) }).then(
+  return readBarrier(parts, "linearizable", {
+    signal: timeoutSignal(readinessTimeoutMs, parts.clock),
+  }).then(
     () => undefined,
     () => "cannot confirm with a majority that this master is up to date",
   );

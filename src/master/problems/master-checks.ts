@@ -74,7 +74,7 @@ export class MasterChecks {
       this.#measured = problems;
       this.#measuring = undefined;
     });
-    await waitAtMost(statfsTimeoutMs, this.#measuring);
+    await waitAtMost(statfsTimeoutMs, this.#measuring, this.#options.clock);
     return this.#measured;
   }
 

@@ -82,7 +82,11 @@ export class UfsChecks {
         (test) => (test.running ??= this.#run(target, test, thorough)),
       ),
     );
-    await waitAtMost(thorough ? ufsTestTimeoutMs : waitMs, Promise.all(running));
+    await waitAtMost(
+      thorough ? ufsTestTimeoutMs : waitMs,
+      Promise.all(running),
+      this.#options.clock,
+    );
   }
 
   #testsOf(target: MountTarget, workers: readonly WorkerId[]): MountTests {

@@ -240,7 +240,7 @@ export class BlockFileCopier {
   async #hasRoomUnderLimit(): Promise<boolean> {
     while (this.#limitedCount >= maxConcurrent) {
       if (this.#options.rateLimits!.isThrottled("any")) return this.#limitedCount < maxThrottled;
-      await waitAtMost(throttleCheckMs, Promise.race(this.#all()));
+      await waitAtMost(throttleCheckMs, Promise.race(this.#all()), this.#options.clock);
     }
     return true;
   }

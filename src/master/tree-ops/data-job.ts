@@ -31,14 +31,14 @@ import {
 } from "../reads/listings.ts";
 import { pathBetween } from "../reads/tree-walk.ts";
 import { execute } from "../runtime/leader-loop.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { pollUntil, Retry } from "../../lib/retry/retry.ts";
 
 const maxAhead = 2000;
 const namesPerPage = 500;
 const directoriesAtOnce = 64;
 /** Interval between progress commits while files are in flight. */
 const commitIntervalMs = 100;
-const failurePauseMs = 1000;
-const reportPollMs = 100;
 
 export interface DataJobOptions extends FileActionsOptions {
   /** Loads a directory's entries from the UFS. */
@@ -131,6 +131,7 @@ class Run {
   readonly #persists: boolean;
   readonly #actions: FileActions;
   readonly #signal: AbortSignal;
+  readonly #retry: Retry;
   readonly #options: DataJobOptions;
   readonly #open = new Map<InodeId, OpenDirectory>();
   #waiting: { readonly open: OpenDirectory; readonly entry: ScannedEntry }[] = [];
@@ -161,23 +162,24 @@ class Run {
     );
     this.#signal = signal;
     this.#options = options;
+    this.#retry = new Retry(policies.slow, { clock: options.clock, signal });
     signal.addEventListener("abort", () => this.#wake(), { once: true });
   }
 
   async runToCompletion(): Promise<void> {
-    const { isInformed } = this.#options;
+    const { isInformed, clock } = this.#options;
     while (!this.#signal.aborted) {
       try {
         // Wait for all workers' block reports. Until then, existing replicas would seem to be
         // missing.
-        while (!isInformed()) await sleep(reportPollMs, this.#signal);
+        await pollUntil(policies.poll, { clock, signal: this.#signal }, isInformed);
         if (!(await this.#read())) return;
         await this.#waitForProgress();
         await this.#commitProgress();
       } catch (thrown) {
         if (this.#signal.aborted) return;
         this.#options.onStepFailure?.(this.#id, thrown);
-        await sleep(failurePauseMs, this.#signal).catch(() => undefined);
+        await this.#retry.pause();
       }
     }
   }
@@ -261,7 +263,7 @@ class Run {
     } catch (thrown) {
       // A transient error, such as a failed proposal. Restart from the committed position.
       if (!this.#signal.aborted) this.#options.onStepFailure?.(this.#id, thrown);
-      await sleep(failurePauseMs, this.#signal).catch(() => undefined);
+      await this.#retry.pause();
       this.#open.delete(directory);
     } finally {
       open.isReading = false;

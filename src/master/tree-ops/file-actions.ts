@@ -19,6 +19,8 @@ import {
 import { RateLimiter } from "../runtime/rate-limit.ts";
 import { surplusReplicas, replicaPolicyOf } from "../replication/target-replicas.ts";
 import { execute, type Propose } from "../runtime/leader-loop.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 /**
  * Files that a job loads concurrently per worker. This leaves half of a worker's capacity for other
@@ -30,7 +32,6 @@ const smallBytes = 1024 * 1024;
 const maxPersists = 256;
 /** Maximum files being freed at once. Their replicas are dropped with one task per worker. */
 const maxDrops = 500;
-const pollIntervalMs = 100;
 
 export interface FileActionsOptions extends FileReplicasOptions {
   readonly reader: StateReader;
@@ -210,6 +211,7 @@ export class FileActions {
     await this.#rateLimited(size);
     const operation = `Cannot persist inode ${id}`;
     await execute(this.#options, { kind: "persist", inode: id }, operation, this.#signal);
+    const retry = new Retry(policies.poll, { clock: this.#options.clock, signal: this.#signal });
     for (;;) {
       const now = inodeOf(reader, id);
       if (now === undefined || now.nlink === 0) return 0;
@@ -226,7 +228,8 @@ export class FileActions {
           `${operation}: the UFS rejects it, see \`weir writeback ls\``,
         );
       }
-      await sleep(pollIntervalMs, this.#signal);
+      await retry.pause();
+      this.#signal.throwIfAborted();
     }
   }
 

@@ -21,11 +21,12 @@ import { type BacklogOptions, untilUfsCatchesUp } from "../writeback/backlog.ts"
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 /** Maximum directory entries deleted by one log entry. */
 const namesPerStep = 64;
 const namesPerPage = 1000;
-const failurePauseMs = 1000;
 
 export interface TreeRemovalOptions extends LeaderContext, Omit<BacklogOptions, "reader"> {
   /**
@@ -55,7 +56,7 @@ export async function removeTree(
     } catch (thrown) {
       if (signal.aborted) return;
       options.onStepFailure?.(id, thrown);
-      await sleepOn(options.clock, failurePauseMs, signal);
+      await new Retry(policies.slow, { clock: options.clock, signal }).pause();
     }
   }
 }

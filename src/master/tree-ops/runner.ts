@@ -32,13 +32,15 @@ import { removeTree, type TreeRemovalOptions } from "./removal.ts";
 import { type NameBelow, namesBelow, openTreeDirectories, treeOpsPage } from "../reads/listings.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
 import { pathBetween } from "../reads/tree-walk.ts";
+import { policies } from "../../lib/retry/policies.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 /** Directory entries per proposal. Kept small, because applying them blocks the event loop. */
 const namesPerTurn = 100;
 const directoriesPerTurn = 64;
 /** How long an operation is suspended when write-back has a backlog. */
 const queuePauseMs = 500;
-const failurePauseMs = 1000;
+const maxRestMs = 1000;
 /** Under a rate limit, one step covers as many files as may be transferred in this time. */
 const rateLimitTurnMs = 1000;
 const maxSuspendMs = 3_600_000;
@@ -133,6 +135,7 @@ export class TreeOps {
   /** Advances the active operations in round-robin order until all are done or suspended. */
   async #run(): Promise<void> {
     const { clock, leaderTerm } = this.#options;
+    const retry = new Retry(policies.slow, { clock, signal: leaderTerm.signal });
     while (this.#open.size > 0 && !leaderTerm.signal.aborted) {
       for (const id of [...this.#open]) {
         if (this.#suspendIfThrottled(id)) continue;
@@ -143,15 +146,16 @@ export class TreeOps {
         } catch (thrown) {
           if (leaderTerm.signal.aborted) return;
           this.#options.onStepFailure?.(id, thrown);
-          await this.#rest(failurePauseMs);
+          await retry.pause();
         }
       }
     }
   }
 
+  /** Leaves real time for client requests, so it does not use the injected clock. */
   async #rest(ms: number): Promise<void> {
     const { signal } = this.#options.leaderTerm;
-    await sleep(Math.min(Math.max(ms, 1), failurePauseMs), signal).catch(() => undefined);
+    await sleep(Math.min(Math.max(ms, 1), maxRestMs), signal).catch(() => undefined);
   }
 
   /** Proposes an operation's next steps. Returns false once all its directories are finished. */

@@ -94,7 +94,7 @@ export class FreshnessCopy {
   async #request(queries: readonly Query[]): Promise<void> {
     const { clock, leader, waitApplied } = this.#options;
     const requestedAtMs = clock.monotonicMs();
-    const signal = timeoutSignal(deadlineMs);
+    const signal = timeoutSignal(deadlineMs, this.#options.clock);
     const response = await leader().call(masterApi.freshness, { queries }, { deadlineMs });
     const { term, clusterTimeMs, appliedIndex, times } = response;
     await waitApplied(appliedIndex, signal);

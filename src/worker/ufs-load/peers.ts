@@ -78,7 +78,7 @@ export class Peers {
     if (ageMs > freshMs) {
       this.#refreshedMs = clock.monotonicMs();
       const fetched = list.refresh({ deadlineMs: listDeadlineMs }).catch(() => undefined);
-      if (ageMs > staleMs) this.#waiting = waitAtMost(listWaitMs, fetched);
+      if (ageMs > staleMs) this.#waiting = waitAtMost(listWaitMs, fetched, this.#options.clock);
     }
     await this.#waiting;
   }

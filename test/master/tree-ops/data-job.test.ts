@@ -149,7 +149,9 @@ describe("data jobs", () => {
   };
   const stateOf = (id: TreeOpId) => treeOpOf(fixture.machine.state, id)!;
   const end = (id: TreeOpId) =>
-    eventually("the end", () => (stateOf(id).state === "done" ? stateOf(id) : undefined));
+    fixture.clock.until(
+      eventually("the end", () => (stateOf(id).state === "done" ? stateOf(id) : undefined)),
+    );
   const holdersOf = (path: string) => fixture.cached.workersOf(fixture.machine.at(path).id);
   const objectAt = (path: string) => storedObjectOf(fixture.machine.at(path))!;
   const ownerOf = (path: string, offset = 0) =>

@@ -68,7 +68,7 @@ export class Logins {
         logger.warn({ tokenId, error: String(error) }, "token not renewed"),
       )
       .finally(() => setTimeout(() => this.#renewals.delete(token), pauseMs).unref());
-    const wait = waitAtMost(renewalWaitMs, renewal);
+    const wait = waitAtMost(renewalWaitMs, renewal, this.#parts.clock);
     this.#renewals.set(token, wait);
     return wait;
   }
@@ -200,11 +200,13 @@ export class Logins {
   }
 
   async #catchUp(): Promise<void> {
-    await readBarrier(this.#parts, "linearizable", { signal: timeoutSignal(timeoutMs) });
+    await readBarrier(this.#parts, "linearizable", {
+      signal: timeoutSignal(timeoutMs, this.#parts.clock),
+    });
   }
 
   async #execute(command: Command): Promise<void> {
-    const signal = timeoutSignal(timeoutMs);
+    const signal = timeoutSignal(timeoutMs, this.#parts.clock);
     await execute(this.#parts.proposer, command, "Cannot store the login", signal);
   }
 }

@@ -112,7 +112,7 @@ export class OpenLineageEmitter {
       body: body.toString(),
       // A redirect would send the events to a host that nobody has configured.
       redirect: "manual",
-      signal: timeoutSignal(requestTimeoutMs),
+      signal: timeoutSignal(requestTimeoutMs, this.#options.clock),
     });
     await response.body?.cancel();
     return response.status;

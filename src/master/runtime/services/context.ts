@@ -87,7 +87,7 @@ export function serviceContext(options: LeaderServicesOptions) {
     silentMs: (worker) => registry.silentMs(worker),
   });
   const drop = (replicas: readonly CachedReplica[], signal: AbortSignal) => {
-    const timeout = timeoutSignal(dropTimeoutMs);
+    const timeout = timeoutSignal(dropTimeoutMs, clock);
     const limited = joinSignals(signal, timeout);
     // Unlink only at the timeout, because the other workers' tasks go on after one has failed.
     timeout.addEventListener("abort", limited.unlink);

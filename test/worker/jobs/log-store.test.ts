@@ -7,7 +7,7 @@ describe("Job logs during an outage of the UFS", () => {
   it("cause one warning together, and stay readable", async () => {
     let warnings = 0;
     const down = () => Promise.reject(new WeirError("Unavailable", "Cannot write: it is down"));
-    const store = new LogStore(down, { ...silentLogger, warn: () => void warnings++ });
+    const store = new LogStore(down, { ...silentLogger, warn: () => (warnings += 1) });
     // A closed store makes one attempt for each log.
     store.close();
     for (const path of ["a", "b", "c"]) {

@@ -6,6 +6,7 @@ import * as z from "zod";
 import * as clusters from "../../../src/api/schemas/cluster.ts";
 import { dataJob } from "../../../src/api/schemas/data-jobs.ts";
 import { fileInfo, fileLocations } from "../../../src/api/schemas/files.ts";
+import { lineageRun } from "../../../src/api/schemas/history.ts";
 import * as lineage from "../../../src/api/schemas/lineage.ts";
 import { mount, unmounted } from "../../../src/api/schemas/mounts.ts";
 import { dataPolicy, pathPolicy, policyList } from "../../../src/api/schemas/policies.ts";
@@ -113,7 +114,10 @@ describe("The output of --json", function () {
     await printed(lineageStatus.shape.jobs, "repro --dry-run");
     await printed(reproResult.shape.steps, "repro");
     await printed(withAttempts, `run ${job("/other")}`);
-    const inFull = withAttempts.extend({ environment: z.record(z.string(), z.string()) });
+    const inFull = withAttempts.extend({
+      environment: z.record(z.string(), z.string()),
+      run: lineageRun,
+    });
     const { attempts, environment } = await printed(inFull, `lineage show ${id}`);
     assert.deepEqual([attempts.length, environment["A"]], [1, "b"]);
     await printed(lineage.lineageJob.array(), "lineage ls");

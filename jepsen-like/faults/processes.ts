@@ -114,7 +114,16 @@ export async function startAgain(ended: ControlledProcess): Promise<void> {
 
 /** Returns true when the process is ready, or false if it exits. @throws Error on timeout */
 export async function comesUp(started: ControlledProcess): Promise<boolean> {
-  const hasDecided = async () => !started.running || /^READY /m.test(await started.log());
+  const hasDecided = async () => {
+    const { running } = started;
+    const log = await started.log();
+    if (running) return /^READY /m.test(log);
+    // `skip-clock` can put a machine's clock before its certificate's validity. The process rightly
+    // refuses to start then, and a service manager would keep trying.
+    if (!/it is not valid before .*clock\s*$/.test(log)) return true;
+    started.start();
+    return false;
+  };
   await eventually(`${started.name} to be ready`, hasDecided, longestStartMs);
   return started.running;
 }

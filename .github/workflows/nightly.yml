@@ -74,7 +74,8 @@ jobs:
           helm=$(sed -n 's/^ARG HELM_VERSION=//p' Dockerfile)
           echo "$(sh scripts/conda.sh helm "kubernetes-helm=$helm")/bin" >>"$GITHUB_PATH"
           kind create cluster
-          docker build -t weir:test -t weir:next .
+          docker build -t weir:test .
+          docker build -t weir:next test/ecosystem/kubernetes/next-image
           kind load docker-image weir:test weir:next
           {
             echo "WEIR_TEST_KUBECONFIG=$HOME/.kube/config"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds WEIR_TEST_IMAGE and WEIR_TEST_SPARK_IMAGE on WEIR_BASE, and saves both in one archive.
+# Builds WEIR_TEST_IMAGE, WEIR_TEST_NEXT_IMAGE and WEIR_TEST_SPARK_IMAGE on WEIR_BASE, and saves
+# them in one archive.
 #
 #   build-images.sh ARCHIVE
 set -euo pipefail
@@ -12,7 +13,7 @@ build() { # NAME CONTEXT
 }
 
 build "$WEIR_TEST_IMAGE" .
-docker tag "$WEIR_TEST_IMAGE" "$WEIR_TEST_NEXT_IMAGE"
+WEIR_BASE=$WEIR_TEST_IMAGE build "$WEIR_TEST_NEXT_IMAGE" test/ecosystem/kubernetes/next-image
 sh scripts/setup.sh --no-fuse --venv
 spark=$(sh scripts/python.sh -r test/ecosystem/spark/requirements.txt find_spark_home.py)
 tar -c -C test/ecosystem/kubernetes/spark-image . -C "$(dirname "$spark")" pyspark |

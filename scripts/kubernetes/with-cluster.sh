@@ -10,7 +10,7 @@ scripts=$(cd "$(dirname "$0")/.." && pwd)
 
 if [ -n "${WEIR_TEST_KUBECONFIG:-}" ]; then
   : "${WEIR_TEST_IMAGE:?Set it to the REPOSITORY:TAG of a Weir image that the cluster can run}"
-  : "${WEIR_TEST_NEXT_IMAGE:?Set it to another tag of that image, to which the tests upgrade}"
+  : "${WEIR_TEST_NEXT_IMAGE:?Set it to an image built from test/ecosystem/kubernetes/next-image}"
   export KUBECONFIG=$WEIR_TEST_KUBECONFIG
   { kubectl version && helm version --short; } >&2
   # Uninstalling the chart keeps its CRDs.

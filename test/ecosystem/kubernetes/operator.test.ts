@@ -8,9 +8,16 @@ import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 import type { ClusterMember } from "../../../src/rpc/protocol/master/cluster.ts";
 import type { Worker } from "../../../src/api/schemas/cluster.ts";
 import { codeBlocks } from "../../support/page-commands.ts";
-import { image, run, until } from "./support/cluster.ts";
+import { image, nextImage, run, until } from "./support/cluster.ts";
 import { useNamespace } from "./support/namespace.ts";
-import { installWeir, mergeValues, Release, smallValues, type Values } from "./support/release.ts";
+import {
+  imageValues,
+  installWeir,
+  mergeValues,
+  Release,
+  smallValues,
+  type Values,
+} from "./support/release.ts";
 
 const guide = "operations/operator.md";
 const ownEvents = "--field-selector=involvedObject.kind=WeirCluster";
@@ -194,6 +201,34 @@ describe("The operator [needs: kubernetes]", function () {
     // The second worker starts on the volume of the one that was removed.
     await tenant.apply(mergeValues(manifest, { spec: { worker: { replicas: 2 } } }));
     await reaches("Ready");
+    await checkData();
+  });
+
+  it("upgrades to the next format, and finalizes only when the spec asks for it", async () => {
+    const versions = async () => {
+      const { clusterVersion, targetVersion } = (await resource()).status!;
+      return [clusterVersion, targetVersion];
+    };
+    await change(imageValues(nextImage()));
+    await reaches("ReadyToFinalize", "Finalized");
+    await reaches("Ready");
+    assert.deepEqual(await versions(), [formatVersion, formatVersion + 1]);
+    await follow("Finalizing an upgrade");
+    await reaches("Finalized", "Finalized");
+    await reaches("Ready");
+    assert.deepEqual(await versions(), [formatVersion + 1, formatVersion + 1]);
+    await checkData();
+  });
+
+  it("stops a return to the old image before it reaches a master", async () => {
+    const before = await uids("master");
+    await change(imageValues());
+    await until("the old worker's error", async () =>
+      /cannot be undone/.test(await reaches("Upgrading")),
+    );
+    await change(imageValues(nextImage()));
+    await reaches("Ready");
+    assert.deepEqual(await uids("master"), before);
     await checkData();
   });
 });

@@ -24,7 +24,7 @@ export const kubeconfig = (): string => setting("WEIR_TEST_KUBECONFIG");
 /** Returns Weir's image as `repository:tag`. It also has bash, coreutils, curl and node. */
 export const image = (): string => setting("WEIR_TEST_IMAGE");
 
-/** Returns the image to which tests upgrade. It may be another tag of the same image. */
+/** Returns the image to which tests upgrade, built from `../next-image`. It has the next format. */
 export const nextImage = (): string => setting("WEIR_TEST_NEXT_IMAGE");
 
 /**

@@ -6,6 +6,7 @@ import assert from "node:assert/strict";
 import { inspect } from "node:util";
 import fc from "fast-check";
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
+import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 import { decode, encode } from "../../../src/lib/codec/schema.ts";
 import { type Command, command as schema } from "../../../src/rpc/protocol/commands.ts";
 import { clientMakers } from "./history/client-commands.ts";
@@ -67,6 +68,8 @@ function applyHostile({ machine }: History, random: Random, sequence: number): v
   const fitting = make(present);
   const command = present.once(2) ? filled(fitting, present) : distorted(fitting, present, 6);
   if (!isWellTyped(command)) return;
+  // A master must stop at a version whose effects it does not know. Only a newer leader proposes one.
+  if (command.kind === "raiseClusterVersion" && command.version > formatVersion) return;
   try {
     machine.apply(requestOf([command], { session, sequence, acknowledgedBelow: 0 }));
   } catch (cause) {

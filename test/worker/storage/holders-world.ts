@@ -11,6 +11,7 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
+import { formatVersion } from "../../../src/lib/codec/format-version.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { RecallTimers } from "../../../src/master/directory-leases/recall-timers.ts";
 import {
@@ -110,7 +111,7 @@ class Master {
         proposer,
         config,
         clock,
-
+        machine: { clusterVersion: formatVersion },
         leadership: { leaderTerm, status: { term }, whenLeading: () => Promise.resolve() },
         raft: { members: () => [], status: {}, readIndex: () => Promise.resolve(0) },
         leading: () => this.services,
@@ -247,7 +248,10 @@ class WorkerProcess {
     const command = { uuid, host: uuid, address: "a:1", tiers: [{ medium: "MEM", quotaBytes }] };
     const known = await master
       .call(masterApi.registerWorker, this.#world.connect(), command)
-      .catch(() => undefined);
+      .catch((thrown: unknown) => {
+        // Any other error is a gap in this model, which would then run without workers.
+        if (!(thrown instanceof WeirError)) throw thrown;
+      });
     if (known === undefined || this.isDead) return;
     const { worker, term } = known as { worker: WorkerId; term: number };
     this.worker = worker;

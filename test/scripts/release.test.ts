@@ -109,7 +109,8 @@ describe("npm run freeze", function () {
   });
 
   it("allows a new format beside the released one, but not in a patch release", () => {
-    edit("src/lib/codec/format-version.ts", /(?<=formatVersion = )\d+/, `${formatVersion + 1}`);
+    const number = /(?<=const formatVersion: number = )\d+/;
+    edit("src/lib/codec/format-version.ts", number, `${formatVersion + 1}`);
     run(`npm run fixtures; ${testChecksums}
       test -s test/compat/fixtures/format-${formatVersion + 1}/layouts.json`);
     assert.match(run("npm run freeze", 1), /needs a new minor version/);

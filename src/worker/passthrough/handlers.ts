@@ -12,6 +12,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { useHugePages } from "../../lib/os/huge-pages.ts";
+import { FailureLog } from "../../lib/retry/failure-log.ts";
 import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import { type WholeStripe, workerApi } from "../../rpc/protocol/worker-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
@@ -53,6 +54,8 @@ export function servePassthrough(
   const readBytes = lru<string, number>(maxCountedFiles);
   const backoffs = lru<string, number>(maxCountedFiles);
   const queued = new Set<string>();
+  const hint = "Reads work, but without passthrough. Check this worker's disks and free space";
+  const failures = new FailureLog("the join of stripes", { logger }, { hint });
   let last: Promise<unknown> = Promise.resolve();
   const isLocal = (connection: number) => (shared(connection)?.size ?? 0) > 0;
   const isReplaceable = (stripe: BlockFile) =>
@@ -100,7 +103,7 @@ export function servePassthrough(
     const preparing = last
       .then(() => loader.inBackground((signal) => prepare(report, signal)))
       .catch((err: unknown) => {
-        logger.debug({ err, blockFile }, "failed to join stripes");
+        failures.failed(err, { blockFile }, name);
         return undefined;
       });
     last = preparing
@@ -109,7 +112,10 @@ export function servePassthrough(
     const joined = await preparing;
     queued.delete(name);
     readBytes.set(name, joined ? 0 : needed - size / 2);
-    if (joined) backoffs.set(name, Math.min(maxBackoff, 2 * backoff));
+    if (joined) {
+      failures.succeeded(name);
+      backoffs.set(name, Math.min(maxBackoff, 2 * backoff));
+    }
     return { joined };
   });
 

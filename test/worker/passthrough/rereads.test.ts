@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { mock } from "node:test";
 import type { BlockRead } from "../../../src/blocks/types.ts";
 import { LocatedPages } from "../../../src/client/read/located-pages.ts";
 import { LocalStorage } from "../../../src/client/short-circuit/local-storage.ts";
@@ -81,6 +82,7 @@ describe("a large cached file that is read again", function () {
   }
 
   afterEach(async () => {
+    mock.restoreAll();
     for (const { server, leases, loader, blockStore } of workers) {
       for (const each of [server, leases, loader, blockStore]) await each.close();
     }
@@ -264,5 +266,20 @@ describe("a large cached file that is read again", function () {
     assert.deepEqual([whole()!.bytes, fetched()], [10 * MiB, size]);
     assert.deepEqual([await read(), await read()], ["copied", "prepared"]);
     assert.equal(fetched(), size + 12_345);
+  });
+
+  it("causes a warning once its join keeps failing", async () => {
+    await start();
+    await read();
+    const warn = mock.method(logger, "warn");
+    for (const { blockStore } of workers)
+      mock.method(blockStore, "create", () => Promise.reject(new Error("disk failed")));
+    await read();
+    assert.equal(warn.mock.callCount(), 0);
+    const monotonicMs = clock.monotonicMs.bind(clock);
+    mock.method(clock, "monotonicMs", () => monotonicMs() + 10_000);
+    assert.equal(await read(), "copied");
+    const messages = warn.mock.calls.map((call) => call.arguments[1]);
+    assert.deepEqual(messages, ["the join of stripes keeps failing; retrying"]);
   });
 });

@@ -247,9 +247,9 @@ export const commands: Readonly<Record<Command["kind"], Command>> = Object.fromE
         rootOptions: {},
         uid: 0,
         gid: 0,
-        version: 16,
+        version: 17,
       },
-      { kind: "raiseClusterVersion", version: 17 },
+      { kind: "raiseClusterVersion", version: 18 },
     ] as unknown as Command[]
   ).map((command) => [command.kind, command]),
 ) as Record<Command["kind"], Command>;
@@ -348,10 +348,10 @@ export const rows: readonly (readonly [string, Uint8Array])[] = [
 ];
 
 /** The handshake message between masters. */
-const build = { oldestFormat: 16, newestFormat: 17, release: "0.2.0" };
+const build = { oldestFormat: 17, newestFormat: 18, release: "0.2.0" };
 export const hello = {
   build,
-  clusterVersion: 16,
+  clusterVersion: 17,
   purpose: "messages",
   clusterName: "weir",
   clusterId: "c",

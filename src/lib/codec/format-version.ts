@@ -10,18 +10,18 @@ import { type Infer, struct, text, unsigned } from "./schema.ts";
  * The newest format that this build supports. Increment it with the first format change after a
  * release. It must fit in one byte.
  */
-export const formatVersion: number = 16;
+export const formatVersion: number = 17;
 /** The oldest cluster version that this build supports: at most that of the previous release. */
-export const oldestFormatVersion: number = 16;
+export const oldestFormatVersion: number = 17;
 
 /** The format of the first release. Every later build reads the files of every format since. */
-const firstFormatVersion = 16;
+const firstFormatVersion = 17;
 /**
  * The mark on journal segments, metastores, tiers and backups: the format that last changed how
  * these files are laid out. It does not follow `formatVersion`, or an upgraded server could not go
  * back to the previous release.
  */
-export const fileFormatVersion = 16;
+export const fileFormatVersion = 17;
 
 /** What a process says about itself in handshakes. Its first three fields never change. */
 export const build = struct({

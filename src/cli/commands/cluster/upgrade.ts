@@ -52,7 +52,7 @@ export function registerUpgrade(cluster: Command, context: CliContext): void {
     );
 }
 
-/** Returns one line, such as "0.1.0, cluster version 16". */
+/** Returns one line, such as "0.1.0, cluster version 17". */
 export function versionText(status: UpgradeStatus): string {
   const summary = `${serverReleasesOf(status).join(" and ")}, cluster version ${status.clusterVersion}`;
   const remarks = { current: "", rolling: " (upgrading)", ready: " (ready to finalize)" };

@@ -85,6 +85,7 @@ export async function run(options: BenchOptions): Promise<Figure[]> {
   try {
     for (const each of cluster.masters) each.start();
     await Promise.all(cluster.masters.map((each) => each.ready(firstStartMs)));
+    await cluster.initialize();
     if (options.filled) {
       const directories = await fill(cluster, options);
       connection = cluster.connect();

@@ -100,7 +100,7 @@ const lingerMs = 300;
 export interface RunningMaster {
   readonly rpcPort: number;
   readonly raftPort: number;
-  /** Resolves when the master is serving or bootstrapping, but not while it waits to join. */
+  /** Resolves when the master is serving or can be initialized, but not while it waits to join. */
   readonly ready: Promise<void>;
   /** Resolves on a fatal error, after which the process must exit. */
   readonly failure: Promise<Error>;
@@ -239,6 +239,7 @@ async function start(
     },
     logger,
     lastClusterTimeMs: () => clockOf(metastore).clusterTimeMs,
+    isUninitialized: () => late.raft?.status.stage === "empty",
     isBootstrapped: () => clusterOf(metastore) !== undefined,
     onEmpty: () => proposer.bootstrap(bootstrapCommand(config, keyring?.current)),
     onLeaderTerm: (leaderTerm: LeaderTerm) => {

@@ -15,6 +15,7 @@ import { join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { stringify } from "yaml";
+import { type Initialized, initializeCluster } from "../../src/client/admin/initialize.ts";
 import { type Config, loadConfig } from "../../src/lib/config/config.ts";
 import {
   identify,
@@ -100,7 +101,7 @@ export class LocalCluster {
     });
   }
 
-  /** Starts all masters and all workers, and waits until each says READY. */
+  /** Starts all masters and workers, initializes the cluster, and waits until each says READY. */
   static async start(options: LocalClusterOptions): Promise<LocalCluster> {
     const masterCount = options.masters ?? 3;
     const ports = options.ports ?? (await freePorts(2 * masterCount));
@@ -134,18 +135,22 @@ export class LocalCluster {
     const cluster = new LocalCluster(options, configPath, config);
     const beside = options.beside?.(cluster) ?? [];
     try {
-      await Promise.all(
-        [...cluster.masters, ...cluster.workers, ...beside].map(async (each) => {
-          each.start();
-          await each.ready(options.startTimeoutMs);
-        }),
-      );
+      const others = [...cluster.workers, ...beside];
+      for (const each of [...cluster.masters, ...others]) each.start();
+      await Promise.all(cluster.masters.map((each) => each.ready(options.startTimeoutMs)));
+      await cluster.initialize();
+      await Promise.all(others.map((each) => each.ready(options.startTimeoutMs)));
     } catch (error) {
       await Promise.all(beside.map((each) => each.kill()));
       await cluster.close();
       throw error;
     }
     return cluster;
+  }
+
+  /** Does what `weir cluster init` does. */
+  initialize(): Promise<Initialized> {
+    return initializeCluster(this.config, { timeoutMs: 60_000 });
   }
 
   credentials(role: CertificateRole = "admin"): Credentials | undefined {

@@ -15,6 +15,7 @@ const roleTones: Record<Master["role"], Tone> = {
   down: "bad",
   unresponsive: "warn",
   unreachable: "bad",
+  uninitialized: "bad",
 };
 
 const electionColumns: Column<Election>[] = [

@@ -7,8 +7,19 @@ const master = z.object({
   name: z.string(),
   address: z.string(),
   role: z
-    .enum(["leader", "follower", "candidate", "learner", "down", "unresponsive", "unreachable"])
-    .describe("down: nothing listens at its address; unresponsive: no answer in time"),
+    .enum([
+      "leader",
+      "follower",
+      "candidate",
+      "learner",
+      "uninitialized",
+      "down",
+      "unresponsive",
+      "unreachable",
+    ])
+    .describe(
+      "uninitialized: it has no data; down: nothing listens at its address; unresponsive: no answer in time",
+    ),
   isSlow: z.boolean().optional().describe("It has answered, but late"),
   term: count.optional(),
   commitIndex: count.optional(),

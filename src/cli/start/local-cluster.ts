@@ -18,6 +18,7 @@ import {
   connectMasters,
   viewThrough,
 } from "../../client/monitoring/cluster-view.ts";
+import { initializeCluster } from "../../client/admin/initialize.ts";
 import { makePrivateDirectory, replaceFile } from "../../lib/os/private-files.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { ensureCredentials } from "../../security/tls/authority.ts";
@@ -144,7 +145,9 @@ export class LocalCluster {
       if (parts.gateway !== undefined) all.push(parts.gateway);
       await Promise.all(all.map((child) => child.start()));
       await Promise.all([
-        addMasters(parts.config, toAdd, signal),
+        toAdd.length > 0
+          ? addMasters(parts.config, toAdd, signal)
+          : initializeCluster(parts.config, { timeoutMs: readyTimeoutMs, signal }),
         ...all.map((child) => child.ready(readyTimeoutMs, signal)),
       ]);
       for (const worker of later) {

@@ -2,7 +2,6 @@
  * Restores a local cluster from a backup. One stopped master is seeded with the backup, and the
  * next start automatically adds the other, empty masters.
  */
-import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
@@ -11,6 +10,8 @@ import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { withRetries } from "../../lib/retry/retry.ts";
+import { segmentsAmong } from "../../journal/recovery.ts";
+import { safeList } from "./leftovers.ts";
 
 const joinMs = 20_000;
 
@@ -73,5 +74,7 @@ export async function addMasters(
 
 export function mastersWithData(layout: Layout, config: Config): readonly string[] {
   const names = config.masters.map(({ name }) => name);
-  return names.filter((name) => existsSync(join(layout.state, name, "journal")));
+  return names.filter(
+    (name) => segmentsAmong(safeList(join(layout.state, name, "journal"))).length > 0,
+  );
 }

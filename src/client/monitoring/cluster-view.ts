@@ -23,12 +23,14 @@ export interface MasterView {
   /**
    * The master's Raft role or, if `error` is set, why it is unknown. `down`: nothing listens at its
    * address. `unresponsive`: it has not answered in time. `unreachable`: any other failure.
+   * An `uninitialized` master responds, but has no data.
    */
   readonly role:
     | "leader"
     | "follower"
     | "candidate"
     | "learner"
+    | "uninitialized"
     | "down"
     | "unresponsive"
     | "unreachable";
@@ -164,7 +166,7 @@ async function askMasters(
 type Answer = Awaited<ReturnType<typeof askMasters>>[number];
 
 function roleOf({ response }: Answer): MasterView["role"] {
-  if (!(response instanceof Error)) return response.role;
+  if (!(response instanceof Error)) return response.nodeId === "" ? "uninitialized" : response.role;
   if (isDown(response)) return "down";
   const isSilent = response.code === "DeadlineExceeded" || response.code === "Unavailable";
   return isSilent ? "unresponsive" : "unreachable";

@@ -1,4 +1,5 @@
 /** Lists the cluster's problems: those that the leader finds, and those that only a client sees. */
+import { uninitializedHint } from "../../lib/uninitialized.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { probeMount } from "../../lib/os/dead-mount.ts";
 import { hasCode } from "../../lib/errors.ts";
@@ -80,6 +81,7 @@ async function explainSilence(masters: MasterConnection, config: Config): Promis
       const failure = isDown(own) ? deadMaster : unresponsiveMaster;
       return {
         isDown: isDown(own),
+        isEmpty: status instanceof Error ? undefined : status.nodeId === "",
         knowsLeader: status instanceof Error ? undefined : status.leader !== undefined,
         problems:
           own instanceof Error ? [failure(config.masters[i]!.name, master.address)] : own.problems,
@@ -88,6 +90,17 @@ async function explainSilence(masters: MasterConnection, config: Config): Promis
   );
   const downCount = reports.filter((each) => each.isDown).length;
   const details = reports.flatMap(({ problems }) => problems);
+  const emptyCount = reports.filter((each) => each.isEmpty).length;
+  if (emptyCount > 0 && reports.every((each) => each.isEmpty !== false)) {
+    const message = "The cluster is uninitialized: the masters that respond have no data";
+    return [newProblem({ kind: "noQuorum", message, hint: uninitializedHint }), ...details];
+  }
+  if (2 * emptyCount >= reports.length) {
+    const message = "No leader answers: a majority of the masters has no data";
+    const hint =
+      "After a restore, add them with weir cluster add. If they lost their disks, run weir backup restore";
+    return [newProblem({ kind: "noQuorum", message, hint }), ...details];
+  }
   if (2 * downCount >= reports.length) {
     const message = "No leader answers: a majority of the masters is down";
     const hint = "Start the missing masters (weir master), or the local cluster (weir start)";

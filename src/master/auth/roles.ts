@@ -116,6 +116,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   lossImpact: admins,
   dataPolicies: admins,
   policies: admins,
+  initCluster: admins,
   addMember: admins,
   removeMember: admins,
   promoteMember: admins,

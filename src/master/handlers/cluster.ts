@@ -2,6 +2,7 @@
 import { hasCode } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
+import { notLeader } from "../../rpc/tcp/wire.ts";
 import { clusterOf, inodeCount } from "../state/core/queries.ts";
 import type { MasterParts, MasterServer } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
@@ -49,6 +50,13 @@ export function serveCluster(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.otherLeader, async ({ than, waitMs }, { signal }) => ({
     leaderAddress: await leadership.otherLeader(than, waitMs, signal),
   }));
+
+  server.handle(masterApi.initCluster, async ({ caller }) => {
+    requireSuperuser(caller, "Cannot initialize the cluster");
+    const { name, host, rpcPort } = raft.coordinator;
+    if (name !== parts.name) throw notLeader(`${host}:${rpcPort}`);
+    return { isNew: await raft.initialize() };
+  });
 
   /** Runs a leader-only action. On other masters, throws `NotLeader` with the leader's address. */
   const asLeader = async <T>(signal: AbortSignal, act: () => T | Promise<T>): Promise<T> => {

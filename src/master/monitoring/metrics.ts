@@ -1,4 +1,5 @@
 /** The metrics and the readiness check of a master. */
+import { uninitializedHint } from "../../lib/uninitialized.ts";
 import { statfs } from "node:fs/promises";
 import { timeoutSignal } from "../../lib/clock.ts";
 import type { Monitor } from "../../metrics/monitor.ts";
@@ -72,6 +73,7 @@ function collectTraffic(metrics: Metrics, statistics: Statistics): void {
 async function whyNotReady(parts: MasterParts): Promise<string | undefined> {
   const { stage, leaderName } = parts.raft.status;
   if (stage === "joining") return "waiting to be added to the cluster";
+  if (stage === "empty") return `uninitialized. ${uninitializedHint}`;
   if (leaderName === undefined) {
     return clusterOf(parts.metastore) === undefined
       ? "waiting for the other masters to form the cluster"

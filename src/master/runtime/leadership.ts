@@ -10,7 +10,8 @@
  */
 import { setMaxListeners } from "node:events";
 import type { Clock } from "../../lib/clock.ts";
-import type { WeirError } from "../../lib/errors.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { uninitializedHint } from "../../lib/uninitialized.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RateLimitedCalls } from "../../lib/event-loop.ts";
 import type { RaftStatus } from "../../raft/host/node.ts";
@@ -48,6 +49,8 @@ interface LeadershipOptions {
   logger: Logger;
   /** Cluster time of the last applied entry. */
   lastClusterTimeMs: () => number;
+  /** Whether this master has no data, and knows of no other master that has. Default: false. */
+  isUninitialized?: () => boolean;
   /** Whether the bootstrap command has been applied. */
   isBootstrapped: () => boolean;
   /** Proposes the bootstrap command for an empty cluster. Returns false if it was rejected. */
@@ -126,6 +129,10 @@ export class Leadership {
 
   /** Returns the `NotLeader` error for a leader-only call. */
   error(): WeirError {
+    if (this.#options.isUninitialized?.()) {
+      const message = `Cannot serve this call: this master is uninitialized. ${uninitializedHint}`;
+      return new WeirError("NotLeader", message);
+    }
     return notLeader(this.#status?.role === "leader" ? undefined : this.leaderAddress);
   }
 

@@ -1,18 +1,22 @@
 /**
  * Bootstraps a new cluster, or joins an existing one.
  *
- * Once all configured masters are reachable and empty, the first by name assigns each a random node
- * id. Each master journals that list (stage `forming`) and becomes a `member` after all have done
- * so. If other masters already have data, an empty master waits for an operator to add it.
+ * An empty master cannot tell a new cluster from one whose disks were lost, so it waits until an
+ * operator initializes the cluster or adds it to an existing one. On `initialize`, the first master
+ * by name assigns each a random node id. Each master journals that list (stage `forming`) and
+ * becomes a `member` after all have done so.
  *
  * Invariants
  * 1. A master that lost its journal never reuses its node id, because it has forgotten votes and
  *    entries. An id may be offered again only while no node has reached stage `member`.
  * 2. A node takes part in consensus only in stage `member`, recorded as a term above 0.
  * 3. Bootstrap does not start while a configured master is unreachable or has data.
+ * 4. Only `initialize` starts a bootstrap, and a call that fails is not remembered.
  */
 import { randomUUID } from "node:crypto";
+import { assert } from "../../lib/assert.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { partlyInitialized, uninitializedHint } from "../../lib/uninitialized.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { decode, encode } from "../../lib/codec/schema.ts";
 import { Retry } from "../../lib/retry/retry.ts";
@@ -40,7 +44,7 @@ type PollResult =
   | { readonly kind: "away" }
   | { readonly kind: "refused"; reason: string };
 
-/** Whether an empty master will bootstrap a new cluster or join an existing one. */
+/** Whether an empty master waits for a new cluster, or to be added to an existing one. */
 export type StartupMode = "forming" | "joining";
 
 export interface BootstrapperOptions {
@@ -123,16 +127,44 @@ export class Bootstrapper {
     const retry = new Retry({ firstMs: 100, maxMs: 100 }, { signal });
     while (this.#identity.stage !== "member") {
       signal.throwIfAborted();
-      const others = this.#options.peers.filter((peer) => peer.name !== this.#options.name);
-      const views = new Map<Peer, PollResult>();
-      await Promise.all(
-        others.map(async (peer) => views.set(peer, await this.#poll(transport, peer))),
-      );
+      const views = await this.#pollOthers(transport);
       signal.throwIfAborted();
       if (await this.#act(transport, views)) return;
-      if (retry.failures % 50 === 10) this.#logWaiting(views);
+      if (retry.failures % 600 === 10) this.#logWaiting(views);
       await retry.pause();
     }
+  }
+
+  /** The first master by name assigns the node ids, so that there is only one coordinator. */
+  get coordinator(): Peer {
+    return this.#options.peers.reduce((first, peer) => (peer.name < first.name ? peer : first));
+  }
+
+  /**
+   * Starts a new cluster, which `run` then completes. Only the coordinator may call it. Returns
+   * false, and changes nothing, if this master is not empty.
+   * @throws WeirError `AlreadyExists` if another master has data; `Unavailable` if one does not
+   *   respond; `ConfigInvalid` if one refuses this master, or their number is even
+   */
+  async initialize(transport: Transport): Promise<boolean> {
+    assert(this.#isFirst, "Only the coordinator initializes a cluster");
+    const views = await this.#pollOthers(transport);
+    if (this.#identity.stage !== "empty" || this.#isWriting) return false;
+    const withData = namesOf(views, (view) => view.kind === "accepted" && view.stage !== "empty");
+    if (withData.length > 0) throw partlyInitialized(withData, [this.#options.name]);
+    this.#checkCount();
+    for (const view of views.values()) {
+      if (view.kind === "refused") throw new WeirError("ConfigInvalid", view.reason);
+    }
+    const away = namesOf(views, (view) => view.kind === "away");
+    if (away.length > 0) {
+      throw new WeirError(
+        "Unavailable",
+        `"${this.#options.name}" cannot connect to the Raft port of ${away.join(", ")}; see its log`,
+      );
+    }
+    await this.#adopt(this.#assignIds());
+    return true;
   }
 
   /** Advances bootstrap using the poll results. Returns true once this node is a member. */
@@ -142,15 +174,9 @@ export class Bootstrapper {
     if (this.#identity.stage === "empty") {
       const isFormed = this.#reportExistingCluster(views);
       this.#options.onStartupMode(isFormed ? "joining" : "forming");
-      if (isFormed || all.some((view) => view.kind !== "accepted" || view.stage !== "empty")) {
-        return false;
-      }
-      this.#checkCount();
-      if (!this.#isFirst) return false;
-      await this.#adopt(this.#assignIds());
-    } else {
-      this.#options.onStartupMode("forming");
+      return false;
     }
+    this.#options.onStartupMode("forming");
     const { clusterId } = this.#identity;
     const isBound = (view: PollResult) => view.kind === "accepted" && view.clusterId === clusterId;
     // If any peer is already a member, this node can start too, because that peer has confirmed
@@ -174,10 +200,8 @@ export class Bootstrapper {
     return false;
   }
 
-  /** The first master by name assigns the node ids, so that there is only one coordinator. */
   get #isFirst(): boolean {
-    const names = this.#options.peers.map((peer) => peer.name).sort();
-    return names[0] === this.#options.name;
+    return this.coordinator.name === this.#options.name;
   }
 
   #assignIds(): Bootstrap {
@@ -250,6 +274,12 @@ export class Bootstrapper {
   #writeFirstTerm(): Promise<void> {
     const hardState = { term: 1 as Term, vote: undefined };
     return this.#options.journal.append({ hardState, entries: [] });
+  }
+
+  async #pollOthers(transport: Transport): Promise<ReadonlyMap<Peer, PollResult>> {
+    const others = this.#options.peers.filter((peer) => peer.name !== this.#options.name);
+    const poll = async (peer: Peer) => [peer, await this.#poll(transport, peer)] as const;
+    return new Map(await Promise.all(others.map(poll)));
   }
 
   async #poll(transport: Transport, peer: Peer): Promise<PollResult> {
@@ -349,12 +379,8 @@ export class Bootstrapper {
   }
 
   #logWaiting(views: ReadonlyMap<Peer, PollResult>): void {
-    const waitsFor = [...views]
-      .filter(([, view]) => view.kind !== "accepted")
-      .map(([peer]) => peer.name);
-    const withData = [...views]
-      .filter(([, view]) => view.kind === "accepted" && view.stage === "member")
-      .map(([peer]) => peer.name);
+    const waitsFor = namesOf(views, (view) => view.kind !== "accepted");
+    const withData = namesOf(views, (view) => view.kind === "accepted" && view.stage === "member");
     if (withData.length > 0) {
       this.#options.logger.warn(
         { stage: this.#identity.stage, withData },
@@ -364,9 +390,18 @@ export class Bootstrapper {
     }
     this.#options.logger.warn(
       { stage: this.#identity.stage, waitsFor },
-      "the cluster is not formed yet: every listed master must be reachable and empty",
+      this.#identity.stage === "empty"
+        ? `this master is uninitialized. ${uninitializedHint}`
+        : "the cluster is not formed yet: every listed master must be reachable",
     );
   }
+}
+
+function namesOf(
+  views: ReadonlyMap<Peer, PollResult>,
+  matches: (view: PollResult) => boolean,
+): string[] {
+  return [...views].filter(([, view]) => matches(view)).map(([peer]) => peer.name);
 }
 
 /**

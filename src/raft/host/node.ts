@@ -14,7 +14,7 @@ import type { NewMember } from "./member-changes.ts";
 import type { MemberStatus } from "./members.ts";
 import { leavingTimeouts, Participant } from "./participant.ts";
 import type { RaftNodeOptions, RaftStatus } from "./node-options.ts";
-import { type Refusal, Transport } from "./network/transport.ts";
+import { type Peer, type Refusal, Transport } from "./network/transport.ts";
 import { type Index, type Member, type NodeId, type Term, zeroIndex, zeroTerm } from "../types.ts";
 import type { MemberAddress } from "../membership/member-change.ts";
 import type { Build } from "../../lib/codec/format-version.ts";
@@ -32,7 +32,7 @@ const emptyRoster: Roster = {
 };
 
 export class RaftNode {
-  /** Resolves once the node is a member or is bootstrapping, but not while it waits to be added. */
+  /** Resolves once the node is a member or can be initialized, not while it waits to be added. */
   readonly ready: Promise<void>;
   readonly #options: RaftNodeOptions;
   readonly #bootstrapper: Bootstrapper;
@@ -114,6 +114,16 @@ export class RaftNode {
   /** Undefined until the cluster is formed. */
   get clusterId(): string | undefined {
     return this.#bootstrapper.identity.clusterId;
+  }
+
+  /** The master on which `initialize` must be called. */
+  get coordinator(): Peer {
+    return this.#bootstrapper.coordinator;
+  }
+
+  /** Starts a new cluster. See `Bootstrapper.initialize` for the result and the errors. */
+  initialize(): Promise<boolean> {
+    return this.#bootstrapper.initialize(this.#transport);
   }
 
   /** Returns the build of another member, or undefined while it is unreachable. */

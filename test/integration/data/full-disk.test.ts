@@ -44,6 +44,7 @@ describe("A master whose journal fills its disk [needs: root]", function () {
     process.once("SIGTERM", onSignal);
     await run("mount", ["-t", "tmpfs", "-o", `size=${String(diskBytes)}`, "weir-test", disk]);
     await cluster.startAll();
+    await cluster.initialize();
   });
   afterEach(async () => {
     try {

@@ -8,6 +8,7 @@ import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { connect } from "node:net";
 import { join } from "node:path";
 import { stringify } from "yaml";
+import { type Initialized, initializeCluster } from "../../../src/client/admin/initialize.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
 import { toWeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
@@ -68,6 +69,7 @@ export class MasterCluster {
     const cluster = await MasterCluster.prepare(directory, options);
     try {
       await cluster.startAll();
+      await cluster.initialize();
     } catch (error) {
       await cluster.close();
       throw error;
@@ -75,7 +77,7 @@ export class MasterCluster {
     return cluster;
   }
 
-  /** Like `start`, but starts no process. */
+  /** Like `start`, but starts no process, and leaves `initialize` to the caller. */
   static async prepare(
     directory: string,
     options: { count?: number; master?: object } = {},
@@ -174,6 +176,12 @@ export class MasterCluster {
         await each.ready();
       }),
     );
+  }
+
+  /** Does what `weir cluster init` does. */
+  initialize(): Promise<Initialized> {
+    const config = loadConfig({ flags: { masters: this.configs, security: this.security } });
+    return initializeCluster(config, { timeoutMs: 60_000 });
   }
 
   get security(): { certsDir: string } {

@@ -265,7 +265,7 @@ describe("raft node: members", function () {
     cluster = await LoopbackCluster.make(1);
     await cluster.startAll();
     const place = await cluster.addMaster();
-    await cluster.start(place, { peers: [cluster.places[place]!] });
+    await (await cluster.start(place, { peers: [cluster.places[place]!] })).initialize();
     await eventually("a cluster of its own", () => cluster.members[place]!.node!.clusterId);
     const leader = cluster.members[0]!.node!;
     await eventually("the lead", () => leader.status.role === "leader");

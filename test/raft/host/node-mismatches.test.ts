@@ -52,6 +52,7 @@ describe("raft node: mismatched peers", function () {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3);
       for (const place of [0, 1, 2]) await cluster.start(place, place === 0 ? { logger } : {});
+      await cluster.initialize();
       await cluster.write("a");
       await cluster.converged();
       for (const place of [2, 1]) {
@@ -70,6 +71,7 @@ describe("raft node: mismatched peers", function () {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3);
       for (const place of [0, 1, 2]) await cluster.start(place, place === 0 ? { logger } : {});
+      await cluster.initialize();
       await cluster.write("a");
       await cluster.converged();
       for (const place of [1, 2]) {

@@ -40,6 +40,7 @@ describe("raft node: snapshots", function () {
     const early = cluster.members.map((_, place) => place).filter((each) => !late.includes(each));
     await Promise.all(early.map((place) => cluster.start(place, { peers, logger })));
     await Promise.all(late.map((place) => cluster.start(place)));
+    await cluster.initialize();
     await cluster.write("first");
     for (const place of late) {
       if ((await cluster.leader()) === place) {

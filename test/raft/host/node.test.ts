@@ -30,6 +30,7 @@ describe("raft node", function () {
     const busy = Array.from({ length: 8 }, () => derive("", "", 300_000, 64, "sha512"));
     let role: string | undefined;
     await cluster.start(0, { onStatus: (status) => (role = status.role) });
+    await cluster.initialize();
     await eventually("it to lead", () => cluster.members[0]!.node!.status.role === "leader");
     await Promise.all(busy);
     assert.equal(role, "leader");
@@ -278,7 +279,7 @@ describe("raft node", function () {
   });
 
   describe("bootstrap", () => {
-    it("waits until every listed master is there [slow]", async () => {
+    it("waits until it is asked while every listed master is there [slow]", async () => {
       const warnings: object[] = [];
       const logger = { ...silentLogger, warn: (fields: object) => warnings.push(fields) };
       cluster = await LoopbackCluster.make(3);
@@ -287,17 +288,27 @@ describe("raft node", function () {
       await eventually("a word on who is missing", () => warnings.length > 0);
       assert.deepEqual(warnings[0], { stage: "empty", waitsFor: ["master-3"] });
       assert.equal(cluster.members[0]!.journal.state.nodeId, undefined);
-      await cluster.start(2);
+      await assert.rejects(cluster.initialize(), { code: "Unavailable", message: /master-3/ });
+      const late: object[] = [];
+      await cluster.start(2, { logger: { ...logger, warn: (each: object) => late.push(each) } });
+      // The warning follows ten polls, in which the failed call must not take effect either.
+      await eventually("a word on being uninitialized", () => late.length > 0);
+      for (const { journal } of cluster.members) assert.equal(journal.state.nodeId, undefined);
+      const results = await Promise.all([cluster.initialize(), cluster.initialize()]);
+      assert.deepEqual(results.sort(), [false, true]);
       await cluster.write("a");
+      await cluster.crash(0);
+      cluster.wipe(0);
+      await cluster.start(0);
+      await assert.rejects(cluster.initialize(), { code: "AlreadyExists" });
     });
 
     it("goes on when a master crashes between writing the members and taking part [slow]", async () => {
       cluster = await LoopbackCluster.make(3);
       await cluster.start(0);
       await cluster.start(1);
-      const late = cluster.start(2);
-      await eventually("the first one to write", () => cluster.members[0]!.journal.state.nodeId);
-      await late;
+      await cluster.start(2);
+      await cluster.initialize();
       await cluster.crash(0);
       await cluster.start(0);
       await cluster.write("a");
@@ -309,8 +320,7 @@ describe("raft node", function () {
       cluster = await LoopbackCluster.make(3);
       await cluster.start(0, { peers: cluster.peers.slice(0, 2) });
       await cluster.start(1, { peers: cluster.peers.slice(0, 2) });
-      const fatal = await eventually("the refusal", () => cluster.members[0]!.fatal);
-      assert.match(fatal.message, /Cannot form a cluster of 2 masters .*expected an odd number/);
+      await assert.rejects(cluster.initialize(), /cluster of 2 masters .*expected an odd number/);
       assert.equal(cluster.members[0]!.journal.state.nodeId, undefined);
     });
 

@@ -125,8 +125,15 @@ export class LoopbackCluster {
     Object.assign(this.members[place]!, newMember());
   }
 
+  /** Starts all masters, and initializes the cluster if none of them has data. */
   async startAll(): Promise<void> {
+    const isNew = this.members.every(({ journal }) => journal.state.nodeId === undefined);
     await Promise.all(this.members.map((_, place) => this.start(place)));
+    if (isNew) await this.initialize();
+  }
+
+  initialize(): Promise<boolean> {
+    return this.members[0]!.node!.initialize();
   }
 
   /** Stops it abruptly; what was not synced is lost. */

@@ -1,4 +1,4 @@
-/** `weir cluster`: shows and changes the Raft membership of the masters, through the leader. */
+/** `weir cluster`: initializes a cluster, and shows and changes the membership of its masters. */
 import type { Command } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
@@ -9,6 +9,7 @@ import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import { attempt } from "../../attempt.ts";
+import { initializeCluster } from "../../../client/admin/initialize.ts";
 import { statusOf } from "../../../client/monitoring/cluster-view.ts";
 import {
   type CliContext,
@@ -16,10 +17,11 @@ import {
   configOf,
   commandsBelow,
   addGroup,
+  outputOf,
   withClient,
 } from "../../context.ts";
 import { printResult, sheet, table } from "../../format/output.ts";
-import { integerUpTo } from "../../format/units.ts";
+import { integerUpTo, parseDuration } from "../../format/units.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
 import { registerUpgrade } from "./upgrade.ts";
 import { withLeader } from "./leader.ts";
@@ -28,6 +30,7 @@ import { withLeader } from "./leader.ts";
 const changeTimeoutMs = 60_000;
 /** How long `--wait` waits for a new member to catch up. */
 const catchUpMs = 3_600_000;
+const initTimeoutMs = 120_000;
 const catchingUp = { label: "Catching up", unit: "entries" };
 const readOptions = { deadlineMs: 10_000, idempotent: true };
 const parsePort = integerUpTo(65_535, "port");
@@ -54,8 +57,8 @@ export function registerCluster(program: Command, context: CliContext): void {
   const cluster = addGroup(
     program,
     "cluster",
-    "Manage the masters, check their clock, and finalize upgrades",
-    ["members", "add master-4 --host 10.0.0.4 --wait"],
+    "Initialize the cluster, manage its masters, check their clock, and finalize upgrades",
+    ["init", "members", "add master-4 --host 10.0.0.4 --wait"],
   );
   const command = commandsBelow(cluster);
   const withAddress = (subcommand: Command) =>
@@ -63,6 +66,28 @@ export function registerCluster(program: Command, context: CliContext): void {
       .option("--host <host>", "Host of the master (default: from the configuration)")
       .option("--raft-port <port>", "Port on which it serves other masters", parsePort)
       .option("--rpc-port <port>", "Port on which it serves clients", parsePort);
+
+  command("init", "Create a new cluster from its running, empty masters; needed only once", [
+    "init",
+    "init --timeout 10min",
+  ])
+    .option(
+      "--timeout <duration>",
+      "How long to wait for all masters to start (default: 2min)",
+      parseDuration,
+    )
+    .action(async (options: CommonOptions & { timeout?: number }) => {
+      const config = configOf(context, options);
+      const result = await initializeCluster(config, {
+        timeoutMs: options.timeout ?? initTimeoutMs,
+        onWait: (reason) => context.stderr.write(`Waiting for ${reason}\n`),
+      });
+      printResult(outputOf(context, options), result, ({ clusterId, isNew }) =>
+        isNew
+          ? `Initialized the cluster "${config.clusterName}". Its id is ${clusterId}`
+          : `Nothing was changed: the cluster "${config.clusterName}" is already initialized. Its id is ${clusterId}`,
+      );
+    });
 
   command("members", "List the masters with their roles and replication lag", [
     "members",

@@ -44,6 +44,7 @@ export const clusterMethods = {
     struct({
       clusterId: text,
       clusterName: text,
+      /** Empty if the master has no data. */
       nodeId: text,
       role: word("leader", "follower", "candidate", "learner"),
       leader: optional(text),
@@ -105,6 +106,16 @@ export const clusterMethods = {
       commitIndex: unsigned(),
       members: list(clusterMember),
     }),
+  ),
+  /**
+   * Starts a new cluster, if all configured masters are reachable and empty. Responds before it has
+   * a leader. `isNew` is false if the master that coordinates this has data; the others redirect to
+   * it with `NotLeader`. Superuser only.
+   */
+  initCluster: method(
+    "initCluster",
+    struct({ caller: optionalCaller }),
+    struct({ isNew: boolean }),
   ),
   /**
    * Adds an empty master as a learner. With `promote`, it becomes a voter once it has caught up.

@@ -40,7 +40,10 @@ key's name.
 The CLI and the SDK use the first of: \`--config FILE\`, \`$WEIR_CONFIG\`, the file of a
 running \`weir start\`, \`weir.yaml\`, and \`.weir/weir.yaml\`, in the
 [nearest cluster directory](../guides/cli.md#finding-the-cluster).
-A \`weir.yaml\` that lists no masters comes last.
+A \`weir.yaml\` that lists no masters comes after those, and \`~/.config/weir/weir.yaml\` comes last.
+
+The file that [\`weir cert issue client\`](../operations/deployment.md#giving-users-access) writes is
+JSON, and must stay so. Its section \`access\` holds the CA, the gateways and the user's credentials.
 
 Environment variables override the file. A variable's name is the key in upper snake case:
 \`WEIR_WORKER_JOB_SLOTS=8\` sets \`worker.jobSlots\`. Lists and \`worker.engine\` are set as a

@@ -140,6 +140,7 @@ export const suites: readonly Suite[] = [
   { name: "trino", summary: "a Trino join of two mounted buckets; installs Trino" },
   { name: "dvc", summary: "the same pipeline under DVC and Weir; installs DVC and scikit-learn" },
   { name: "spark", summary: "Spark over weir:// and s3a://; installs Spark and hadoop-aws" },
+  { name: "users", summary: "one file for the CLI, a mount, Python, R and Spark on another host" },
   { name: "hive", summary: "existing s3a:// tables through Weir, with Spark and a Hive metastore" },
   {
     name: "tooling",

@@ -1,4 +1,4 @@
-/** The file in which `weir login` keeps a token. The Python client follows the same rules. */
+/** The file in which `weir login` keeps a token. The other languages' clients follow it. */
 import { createHash } from "node:crypto";
 import { realpathSync } from "node:fs";
 import { homedir } from "node:os";

@@ -2,14 +2,14 @@
 #'
 #' Finds a gateway and the credentials for it, without sending a request. If there is no endpoint,
 #' it reads the file named by `WEIR_CONFIG`, or else the configuration of the cluster that
-#' `weir start` runs in the working directory or a parent, unless another user owns it. A token from
-#' such a file is sent only to that file's own gateway.
+#' `weir start` runs in the working directory or a parent, unless another user owns it, or else
+#' `~/.config/weir/weir.yaml`. A token from such a file is sent only to that file's own gateway.
 #'
 #' @section Errors:
 #' Failed requests signal a condition of the classes `weir_error` and `weir_CODE`, such as
 #' `weir_NotFound`. If its field `outcome` is `"unknown"`, the change may have taken effect.
 #'
-#' @param endpoint The URL of a gateway. Default: the first URL in `WEIR_ENDPOINT`.
+#' @param endpoint Gateways' URLs in order of preference. Default: `WEIR_ENDPOINT`.
 #' @param token An access token. Default: `WEIR_TOKEN`, or the file `WEIR_SECURITY_TOKEN_FILE`.
 #' @param ca_file The certificate of the cluster's CA. Default: `WEIR_SECURITY_CA_FILE`.
 #' @param retry_seconds How long to retry while the cluster is unavailable. A change is retried
@@ -22,21 +22,25 @@ weir_connect <- function(endpoint = NULL, token = NULL, ca_file = NULL, retry_se
   endpoint <- endpoint %||% variable("WEIR_ENDPOINT")
   config <- if (is.null(endpoint)) read_config(find_config())
   endpoint <- endpoint %||% config[["endpoint"]]
-  if (!is_string(endpoint) || !grepl("^https?://", endpoint)) {
+  endpoints <- if (is.character(endpoint)) trimws(unlist(strsplit(endpoint, ",")))
+  if (length(endpoints) == 0 || !all(grepl("^https?://", endpoints))) {
     fail("ConfigInvalid", 'Cannot connect: expected a URL such as "https://weir.example.com:19999"')
   }
   token <- token %||%
     variable("WEIR_TOKEN") %||%
     variable("WEIR_SECURITY_TOKEN") %||%
     config[["token"]] %||%
-    read_token(variable("WEIR_SECURITY_TOKEN_FILE") %||% config[["tokenFile"]])
+    read_token(variable("WEIR_SECURITY_TOKEN_FILE") %||% config[["tokenFile"]]) %||%
+    config$access[["token"]] %||%
+    read_token(config[["loginFile"]])
   certs <- variable("WEIR_SECURITY_CERTS_DIR") %||% config[["certsDir"]]
   ca_file <- ca_file %||%
     variable("WEIR_SECURITY_CA_FILE") %||%
     config[["caFile"]] %||%
+    ca_bundle(config$access[["ca"]]) %||%
     first_existing(file.path(certs, "ca.crt"))
   client <- list(
-    endpoint = sub("/*(,.*)?$", "", endpoint),
+    endpoint = sub("/+$", "", endpoints),
     # A function keeps the token out of str() and tracebacks.
     token = function() token,
     ca_file = if (!is.null(ca_file)) normalizePath(ca_file, mustWork = TRUE),
@@ -47,18 +51,58 @@ weir_connect <- function(endpoint = NULL, token = NULL, ca_file = NULL, retry_se
 
 #' @export
 print.weir_client <- function(x, ...) {
-  cat("<weir_client ", x$endpoint, ">\n", sep = "")
+  cat("<weir_client ", toString(x$endpoint), ">\n", sep = "")
   invisible(x)
 }
 
 find_config <- function() {
   variable("WEIR_CONFIG") %||%
     config_in(find_home(getwd())) %||%
+    user_config() %||%
     fail(
       "ConfigInvalid",
       'Cannot find a cluster from "', getwd(), '". ',
-      "Hint: start one there (weir start), or set WEIR_ENDPOINT and WEIR_TOKEN"
+      "Hint: start one there (weir start), save your administrator's file as ",
+      "~/.config/weir/weir.yaml, or set WEIR_ENDPOINT and WEIR_TOKEN"
     )
+}
+
+user_config <- function() {
+  file <- file.path(xdg_directory("XDG_CONFIG_HOME", "~/.config"), "weir", "weir.yaml")
+  if (exists_trusted(file)) file
+}
+
+xdg_directory <- function(name, default) {
+  if (startsWith(Sys.getenv(name), "/")) Sys.getenv(name) else path.expand(default)
+}
+
+# Returns a temporary file with these CAs and the system's, because curl trusts only one file, and a
+# gateway may have a certificate from a public CA.
+ca_bundle <- function(pem) {
+  if (is.null(pem)) {
+    return(NULL)
+  }
+  file <- file.path(tempdir(check = TRUE), paste0("weir-", openssl::sha256(pem), ".crt"))
+  if (!file.exists(file)) {
+    system <- first_existing(c(
+      variable("CURL_CA_BUNDLE"), "/etc/ssl/certs/ca-certificates.crt",
+      "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem", "/etc/ssl/cert.pem"
+    ))
+    # Forked processes share the directory, and must not read half a file.
+    draft <- tempfile()
+    writeLines(c(pem, if (!is.null(system)) readLines(system, warn = FALSE)), draft)
+    file.rename(draft, file)
+  }
+  file
+}
+
+# Returns the file of `weir login`, if it was for these gateways. Follows src/security/login-file.ts.
+login_file <- function(config_file, cluster_name, endpoints) {
+  digest <- substr(as.character(openssl::sha256(normalizePath(config_file))), 1, 16)
+  state <- xdg_directory("XDG_STATE_HOME", "~/.local/state")
+  file <- file.path(state, "weir", "logins", paste0(cluster_name, "-", digest))
+  expected <- read_token(first_existing(paste0(file, ".gateway")))
+  if (identical(expected, paste(endpoints, collapse = ","))) first_existing(file)
 }
 
 # Returns the nearest directory with .weir or weir.yaml. Follows src/lib/config/find-config.ts.
@@ -115,7 +159,8 @@ exists_trusted <- function(path) {
   TRUE
 }
 
-# Returns the section `security` of a configuration file, with the gateway's URL as `endpoint`.
+# Returns the section `security` of a configuration file, with the gateway's URL as `endpoint`,
+# and with the `access` and `loginFile` of a file from `weir cert issue client`.
 read_config <- function(file) {
   force(file)
   # Drop the parser's message, which may quote a secret.
@@ -134,9 +179,13 @@ read_config <- function(file) {
   # Outside the private state directory, another user could have planted their own token.
   owner_token <- if (basename(state) == ".weir") first_existing(file.path(directory, "owner-token"))
   settings$tokenFile <- settings$tokenFile %||% owner_token
-  settings$endpoint <- config$gateway$publicUrl %||% fail(
+  endpoints <- unlist(config$access$endpoints)
+  settings$access <- config$access
+  if (!is.null(endpoints)) settings$loginFile <- login_file(file, config$clusterName, endpoints)
+  settings$endpoint <- endpoints %||% config$gateway$publicUrl %||% fail(
     "ConfigInvalid",
-    'Cannot find a gateway in "', file, '". Hint: set gateway.publicUrl there, or WEIR_ENDPOINT'
+    'Cannot find a gateway in "', file, '". ',
+    "Hint: use a file that weir cert issue client wrote while a gateway was running"
   )
   settings
 }

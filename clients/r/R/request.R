@@ -18,7 +18,7 @@ api_path <- function(path) {
 }
 
 new_request <- function(client, method, route, query = list()) {
-  request <- httr2::request(paste0(client$endpoint, "/api/v1/", route)) |>
+  request <- httr2::request(paste0(client$endpoint[1], "/api/v1/", route)) |>
     httr2::req_method(method) |>
     httr2::req_url_query(!!!query) |>
     httr2::req_options(followlocation = FALSE, cainfo = client$ca_file, noproxy = "*") |>
@@ -30,7 +30,10 @@ new_request <- function(client, method, route, query = list()) {
 # Returns the successful response. With `file`, its body is saved there instead of in memory.
 perform <- function(client, request, file = NULL) {
   deadline <- Sys.time() + client$retry_seconds
+  target <- sub("^.*?/api/v1/", "/api/v1/", request$url, perl = TRUE)
+  gateways <- client$endpoint
   repeat {
+    request <- httr2::req_url(request, paste0(gateways[1], target))
     response <- tryCatch(httr2::req_perform(request, path = file), httr2_failure = identity)
     if (inherits(response, "httr2_response") && httr2::resp_status(response) < 300) {
       return(response)
@@ -38,7 +41,8 @@ perform <- function(client, request, file = NULL) {
     error <- error_of(response)
     is_safe <- request$method == "GET" || error$outcome == "notApplied"
     if (!is_safe || !is_transient(response) || Sys.time() >= deadline) stop(error)
-    Sys.sleep(0.5)
+    gateways <- c(gateways[-1], gateways[1])
+    if (gateways[1] == client$endpoint[1]) Sys.sleep(0.5)
   }
 }
 

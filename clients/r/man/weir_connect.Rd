@@ -7,7 +7,7 @@
 weir_connect(endpoint = NULL, token = NULL, ca_file = NULL, retry_seconds = 30)
 }
 \arguments{
-\item{endpoint}{The URL of a gateway. Default: the first URL in \code{WEIR_ENDPOINT}.}
+\item{endpoint}{Gateways' URLs in order of preference. Default: \code{WEIR_ENDPOINT}.}
 
 \item{token}{An access token. Default: \code{WEIR_TOKEN}, or the file \code{WEIR_SECURITY_TOKEN_FILE}.}
 
@@ -22,8 +22,8 @@ A \code{weir_client}, for the argument \code{client} of the other functions.
 \description{
 Finds a gateway and the credentials for it, without sending a request. If there is no endpoint,
 it reads the file named by \code{WEIR_CONFIG}, or else the configuration of the cluster that
-\verb{weir start} runs in the working directory or a parent, unless another user owns it. A token from
-such a file is sent only to that file's own gateway.
+\verb{weir start} runs in the working directory or a parent, unless another user owns it, or else
+\verb{~/.config/weir/weir.yaml}. A token from such a file is sent only to that file's own gateway.
 }
 \section{Errors}{
 

@@ -10,11 +10,7 @@ weir_dataset(path, ..., s3 = weir_s3())
 
 weir_arrow_path(path, s3 = weir_s3())
 
-weir_s3(
-  endpoint = Sys.getenv("AWS_ENDPOINT_URL"),
-  access_key = Sys.getenv("AWS_ACCESS_KEY_ID"),
-  secret_key = Sys.getenv("AWS_SECRET_ACCESS_KEY")
-)
+weir_s3(endpoint = NULL, access_key = NULL, secret_key = NULL, ca_file = NULL)
 }
 \arguments{
 \item{path}{An absolute path in Weir, such as \code{"/data/a.csv"} or \code{"weir://data/a.csv"}.}
@@ -26,6 +22,8 @@ weir_s3(
 \item{endpoint}{The URL of a gateway's S3 API.}
 
 \item{access_key, secret_key}{An S3 access key of a Weir user.}
+
+\item{ca_file}{The certificate of the cluster's CA. Default: \code{WEIR_SECURITY_CA_FILE}.}
 }
 \value{
 An arrow \code{Dataset}, \code{SubTreeFileSystem} or \code{S3FileSystem}, respectively.
@@ -37,5 +35,7 @@ functions, such as \code{write_dataset()} and \code{read_parquet()}.
 }
 \details{
 Both use Weir's S3 API, so the top-level directory must exist and be a valid bucket name.
-\verb{weir token create --s3} prints the variables that the defaults read.
+The URL, the key and the CA come from the file that \verb{weir cert issue client} writes, if
+\code{\link[=weir_connect]{weir_connect()}} finds one. Otherwise they come from the variables that
+\verb{weir token create --s3} prints.
 }

@@ -3,6 +3,7 @@
  * secret. Weir does not log secrets itself, but its logs quote other programs that might.
  */
 import { readFileSync } from "node:fs";
+import { accessIn } from "../../lib/config/access.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { ConfigPlace } from "../../lib/config/find-config.ts";
 import { withoutJobOutput } from "../../lib/job-output.ts";
@@ -56,7 +57,10 @@ function secretFilesOf({ security, metrics }: Config): string[] {
   const { secretFile = certsLayout(security.certsDir).secret, tokenFile } = security;
   return [secretFile, tokenFile, metrics.tokenFile].flatMap((path) => {
     try {
-      return path === undefined ? [] : secretLines(readFileSync(path, "utf8"));
+      if (path === undefined) return [];
+      const text = readFileSync(path, "utf8");
+      const access = accessIn({ path, text });
+      return access ? [access.token ?? "", access.s3SecretAccessKey ?? ""] : secretLines(text);
     } catch {
       // Skip unreadable files. Client machines, for example, do not have the servers' secrets.
       return [];

@@ -7,11 +7,13 @@
  *
  * A key marked `@internal` is set only by tests or by Weir itself, and the reference omits it.
  */
+import { resolve } from "node:path";
 import { parseDocument, YAMLError } from "yaml";
 import * as z from "zod";
 import { engineSchema } from "./engine-config.ts";
 import { measure } from "./measure.ts";
 import { natsSchema } from "./nats-config.ts";
+import { accessIn } from "./access.ts";
 import { oidcSchema } from "./oidc-config.ts";
 import { WeirError } from "../errors.ts";
 import { compileGlob } from "../glob.ts";
@@ -634,7 +636,14 @@ export interface ConfigSources {
  * @throws WeirError `ConfigInvalid`, with one line per invalid key
  */
 export function loadConfig(sources: ConfigSources): Config {
+  const access = sources.file && accessIn(sources.file);
   const raw = parseConfigFile(sources.file);
+  if (access !== undefined) {
+    const path = resolve(sources.file!.path);
+    delete raw["access"];
+    setKey(raw, ["security", "caFile"], path);
+    if (access.token !== undefined) setKey(raw, ["security", "tokenFile"], path);
+  }
   for (const [variable, value] of Object.entries(sources.environment ?? {})) {
     if (!variable.startsWith("WEIR_") || value === undefined) continue;
     const path = keyOfVariable.get(variable);

@@ -2,6 +2,7 @@
  * Finds the configuration file. The order is: --config, $WEIR_CONFIG, then in the nearest cluster
  * directory the file of a running `weir start`, weir.yaml, and the generated .weir/weir.yaml. If
  * weir.yaml lists no masters, it is only input for `weir start`, so the generated file comes first.
+ * The last resort is the user's own file, ~/.config/weir/weir.yaml.
  *
  * A configuration decides where data and tokens go, so one that the user has not named must pass
  * git's ownership check. The Python and R clients follow the same rules.
@@ -20,7 +21,7 @@ export interface ConfigPlace {
   readonly environment: Readonly<Record<string, string | undefined>>;
 }
 
-const hint = "Hint: run as its owner, or ask them for WEIR_CONFIG (or --config) and WEIR_TOKEN";
+const hint = "Hint: run as its owner, or ask them for a WEIR_CONFIG (weir cert issue client)";
 
 /**
  * Returns the configuration file's path.
@@ -30,13 +31,20 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
   const named = flag ?? place.environment["WEIR_CONFIG"];
   if (named !== undefined && named !== "") return resolve(place.cwd, named);
   const home = findHome(place.cwd);
-  const found = home === undefined ? undefined : configIn(home);
+  const found = (home === undefined ? undefined : configIn(home)) ?? userConfig(place);
   if (found !== undefined) return found;
   throw new WeirError(
     "ConfigInvalid",
     `Cannot find a cluster: no weir.yaml or .weir/weir.yaml applies to "${place.cwd}". ` +
-      "Hint: start one here (weir start), or name its file: $WEIR_CONFIG or --config FILE",
+      "Hint: start one here (weir start), save your administrator's file as " +
+      "~/.config/weir/weir.yaml, or name it: $WEIR_CONFIG or --config FILE",
   );
+}
+
+function userConfig({ environment: { XDG_CONFIG_HOME, HOME } }: ConfigPlace): string | undefined {
+  const base = [XDG_CONFIG_HOME, HOME && join(HOME, ".config")].find((each) => each?.[0] === "/");
+  const path = base && join(base, "weir/weir.yaml");
+  return path && existsTrusted(path) ? path : undefined;
 }
 
 function configIn(home: string): string | undefined {

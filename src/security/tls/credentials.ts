@@ -7,6 +7,7 @@ import { accessSync, constants, existsSync, readFileSync, statSync } from "node:
 import { join } from "node:path";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { decodeJwt } from "jose/jwt/decode";
+import { type Access, accessIn } from "../../lib/config/access.ts";
 import type { Config } from "../../lib/config/config.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { isPrivate } from "../../lib/os/private-files.ts";
@@ -126,7 +127,7 @@ export class Credentials {
     this.#security = security;
     this.#tls = loadTls(security, clusterName, this.role);
     this.revocations = sharedRevocations({ clusterName, ca: this.#tls.options.ca });
-    this.revocations.add(readRevokedFile(certsLayout(security.certsDir).revoked));
+    this.revocations.add(readTrust(security).revoked);
     this.user = claimedUser(this.token());
   }
 
@@ -139,7 +140,7 @@ export class Credentials {
   /** Returns the user's token, or undefined if this process uses a certificate. */
   token(): string | undefined {
     if (this.tokenFile === undefined) return this.#fixedToken?.trim();
-    const token = read(this.tokenFile).trim();
+    const token = readPart(this.tokenFile, "token").trim();
     // A login as someone else must not take over running mounts, or end their sessions.
     const name = this.#security.tokenFile === undefined ? this.user?.name : undefined;
     if (name === undefined || name === claimedUser(token)?.name) return token;
@@ -211,7 +212,7 @@ function loadTls(
   const layout = certsLayout(files.certsDir);
   const { caFile = layout.ca, keyFile } = files;
   const certFile = role && (files.certFile ?? layout.certificate(role));
-  const ca = read(caFile);
+  const ca = readPart(caFile, "ca");
   const cert = certFile && read(certFile);
   if (known?.options.ca === ca && known.options.cert === cert) return known;
   const key = cert && (keyFile === undefined ? cert : read(keyFile));
@@ -243,6 +244,22 @@ function check(path: string, findError: (path: string) => string | undefined): v
   }
   if (reason === undefined) return;
   throw new WeirError("Unauthenticated", `Cannot use "${path}": ${reason}`);
+}
+
+/** Returns a file's text, or the given part if it is a user's configuration file. */
+function readPart(path: string, part: "ca" | "token"): string {
+  const text = read(path);
+  const access = accessIn({ path, text });
+  return access === undefined ? text : (access[part] ?? "");
+}
+
+/** Returns the trusted CAs, and the revocations that apply before a master is reached. */
+export function readTrust(files: Files): Pick<Access, "ca" | "revoked"> {
+  const layout = certsLayout(files.certsDir);
+  const { caFile: path = layout.ca } = files;
+  const text = read(path);
+  const { ca, revoked } = accessIn({ path, text }) ?? { ca: text, revoked: [] };
+  return { ca, revoked: [...revoked, ...readRevokedFile(layout.revoked)] };
 }
 
 function read(path: string): string {

@@ -100,7 +100,6 @@ describe("Single sign-on [needs: browser]", function () {
     await admin.users.add({ name: "carl", role: "read-only", uid: 1500, gid: 1500, groups: [] });
     await weirJson(cluster.configPath, "cert", "issue", "client", "--out", `${directory}/client`);
     configFile = join(directory, "client/weir.yaml");
-    await fs.appendFile(configFile, `gateway: { publicUrl: "${gateway.url}" }\n`);
   });
 
   afterEach(async () => {

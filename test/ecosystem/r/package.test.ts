@@ -4,17 +4,8 @@ import { execFileSync, spawnSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { installR } from "./install.ts";
 
-const packages = [
-  "r-base=4.5.3",
-  "r-arrow=25.0.0",
-  "r-dplyr=1.2.1",
-  "r-httr2=1.3.0",
-  "r-jsonlite=2.0.0",
-  "r-roxygen2=8.1.0",
-  "r-testthat=3.3.2",
-  "r-yaml=2.3.12",
-];
 const timeoutMs = 900_000;
 const guide = readFileSync("docs/guides/r.md", "utf8");
 const [setUp, files, lineage, generate, aggregate] = [
@@ -41,7 +32,7 @@ describe("The R package", function () {
   before(() => {
     directory = mkdtempSync(join(tmpdir(), "weir-r-"));
     execFileSync("sh", ["scripts/build.sh", "programs"]);
-    const prefix = String(execFileSync("sh", ["scripts/conda.sh", "r", ...packages])).trim();
+    const prefix = installR();
     symlinkSync(resolve("clients"), join(directory, "clients"));
     environment = {
       PATH: `${directory}/bin:${prefix}/bin:${process.env["PATH"] ?? ""}`,

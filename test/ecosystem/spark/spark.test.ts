@@ -10,8 +10,9 @@ import { leaderOf } from "../../integration/support/kill-leader.ts";
 import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { type Host, LocalCluster } from "../../support/local-cluster.ts";
+import { followSection } from "../../support/page-commands.ts";
 import { GuideShell, runScript } from "../guide-shell.ts";
-import { sparkEnvironment, startSpark } from "./standalone.ts";
+import { fetchHadoopAws, sparkEnvironment, startSpark } from "./standalone.ts";
 
 /** Each worker has its own host name. Loopback addresses serve as names that need no DNS. */
 const hostNames: Record<string, string> = { "worker-1": "127.0.0.2", "worker-2": "127.0.0.3" };
@@ -42,10 +43,13 @@ describe("Spark [needs: maven] [needs: venv] [needs: programs] [needs: netns]", 
     gateway = await startGateway(cluster);
     cleanups.unshift(gateway.stop);
     shell = new GuideShell("spark.md", cluster, { ...environment, WEIR_JAR: jar });
-    // Spark looks in Maven's local repository first. Unlike Spark, Maven uses configured mirrors.
-    await shell.run(`mvn -B -q org.apache.maven.plugins:maven-dependency-plugin:3.8.1:get \
-      -Dartifact=org.apache.hadoop:hadoop-aws:3.4.1`);
-    await shell.follow("Configure Spark");
+    fetchHadoopAws();
+    await shell.follow("Get access");
+    for (const heading of ["Configure Spark", "Add s3a://"]) {
+      await followSection("guides/spark.md", heading, (script) =>
+        shell.run(`export WEIR_CONFIG=spark/weir.yaml\n${script}`),
+      );
+    }
     await shell.follow("Run a job");
   });
 

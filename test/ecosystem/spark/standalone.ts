@@ -1,5 +1,7 @@
 /** A real standalone Spark cluster on loopback addresses, from the PyPI package. */
+import { execFileSync } from "node:child_process";
 import { mkdir, writeFile } from "node:fs/promises";
+import { homedir } from "node:os";
 import { join } from "node:path";
 import { eventually } from "../../support/eventually.ts";
 import { freePorts } from "../../support/free-ports.ts";
@@ -34,6 +36,19 @@ export async function sparkEnvironment(directory: string): Promise<Environment> 
     SPARK_LOCAL_DIRS: directory,
     SPARK_LOCAL_IP: "127.0.0.1",
   };
+}
+
+/**
+ * Puts hadoop-aws and the AWS SDK in Maven's local repository, where Spark looks first, and returns
+ * their jars. Unlike Spark, Maven uses configured mirrors.
+ */
+export function fetchHadoopAws(): string[] {
+  const goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:get";
+  execFileSync("mvn", ["-B", "-q", goal, "-Dartifact=org.apache.hadoop:hadoop-aws:3.4.1"]);
+  return [
+    "org/apache/hadoop/hadoop-aws/3.4.1/hadoop-aws-3.4.1.jar",
+    "software/amazon/awssdk/bundle/2.24.6/bundle-2.24.6.jar",
+  ].map((jar) => join(homedir(), ".m2/repository", jar));
 }
 
 /** Starts a master, and a worker with one core on each of `hosts`. Jobs wait for all workers. */

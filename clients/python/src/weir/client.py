@@ -34,10 +34,10 @@ class Client:
 
     Args:
         endpoint: Gateway URLs in order of preference, as a list or separated by commas.
-            Default: $WEIR_ENDPOINT, or the gateway in the configuration file.
-        token: Default: $WEIR_TOKEN, `security.tokenFile`, a local cluster's owner token, or that
-            of `weir login`.
-        ca_file: CA certificates to trust besides the system's. Default: `security.caFile`.
+            Default: $WEIR_ENDPOINT, or the gateways in the configuration file.
+        token: Default: $WEIR_TOKEN, the configuration's token, a local cluster's owner token, or
+            that of `weir login`.
+        ca_file: CA certificates to trust besides the system's. Default: the configuration's.
         config: The configuration file. Default: the one that the CLI would use.
         timeout: Seconds for which a gateway may be silent during a request.
         retry_timeout: Seconds to keep trying after the first failure to reach the cluster.
@@ -157,7 +157,7 @@ class Client:
             or (refresh and self._discover() != gateways.settings)
         ):
             settings = self._discover()
-            pools = [_pool(url, settings.ca_file, self.timeout) for url in settings.endpoints]
+            pools = [_pool(url, settings, self.timeout) for url in settings.endpoints]
             if gateways and gateways.pid != os.getpid():
                 _inherited.append(gateways)
             gateways = self._gateways = _Gateways(settings, pools, os.getpid())
@@ -208,14 +208,15 @@ class _Gateways:
 _inherited: list[_Gateways] = []
 
 
-def _pool(url: str, ca_file: str | None, timeout: float) -> urllib3.HTTPConnectionPool:
+def _pool(url: str, settings: Settings, timeout: float) -> urllib3.HTTPConnectionPool:
+    ca_file = settings.ca_file
     options: dict[str, Any] = {"maxsize": 64, "blocksize": 2**20, "retries": False}
     options["timeout"] = urllib3.Timeout(connect=timeout, read=timeout)
     try:
         if url.startswith("https:"):
             context = options["ssl_context"] = ssl.create_default_context()
-            if ca_file:
-                context.load_verify_locations(ca_file)
+            if ca_file or settings.ca:
+                context.load_verify_locations(ca_file, cadata=settings.ca)
         pool = urllib3.connection_from_url(url, **options)
     except (OSError, ValueError) as error:
         ca = f' with the CA file "{ca_file}"' if ca_file else ""
@@ -245,7 +246,7 @@ def _query(params: Mapping[str, object]) -> str:
 def _transport_error(error: urllib3.exceptions.HTTPError, endpoint: str) -> WeirError:
     message = f'Cannot reach the gateway "{endpoint}": {error.__cause__ or error}'
     if any(isinstance(cause, ssl.SSLCertVerificationError) for cause in error.args):
-        hint = "set WEIR_SECURITY_CA_FILE to the cluster's ca.crt"
+        hint = "ask for a new weir.yaml, or set WEIR_SECURITY_CA_FILE to the cluster's ca.crt"
         return WeirError("ConfigInvalid", f"{message}. Hint: {hint}")
     if isinstance(error, urllib3.exceptions.ConnectTimeoutError):
         return WeirError("Unavailable", message)
@@ -263,6 +264,7 @@ def _error_of(response: Response, endpoint: str) -> WeirError:
         reason = f"it answered {response.status} {response.reason}"
         return WeirError(code, f'Cannot use the gateway "{endpoint}": {reason}', "unknown")
     if error.code == "Unauthenticated":
-        error.add_note("Set WEIR_TOKEN. For a local cluster, weir dashboard renews the token.")
+        error.add_note("Ask for a new weir.yaml (weir cert issue client), or set WEIR_TOKEN.")
+        error.add_note("For a local cluster, weir dashboard renews the token.")
         error.add_note("With single sign-on, run weir login.")
     return error

@@ -25,6 +25,8 @@ class Settings:
     endpoints: tuple[str, ...]
     token: str | None = field(repr=False)
     ca_file: str | None
+    #: PEM text from the file that `weir cert issue client` writes.
+    ca: str | None = field(default=None, repr=False)
 
 
 def environment_with(
@@ -66,6 +68,7 @@ def _discover(cwd: Path, environment: Mapping[str, str]) -> Settings:
     file = None if urls else _find_config(cwd, environment)
     config = _load(file) if file else {}
     security = config.get("security") or {}
+    access = config.get("access") or {}
 
     def path_of(variable: str, key: str) -> Path | None:
         path = environment.get(variable) or security.get(key)
@@ -75,29 +78,31 @@ def _discover(cwd: Path, environment: Mapping[str, str]) -> Settings:
     token = token or security.get("token")
     token_file = path_of("WEIR_SECURITY_TOKEN_FILE", "tokenFile")
     if file:
-        urls = _gateway_of(file, config.get("gateway") or {})
+        urls = ",".join(access.get("endpoints", [])) or _gateway_of(file, config)
         # Outside the private state directory, another user could have planted their own token.
         if token_file is None and _state_of(file) and file.with_name("owner-token").exists():
             token_file = file.with_name("owner-token")
     if token is None and token_file:
         token = token_file.read_text()
+    if token is None:
+        token = access.get("token")
 
     ca_file = path_of("WEIR_SECURITY_CA_FILE", "caFile")
     certs = path_of("WEIR_SECURITY_CERTS_DIR", "certsDir")
-    if ca_file is None and certs and (certs / "ca.crt").exists():
+    ca = None if ca_file else access.get("ca")
+    if ca is None and ca_file is None and certs and (certs / "ca.crt").exists():
         ca_file = certs / "ca.crt"
     if token is None and file:
         name = environment.get("WEIR_CLUSTER_NAME") or config.get("clusterName", "weir")
-        cluster_ca = ca_file or (certs or Path("/etc/weir/certs")) / "ca.crt"
+        cluster_ca = file if ca else ca_file or (certs or Path("/etc/weir/certs")) / "ca.crt"
         token = _login_token(name, cluster_ca, str(urls))
     endpoints = tuple(_checked(url.strip().rstrip("/")) for url in str(urls).split(","))
-    return Settings(endpoints, token and token.strip(), str(ca_file) if ca_file else None)
+    return Settings(endpoints, token and token.strip(), str(ca_file) if ca_file else None, ca)
 
 
 def _login_token(cluster_name: str, ca_file: Path, gateway: str) -> str | None:
     """Returns the token from `weir login`, if any. Follows src/security/login-file.ts."""
-    given = os.getenv("XDG_STATE_HOME", "")
-    state = given if given.startswith("/") else os.path.expanduser("~/.local/state")
+    state = _xdg_directory("XDG_STATE_HOME", "~/.local/state")
     digest = hashlib.sha256(os.fsencode(ca_file.resolve())).hexdigest()[:16]
     file = Path(state, "weir", "logins", f"{cluster_name}-{digest}")
     # Any configuration file can name this CA file together with a gateway of its own.
@@ -105,6 +110,11 @@ def _login_token(cluster_name: str, ca_file: Path, gateway: str) -> str | None:
     if not (os.access(file, os.R_OK) and expected.exists()):
         return None
     return file.read_text() if expected.read_text() == gateway else None
+
+
+def _xdg_directory(variable: str, default: str) -> Path:
+    given = os.getenv(variable, "")
+    return Path(given if given.startswith("/") else os.path.expanduser(default))
 
 
 def _checked(url: str) -> str:
@@ -120,7 +130,8 @@ def _state_of(file: Path) -> Path | None:
     return directory if directory.name == ".weir" else None
 
 
-def _gateway_of(file: Path, gateway: Mapping[str, Any]) -> str:
+def _gateway_of(file: Path, config: Mapping[str, Any]) -> str:
+    gateway = config.get("gateway") or {}
     state = _state_of(file)
     # Any local user could listen on a stopped cluster's port and collect the token.
     if state and not _is_running(state):
@@ -128,11 +139,8 @@ def _gateway_of(file: Path, gateway: Mapping[str, Any]) -> str:
         raise WeirError("Unavailable", f"Cannot connect: {reason}")
     if gateway.get("publicUrl"):
         return str(gateway["publicUrl"])
-    raise WeirError(
-        "ConfigInvalid",
-        f'Cannot find a gateway in "{file}". Hint: set gateway.publicUrl there, or WEIR_ENDPOINT '
-        "(weir status shows the address)",
-    )
+    hint = "use a file that weir cert issue client wrote while a gateway was running"
+    raise WeirError("ConfigInvalid", f'Cannot find a gateway in "{file}". Hint: {hint}')
 
 
 def _find_config(cwd: Path, environment: Mapping[str, str]) -> Path:
@@ -147,10 +155,13 @@ def _find_config(cwd: Path, environment: Mapping[str, str]) -> Path:
     file = home and _config_in(home)
     if file:
         return file
+    file = _xdg_directory("XDG_CONFIG_HOME", "~/.config") / "weir" / "weir.yaml"
+    if os.path.exists(file) and _exists_trusted(file):
+        return file
     raise WeirError(
         "ConfigInvalid",
-        f'Cannot find a cluster from "{cwd}". Hint: start one there (weir start), or set '
-        "WEIR_ENDPOINT and WEIR_TOKEN",
+        f'Cannot find a cluster from "{cwd}". Hint: start one there (weir start), save your '
+        "administrator's file as ~/.config/weir/weir.yaml, or set WEIR_ENDPOINT and WEIR_TOKEN",
     )
 
 

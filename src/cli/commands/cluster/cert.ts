@@ -1,11 +1,9 @@
-/** `weir cert`: manages the cluster's CA and certificates. These commands need no cluster. */
-import { chmodSync, existsSync, mkdirSync, readFileSync } from "node:fs";
-import { join, resolve } from "node:path";
+/** `weir cert`: manages the cluster's CA and certificates. */
+import { existsSync, readFileSync } from "node:fs";
+import { resolve } from "node:path";
 import { Argument, type Command } from "commander";
-import { stringify } from "yaml";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
-import { replaceFile } from "../../../lib/os/private-files.ts";
 import {
   initAuthority,
   issueFiles,
@@ -13,7 +11,7 @@ import {
   rotateAuthority,
 } from "../../../security/tls/authority.ts";
 import { certificatesIn, isExpiring, certificateId } from "../../../security/tls/certificates.ts";
-import { certsLayout, credentialsError } from "../../../security/tls/credentials.ts";
+import { certsLayout, credentialsError, readTrust } from "../../../security/tls/credentials.ts";
 import { type CertificateRole, certificateRoles } from "../../../security/principal.ts";
 import {
   addGroup,
@@ -25,9 +23,9 @@ import {
 } from "../../context.ts";
 import { printResult, table } from "../../format/output.ts";
 import { parseDuration } from "../../format/units.ts";
+import { issueClientConfig } from "./client-config.ts";
 import { registerNatsConfig } from "./nats-config.ts";
 import { registerRevoke } from "./revoke.ts";
-import { readRevokedFile } from "../../../security/revocations.ts";
 
 interface CertOptions extends CommonOptions {
   readonly dir?: string;
@@ -41,7 +39,6 @@ interface IssueOptions extends CertOptions {
 }
 
 const dirOption = ["--dir <dir>", "Directory of the CA (default: security.certsDir)"] as const;
-const clientHeader = "# Written by weir cert issue client. Also set WEIR_TOKEN.\n";
 
 export function registerCert(program: Command, context: CliContext): void {
   const group = addGroup(program, "cert", "Manage the cluster's CA and certificates", [
@@ -65,29 +62,32 @@ export function registerCert(program: Command, context: CliContext): void {
       report(options, files, "Back them up, and keep ca.key off the hosts. Next: weir cert issue");
     });
 
-  command("issue", "Write the credentials that one process needs, or renew them", [
+  command("issue", "Write the credentials that one process or user needs, or renew them", [
     "issue master --dir ca --name master-1 --out master-1",
     "issue nats --dir ca --name nats-1 --out nats-1",
-    "issue client --out /srv/weir-client",
+    "issue client --name bob --out bob",
   ])
     .addArgument(
       new Argument(
         "<role>",
-        'Role of the process. "client" writes only the CA certificate and a configuration file, for users who sign in with a token',
+        'Role of the process. "client" writes a weir.yaml that is all a user needs for the CLI, a mount, Python, R and Hadoop',
       ).choices([...certificateRoles, "client"]),
     )
     .requiredOption("--out <dir>", "Directory to write to")
-    .option("--name <name>", "Name that identifies the process in logs (default: the role)")
+    .option(
+      "--name <name>",
+      "Name that identifies the process in logs (default: the role). For a client, the user whose new token and S3 key go into the file (default: none, for weir login)",
+    )
     .option("--host <host...>", "Host names and addresses of a gateway, which its clients verify")
-    .option("--ttl <duration>", "Lifetime (default: 365d)", parseDuration)
+    .option("--ttl <duration>", "Lifetime (default: 365d; for a client, 30d)", parseDuration)
     .option(...dirOption)
     .action(async (role: CertificateRole | "client", options: IssueOptions) => {
       const config = configWithDir(options);
       const out = resolve(context.cwd, options.out);
       if (role === "client") {
-        const next = `Users set WEIR_CONFIG=${out}/weir.yaml and WEIR_TOKEN (weir token create)`;
-        report(options, writeClientFiles(config, out), next);
-        return;
+        const { name: user, ttl: ttlMs } = options;
+        const request = { config, trust: trustOf(config.security), directory: out, user, ttlMs };
+        return issueClientConfig(context, options, request);
       }
       const { name, host: hosts, ttl: lifetimeMs } = options;
       const request = { clusterName: config.clusterName, role, name, hosts, lifetimeMs };
@@ -133,28 +133,8 @@ export function registerCert(program: Command, context: CliContext): void {
     });
 }
 
-/** Writes the CA certificate and the cluster's addresses, readable by everyone. */
-function writeClientFiles(config: Config, out: string): string[] {
-  const { clusterName, masters, security } = config;
-  const { publicUrl, s3PublicUrl } = config.gateway;
-  const ca = readCa(security);
-  const path = join(out, "weir.yaml");
-  if (existsSync(path) && !readFileSync(path, "utf8").startsWith(clientHeader)) {
-    throw new WeirError("AlreadyExists", `Cannot overwrite "${path}". Hint: choose another --out`);
-  }
-  if (mkdirSync(out, { recursive: true }) !== undefined) chmodSync(out, 0o755);
-  const gateway = (publicUrl ?? s3PublicUrl) === undefined ? undefined : { publicUrl, s3PublicUrl };
-  const values = { clusterName, masters, gateway, security: { certsDir: out } };
-  replaceFile(certsLayout(out).ca, ca, 0o644);
-  replaceFile(path, clientHeader + stringify(values), 0o644);
-  const [from, to] = [certsLayout(security.certsDir), certsLayout(out)];
-  if (!existsSync(from.revoked)) return [to.ca, path];
-  replaceFile(to.revoked, `${readRevokedFile(from.revoked).join("\n")}\n`, 0o644);
-  return [to.ca, to.revoked, path];
-}
-
-function readCa({ certsDir, caFile = certsLayout(certsDir).ca }: Config["security"]): string {
-  if (existsSync(caFile)) return readFileSync(caFile, "utf8");
+function trustOf({ certsDir, caFile = certsLayout(certsDir).ca }: Config["security"]) {
+  if (existsSync(caFile)) return readTrust({ certsDir, caFile });
   throw new WeirError(
     "NotFound",
     `Cannot find "${caFile}". Hint: pass --dir, or run weir cert init`,
@@ -176,7 +156,7 @@ function listCertificates({ clusterName, security }: Config) {
       error,
     };
   };
-  const rows = certificatesIn(readCa(security)).map((each) => row("CA", each.toString()));
+  const rows = certificatesIn(trustOf(security).ca).map((each) => row("CA", each.toString()));
   for (const role of certificateRoles) {
     const path = security.certFile ?? certsLayout(security.certsDir).certificate(role);
     if (!existsSync(path)) continue;

@@ -3,6 +3,7 @@ import { existsSync, readFileSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
 import type { Command } from "commander";
 import { sleep, systemClock } from "../../../lib/clock.ts";
+import { accessIn } from "../../../lib/config/access.ts";
 import type { Config } from "../../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
 import { silentLogger } from "../../../lib/logger.ts";
@@ -36,7 +37,7 @@ export function registerLogin(program: Command, context: CliContext): void {
       const previous = tokenIn(tokenFile);
       replaceFile(tokenFile, token);
       // HTTP clients also trust public CAs, so for them the CA file does not identify the cluster.
-      replaceFile(`${tokenFile}.gateway`, config.gateway.publicUrl ?? "");
+      replaceFile(`${tokenFile}.gateway`, gatewaysOf(config));
       const warn = (text: string) => context.stderr.write(`Warning: ${text}\n`);
       await revoke(masters, previous).catch(() => warn("your previous token was not revoked"));
       if (config.security.token !== undefined || tokenFileOf(config, "admin") !== tokenFile) {
@@ -64,6 +65,12 @@ export function registerLogin(program: Command, context: CliContext): void {
       );
     },
   );
+}
+
+/** Returns the URLs that the Python, R and Hadoop clients take from the same configuration. */
+function gatewaysOf({ gateway, security: { caFile: path } }: Config): string {
+  const access = path ? accessIn({ path, text: readFileSync(path, "utf8") }) : undefined;
+  return access?.endpoints.join() ?? gateway.publicUrl ?? "";
 }
 
 function mastersOf(config: Config): MasterConnection {

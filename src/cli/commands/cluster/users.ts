@@ -67,7 +67,11 @@ function registerUser(program: Command, context: CliContext): void {
         }
         const user = { name, role: options.role, ...parseCaller(ids ?? name, local) };
         await client.users.add(user);
-        printResult(output, user, () => `Added user ${name}. Next: weir token create ${name}`);
+        const next =
+          user.role === "notifier"
+            ? `token create ${name}`
+            : `cert issue client --name ${name} --out ${name}`;
+        printResult(output, user, () => `Added user ${name}. Next: weir ${next}`);
       }),
     );
 

@@ -1,7 +1,18 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import {
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { findConfig, readConfig } from "../../../../src/lib/config/find-config.ts";
+import { Credentials } from "../../../../src/security/tls/credentials.ts";
 import { weirIn } from "../../../integration/support/weir-command.ts";
 
 describe("weir cert", () => {
@@ -25,8 +36,35 @@ describe("weir cert", () => {
     assert.deepEqual(files("ca"), ["ca.crt 600", "ca.key 600", "issued 600", "secret 600"]);
     assert.deepEqual(files("worker"), ["ca.crt 600", "secret 600", "worker.pem 600"]);
     assert.deepEqual(files("mount"), ["ca.crt 600", "mount.pem 600"]);
-    assert.deepEqual(files("client"), ["ca.crt 644", "weir.yaml 644"]);
+    assert.deepEqual(files("client"), ["weir.yaml 644"]);
     assert.doesNotMatch(read("client/weir.yaml"), /hidden/);
+  });
+
+  it("writes a client's file that works alone, at the default location", async () => {
+    const revoked = "a".repeat(32);
+    writeFileSync(join(cwd, "ca/revoked"), `${revoked}\n`);
+    assert.match((await cert("issue client --dir ca --out bob")).stderr, /need a gateway/);
+    const [home, ca] = [join(cwd, "home"), read("ca/ca.crt")];
+    mkdirSync(join(home, ".config"), { recursive: true });
+    renameSync(join(cwd, "bob"), join(home, ".config/weir"));
+    for (const name of ["ca", "weir.yaml"]) rmSync(join(cwd, name), { recursive: true });
+    const place = { cwd, environment: { HOME: home } };
+    const path = findConfig(place, undefined);
+    const credentials = new Credentials(readConfig(place, path), "anonymous");
+    assert.equal(credentials.tls().options.ca, ca);
+    assert.ok(credentials.revocations.has(revoked));
+
+    const withToken = (token: string) =>
+      readFileSync(path, "utf8").replace(/("token": "\w+",)?"ca"/, `"token": "${token}","ca"`);
+    writeFileSync(path, withToken("first"));
+    const user = new Credentials(readConfig(place, path), "admin");
+    writeFileSync(path, withToken("renewed"));
+    assert.equal(user.token(), "renewed");
+    const overridden = readConfig({ cwd, environment: { WEIR_TOKEN: "own" } }, path);
+    assert.equal(new Credentials(overridden, "admin").token(), "own");
+
+    writeFileSync(path, withToken("hidden").slice(0, -20));
+    assert.throws(() => readConfig(place, path), /it is damaged. Hint: copy the file again/);
   });
 
   it("never overwrites a CA, a secret or a hand-written configuration", async () => {

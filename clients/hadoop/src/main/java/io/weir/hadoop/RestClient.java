@@ -141,7 +141,8 @@ final class RestClient implements Closeable {
     } catch (IOException e) {
       String reason = "Cannot reach the gateway " + gateway + ": " + e;
       if (e.getCause() instanceof CertificateException && settings.endpoints.contains(gateway)) {
-        throw new IOException(reason + ". Hint: set fs.weir.ca.file to the cluster's ca.crt", e);
+        String hint = "use a current file from weir cert issue client, or set fs.weir.ca.file";
+        throw new IOException(reason + ". Hint: " + hint, e);
       }
       // HttpClient sets this attribute once it has a connection and begins to send.
       boolean wasSent = context.getAttribute(HttpClientContext.HTTP_REQ_SENT) != null;

@@ -13,6 +13,8 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import javax.net.ssl.SSLContext;
+import javax.net.ssl.TrustManagerFactory;
+import javax.net.ssl.X509TrustManager;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.security.ProviderUtils;
 import org.apache.hadoop.util.StringUtils;
@@ -30,24 +32,41 @@ final class Settings {
   /** Null for the path's policy. */
   final String writeType;
 
+  /** Null if only properties and variables apply. */
+  private final UserConfig config;
+
   private final String token;
   private final String tokenFile;
   private final String caFile;
 
   Settings(Configuration conf) throws IOException {
-    String urls = conf.getTrimmed("fs.weir.endpoint", System.getenv("WEIR_ENDPOINT"));
+    // A credential store in Weir could not be opened without the token.
+    Configuration secrets =
+        ProviderUtils.excludeIncompatibleCredentialProviders(conf, WeirFileSystem.class);
+    String urls = conf.getTrimmed("fs.weir.endpoint");
+    UserConfig named = UserConfig.namedIn(secrets);
+    if (urls == null && named == null) {
+      urls = System.getenv("WEIR_ENDPOINT");
+    }
+    // The token in a file that the job has not named must go only to that file's gateways.
+    config = named == null && urls == null ? UserConfig.ofThisUser() : named;
+    if (urls == null && config != null) {
+      urls = config.endpoints();
+    }
     for (String url : StringUtils.getTrimmedStrings(urls)) {
       require(url.matches("https?://[^/\\s]\\S*"), "endpoint", "URLs such as https://host:19999");
       endpoints.add(URI.create(url.replaceAll("/+$", "")));
     }
-    require(!endpoints.isEmpty(), "endpoint", "a gateway's URL. Hint: weir status shows it");
+    require(
+        !endpoints.isEmpty(),
+        "endpoint",
+        "a gateway's URL. Hint: set it, or use a file that weir cert issue client wrote while a"
+            + " gateway was running: as ~/.config/weir/weir.yaml or, for executors on other hosts,"
+            + " in fs.weir.config.secret");
 
-    // A credential store in Weir could not be opened without the token.
-    char[] secret =
-        ProviderUtils.excludeIncompatibleCredentialProviders(conf, WeirFileSystem.class)
-            .getPassword("fs.weir.token");
+    char[] secret = secrets.getPassword("fs.weir.token");
     String file = conf.getTrimmed("fs.weir.token.file");
-    if (secret == null && file == null) {
+    if (secret == null && file == null && (named == null || named.token() == null)) {
       token = System.getenv("WEIR_TOKEN");
       tokenFile = System.getenv("WEIR_SECURITY_TOKEN_FILE");
     } else {
@@ -72,30 +91,44 @@ final class Settings {
     if (token != null) {
       return token.trim();
     }
-    return tokenFile == null ? null : new String(read(tokenFile), StandardCharsets.UTF_8).trim();
+    if (tokenFile != null) {
+      return read(tokenFile).trim();
+    }
+    return config == null ? null : config.token();
   }
 
-  /** Returns a context that trusts the configured CAs, or else those of the JVM. */
+  /** Returns a context that trusts the CA file, or else the JVM's and the configuration's CAs. */
   SSLContext sslContext() throws IOException {
-    if (caFile == null) {
+    if (caFile == null && config == null) {
       return SSLContexts.createSystemDefault();
     }
     try {
       KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
       store.load(null, null);
-      var pem = new ByteArrayInputStream(read(caFile));
+      String text = caFile == null ? config.ca() : read(caFile);
+      var pem = new ByteArrayInputStream(text.getBytes(StandardCharsets.UTF_8));
       for (var certificate : CertificateFactory.getInstance("X.509").generateCertificates(pem)) {
         store.setCertificateEntry("ca-" + store.size(), certificate);
       }
+      if (caFile == null) {
+        // The gateways may have certificates from a public CA.
+        var system = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
+        system.init((KeyStore) null);
+        var manager = (X509TrustManager) system.getTrustManagers()[0];
+        for (var certificate : manager.getAcceptedIssuers()) {
+          store.setCertificateEntry("ca-" + store.size(), certificate);
+        }
+      }
       return SSLContexts.custom().loadTrustMaterial(store, null).build();
     } catch (GeneralSecurityException e) {
-      throw new IOException("Cannot use \"" + caFile + "\": expected PEM certificates", e);
+      String source = caFile == null ? config.source : caFile;
+      throw new IOException("Cannot use \"" + source + "\": expected PEM certificates", e);
     }
   }
 
-  private static byte[] read(String file) throws IOException {
+  static String read(String file) throws IOException {
     try {
-      return Files.readAllBytes(Paths.get(file));
+      return new String(Files.readAllBytes(Paths.get(file)), StandardCharsets.UTF_8);
     } catch (IOException e) {
       throw new IOException("Cannot read Weir's credentials from the local file " + file, e);
     }

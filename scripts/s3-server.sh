@@ -119,6 +119,12 @@ osd_data = $dir/osd
 # Without this, delayed ACKs add 40 ms to each response.
 rgw_frontends = beast endpoint=127.0.0.1:$port tcp_nodelay=1
 rgw_data = $dir/rgw
+# Serve STS too, with sessions short enough for a test to outlast.
+rgw_s3_auth_use_sts = true
+# In the default order, a wrong key gives only AccessDenied.
+rgw_s3_auth_order = local, sts
+rgw_sts_key = 0123456789abcdef
+rgw_sts_min_session_duration = 1
 CONF
 }
 
@@ -163,7 +169,7 @@ start() {
   step ceph-osd -c "$conf" -i 0 --mkfs --osd-uuid "$osd_id"
   patiently ceph-osd -c "$conf" -i 0
   step radosgw -c "$conf" -n client.rgw
-  step timeout 60 radosgw-admin -c "$conf" user create --uid=weir --display-name=weir \
+  step timeout 60 radosgw-admin -c "$conf" user create --uid=weir --display-name=weir --caps="roles=*" \
     --access-key="$access_key" --secret-key="$secret_key"
   # A second account, with only the rights that a test grants it.
   step timeout 60 radosgw-admin -c "$conf" user create --uid=guest --display-name=guest \

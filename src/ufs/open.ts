@@ -12,6 +12,7 @@ import type { StoreClock } from "./object-store/clock.ts";
 import type { HiddenKey } from "./object-store/encrypting-store.ts";
 import { queueOption } from "../lib/s3-limits.ts";
 import { readOnlyView } from "./read-only.ts";
+import { roleOptions } from "./s3/role-options.ts";
 import { openS3 } from "./s3/s3.ts";
 import type { LocalDisk, UnderFileSystem, Warn } from "./types.ts";
 import { parseUfsUri, type UfsAddress } from "../lib/ufs-uri.ts";
@@ -25,6 +26,7 @@ export const knownOptions = {
   file: [],
   s3: [
     ...["endpoint", "region", "accessKey", "secretKey", "sessionToken", "pathStyle", "caFile"],
+    ...roleOptions,
     ...[
       "profile",
       "anonymous",

@@ -161,7 +161,7 @@ backup:
 
 # See docs/guides/kubernetes-datasets.md. Removing an entry suspends the Datasets that need it.
 datasets:
-  # The other namespaces that may have Datasets. Each has its own four lists, as described below,
+  # The other namespaces that may have Datasets. Each has its own five lists, as described below,
   # and inherits nothing.
   #   team:
   #     allowedUris: ["s3://photos"]
@@ -181,6 +181,10 @@ datasets:
   allowedOwners: ["20000:20000"]
   # The names that a WebHDFS Dataset may give as its `user` option.
   allowedHdfsUsers: []
+  # The IAM roles that Datasets may assume. A Dataset's options must equal one entry, which also
+  # names any endpoint, stsEndpoint and sqsQueueUrl: allowedEndpoints does not apply to a role.
+  #   - { roleArn: "arn:aws:iam::111122223333:role/photos", externalId: team-7f3a }
+  allowedRoles: []
 
 # Lineage jobs; see docs/operations/jobs.md.
 jobs:

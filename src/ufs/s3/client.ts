@@ -1,13 +1,10 @@
 /** Creates an S3 client from mount options. */
-import http from "node:http";
 import type { S3Client, S3ClientConfig } from "@aws-sdk/client-s3";
-import { withProxy } from "../../lib/proxy/agents.ts";
-import { proxyTimeoutMs } from "../../lib/proxy/connection.ts";
-import { proxyChooserOf } from "../../lib/proxy/settings.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
-import { bulkAgent, maxSockets, secureBulkAgent } from "../http/bulk-agents.ts";
 import { Retries } from "../resilience/retries.ts";
+import { connectionsOf } from "./connections.ts";
 import { sendMd5OnDemand } from "./content-md5.ts";
+import { credentialsOf } from "./credentials.ts";
 import {
   encryptObjects,
   encryptPartsOnDemand,
@@ -20,7 +17,8 @@ import {
   sendMetadataAsUtf8,
   type Sdk,
 } from "./middleware.ts";
-import { type BucketOptions, bucketOptionsOf } from "./options.ts";
+import { bucketOptionsOf } from "./options.ts";
+import { serverUrl } from "./role-options.ts";
 import { httpStatusOf, mountRefusal } from "../errors.ts";
 
 /**
@@ -38,16 +36,15 @@ export function withoutVersionWarning<T>(make: () => T): T {
   }
 }
 
-const connectionTimeoutMs = 5000;
-/** A request is aborted after its connection has been idle for this long. */
-const idleTimeoutMs = 30_000;
-
-/** Creates the client. @throws WeirError `InvalidArgument` for invalid options */
+/**
+ * Creates the client. For a trial, it assumes the role at once, if there is one.
+ * @throws WeirError `InvalidArgument` for invalid options; as `RoleSession.renew`
+ */
 export async function clientOf(
   sdk: Sdk,
   options: Readonly<Record<string, string>>,
   uri: string,
-  bucketOptions = bucketOptionsOf(options, uri),
+  { bucketOptions = bucketOptionsOf(options, uri), isTrial = false } = {},
 ): Promise<S3Client> {
   const { endpoint, region, accessKey, secretKey, pathStyle, caFile } = options;
   const refuse = mountRefusal(uri);
@@ -57,16 +54,17 @@ export async function clientOf(
   if (pathStyle !== undefined && pathStyle !== "true" && pathStyle !== "false") {
     throw refuse(`pathStyle is "${pathStyle}", expected true or false`);
   }
-  if (endpoint !== undefined && !/^https?:\/\/[^/?#@]+\/?$/.test(endpoint)) {
+  if (endpoint !== undefined && !serverUrl.test(endpoint)) {
     throw refuse('the endpoint is not a URL such as "http://127.0.0.1:7480"');
   }
   const ca = await loadCaCertificates(caFile, refuse);
+  const { settings, session } = await credentialsOf(options, bucketOptions, ca);
   const config: S3ClientConfig = {
     // The SDK requires a region. S3-compatible servers that have none accept "us-east-1".
     region: region ?? "us-east-1",
     ...(endpoint === undefined ? {} : { endpoint }),
     forcePathStyle: pathStyle === undefined ? endpoint !== undefined : pathStyle === "true",
-    ...credentialsOf(options, bucketOptions),
+    ...settings,
     retryStrategy: new Retries(),
     // Use checksums only where the API requires them, because many S3-compatible servers do not
     // support the optional ones.
@@ -89,41 +87,9 @@ export async function clientOf(
     encryptPartsOnDemand(client, bucketOptions);
   }
   if (bucketOptions.requesterPays) payForRequests(client);
+  // A session from before a change of the trust policy would pass the trial, and fail an hour later.
+  if (isTrial) await session?.renew();
   return client;
-}
-
-/** Returns the client settings for its connections and those of its credential providers. */
-export function connectionsOf(ca: string[] | undefined) {
-  const hasProxy = proxyChooserOf() !== undefined;
-  // The SDK reads instance metadata with the global agent, which NODE_USE_ENV_PROXY would divert.
-  if (hasProxy) http.globalAgent = new http.Agent();
-  const pool = { keepAlive: true, maxSockets };
-  const requestHandler = {
-    connectionTimeout: connectionTimeoutMs + (hasProxy ? proxyTimeoutMs : 0),
-    socketTimeout: idleTimeoutMs,
-    httpAgent: withProxy(bulkAgent(pool), ca),
-    httpsAgent: withProxy(secureBulkAgent({ ...pool, ca }), ca),
-  };
-  // The providers for single sign-on do not inherit the client's handler.
-  return { requestHandler, clientConfig: { requestHandler } };
-}
-
-/** Returns the client settings for a key, anonymous access or the SDK's default credential chain. */
-export function credentialsOf(
-  { accessKey, secretKey, sessionToken, profile }: Readonly<Record<string, string>>,
-  { anonymous }: BucketOptions,
-): Pick<S3ClientConfig, "credentials" | "signer" | "profile"> & { readonly ignoreCache?: boolean } {
-  if (accessKey !== undefined) {
-    const key = { accessKeyId: accessKey, secretAccessKey: secretKey! };
-    return { credentials: sessionToken === undefined ? key : { ...key, sessionToken } };
-  }
-  // `ignoreCache` lets a reload pick up rotated credentials. Without it, the SDK reads ~/.aws only
-  // once in the life of the process.
-  if (!anonymous) return { ignoreCache: true, ...(profile === undefined ? {} : { profile }) };
-  return {
-    credentials: { accessKeyId: "", secretAccessKey: "" },
-    signer: { sign: (request) => Promise.resolve({ ...request, headers: { ...request.headers } }) },
-  };
 }
 
 /**

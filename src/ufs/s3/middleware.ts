@@ -59,8 +59,11 @@ export function reloadRejectedCredentials(client: S3Client): void {
         }
         await reloading;
         if (used === (await current())) throw thrown;
+        const result = await next(args);
+        // Only now is it clear that the reload helped. A token service returns new credentials
+        // each time, so requests that a policy forbids would otherwise cost one call each.
         reloadedMs = -Infinity;
-        return next(args);
+        return result;
       }
     },
     { step: "initialize", name: "reloadRejectedCredentials" },

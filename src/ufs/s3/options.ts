@@ -3,12 +3,14 @@ import type { StorageClass } from "@aws-sdk/client-s3";
 import { mountRefusal } from "../errors.ts";
 import { queueOption } from "../../lib/s3-limits.ts";
 import { defaultOwnerOf, flagReader, type StoreOptions } from "../object-store/options.ts";
+import { type Role, roleError, roleOf } from "./role-options.ts";
 import { type ServerKind, serverKinds } from "./server-kind.ts";
 
 export interface BucketOptions extends StoreOptions {
   /** Send requests unsigned. */
   readonly anonymous: boolean;
   readonly requesterPays: boolean;
+  readonly role: Role | undefined;
   /** The kind of a server whose name a proxy hides. */
   readonly server: ServerKind | undefined;
   readonly sseKmsKeyId: string | undefined;
@@ -37,6 +39,7 @@ export function bucketOptionsOf(
     throw refuse(`server is "${options["server"]}", expected ${serverKinds.join(" or ")}`);
   const error =
     credentialsError(options) ??
+    roleError(options) ??
     queueError(options[queueOption]) ??
     encryptionError(sse, sseKmsKeyId) ??
     // A custom endpoint may define its own storage classes, so the AWS list does not apply.
@@ -45,6 +48,7 @@ export function bucketOptionsOf(
   return {
     anonymous,
     requesterPays,
+    role: roleOf(options),
     server,
     attributes: flag("attributes", true),
     sseKmsKeyId,

@@ -2,7 +2,9 @@
 import { queueOption } from "../../lib/s3-limits.ts";
 import { mountRefusal } from "../errors.ts";
 import { loadCaCertificates } from "../http/ca-certificates.ts";
-import { connectionsOf, credentialsOf, withoutVersionWarning } from "./client.ts";
+import { withoutVersionWarning } from "./client.ts";
+import { connectionsOf } from "./connections.ts";
+import { credentialsOf } from "./credentials.ts";
 import { bucketOptionsOf } from "./options.ts";
 
 export interface QueueMessage {
@@ -24,14 +26,14 @@ export async function openQueue(
   uri: string,
   options: Readonly<Record<string, string>>,
 ): Promise<Queue> {
-  const credentials = credentialsOf(options, bucketOptionsOf(options, uri));
+  const bucketOptions = bucketOptionsOf(options, uri);
   const QueueUrl = options[queueOption]!;
   const { origin, hostname } = new URL(QueueUrl);
   const ca = await loadCaCertificates(options["caFile"], mountRefusal(uri));
   const { SQS } = await import("@aws-sdk/client-sqs");
   const ownRegion = /(?:^|\.)sqs(?:-fips)?\.([a-z]+(?:-[a-z]+)+-\d+)\./.exec(hostname)?.[1];
   const config = {
-    ...credentials,
+    ...(await credentialsOf(options, bucketOptions, ca)).settings,
     endpoint: origin,
     region: ownRegion ?? options["region"] ?? "us-east-1",
     ...connectionsOf(ca),

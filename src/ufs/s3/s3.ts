@@ -14,8 +14,8 @@ import { bucketOptionsOf } from "./options.ts";
 import { SeaweedAwareBucket } from "./seaweedfs.ts";
 
 /**
- * Opens the UFS. Contacts it only for the trial of an as-of mount.
- * @throws WeirError `InvalidArgument` for bad options; as `requireHistory`
+ * Opens the UFS. Contacts a server only for the trial of a role or of an as-of mount.
+ * @throws WeirError `InvalidArgument` for bad options; as `clientOf` and `requireHistory`
  */
 export async function openS3(
   { bucket, prefix }: { readonly bucket: string; readonly prefix: string },
@@ -41,7 +41,7 @@ export async function openS3(
   const max = maxHoleBytes(options, mountRefusal(uri));
   const bucketOptions = bucketOptionsOf(options, uri, Object.values(sdk.StorageClass));
   const asOfMs = asOfMsOf(options[asOfOption], { uri, readOnly });
-  const client = await clientOf(sdk, options, uri, bucketOptions);
+  const client = await clientOf(sdk, options, uri, { bucketOptions, isTrial: isTrial === true });
   const s3Bucket = new SeaweedAwareBucket(
     { sdk, client, bucket, root: prefix, nowMs, warn, onRequest },
     bucketOptions,

@@ -19,7 +19,7 @@ import type { Throttles } from "./throttles.ts";
 
 /** The settings needed to open one UFS. `isTrial` is set if it is opened only to test them. */
 export type UfsTarget = Pick<MountTarget, "uri" | "readOnly" | "options" | "disks"> & {
-  readonly isTrial?: boolean;
+  readonly isTrial?: boolean | undefined;
 };
 
 export interface UfsMountsOptions {
@@ -166,7 +166,7 @@ export class UfsMounts {
     target: MountTarget & UfsTarget,
     limits: Partial<GuardLimits> | undefined,
   ): Omit<Mounted, "key"> {
-    const { uri, readOnly, layers, writeLayer, disks } = target;
+    const { uri, readOnly, layers, writeLayer, disks, isTrial } = target;
     const throttleOf = (layer?: string) => this.#options.throttles.of(target.id, layer);
     const viewsBy = (viewOf: (view: View) => UnderFileSystem) => ({
       demand: viewOf("demand"),
@@ -179,7 +179,7 @@ export class UfsMounts {
     const guards = layers.map((layer) => ({
       layer: layer.name,
       ...this.#guard(
-        { ...layer, disks, readOnly: readOnly || layer.readOnly },
+        { ...layer, disks, isTrial, readOnly: readOnly || layer.readOnly },
         throttleOf(layer.name),
         limits,
       ),

@@ -12,6 +12,11 @@ import { Minio } from "./support/minio.ts";
 import { type Namespace, restrictedPod, useNamespace } from "./support/namespace.ts";
 import { installWeir, type Release } from "./support/release.ts";
 
+interface RoleRules {
+  readonly allowedUris: string[];
+  readonly allowedRoles: object[];
+}
+
 const guide = "guides/kubernetes-datasets.md";
 
 describe("A Dataset [needs: kubernetes]", function () {
@@ -55,7 +60,17 @@ describe("A Dataset [needs: kubernetes]", function () {
     system.defer(() => system.wait(`pv/weir-dataset.${home.name}.photos`, "delete"));
     system.defer(() => system.wait(volume, "delete"));
     const policy = allowing(namespace, { ...rules, allowPin: true, allowShared: true });
-    [weir] = await Promise.all([installWeir(home, { values: policy }), s3.install()]);
+    // The workers' identity, which the server accepts once the test has rotated its key.
+    const stringData = {
+      AWS_ACCESS_KEY_ID: "YOUR_ACCESS_KEY",
+      AWS_SECRET_ACCESS_KEY: "ROTATED_KEY",
+    };
+    await home.apply({ apiVersion: "v1", kind: "Secret", metadata: { name: "aws" }, stringData });
+    const worker = { envFrom: [{ secretRef: { name: "aws" } }] };
+    [weir] = await Promise.all([
+      installWeir(home, { values: { ...policy, worker } }),
+      s3.install(),
+    ]);
     namespace.defer(() =>
       namespace.kubectl("delete", "pod", "writer", "reader", "--ignore-not-found"),
     );
@@ -68,27 +83,33 @@ describe("A Dataset [needs: kubernetes]", function () {
   });
 
   /** Polls, and touches the Dataset so that the operator does not wait for its next refresh. */
-  function reconciled<T>(what: string, probe: () => Promise<T>, where = namespace) {
+  function reconciled<T>(
+    what: string,
+    probe: () => Promise<T>,
+    where = namespace,
+    name = "photos",
+  ) {
     return until(
       what,
       async () => {
-        await where.kubectl("annotate", "dataset/photos", "--overwrite", `poll=${Date.now()}`);
+        await where.kubectl("annotate", `dataset/${name}`, "--overwrite", `poll=${Date.now()}`);
         return await probe();
       },
       120_000,
     );
   }
 
-  const reports = (pattern: RegExp, type = "Ready", where = namespace) =>
+  const reports = (pattern: RegExp, type = "Ready", where = namespace, name = "photos") =>
     reconciled(
       `${type} to match ${pattern}`,
       async () => {
-        const { status } = await where.get<Dataset>("dataset/photos");
+        const { status } = await where.get<Dataset>(`dataset/${name}`);
         const condition = status?.conditions?.find((each) => each.type === type);
         assert.match(`${condition?.reason}: ${condition?.message}`, pattern);
         return true;
       },
       where,
+      name,
     );
   const shows = (pattern: RegExp) =>
     reconciled(`kubectl get to match ${pattern}`, async () => {
@@ -392,6 +413,41 @@ describe("A Dataset [needs: kubernetes]", function () {
     });
     await patch({ shared: false });
     await reports(/^Bound/);
+  });
+
+  it("assumes a listed role with the workers' identity, until the role is removed", async () => {
+    const [policy = "", text = ""] = codeBlocks(guide, "Use an IAM role");
+    const { team } = (parse(policy) as { datasets: { namespaces: { team: RoleRules } } }).datasets
+      .namespaces;
+    const server = { endpoint: "http://s3:9000" };
+    const allowedUris = ["s3://photos", ...team.allowedUris];
+    const listing = (allowedRoles: object[]) =>
+      weir.apply(allowing(namespace, { allowedUris, allowedRoles }));
+    const partner = parse(text) as Dataset;
+    const create = (more: object) => {
+      const options = { ...partner.spec.options, ...server, ...more };
+      return namespace.apply({
+        ...partner,
+        spec: { ...partner.spec, clusterNamespace: home.name, options },
+      });
+    };
+    const says = (pattern: RegExp) => reports(pattern, "Ready", namespace, "partner");
+    await s3.request("PUT", "partner-data");
+    await s3.request("PUT", "partner-data/a", "shared");
+    await create({ externalId: "of-another-team" });
+    await listing(team.allowedRoles.map((each) => ({ ...each, ...server })));
+    await says(/^NotPermitted: .*externalId.*allowedRoles/);
+    await create({});
+    await says(/^Bound/);
+    assert.match(await weir.weir("fs", "mounts", "--json"), new RegExp(`weir-${namespace.name}`));
+    const { token } = secretText(await home.get(tokenSecret.replace("photos", "partner")));
+    const file = `/datasets/${namespace.name}/partner/a`;
+    const cat = () => weir.exec(["env", `WEIR_TOKEN=${token}`, "weir", "fs", "cat", file]);
+    assert.equal(await cat(), "shared");
+    await listing([]);
+    await says(/^NotPermitted: Cannot use this role: /);
+    await until("the token to be revoked", () => assert.rejects(cat(), /token/).then(() => true));
+    await namespace.kubectl("delete", "dataset/partner");
   });
 
   it("also works in the cluster's namespace", async () => {

@@ -38,7 +38,16 @@ describe("The policy for Datasets", () => {
     allowedEndpoints: ["http://s3:9000/", "https://contoso.blob.core.windows.net", queue],
     allowedHdfsUsers: ["etl"],
   };
+  const role = { roleArn: "arn:aws:iam::111122223333:role/photos", externalId: "team-1" };
+  const local = { roleArn: "arn:aws:iam:::role/local", endpoint: "http://ceph:7480" };
+  const viaVpc = { roleArn: `${role.roleArn}-2`, stsEndpoint: "https://sts.corp" };
   const namespaces = {
+    partner: { ...lists, allowedRoles: [{ ...role, sqsQueueUrl: queue }, local, viaVpc] },
+    rival: {
+      ...lists,
+      allowWorkerIdentity: true,
+      allowedRoles: [{ ...role, externalId: "team-2" }],
+    },
     team: { ...lists, allowedOwners: ["7:8"] },
     trusted: { ...lists, allowWorkerIdentity: true, allowShared: true, allowPin: true },
     archive: { ...lists, allowWorkerIdentity: true, allowAsOf: true },
@@ -119,6 +128,35 @@ describe("The policy for Datasets", () => {
         allows("trusted", { uri, options: each });
       }
     }
+  });
+
+  it("allows only a namespace's own roles, each with its own external id", () => {
+    for (const each of [role, local, viaVpc, { ...role, ...options }])
+      allows("partner", { options: each, asOf: "2026-03-01T14:30:00Z" });
+    refuses("partner", {}, /allowWorkerIdentity/);
+    for (const namespace of ["weir", "team", "trusted"]) {
+      for (const each of [role, { ...role, ...options }, { roleArn: "" }])
+        refuses(namespace, { options: each }, /use this role: .*allowedRoles/);
+    }
+    refuses("rival", { options: role }, /with this externalId: .*rival.allowedRoles/);
+    refuses("rival", { options: { roleArn: role.roleArn } }, /without the option externalId/);
+    refuses("partner", { options: { ...local, externalId: "team-1" } }, /with this externalId/);
+    refuses("partner", { options: { ...role, roleSessionName: "weir-rival" } }, /remove it/);
+  });
+
+  it("sends a role's requests only to the servers of its entry, not to the team's own", () => {
+    allows("partner", { options: { ...role, sqsQueueUrl: queue } });
+    allows("partner", { options: { ...local, endpoint: `${local.endpoint}/` } });
+    for (const name of ["endpoint", "stsEndpoint", "sqsQueueUrl"]) {
+      for (const each of [role, local, viaVpc]) {
+        const options = { ...each, [name]: "http://s3:9000/" };
+        refuses("partner", { options }, new RegExp(`with this ${name}: .*allowedRoles`));
+      }
+    }
+    refuses("partner", { options: { ...local, sqsQueueUrl: queue } }, /with this sqsQueueUrl/);
+    refuses("partner", { options: { ...role, endpoint: local.endpoint } }, /with this endpoint/);
+    refuses("partner", { options: { roleArn: local.roleArn } }, /without the option endpoint/);
+    refuses("partner", { options: { endpoint: local.endpoint, ...options } }, /allowedEndpoints/);
   });
 
   it("allows sharing and pinning only on request", () => {

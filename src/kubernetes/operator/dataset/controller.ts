@@ -20,7 +20,7 @@ import { ensurePin, ensurePreload } from "./preload.ts";
 import { isActive, isInstalled, release } from "./release.ts";
 import { type DatasetPass, datasetPlural, refreshMs, type Settings, warn } from "./resource.ts";
 import { runSweep } from "./sweep.ts";
-import { ensureToken, ensureUser } from "./token.ts";
+import { ensureToken, ensureUser, revokeTokens } from "./token.ts";
 import {
   ensureClaim,
   ensureVolume,
@@ -95,7 +95,12 @@ async function applySpec(pass: DatasetPass, admin: Admin, policy: DatasetPolicy)
   } finally {
     const applied = recordOf(await findVolume(context, dataset))?.access;
     const isAllowed = applied !== undefined && refusalOf(policy, dataset, applied) === undefined;
-    if (isAllowed) await ensureToken(context, admin, dataset);
+    // The record lags if the operator stopped after it had changed the mount, or if a backup was
+    // restored. The sweep would then miss the removal of the mount's role from the policy.
+    const mount = await findMount(client, dataset);
+    if (mount !== undefined && mount.options["roleArn"] !== applied?.role?.arn)
+      await revokeTokens(client, dataset);
+    else if (isAllowed) await ensureToken(context, admin, dataset);
   }
 }
 

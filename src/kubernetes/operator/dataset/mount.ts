@@ -4,6 +4,7 @@ import type { WeirClient } from "../../../client/client.ts";
 import { asOfOption } from "../../../lib/as-of.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
+import { queueOption } from "../../../lib/s3-limits.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import { type Identity, identityOf, pathOf } from "./identity.ts";
@@ -28,7 +29,7 @@ const secretType = "weir.io/ufs-credentials";
  */
 export const hiddenOptions = [
   ...["accessKey", "secretKey", "sessionToken", "accountKey", "sasToken", "serviceAccountKey"],
-  ...["user", "password", "token", "delegation", "maxHoleBytes"],
+  ...["user", "password", "token", "delegation", "externalId", "maxHoleBytes"],
 ];
 
 /** Returns the Dataset's mount. Other storage at the same path is never changed or unmounted. */
@@ -60,7 +61,13 @@ export async function ensureMount(
   const path = pathOf(dataset);
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
   const ids = /^(s3|gs|az):/.test(uri) && { uid: String(owner.uid), gid: String(owner.gid) };
-  const options = { ...chosen, ...ids, ...(asOf !== undefined && { [asOfOption]: asOf }) };
+  const options: ChosenOptions["options"] = {
+    ...chosen,
+    ...ids,
+    ...(asOf !== undefined && { [asOfOption]: asOf }),
+    // The audit log of the role's account shows this name, so a team must not choose it.
+    ...("roleArn" in chosen && { roleSessionName: `weir-${dataset.namespace}`.slice(0, 64) }),
+  };
   let mount = await findMount(client, dataset);
   if (mount === undefined) {
     await client.mkdir(dirname(path), { parents: true });
@@ -76,7 +83,11 @@ export async function ensureMount(
   const isCurrent = status.mount?.id === mount.id && status.mount.revision === revision;
   // Also update an unhealthy mount, because its credentials may be outdated, for example after a
   // backup was restored.
-  const hasDrifted = mount.shared !== shared || (mount.immutable ?? false) !== immutable;
+  const applied = mount.options;
+  const hasDrifted =
+    mount.shared !== shared ||
+    (mount.immutable ?? false) !== immutable ||
+    ["roleArn", queueOption].some((key) => applied[key] !== options[key]);
   if (!isCurrent || trouble !== undefined || hasDrifted) {
     const unset = [...hiddenOptions, ...Object.keys(mount.options)].filter(
       (key) => !(key in options),

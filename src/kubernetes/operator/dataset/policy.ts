@@ -12,18 +12,32 @@ import type { DatasetSpec } from "./resource.ts";
 
 const list = z.array(z.string()).default([]);
 const flag = z.boolean().default(false);
+const optional = z.string().optional();
+/**
+ * A role, and all that may be used with it. The servers see requests that are signed for the role or
+ * for the workers, so a team's `allowedEndpoints`, which may be its own servers, do not apply.
+ */
+const roleSchema = z.object({
+  roleArn: z.string(),
+  externalId: optional,
+  endpoint: optional,
+  stsEndpoint: optional,
+  [queueOption]: optional,
+});
 const rulesSchema = z.object({
   allowedUris: list,
   /** Each is `UID:GID`. */
   allowedOwners: list,
   allowedEndpoints: list,
   allowedHdfsUsers: list,
+  allowedRoles: z.array(roleSchema).default([]),
   allowWorkerIdentity: flag,
   allowAsOf: flag,
   allowShared: flag,
   allowPin: flag,
 });
 type Rules = z.infer<typeof rulesSchema>;
+type Check = readonly [setting: keyof Rules, action: string, isAllowed: boolean];
 const policySchema = rulesSchema.extend({
   // Helm can pass on the null with which an administrator removed a namespace.
   namespaces: z.record(z.string(), rulesSchema.nullable()).nullish(),
@@ -38,16 +52,24 @@ export interface Access {
   readonly queue?: string | undefined;
   /** HDFS believes this name without a password, even for its superuser. */
   readonly hdfsUser?: string | undefined;
+  readonly role?: RoleAccess | undefined;
+  /** Whether the storage sees the workers' identity. With a role, only STS does. */
   readonly usesWorkerIdentity?: boolean;
   readonly isAsOf?: boolean;
   readonly isShared?: boolean;
   readonly isPinned?: boolean;
 }
 
+interface RoleAccess {
+  readonly arn: string;
+  readonly externalId?: string | undefined;
+  readonly stsEndpoint?: string | undefined;
+}
+
 type Options = Readonly<Record<string, string | undefined>>;
 
-/** These would override the Dataset's `owner` or `asOf`, or select other credentials of the workers. */
-const reservedOptions = ["uid", "gid", asOfOption, "profile"];
+/** These would override the operator's choices, or select other credentials of the workers. */
+const reservedOptions = ["uid", "gid", asOfOption, "roleSessionName", "profile"];
 
 /** Reads the policy from the cluster's ConfigMap. A missing list allows nothing. */
 export function datasetPolicyOf(data: Options): DatasetPolicy {
@@ -59,7 +81,7 @@ export function datasetPolicyOf(data: Options): DatasetPolicy {
  * @throws WeirError `NotPermitted` for an option that no policy can allow
  */
 export function accessOf({ uri, asOf, shared, pin }: DatasetSpec, options: Options): Access {
-  const { account, region = "" } = options;
+  const { account, region = "", roleArn, externalId, stsEndpoint } = options;
   // The region becomes a part of the host name.
   const refused = /^[\w-]*$/.test(region)
     ? reservedOptions.find((key) => key in options)
@@ -74,6 +96,7 @@ export function accessOf({ uri, asOf, shared, pin }: DatasetSpec, options: Optio
     // Even on AWS, the workers' identity may be able to empty the queues of other applications.
     queue: options[queueOption],
     hdfsUser: /^s?webhdfs:/.test(uri) ? options["user"] : undefined,
+    role: roleArn === undefined ? undefined : { arn: roleArn, externalId, stsEndpoint },
     usesWorkerIdentity: !hasOwnIdentity(uri, options),
     isAsOf: asOf !== undefined,
     isShared: shared,
@@ -84,7 +107,7 @@ export function accessOf({ uri, asOf, shared, pin }: DatasetSpec, options: Optio
 function hasOwnIdentity(uri: string, options: Options): boolean {
   const has = (...keys: string[]) => keys.some((key) => Boolean(options[key]));
   const isAnonymous = options["anonymous"] === "true";
-  if (uri.startsWith("s3:")) return isAnonymous || has("accessKey");
+  if (uri.startsWith("s3:")) return isAnonymous || has("accessKey", "roleArn");
   if (uri.startsWith("gs:")) return isAnonymous || has("serviceAccountKey");
   if (uri.startsWith("az:")) return isAnonymous || has("accountKey", "sasToken");
   if (/^s?webhdfs:/.test(uri)) return has("user", "delegation");
@@ -120,12 +143,18 @@ export function refusalOf(
   const ids = `${owner.uid}:${owner.gid}`;
   const isEndpoint = (url: string | undefined) =>
     url === undefined || rules.allowedEndpoints.some((each) => isSameUrl(url, each));
-  const { hdfsUser, usesWorkerIdentity, isAsOf, isShared, isPinned } = access;
-  const checks: [setting: keyof Rules, action: string, isAllowed: boolean][] = [
+  const { role, hdfsUser, usesWorkerIdentity, isAsOf, isShared, isPinned } = access;
+  const serverChecks: Check[] =
+    role === undefined
+      ? [
+          ["allowedEndpoints", "use this endpoint or Azure account", isEndpoint(access.endpoint)],
+          ["allowedEndpoints", `use this ${queueOption}`, isEndpoint(access.queue)],
+        ]
+      : roleChecks(rules, role, access);
+  const checks: Check[] = [
     ["allowedUris", `mount ${uri}`, rules.allowedUris.some((each) => covers(uri, each))],
     ["allowedOwners", `use the owner "${ids}"`, rules.allowedOwners.includes(ids)],
-    ["allowedEndpoints", "use this endpoint or Azure account", isEndpoint(access.endpoint)],
-    ["allowedEndpoints", `use this ${queueOption}`, isEndpoint(access.queue)],
+    ...serverChecks,
     [
       "allowedHdfsUsers",
       "use this HDFS user",
@@ -149,6 +178,29 @@ export function refusalOf(
   ];
   const failed = checks.find(([, , isAllowed]) => !isAllowed);
   return failed && refuse(failed[1], `${section}.${failed[0]}`);
+}
+
+/** Requires one entry to match in all respects. The first failed check says where they differ. */
+function roleChecks(rules: Rules, role: RoleAccess, { endpoint, queue }: Access): Check[] {
+  let entries = rules.allowedRoles;
+  const narrow = (what: string, matches: (entry: (typeof entries)[number]) => boolean): Check => {
+    entries = entries.filter(matches);
+    return ["allowedRoles", `use ${what}`, entries.length > 0];
+  };
+  const given = (name: string, value: string | undefined) =>
+    `this role ${value === undefined ? "without the option" : "with this"} ${name}`;
+  const server = (name: "endpoint" | "stsEndpoint" | typeof queueOption, url: string | undefined) =>
+    narrow(given(name, url), ({ [name]: listed }) =>
+      url === undefined || listed === undefined ? url === listed : isSameUrl(url, listed),
+    );
+  return [
+    narrow("this role", (entry) => entry.roleArn === role.arn),
+    // Teams can share a role whose owner tells them apart by their external ids.
+    narrow(given("externalId", role.externalId), (entry) => entry.externalId === role.externalId),
+    server("endpoint", endpoint),
+    server("stsEndpoint", role.stsEndpoint),
+    ...(queue === undefined ? [] : [server(queueOption, queue)]),
+  ];
 }
 
 /** @throws WeirError the result of `refusalOf` */

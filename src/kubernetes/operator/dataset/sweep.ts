@@ -5,6 +5,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import type { WeirClient } from "../../../client/client.ts";
+import { queueOption } from "../../../lib/s3-limits.ts";
 import { undefinedIfNotFound } from "../../client.ts";
 import { withAdmin } from "../admin.ts";
 import { runTasks, type Task } from "../controller.ts";
@@ -51,13 +52,17 @@ async function enforcePolicy(context: OperatorContext, { dataset, access = {} }:
 }
 
 /** Ends all use of a Dataset. The mount stays, so that write-back finishes and nothing is lost. */
-async function suspend(client: WeirClient, dataset: Identity): Promise<void> {
+export async function suspend(client: WeirClient, dataset: Identity): Promise<void> {
   await revokeTokens(client, dataset);
   const mount = await findMount(client, dataset);
   if (mount === undefined) return;
   await cancelLoads(client, mount.path);
   await ensurePin(client, mount.path, undefined);
   if (mount.shared === true) await client.mounts.update(mount.path, { shared: false });
+  // Polling would use the mount's credentials or role for ever. This comes last, because the masters
+  // test changed options, which fails if the storage no longer accepts them.
+  if (queueOption in mount.options)
+    await client.mounts.update(mount.path, { unset: [queueOption] });
 }
 
 async function releaseOrphan(context: OperatorContext, dataset: Identity, settings: Settings) {

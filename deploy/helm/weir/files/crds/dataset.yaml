@@ -72,7 +72,7 @@ spec:
                     - rule: "!self.matches('^[a-z0-9]+://[^/]*@')"
                       message: put credentials in the Secret that secretName names
                 options:
-                  description: Options of the storage that are not secret, such as endpoint and region.
+                  description: Options of the storage that are not secret, such as endpoint and region. An IAM role (roleArn, with externalId if it needs one) must be in the namespace's allowedRoles.
                   type: object
                   maxProperties: 32
                   additionalProperties: { type: string }

@@ -1,0 +1,26 @@
+/** The connection settings of all AWS clients. */
+import http from "node:http";
+import { withProxy } from "../../lib/proxy/agents.ts";
+import { proxyTimeoutMs } from "../../lib/proxy/connection.ts";
+import { proxyChooserOf } from "../../lib/proxy/settings.ts";
+import { bulkAgent, maxSockets, secureBulkAgent } from "../http/bulk-agents.ts";
+
+const connectionTimeoutMs = 5000;
+/** A request is aborted after its connection has been idle for this long. */
+const idleTimeoutMs = 30_000;
+
+/** Returns the client settings for its connections and those of its credential providers. */
+export function connectionsOf(ca: string[] | undefined) {
+  const hasProxy = proxyChooserOf() !== undefined;
+  // The SDK reads instance metadata with the global agent, which NODE_USE_ENV_PROXY would divert.
+  if (hasProxy) http.globalAgent = new http.Agent();
+  const pool = { keepAlive: true, maxSockets };
+  const requestHandler = {
+    connectionTimeout: connectionTimeoutMs + (hasProxy ? proxyTimeoutMs : 0),
+    socketTimeout: idleTimeoutMs,
+    httpAgent: withProxy(bulkAgent(pool), ca),
+    httpsAgent: withProxy(secureBulkAgent({ ...pool, ca }), ca),
+  };
+  // The providers for single sign-on do not inherit the client's handler.
+  return { requestHandler, clientConfig: { requestHandler } };
+}

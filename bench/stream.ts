@@ -257,8 +257,15 @@ class Stream {
     // The write is aborted at the end, so the masters never see this id.
     const writeId = (2 ** 40 + Math.floor(performance.now())) as WriteId;
     const blockFile: BlockFileId = { inode: file.status.inode, writeId };
+    const { clusterId } = await cluster.initialize();
     // Sign the token as a master would, because only the transfer is measured.
-    const tokens = BlockTokens.of(cluster.config, Keyring.open(cluster.config), systemClock);
+    const origin = () => ({ clusterId });
+    const tokens = BlockTokens.of(
+      cluster.config,
+      Keyring.open(cluster.config),
+      systemClock,
+      origin,
+    );
     const grants = [{ ...blockFile, size: 0, ufs: undefined }];
     const token = tokens?.issue({ mode: "write", owner: "bench", grants });
     const options = { resumeAt: 0, token, signal };

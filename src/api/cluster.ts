@@ -46,6 +46,7 @@ export function workerOf(worker: WorkerInfo): Worker {
     tiers: worker.tiers.map(tierOf),
     heartbeatAgeMs: worker.silentMs === neverHeardMs ? undefined : worker.silentMs,
     unpersistedBytes: worker.dirtyBytes ?? 0,
+    unclaimedBytes: worker.disks?.unclaimed?.bytes ?? 0,
     failingDisks: worker.disks?.failing.map(({ path, reason }) => ({ path, reason })) ?? [],
   };
 }

@@ -167,6 +167,7 @@ export class Workers {
         logger: this.#logger,
         credentials: this.#masters.credentials,
         serverRole: "worker",
+        pin: this.#masters.pin,
       });
       this.#connections.set(worker.address, client);
     }

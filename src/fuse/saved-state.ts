@@ -17,7 +17,7 @@ export interface SavedTable<T, K extends number = number> {
 }
 
 export class SavedState {
-  readonly #entries: SavedEntries;
+  #entries: SavedEntries;
   readonly #write: (line: string) => void;
 
   /**
@@ -41,6 +41,16 @@ export class SavedState {
       set: (key, value) => this.#write(`${prefix}${key}\t${JSON.stringify(value)}\n`),
       delete: (key) => this.#write(`${prefix}${key}\t\n`),
     };
+  }
+
+  /** Changes each inherited row of a table. Call it before `table`. */
+  rewrite<T>(name: string, change: (row: T) => T): void {
+    this.#entries = this.#entries.map(([key, json]) => {
+      if (!key.startsWith(`${name}/`)) return [key, json];
+      const changed = JSON.stringify(change(JSON.parse(json) as T));
+      this.#write(`${key}\t${changed}\n`);
+      return [key, changed];
+    });
   }
 
   /** Returns an accessor for a single saved value. */

@@ -36,6 +36,7 @@ import { retainCompiledCode, tuneHeapGrowth } from "../lib/os/gc-tuning.ts";
 import { masterApi } from "../rpc/protocol/master-api.ts";
 import { incompatibility } from "../lib/codec/format-version.ts";
 import { thisBuild } from "../lib/package.ts";
+import { followCluster, restartAfterRestore } from "./cluster-changes.ts";
 
 const operation = "Cannot run the mount";
 
@@ -93,6 +94,7 @@ async function main(): Promise<void> {
   // Try to bind the metrics port again. After a restart, the previous process held it until now.
   await monitor.listen();
   const state = new SavedState(entries, saveLine);
+  await followCluster(state, client.masters, { limits, logger });
   const savedSession = state.value<SessionTicket & { clientName: string }>("session");
   const { inherited } = savedSession;
   const sessionFile = new SessionFile(config.fuse.mountPoint);
@@ -141,6 +143,7 @@ async function main(): Promise<void> {
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });
   connection = mounted.connection;
+  restartAfterRestore(client.masters.pin, mounted.transport !== "native", logger);
   files.setTop(mounted.rootInode);
   monitor.whyNotReady = () => whyUnusable(client.masters);
   monitor.warnIfMoved();

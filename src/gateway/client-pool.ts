@@ -4,7 +4,7 @@
  *
  * Invariants
  * 1. There are at most `maxClients` clients.
- * 2. A client that is serving a request is closed only when the whole pool is closed.
+ * 2. A client that is serving a request is closed only when the whole pool is cleared.
  */
 import type { WeirClient } from "../client/client.ts";
 import type { Clock } from "../lib/clock.ts";
@@ -69,6 +69,11 @@ export class ClientPool<Client extends { close(): Promise<void> } = WeirClient> 
 
   async close(): Promise<void> {
     clearInterval(this.#sweep);
+    await this.clear();
+  }
+
+  /** Closes all clients, even those in use. Later requests get new ones. */
+  async clear(): Promise<void> {
     await Promise.all([...this.#entries.keys()].map((token) => this.#remove(token)));
   }
 

@@ -59,14 +59,14 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
   /** Waits for a running election. @throws WeirError `Unavailable` if the quorum is lost */
   async require(): Promise<void> {
     if (this.#state === "electing") await once(this, "change");
-    if (this.#state === "lost") throw noQuorumError();
+    if (this.#state === "lost") throw this.#masters.pin.refusal ?? noQuorumError();
   }
 
   /** Settles like `work`, but rejects as soon as the quorum is lost. `work` is not cancelled. */
   unlessLost<T>(work: Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
       const check = () => {
-        if (this.#state === "lost") reject(noQuorumError());
+        if (this.#state === "lost") reject(this.#masters.pin.refusal ?? noQuorumError());
       };
       this.on("change", check);
       check();
@@ -101,6 +101,8 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
         const nowMs = systemClock.monotonicMs();
         leaderlessSinceMs ??= nowMs;
         const { errors } = error as AggregateError;
+        const mismatch = errors.find((each) => hasCode(each, "WrongCluster"));
+        if (mismatch !== undefined) this.#masters.pin.noteRefusal(mismatch, this.#logger);
         // The election begins only once the followers have given up on a silent leader.
         const graceMs = Math.min(Math.max(0, this.#followedMs - leaderlessSinceMs), maxGraceMs);
         const hasMajority = 2 * errors.filter(mayBeRunning).length > errors.length;

@@ -52,7 +52,8 @@ export async function startService(
   // Stay ready during a leader election. Requests simply wait for the new leader, so a load
   // balancer has no reason to remove this gateway.
   monitor.whyNotReady = () =>
-    quorum.state === "lost" || !quorum.hasSeenLeader ? "no leader answers" : undefined;
+    masters.pin.refusal?.message ??
+    (quorum.state === "lost" || !quorum.hasSeenLeader ? "no leader answers" : undefined);
   const shared = { refusedTokens: new SharedMap(), metricsUrls: new SharedMap() };
   const tokens = new TokenVerifier(masters, quorum, config, systemClock, shared.refusedTokens);
   const buffers = {
@@ -70,6 +71,12 @@ export async function startService(
     clock: systemClock,
     logger,
   });
+  // The clients hold all that the gateway remembers of the namespace.
+  masters.pin.onRestored = () => {
+    logger.warn({}, "the masters were restored from a backup; dropping all clients");
+    masters.pin.reset();
+    void clients.clear();
+  };
   const admission = new Admission(config.gateway.maxRequestsPerUser);
   monitor.metrics?.collect("weir_refused_requests_total", () => admission.refusals);
   const observe = monitor.metrics && httpObserver(monitor.metrics);

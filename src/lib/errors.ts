@@ -52,6 +52,8 @@ export type ErrorCode =
   | "JobFailed"
   /** A certificate or token is missing, expired, revoked or not trusted. */
   | "Unauthenticated"
+  /** The masters are of another cluster than before, or were restored or rolled back. */
+  | "WrongCluster"
   | "Internal";
 
 /**
@@ -194,6 +196,7 @@ export const errnoOf: Readonly<Record<ErrorCode, number>> = {
   SessionExpired: -5,
   SequenceForgotten: -5,
   Stale: -116,
+  WrongCluster: -5,
   Lost: -5,
   NotSupported: -95,
   UfsRejected: -5,
@@ -245,6 +248,7 @@ export const exitCodeOf: Readonly<Record<ErrorCode, number>> = {
   SessionExpired: 13,
   SequenceForgotten: 13,
   Stale: 12,
+  WrongCluster: 78,
   Lost: 14,
   NotSupported: 64,
   UfsRejected: 74,
@@ -293,6 +297,7 @@ export const httpStatusOf: Readonly<Record<ErrorCode, number>> = {
   SessionExpired: 503,
   SequenceForgotten: 409,
   Stale: 409,
+  WrongCluster: 503,
   Lost: 410,
   NotSupported: 422,
   UfsRejected: 422,

@@ -86,6 +86,8 @@ import { revocationsOf } from "./state/access/revocations.ts";
 import { serveRevocations } from "./handlers/revocations.ts";
 import { formatVersion } from "../lib/codec/format-version.ts";
 import { serveUpgrade } from "./runtime/upgrade.ts";
+import { HistoryGuard } from "./runtime/history-guard.ts";
+import { latestTermOf } from "./state/history.ts";
 
 /**
  * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.
@@ -201,11 +203,21 @@ async function start(
   opened.push(audit);
   const feed = new ChangeFeed(metastore, metastore.appliedIndex);
   const locations = new Locations();
-  const registry = new WorkerRegistry({ clock, locations });
+  const registry = new WorkerRegistry({
+    clock,
+    locations,
+    refused: () => historyGuard.refusedWorker,
+  });
   const moves = new PendingMoves(metastore);
   const recallTimers = new RecallTimers(metastore, clock);
   /** Filled in later. The callbacks below need these components, which cannot be created yet. */
-  const late: { services?: LeaderServices | undefined; raft?: RaftNode } = {};
+  const late: { services?: LeaderServices | undefined; raft?: RaftNode; server?: RpcServer } = {};
+  let checkedTerm: number | undefined;
+  const checkBookmarks = () => {
+    const startedMs = latestTermOf(metastore)?.startedMs;
+    if (startedMs !== checkedTerm) late.server?.checkBookmarks();
+    checkedTerm = startedMs;
+  };
 
   const machine = new MachineHost({
     metastore,
@@ -213,6 +225,8 @@ async function start(
     onApplied: (event: AppliedEvent) => {
       const { index, term, applied } = event;
       learnRevocations();
+      // Before the leader term begins, because calls are waiting for that.
+      checkBookmarks();
       leadership.applied(term);
       if (applied !== undefined) feed.publish(index, applied.changes);
       const { recalled, endedWaits, leaseRecalls } = applied?.changes ?? {};
@@ -225,6 +239,7 @@ async function start(
     },
     onInstalled: (index) => {
       learnRevocations();
+      checkBookmarks();
       feed.reset(index);
       moves.replaced();
       proposer.installed(index);
@@ -240,8 +255,12 @@ async function start(
     logger,
     lastClusterTimeMs: () => clockOf(metastore).clusterTimeMs,
     isUninitialized: () => late.raft?.status.stage === "empty",
-    isBootstrapped: () => clusterOf(metastore) !== undefined,
-    onEmpty: () => proposer.bootstrap(bootstrapCommand(config, keyring?.current)),
+    hasBegun: (term) => latestTermOf(metastore)?.term === term,
+    proposeBeginning: (term) =>
+      proposer.begin([
+        ...(clusterOf(metastore) ? [] : [bootstrapCommand(config, keyring?.current)]),
+        { kind: "beginTerm", term, startedMs: Math.floor(clock.wallMs()) },
+      ]),
     onLeaderTerm: (leaderTerm: LeaderTerm) => {
       late.services = startLeaderServices({
         config,
@@ -270,7 +289,9 @@ async function start(
     leadership,
     propose: (payload) => {
       if (late.raft === undefined) throw leadership.error();
-      const { index, term } = late.raft.propose(payload);
+      // A leader with a full disk must still begin its term, or it could not even serve reads.
+      const usesReserve = leadership.leaderTerm === undefined;
+      const { index, term } = late.raft.propose(payload, { usesReserve });
       // Raft sends the entry at the end of the current cycle, before microtasks run.
       void Promise.resolve().then(() => machine.speculate({ index, term, payload }));
       return { index, term };
@@ -343,6 +364,8 @@ async function start(
     pendingRenames: (file) => moves.renamesOf(file.mountId),
     silentMs: (worker) => registry.silentMs(worker),
   });
+  const lastIndex = () => node.status.lastIndex;
+  const historyGuard: HistoryGuard = new HistoryGuard({ metastore, leadership, lastIndex, clock });
   let metadataOps = 0;
   const server = await RpcServer.listen({
     host: own.host,
@@ -350,6 +373,7 @@ async function start(
     logger,
     credentials,
     authorize: (method, request, call) => authorize(identities, call.principal, method, request),
+    cluster: historyGuard,
     scheduler: fairCalls(() => proposer.commandsInFlight),
     intercept: (request, call, run) =>
       ifVisible(parts, request, call, () => unlessRevoked(parts, request, call, run)),
@@ -361,6 +385,7 @@ async function start(
     verifyToken: (token, signal) => verifyToken(parts, token, signal),
     isRevoked: (principal) => isOutdated(parts, principal),
   });
+  late.server = server;
   opened.push(server);
   const parts: MasterParts = {
     name: own.name,
@@ -375,10 +400,11 @@ async function start(
     locations,
     registry,
     masterChecks,
+    historyGuard,
     relay: new Relay(clock),
     pauses,
     keyring,
-    blockTokens: BlockTokens.of(config, keyring, clock),
+    blockTokens: BlockTokens.of(config, keyring, clock, () => clusterOf(metastore)),
     tokenKeys: keyring && new TokenKeys(keyring, config.clusterName),
     clock,
     logger,

@@ -58,12 +58,14 @@ export class Metrics {
 
   histogram(name: MetricName<"histogram">): LatencyHistogram {
     const histogram = new LatencyHistogram(name, catalog[name]);
-    this.#registry.registerMetric(histogram as unknown as Metric);
+    this.#put(name, histogram);
     return histogram;
   }
 
   gauge(name: MetricName<"gauge">): Gauge {
-    return new Gauge({ name, ...catalog[name], registers: [this.#registry] });
+    const gauge = new Gauge({ name, ...catalog[name], registers: [] });
+    this.#put(name, gauge);
+    return gauge;
   }
 
   /** Adds a metric whose value `read` returns at each scrape. Calls of `read` never overlap. */
@@ -94,7 +96,13 @@ export class Metrics {
       const reading = isRecent ? latest.reading : undefined;
       return { name, type, help, values: samplesOf(reading, labelNames[0]!) };
     };
-    this.#registry.registerMetric({ name, get } as unknown as Metric);
+    this.#put(name, { name, get });
+  }
+
+  /** Replaces a metric of the same name, because a worker can restart within its process. */
+  #put(name: string, metric: object): void {
+    this.#registry.removeSingleMetric(name);
+    this.#registry.registerMetric(metric as Metric);
   }
 
   /** Returns the metrics of this process alone. */

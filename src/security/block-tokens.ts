@@ -59,7 +59,16 @@ const claimFields = {
   /** Also allows an explicit load, which evicts other data without passing admission. */
   mayLoad: appended(boolean),
 };
-const claims = struct(claimFields);
+/** The signature also covers the `Origin`, which the token itself does not carry. */
+const claims = struct({ clusterId: text, restoredAt: unsigned(), claims: struct(claimFields) });
+
+/**
+ * The cluster and the restore in which a token's ids have their meaning. A new cluster often has the
+ * old one's secret. A client of the old one could otherwise read whatever now has the ids it remembers.
+ */
+type Origin = () =>
+  | { readonly clusterId: string; readonly restoredAt?: number | undefined }
+  | undefined;
 
 /** Keeps one read token valid until `expiresAtMs`. See `withExtension`. */
 const extension = struct({ expiresAtMs: unsigned(), signature: text });
@@ -146,6 +155,7 @@ export class BlockTokens {
   /** A token is checked at least twice: for its user, and for its rights. */
   readonly #signers = new WeakMap<BlockToken, ClusterSecret>();
   readonly #keyring: Keyring;
+  readonly #origin: Origin;
   readonly #clock: Pick<Clock, "wallMs">;
 
   /** Returns undefined with `security.insecure`, where no tokens are used. */
@@ -153,13 +163,15 @@ export class BlockTokens {
     { security }: Config,
     keyring: Keyring | undefined,
     clock: Clock,
+    origin: Origin,
   ): BlockTokens | undefined {
     return security.insecure
       ? undefined
-      : new BlockTokens(keyring!, security.blockTokenLifetimeMs, clock);
+      : new BlockTokens(keyring!, security.blockTokenLifetimeMs, clock, origin);
   }
 
-  constructor(keyring: Keyring, lifetimeMs: number, clock: Pick<Clock, "wallMs">) {
+  constructor(keyring: Keyring, lifetimeMs: number, clock: Pick<Clock, "wallMs">, origin: Origin) {
+    this.#origin = origin;
     this.lifetimeMs = lifetimeMs;
     this.#keyring = keyring;
     this.#clock = clock;
@@ -244,7 +256,9 @@ export class BlockTokens {
   verify(token: BlockToken | undefined): BlockToken {
     if (token === undefined) throw rejected("none was sent");
     if (!this.isAuthentic(token)) {
-      throw rejected("its signature is wrong. Hint: give masters and workers the same secret");
+      throw rejected(
+        "its signature is wrong, or from another cluster or restore. Hint: give masters and workers the same secret",
+      );
     }
     if (token.expiresAtMs <= this.#clock.wallMs() && !this.#isExtended(token)) {
       throw rejected("it has expired. Hint: synchronize the clocks of masters and workers");
@@ -252,8 +266,9 @@ export class BlockTokens {
     return token;
   }
 
-  #sign(token: Infer<typeof claims>, secret: ClusterSecret): string {
-    return tokenSigner(secret)(encode(claims, token));
+  #sign(token: Infer<typeof claims>["claims"], secret: ClusterSecret): string {
+    const { clusterId = "", restoredAt = 0 } = this.#origin() ?? {};
+    return tokenSigner(secret)(encode(claims, { clusterId, restoredAt, claims: token }));
   }
 }
 

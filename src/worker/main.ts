@@ -21,7 +21,7 @@ import {
   stopOnSignals,
 } from "../lib/os/process.ts";
 import { serveMonitor } from "../metrics/server.ts";
-import { startWorker } from "./server.ts";
+import { runWorker } from "./restarts.ts";
 
 const operation = "Cannot run the worker";
 const dieAsWorker = (thrown: unknown) => die(thrown, operation);
@@ -41,7 +41,7 @@ async function main(): Promise<void> {
   const threads = Number(process.env["UV_THREADPOOL_SIZE"] ?? 4);
   const monitor = await serveMonitor({ role: "worker", config, logger });
   monitor.whyNotReady = () => "opening the tiers";
-  const starting = startWorker(config, logger, { threads, monitor });
+  const starting = runWorker(config, logger, { threads, monitor });
   const skipWriteback = new AbortController();
   // Handle signals during startup too: memory tiers may still hold dirty data from the last run.
   const end = stopOnSignals({

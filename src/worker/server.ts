@@ -29,7 +29,7 @@ import { Peers } from "./ufs-load/peers.ts";
 import { HotStripes } from "./read/hot-stripes.ts";
 import { type FindStaged, WorkerBlockService } from "./block-service.ts";
 import { BlockStore } from "./storage/block-store.ts";
-import { bindToCluster } from "./cluster-binding.ts";
+import { ClusterBinding } from "./cluster-binding.ts";
 import { BlockFileWriters } from "./storage/sink.ts";
 import { serveControl } from "./control-server.ts";
 import { emptyFailingDisks } from "./integrity/failing-disks.ts";
@@ -67,6 +67,12 @@ import { rpcObserver } from "../metrics/requests.ts";
 import { collectWorker, ufsObserver } from "./metrics.ts";
 import { Keyring } from "../security/keyring.ts";
 import { Throttles } from "./tasks/throttles.ts";
+import { withRetries } from "../lib/retry/retry.ts";
+import { policies } from "../lib/retry/policies.ts";
+import { FailureLog } from "../lib/retry/failure-log.ts";
+import { type Bookmark, bookmarkOf, hasSameOrigin } from "../rpc/protocol/cluster-history.ts";
+import type { Method } from "../rpc/tcp/method.ts";
+import { serveUnclaimed } from "./unclaimed-data.ts";
 
 export interface RunningWorker {
   /** Port of the control RPC. */
@@ -96,10 +102,19 @@ export interface RunningWorker {
   stop(): Promise<void>;
 }
 
+export interface WorkerOptions {
+  /** The size of the libuv thread pool. */
+  readonly threads?: number;
+  readonly monitor?: Monitor;
+  /** Called when the masters turn out to be restored. They then refuse this start (restarts.ts). */
+  readonly onRestored?: () => void;
+}
+
 /** Maximum number of concurrent tasks other than jobs, such as listings and write-back. */
 const ufsTaskSlots = 32;
 /** How long the start waits for NATS. */
 const natsWaitMs = 2000;
+const startDeadlineMs = 10_000;
 const pinsDeadlineMs = 5000;
 const mountTargetsDeadlineMs = 10_000;
 /** A call that is repeated loses its place in the queue. Pings detect a leader that is gone. */
@@ -118,14 +133,13 @@ const stagedObjectDeadlineMs = 2000;
 const threadsByDefault = 4;
 
 /**
- * Starts a worker, which scans its tiers and registers in the background. `threads` is the size of
- * the libuv thread pool.
+ * Starts a worker, which scans its tiers and registers in the background.
  * @throws WeirError `Busy` if another worker uses a directory; file system and listen errors
  */
 export async function startWorker(
   config: Config,
   logger: Logger,
-  { threads = threadsByDefault, monitor }: { threads?: number; monitor?: Monitor } = {},
+  { threads = threadsByDefault, monitor, onRestored }: WorkerOptions = {},
 ): Promise<RunningWorker> {
   const { clusterName, worker: own } = config;
   const credentials = loadCredentials(config, "worker");
@@ -164,6 +178,13 @@ export async function startWorker(
   let blockRefusals = 0;
   const workerList = new WorkerList({ call: (...args) => masters.call(...args) });
   const observeCall = metrics && rpcObserver(metrics, () => blockRefusals);
+  let bound: Bookmark | undefined;
+  /** A client with layouts of another history would read the wrong block files directly. */
+  const refusalOf = (seen: Bookmark) => {
+    if (bound === undefined || hasSameOrigin(seen, bound)) return undefined;
+    const reason = "this worker belongs to another cluster than the client, or to another restore";
+    return { error: new WeirError("Unavailable", `Cannot accept calls: ${reason}`) };
+  };
   let rpc: RpcServer;
   let ownRunner: OwnRunner | undefined;
   let nats: WorkerNats | undefined;
@@ -179,6 +200,7 @@ export async function startWorker(
       logger,
       credentials,
       ...tokenChecks(() => masters, systemClock),
+      cluster: { announcement: () => undefined, refusalOf: (seen) => refusalOf(seen) },
       authorize: own.containerReads ? authorizeContainerReads : authorizeControl,
       onOutcome: (call) => {
         observeCall?.(call);
@@ -201,7 +223,8 @@ export async function startWorker(
     clock: systemClock,
     credentials,
   });
-  const tokens = BlockTokens.of(config, keyring, systemClock);
+  masters.pin.onRestored = onRestored;
+  const tokens = BlockTokens.of(config, keyring, systemClock, () => bound);
   const transport = createBlockClient(peers, { clusterName, logger });
   const signed = (each: BlockClient) =>
     tokens ? withOwnTokens(each, tokens, own.blockSizeBytes) : each;
@@ -348,6 +371,7 @@ export async function startWorker(
     ],
   });
 
+  serveUnclaimed(rpc, blockStore, logger);
   serveDiagnostics(rpc, { kind: "worker", config, credentials, monitor, audit, keyring, nats });
   const traffic = TrafficReporter.to(masters, [loader.byMount, executor.byMount], () => ({
     readBytes: executor.jobInputBytes,
@@ -425,6 +449,7 @@ export async function startWorker(
     });
   if (monitor !== undefined) {
     monitor.whyNotReady = () => {
+      if (masters.pin.refusal !== undefined) return masters.pin.refusal.message;
       if (id === undefined) return "waiting for a leader to register with";
       if (heartbeat.leaderSilentMs > suspectMs) return "no leader answers";
       if (!blockStore.isScanned) return "scanning the tiers";
@@ -438,15 +463,41 @@ export async function startWorker(
   const stopping = new AbortController();
   setMaxListeners(0, stopping.signal);
   stopping.signal.addEventListener("abort", () => throttles.close());
+  const noLeader = new FailureLog(
+    "the search for a leader to register with",
+    { logger },
+    { graceMs: 0 },
+  );
+  const askLeader = <Q, S>(method: Method<Q, S>, request: Q): Promise<S> => {
+    const { signal } = stopping;
+    const retryIf = (error: unknown) => {
+      if (!signal.aborted) noLeader.failed(error);
+      return !hasCode(error, "ConfigInvalid", "PermissionDenied");
+    };
+    return withRetries(policies.reconnect, { signal, retryIf }, () =>
+      masters.call(method, request, { deadlineMs: startDeadlineMs, idempotent: true, signal }),
+    );
+  };
+  const binding = new ClusterBinding({
+    blockStore,
+    findUnclaimed: async (blockFiles) =>
+      (await askLeader(masterApi.findUnclaimed, { blockFiles })).unclaimed,
+    logger,
+  });
+  let following: Promise<void> | undefined;
   const begin = async (): Promise<WorkerId> => {
-    const { worker, clusterId, blockSizeBytes } = await heartbeat.register();
+    const history = await askLeader(masterApi.clusterHistory, {});
+    await binding.bind(history);
+    bound = bookmarkOf(history);
+    rpc.checkBookmarks();
+    following = binding.follow(() => masters.pin.bookmark, stopping.signal);
+    const { worker, blockSizeBytes } = await heartbeat.register();
     if (blockSizeBytes !== undefined && blockSizeBytes !== own.blockSizeBytes) {
       throw new WeirError(
         "ConfigInvalid",
         `Cannot join the cluster: "worker.blockSizeBytes" is ${own.blockSizeBytes}, but the cluster's block size is fixed at ${blockSizeBytes} bytes`,
       );
     }
-    await bindToCluster(blockStore, clusterId, logger);
     if (stopping.signal.aborted) throw new WeirError("Cancelled", "The worker was stopped");
     id = worker;
     served = serveBlocks(connection, {
@@ -511,6 +562,7 @@ export async function startWorker(
       stopping.abort(new WeirError("Unavailable", "The worker is stopping"));
       await heartbeat.stop();
       await writers.stop();
+      if (!hangs()) await following;
       await secureDirtyData(parts, stateDir);
     },
     stop: async () => {
@@ -519,6 +571,7 @@ export async function startWorker(
       stopping.abort(new WeirError("Unavailable", "The worker is stopping"));
       await heartbeat.stop();
       await registered.catch(() => undefined);
+      if (!hangs()) await following;
       await served?.close();
       await rpc.close();
       leases.close();

@@ -68,7 +68,12 @@ function stripeOwners(): string {
 
 export async function derivedValues(): Promise<Record<string, string>> {
   const ufs = locationDigest({ mountId: 1 as MountId, path: "a", fingerprint: "etag" });
-  const blockTokens = new BlockTokens(new Keyring(() => [secret]), 1000, { wallMs: () => 1 });
+  const blockTokens = new BlockTokens(
+    new Keyring(() => [secret]),
+    1000,
+    { wallMs: () => 1 },
+    () => ({ clusterId: "cluster", restoredAt: 7 }),
+  );
   const grants = [{ ...blockFile, size: 1, ufs }];
   const certificate = { publicKey: createPublicKey(publicTokenKey(secret)) } as X509Certificate;
   return {

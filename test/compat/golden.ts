@@ -15,6 +15,7 @@ import {
   type Frame,
 } from "../../src/rpc/tcp/wire.ts";
 import * as samples from "./samples.ts";
+import { bookmark } from "../../src/rpc/protocol/cluster-history.ts";
 
 interface Golden {
   readonly name: string;
@@ -70,6 +71,17 @@ const frames: Record<Frame["kind"], Frame> = {
   cancel: { kind: "cancel", id: 9 },
   credit: { kind: "credit", id: 8, count: 128 },
   ping: { kind: "ping", id: 0 },
+  bookmark: {
+    kind: "bookmark",
+    id: 0,
+    body: encodeBody(bookmark, {
+      clusterId: "c",
+      restoredAt: 0,
+      termIndex: 2,
+      termStartedMs: 3,
+      index: 4,
+    }),
+  },
   pong: { kind: "pong", id: 0 },
 };
 

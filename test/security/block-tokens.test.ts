@@ -11,7 +11,12 @@ describe("A block token that is renewed during a rotation", () => {
   it("does not outlive the secret of the original", () => {
     const secrets = [0, 1].map(() => createSecretKey(randomBytes(32)));
     const revocations = new Revocations();
-    const tokens = new BlockTokens(new Keyring(() => secrets, revocations), 60_000, systemClock);
+    const tokens = new BlockTokens(
+      new Keyring(() => secrets, revocations),
+      60_000,
+      systemClock,
+      () => undefined,
+    );
     const forged = tokens.issue({ mode: "read", owner: "thief", grants: [] });
     revocations.add([activeEntry(secretFingerprint(secrets[1]))]);
     const renewed = tokens.reissue(forged);
@@ -29,7 +34,12 @@ describe("The extension of a read token", () => {
   let nowMs = 0;
   const clock = { wallMs: () => nowMs };
   const secrets = [createSecretKey(randomBytes(32))];
-  const tokens = new BlockTokens(new Keyring(() => secrets, new Revocations()), lifetimeMs, clock);
+  const tokens = new BlockTokens(
+    new Keyring(() => secrets, new Revocations()),
+    lifetimeMs,
+    clock,
+    () => undefined,
+  );
   const issue = (owner: string, mode: BlockToken["mode"] = "read") =>
     tokens.issue({ mode, owner, grants: [] }, ++nowMs);
 

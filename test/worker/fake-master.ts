@@ -71,6 +71,12 @@ export class FakeMaster {
       FakeMaster.natsServers.set(worker, request.nats);
       return { worker, clusterId, blockSizeBytes };
     });
+    server.handle(masterApi.clusterHistory, async () => ({
+      clusterId: this.clusterId,
+      restoredAt: 0,
+      terms: [{ term: 1, index: 1, startedMs: 1 }],
+      appliedIndex: 1,
+    }));
     server.handle(masterApi.workerChanges, async () => ({
       at: { epoch: ++epoch, version: 0 },
       dirtyBytes: [],

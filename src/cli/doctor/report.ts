@@ -45,6 +45,8 @@ const checkOfProblem: Record<Problem["kind"], CheckName> = {
   starvedMaster: "masters",
   frequentElections: "masters",
   unfinalizedUpgrade: "masters",
+  wrongCluster: "masters",
+  unclaimedData: "workers",
   noWorkers: "workers",
   lostWorker: "workers",
   suspectWorker: "workers",

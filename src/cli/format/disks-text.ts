@@ -1,6 +1,7 @@
 /** Formats the disk problems that workers report. */
 import type { DiskTrouble, WorkerInfo } from "../../rpc/protocol/namespace.ts";
 import { countOf } from "./output.ts";
+import { bytesText } from "../../lib/bytes-text.ts";
 
 /** Returns one line per problem, or "" if all disks are healthy. */
 export function disksText(workers: readonly Pick<WorkerInfo, "id" | "disks">[]): string {
@@ -10,7 +11,7 @@ export function disksText(workers: readonly Pick<WorkerInfo, "id" | "disks">[]):
 }
 
 function troubleText(worker: number, trouble: DiskTrouble): string {
-  const { damagedBlocks, repairedBlocks, failing } = trouble;
+  const { damagedBlocks, repairedBlocks, failing, unclaimed } = trouble;
   const found = countOf(damagedBlocks, "corrupt block", "corrupt blocks");
   const repaired = repairedBlocks === 0 ? "" : `, and repaired ${repairedBlocks}`;
   const damaged =
@@ -28,5 +29,16 @@ function troubleText(worker: number, trouble: DiskTrouble): string {
         : `still to be moved: ${countOf(blockFiles, "block file")}`;
     return `Worker ${worker} does not use "${path}" any more (${reason}); ${left}\n`;
   });
-  return `${damaged}${failed.join("")}`;
+  const kept =
+    unclaimed === undefined
+      ? ""
+      : `Worker ${worker} keeps ${unclaimedText(unclaimed)} that the restored backup does not know; see weir workers discard --help\n`;
+  return `${damaged}${failed.join("")}${kept}`;
+}
+
+export function unclaimedText({
+  blockFiles,
+  bytes,
+}: NonNullable<DiskTrouble["unclaimed"]>): string {
+  return `${countOf(blockFiles, "unpersisted block file")} with ${bytesText(bytes)}`;
 }

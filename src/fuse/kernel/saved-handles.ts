@@ -51,6 +51,19 @@ export function intactDrafts(state: SavedState, failedHandles: readonly number[]
   return [...isIntact.keys()].filter((inode) => isIntact.get(inode));
 }
 
+/**
+ * Makes all inherited handles fail, after the cluster was restored from a backup. A reader has seen
+ * part of version 5 of a file, and the backup has version 3. Two later writes make a different version
+ * 5, which neither this handle nor its cached pages may pass for.
+ */
+export function abandonHandles(state: SavedState): void {
+  state.rewrite<SavedHandle>("handles", (saved) => ({
+    ...saved,
+    version: -1,
+    state: { isDirty: true, wrote: saved.state.wrote },
+  }));
+}
+
 export class SavedHandles {
   readonly #operations: PosixOperations;
   readonly #table: SavedTable<SavedHandle>;

@@ -97,6 +97,7 @@ const s3CodeOf: Readonly<Record<ErrorCode, S3ErrorCode>> = {
   SessionExpired: "SlowDown",
   SequenceForgotten: "SlowDown",
   Stale: "SlowDown",
+  WrongCluster: "SlowDown",
   // Not NoSuchKey: a query engine may skip a missing file and return a wrong result.
   // Not a 403 either, which clients report as a problem with their credentials.
   Lost: "InternalError",

@@ -24,6 +24,7 @@ const members: Roles = [...readersAndWorkers, "master"];
 
 const methodRoles: Record<keyof typeof masterApi, Roles> = {
   status: members,
+  clusterHistory: members,
   otherLeader: members,
   natsLogin: members,
   whoami: [...members, "notifier"],
@@ -157,6 +158,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   pollLookups: workers,
   stageOutput: workers,
   checkCached: workers,
+  findUnclaimed: workers,
   takeUfsTokens: workers,
   stagedObject: workers,
   jobInputs: workers,

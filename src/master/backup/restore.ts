@@ -1,13 +1,13 @@
 /**
- * Restores a backup as the first master of a new cluster, with an empty journal. The other masters
- * start empty and join with `weir cluster add`, so they never see a partial restore.
+ * Restores a backup as the first master of a new Raft group, with an empty journal. The other masters
+ * start empty and join with `weir cluster add`, so they never see a partial restore. The cluster keeps
+ * its id, so its workers rejoin.
  *
  * Invariants
- * 1. Cluster and node ids are new, so nodes of the old and new clusters cannot mix. Nor do they
+ * 1. The ids of the Raft group and its nodes are new, so old and new masters cannot mix. Nor do they
  *    share the names of new hidden files in a UFS (`ufsOwnerOf`).
- * 2. Ids issued by the old cluster after the backup are never reused. They are log positions, and
- *    the new log starts `restoredGap` entries later. Blocks left on workers from that period
- *    therefore cannot be mistaken for new blocks.
+ * 2. No write id or inode id from before the restore is issued again (`restoredIndexAt`). Workers
+ *    still have block files under those ids, and the kernels of mounts still know those inodes.
  * 3. All old sessions and leases end, because their changes after the backup are lost. By default so
  *    do all tokens, because the backup lacks later revocations.
  * 4. A master never starts on a partial restore. The data directory may be a mount point and cannot
@@ -52,10 +52,20 @@ import { readClusterSecrets } from "../../lib/config/cluster-secret.ts";
 import { retireSecrets } from "../auth/retirement.ts";
 
 /**
- * Number of log indexes skipped by a restore. Ids derive from log indexes, so the gap prevents
- * reuse of ids that the old cluster issued after the backup. It covers months of writes.
+ * Returns the log index at which a restore continues, given the wall-clock time.
+ *
+ * Write ids derive from log indexes, and a backup cannot know how far the log went after it was taken.
+ * A fixed gap is not enough: restoring one backup on Monday and again on Tuesday would issue Monday's
+ * ids a second time. An index that grows with time is beyond every earlier one, unless a restored
+ * cluster has since averaged over 4,000 entries a second. Workers and clients would notice that, and
+ * refuse it as a rollback. Log positions stay below 2^53 until the year 2095.
  */
-export const restoredGap = 2 ** 34;
+export function restoredIndexAt(wallMs: number): number {
+  return 4 * Math.floor(wallMs - Date.UTC(2026, 0, 1));
+}
+
+/** Inode ids skip ahead in the same way, by 256,000 for each second. */
+const inodesPerIndex = 64;
 
 /** Subdirectories of a master's data directory, in the order they are moved into place. */
 const restoredParts = ["state", "journal"] as const;
@@ -94,7 +104,8 @@ export interface Restored {
 /**
  * Creates the data directory of a new single-master cluster from a backup.
  * @throws WeirError `Corrupt` for a damaged backup; `AlreadyExists` if the directory is not empty;
- *   `ConfigInvalid` if the configuration has no master with this name, or the wrong secret;
+ *   `ConfigInvalid` if the configuration has no master with this name, the wrong secret, or a
+ *   clock that is behind the backup;
  *   `NotSupported` for a cluster version that this build does not support
  */
 export async function restoreBackup(options: RestoreOptions): Promise<Restored> {
@@ -199,7 +210,14 @@ async function seedState(
   try {
     const { header } = backup;
     const term = header.term + 1;
-    await metastore.install(header.index + restoredGap, term, rowsOfBackup(backup.path, onRead));
+    const restoredAt = restoredIndexAt(systemClock.wallMs());
+    if (restoredAt <= header.index) {
+      throw new WeirError(
+        "ConfigInvalid",
+        `Cannot restore "${backup.path}": it is from a later time than ${new Date().toISOString()}. Hint: correct this host's clock`,
+      );
+    }
+    await metastore.install(restoredAt, term, rowsOfBackup(backup.path, onRead));
     const machine = new MachineHost({
       metastore,
       onApplied: () => undefined,
@@ -207,7 +225,9 @@ async function seedState(
     });
     const sessions = await endSessions(metastore, machine, term);
     const revokedTokens = keepTokens === true ? 0 : await revokeTokens(metastore, machine, term);
-    await machine.apply([commandEntry(metastore, term, [{ kind: "markRestored", restoredId }])]);
+    const firstInode = restoredAt * inodesPerIndex;
+    const mark = { kind: "markRestored", restoredId, restoredAt, firstInode } as const;
+    await machine.apply([commandEntry(metastore, term, [mark])]);
     // The backup may be older than a rotation of the secret.
     const { retired } = secretPaths(config.security);
     const [current] = existsSync(retired) ? loadSecrets(config) : [];

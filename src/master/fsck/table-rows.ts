@@ -8,6 +8,7 @@ import {
   blockFileOfKey,
   type CounterName,
   counterKey,
+  termsKey,
   dataPolicyIdsKey,
   dataPolicyKey,
   firstIdOf,
@@ -57,6 +58,7 @@ const counterNames: readonly CounterName[] = [
 /** Schemas of the `meta/` rows. */
 const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema<unknown>>([
   [clusterKey, model.cluster],
+  [termsKey, model.terms],
   [clockKey, model.stateClock],
   [configurationKey, model.storedConfiguration],
   [mountIdsKey, model.mountIds],

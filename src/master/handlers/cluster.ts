@@ -4,8 +4,9 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { notLeader } from "../../rpc/tcp/wire.ts";
 import { clusterOf, inodeCount } from "../state/core/queries.ts";
-import type { MasterParts, MasterServer } from "./context.ts";
+import { confirmedLeader, type MasterParts, type MasterServer } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
+import { historyOf } from "../state/history.ts";
 
 export function serveCluster(server: MasterServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;
@@ -73,6 +74,11 @@ export function serveCluster(server: MasterServer, parts: MasterParts): void {
     requireSuperuser(caller, "Cannot change the masters");
     return asLeader(signal, act);
   };
+
+  server.handle(masterApi.clusterHistory, async (_, { signal }) => {
+    await confirmedLeader(parts, signal);
+    return historyOf(metastore, metastore.appliedIndex)!;
+  });
 
   server.handle(masterApi.clusterMembers, (_, { signal }) =>
     asLeader(signal, () => {

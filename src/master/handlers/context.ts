@@ -31,6 +31,7 @@ import type { BlockTokens } from "../../security/block-tokens.ts";
 import type { Layouts } from "../reads/layouts.ts";
 import type { FreshnessCopy } from "../ufs-sync/freshness-copy.ts";
 import type { Keyring } from "../../security/keyring.ts";
+import type { HistoryGuard } from "../runtime/history-guard.ts";
 
 /** A request whose claimed caller has been replaced with the effective one (auth/gate.ts). */
 export type Authorized<Q> = "caller" extends keyof Q
@@ -71,6 +72,7 @@ export interface MasterParts {
   readonly locations: Locations;
   readonly registry: WorkerRegistry;
   readonly masterChecks: MasterChecks;
+  readonly historyGuard: HistoryGuard;
   readonly relay: Relay;
   readonly pauses: PauseMonitor;
   /** The secrets shared by masters and workers, if configured. */

@@ -114,6 +114,7 @@ export async function leaderProblems(
   ]);
   problems.push(
     ...findFrequentElections(leadership.elections, clock.wallMs()),
+    ...parts.historyGuard.problems,
     ...relay.problems(),
     ...queues.problems,
     ...observer.slowRevalidation.problems(),

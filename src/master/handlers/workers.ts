@@ -13,7 +13,9 @@ import {
   clusterOf,
   blockFileOf,
   blockFileUse,
+  inodeOf,
   mountsOf,
+  workerByUuid,
   workerOf,
   workersOf,
   writerLeaseOf,
@@ -34,6 +36,7 @@ import { VersionedList } from "../workers/versioned-list.ts";
 import { requireOwnAccount } from "../workers/worker-account.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
+import { requireOnlyProcess } from "../workers/duplicates.ts";
 
 /** Cap on a heartbeat's long poll, so that a waiting worker is not mistaken for a silent one. */
 const maxWaitMs = silentAfterMs - 1000;
@@ -77,6 +80,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
         `Cannot register worker "${request.uuid}": "worker.blockSizeBytes" is ${own}, but the cluster's block size is fixed at ${blockSizeBytes} bytes`,
       );
     }
+    const known = workerByUuid(metastore, request.uuid);
+    if (known !== undefined) await requireOnlyProcess(known, request.incarnation, parts, signal);
     await requireOwnAccount(metastore, command);
     const operation = `Cannot register worker "${request.uuid}"`;
     const register = { kind: "registerWorker", ...command } as const;
@@ -96,6 +101,12 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
 
   const mounts = mountSummary(parts);
   server.handle(masterApi.heartbeat, async (beat, { signal, connection }) => {
+    // A follower may not have applied the worker's latest registration yet.
+    const row = leadership.leaderTerm && workerOf(metastore, beat.worker);
+    if ((row?.incarnation ?? beat.incarnation) !== beat.incarnation) {
+      const reason = `another process has registered as worker ${beat.worker}`;
+      throw new WeirError("Stale", `Cannot accept the heartbeat: ${reason}`);
+    }
     registry.watch(beat.worker, connection);
     const resync = !registry.report(beat);
     const reading = leadership.leaderTerm && metastore.readAhead(keysOf(beat.changed));
@@ -189,13 +200,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
 
   const sweeps = new RateLimiter(parts.clock);
   server.handle(masterApi.checkCached, async ({ blockFiles }, { signal }) => {
-    if (blockFiles.length > maxCheckedAtOnce) {
-      const reason = `expected at most ${maxCheckedAtOnce}`;
-      throw new WeirError(
-        "InvalidArgument",
-        `Cannot check ${blockFiles.length} block files: ${reason}`,
-      );
-    }
+    requireCheckable(blockFiles);
     await sleepOn(parts.clock, sweeps.take(blockFiles.length, checkedPerSecond), signal);
     await readBarrier(parts, "linearizable", { signal });
     const keys = keysOf(blockFiles);
@@ -210,6 +215,13 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     // Sweeps visit every cached file, which would displace the rows that clients use.
     metastore.evictReadAhead(keys);
     return { orphaned, unpersisted };
+  });
+
+  server.handle(masterApi.findUnclaimed, async ({ blockFiles }, { signal }) => {
+    requireCheckable(blockFiles);
+    await readBarrier(parts, "linearizable", { signal });
+    await metastore.readAhead(keysOf(blockFiles));
+    return { unclaimed: blockFiles.filter((each) => knownLength(metastore, each) < each.length) };
   });
 
   server.handle(masterApi.stagedObject, async ({ inode, writeId }, { signal }) => {
@@ -280,6 +292,22 @@ function mastersOf(raft: MasterParts["raft"]): {
   const addressOf = ({ host, rpcPort }: (typeof placed)[number]) => `${host}:${rpcPort}`;
   const own = placed.find(({ nodeId }) => nodeId === raft.status.nodeId);
   return { masters: placed.map(addressOf), ownAddress: own && addressOf(own) };
+}
+
+function requireCheckable({ length }: readonly BlockFileName[]): void {
+  if (length <= maxCheckedAtOnce) return;
+  const reason = `expected at most ${maxCheckedAtOnce}`;
+  throw new WeirError("InvalidArgument", `Cannot check ${length} block files: ${reason}`);
+}
+
+/**
+ * Returns how many bytes of a block file the metadata accounts for. A file that was open during a
+ * backup has grown since, within the same block file.
+ */
+function knownLength(metastore: MasterParts["metastore"], id: BlockFileName): number {
+  const source = inodeOf(metastore, id.inode)?.source;
+  const persisted = source?.writeId === id.writeId ? source.size : 0;
+  return Math.max(persisted, blockFileOf(metastore, id.inode, id.writeId)?.size ?? 0);
 }
 
 /** Returns the metastore keys to prefetch for these block files. */

@@ -1,16 +1,17 @@
 /**
- * Reports a worker's failing and full disks as cluster problems. Host paths appear only in the
- * `examples` field, because only administrators can see it.
+ * Reports a worker's failing and full disks, and its unclaimed data, as cluster problems. Host paths
+ * appear only in the `examples` field, because only administrators can see it.
  */
 import type { WorkerId } from "../../lib/ids.ts";
 import type { DiskTrouble } from "../../rpc/protocol/namespace.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
+import { bytesText } from "../../lib/bytes-text.ts";
 
 export function workerDiskProblems(
   { id: worker, address }: { readonly id: WorkerId; readonly address: string },
   trouble: DiskTrouble | undefined,
 ): Problem[] {
-  const { failing = [], full = [] } = trouble ?? {};
+  const { failing = [], full = [], unclaimed } = trouble ?? {};
   const disk = `A disk of worker ${worker} at ${address}`;
   const example = (path: string, detail: string) => [
     { path: Buffer.from(path).toString("latin1"), detail },
@@ -25,6 +26,15 @@ export function workerDiskProblems(
           ? "Check the disk with dmesg. If it does not recover, restart the worker"
           : "Wait until weir workers ls shows nothing left to move, then stop the worker and replace the disk",
         examples: example(path, reason),
+      }),
+    ),
+    ...(unclaimed === undefined ? [] : [unclaimed]).map(({ blockFiles, bytes }) =>
+      newProblem({
+        kind: "unclaimedData",
+        worker,
+        count: blockFiles,
+        message: `Worker ${worker} at ${address} keeps ${bytesText(bytes)} of unpersisted data that the restored backup does not know`,
+        hint: `Restore a newer backup, or save the data with weir workers export ${worker} DIR. Then run: weir workers discard ${worker}`,
       }),
     ),
     ...full.map((path) =>

@@ -1,6 +1,6 @@
 /**
- * Tracks whether this master may act as leader. An elected master must wait until the cluster is
- * bootstrapped and it has applied the no-op entry of its term, and thus all earlier entries. Also
+ * Tracks whether this master may act as leader. An elected master must wait until it has applied the
+ * no-op entry of its term, and thus all earlier entries, and then its `beginTerm` command. Also
  * provides cluster time, a clock that each new leader resumes from the last applied entry's
  * timestamp and advances with its own monotonic clock.
  *
@@ -20,7 +20,7 @@ import { notLeader } from "../../rpc/tcp/wire.ts";
 import { abortError } from "./signals.ts";
 
 const maxElections = 50;
-const bootstrapPauseMs = 100;
+const beginningPauseMs = 100;
 /**
  * How long an RPC waits for an election to finish before it fails with `NotLeader`. Most finish
  * sooner, so the client is redirected straight to the winner instead of polling every master.
@@ -28,8 +28,8 @@ const bootstrapPauseMs = 100;
 const electionHoldMs = 500;
 
 /**
- * One term of leadership. It begins when this master applies the no-op entry that it appended on
- * being elected, and ends when it stops being the leader.
+ * One term of leadership. It begins when this master applies the `beginTerm` command that it proposed
+ * on being elected, and ends when it stops being the leader.
  */
 export interface LeaderTerm {
   readonly term: number;
@@ -51,10 +51,10 @@ interface LeadershipOptions {
   lastClusterTimeMs: () => number;
   /** Whether this master has no data, and knows of no other master that has. Default: false. */
   isUninitialized?: () => boolean;
-  /** Whether the bootstrap command has been applied. */
-  isBootstrapped: () => boolean;
-  /** Proposes the bootstrap command for an empty cluster. Returns false if it was rejected. */
-  onEmpty: () => boolean;
+  /** Whether the `beginTerm` command of this Raft term has been applied. */
+  hasBegun: (term: number) => boolean;
+  /** Proposes it, after the bootstrap command if the cluster is empty. Returns false if rejected. */
+  proposeBeginning: (term: number) => boolean;
   /** Called when a leader term begins. */
   onLeaderTerm: (leaderTerm: LeaderTerm) => void;
 }
@@ -62,8 +62,8 @@ interface LeadershipOptions {
 export class Leadership {
   readonly #options: LeadershipOptions;
   readonly #clock: Clock;
-  /** The term in which the bootstrap command was proposed. */
-  #bootstrapTerm = 0;
+  /** The term whose `beginTerm` command was proposed. */
+  #proposedTerm = 0;
   #status: RaftStatus | undefined;
   #appliedTerm = 0;
   #leaderTerm:
@@ -237,10 +237,10 @@ export class Leadership {
     ) {
       return;
     }
-    if (!this.#options.isBootstrapped()) {
-      if (this.#bootstrapTerm === status.term) return;
-      if (this.#options.onEmpty()) this.#bootstrapTerm = status.term;
-      else this.#clock.after(bootstrapPauseMs, () => this.#begin());
+    if (!this.#options.hasBegun(status.term)) {
+      if (this.#proposedTerm === status.term) return;
+      if (this.#options.proposeBeginning(status.term)) this.#proposedTerm = status.term;
+      else this.#clock.after(beginningPauseMs, () => this.#begin());
       return;
     }
     const controller = new AbortController();

@@ -192,14 +192,14 @@ export class Proposer {
     return outcomes.flatMap((outcome) => outcome.results);
   }
 
-  /** Proposes the bootstrap command without waiting. Returns false if it was rejected. */
-  bootstrap(command: Command): boolean {
+  /** Proposes the commands that begin a leader term, without waiting. Returns false if rejected. */
+  begin(commands: readonly Command[]): boolean {
     let accepted = true;
     const reject = () => {
       accepted = false;
     };
     const caller = { aborted: false };
-    const request = ownRequest([command]);
+    const request = ownRequest(commands);
     this.#proposeGroup([{ request, caller, resolve: () => undefined, reject }]);
     return accepted;
   }

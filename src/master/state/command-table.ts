@@ -87,6 +87,7 @@ import { emptyTrash, expireTrash, restoreTrash } from "./trash/commands.ts";
 import { addRevocations, reseal } from "./access/revocations.ts";
 import { recordVersions } from "./lineage/input-versions.ts";
 import { raiseClusterVersion } from "./cluster-version.ts";
+import { beginTerm } from "./history.ts";
 
 type Kind = Command["kind"];
 type Table<Kinds extends Kind> = { readonly [K in Kinds]: Descriptor<CommandOf<K>, ResultOf<K>> };
@@ -307,6 +308,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   addRevocations: describe(addRevocations, "leader", "noInodes", "noQuota", "noScan"),
   reseal: describe(reseal, "leader", "noInodes", "noQuota", "noScan"),
   bootstrap: describe(mounts.bootstrap, "leader", "noInodes", "noQuota", "noScan"),
+  beginTerm: describe(beginTerm, "leader", "noInodes", "noQuota", "noScan"),
   raiseClusterVersion: describe(raiseClusterVersion, "leader", "noInodes", "noQuota", "noScan"),
   markRestored: describe(mounts.markRestored, "leader", "noInodes", "noQuota", "noScan", {
     claims: (reader) => treeClaims(inodeOf(reader, rootInodeId), "all"),

@@ -57,6 +57,7 @@ export function registerWorker(
     nats: command.nats,
     hasRunAs: runsAs ? [...(otherIds ?? []), runsAs] : otherIds,
     build,
+    incarnation: command.incarnation,
   });
   context.notes.events.push({ kind: "workerRegistered", worker: id });
   return { worker: id };

@@ -70,7 +70,7 @@ export async function checkUfs(
   if (!workersOf(leader.reader).some((worker) => worker.state === "live")) {
     throw new WeirError(
       "Unavailable",
-      "no worker is registered to check the UFS; start one with: weir worker",
+      `no worker is registered to check the UFS; ${leader.dispatcher.noWorkerHint}`,
     );
   }
   const timeout = timeoutSignal(checkTimeoutMs);

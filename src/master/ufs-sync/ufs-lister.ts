@@ -474,7 +474,7 @@ export class UfsLister {
     if (this.hasWorkers()) return;
     throw new WeirError(
       "Unavailable",
-      "Cannot list a UFS directory: no worker is registered; start one with: weir worker",
+      `Cannot list a UFS directory: no worker is registered; ${this.#options.dispatcher.noWorkerHint}`,
     );
   }
 }

@@ -92,8 +92,11 @@ export class WorkerRegistry {
   readonly #recoveryListeners = new Set<(mount: MountId) => void>();
   readonly #slots: ReportSlots;
   #lastGeneration = 0;
+  readonly #refused: (() => string | undefined) | undefined;
 
-  constructor(options: { clock: Clock; locations: Locations }) {
+  /** `refused` describes a worker that tries to connect, but belongs to another cluster. */
+  constructor(options: { clock: Clock; locations: Locations; refused?: () => string | undefined }) {
+    this.#refused = options.refused;
     this.#clock = options.clock;
     this.#slots = new ReportSlots(options.clock);
     this.#locations = options.locations;
@@ -311,6 +314,11 @@ export class WorkerRegistry {
       if (isByPeer && this.#connections.get(worker) === connection.id)
         this.#connections.delete(worker);
     });
+  }
+
+  /** The end of an error message that begins "no worker is registered; ". */
+  get noWorkerHint(): string {
+    return this.#refused?.() ?? "start one with: weir worker";
   }
 
   get connectedCount(): number {

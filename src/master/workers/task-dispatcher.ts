@@ -199,6 +199,11 @@ export class TaskDispatcher {
     return isUp && this.#takesTasks(worker) && registry.reaches(worker, mount);
   }
 
+  /** See `WorkerRegistry.noWorkerHint`. */
+  get noWorkerHint(): string {
+    return this.#registry.noWorkerHint;
+  }
+
   /** Returns the ids of the tasks that the worker must cancel. */
   cancelledOf(worker: WorkerId): number[] {
     return [...this.#assigned]

@@ -151,10 +151,11 @@ export class RaftNode {
 
   /**
    * Appends a command and returns its log position. The command has committed if `apply` later
-   * receives this index with the same term, and was lost if the term differs.
+   * receives this index with the same term, and was lost if the term differs. With `usesReserve`, a
+   * small command is appended even on a full disk, like the no-op entry of a new leader.
    * @throws WeirError `NotLeader`, `Busy`, `DiskFull` or `InvalidArgument`: nothing was appended
    */
-  propose(payload: Uint8Array): { index: Index; term: Term } {
+  propose(payload: Uint8Array, { usesReserve = false } = {}): { index: Index; term: Term } {
     const driver = this.#participant?.driver;
     if (driver === undefined || this.#isStopped) throw this.#notLeader();
     if (payload.length > maxPayloadBytes) {
@@ -163,7 +164,7 @@ export class RaftNode {
         `Cannot append ${payload.length} bytes to the log: expected at most ${maxPayloadBytes}`,
       );
     }
-    if (this.#options.journal.diskFull && driver.core.role === "leader") {
+    if (this.#options.journal.diskFull && !usesReserve && driver.core.role === "leader") {
       throw new WeirError("DiskFull", "Cannot append to the log: the disk of the journal is full");
     }
     const proposed = driver.propose(payload);

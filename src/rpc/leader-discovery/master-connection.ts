@@ -8,7 +8,7 @@
 import { masterApi } from "../protocol/master-api.ts";
 import { publicApi } from "../protocol/master/logins.ts";
 import { sleep, type Clock } from "../../lib/clock.ts";
-import { toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
+import { hasCode, toWeirError, WeirError, withOutcomeUnknown } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { RpcClient } from "../tcp/client.ts";
 import type { SessionId } from "../../lib/ids.ts";
@@ -22,6 +22,7 @@ import { isRemote, leaderAddressOf } from "../tcp/wire.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import { type Outages, OutageWait } from "./outages.ts";
 import { ReaderChoice } from "./reader-choice.ts";
+import { ClusterPin } from "../tcp/cluster-pin.ts";
 
 /** Shorter than `policies.busy`, because the last pause adds to every failover. */
 const failover: RetryPolicy = { firstMs: 5, maxMs: 100 };
@@ -75,6 +76,8 @@ export interface MasterConnectionOptions {
 export class MasterConnection {
   /** One connection per configured master, in the order of the configuration file. */
   readonly each: readonly RpcClient[];
+  /** The cluster that these connections are tied to. */
+  readonly pin: ClusterPin;
   /** The configured masters, followed by newer members learned from redirects. */
   readonly #known: RpcClient[];
   readonly #options: MasterConnectionOptions;
@@ -96,6 +99,7 @@ export class MasterConnection {
     this.#options = options;
     this.#clock = options.clock;
     this.#caller = params?.caller;
+    this.pin = params?.shared.pin ?? new ClusterPin();
     if (params === undefined) {
       this.each = options.masters.map(({ host, port }) => this.#clientOf(host, port));
       this.#known = [...this.each];
@@ -146,7 +150,8 @@ export class MasterConnection {
    * connection or leadership if the call is `idempotent` or was certainly not applied. An outage
    * extends the deadline (see `Outages`).
    * @throws WeirError the leader's error, or `Unavailable` if no leader was found in time.
-   *   `Unauthenticated` once authentication has failed with a majority of the masters.
+   *   `Unauthenticated` once authentication has failed with a majority of the masters, and
+   *   `WrongCluster` once a majority has refused this client's bookmark.
    *   `outcome` is `unknown` if any attempt may have been applied.
    */
   call<Q, S>(method: Method<Q, S>, request: Q, options: CallOptions): Promise<S> {
@@ -198,7 +203,7 @@ export class MasterConnection {
     /** The error that caused the latest retry. */
     let lastFailure: WeirError | undefined;
     /**
-     * The authentication error from each master. The call gives up only when a majority has failed,
+     * Why each master has refused the connection. The call gives up only when a majority has failed,
      * because individual masters may be misconfigured.
      */
     const refusals = new Map<number, string>();
@@ -212,6 +217,12 @@ export class MasterConnection {
       );
     for (;;) {
       let failure = toWeirError(thrown, `Cannot call "${method.name}"`);
+      const isRefused = hasCode(failure, "Unauthenticated", "WrongCluster") && !isRemote(failure);
+      if (isRefused) refusals.set(tried, failure.message);
+      else refusals.delete(tried);
+      if (isRefused && failure.code === "WrongCluster") {
+        failure = this.#afterMismatch(failure, request, refusals.size);
+      }
       // A follower redirects calls all the time. If the leader is silent, the next attempt shows it.
       const isRedirect = lastFailure === undefined && leaderAddressOf(failure) !== undefined;
       const mayWait = wait.isExtensible && this.#hasContact && !isRedirect;
@@ -225,12 +236,9 @@ export class MasterConnection {
         failure = new WeirError("Unavailable", message, { cause: failure, outcome });
       }
       const unknown = failure.outcome === "unknown";
-      const isRefused = failure.code === "Unauthenticated" && !isRemote(failure);
-      if (isRefused) refusals.set(tried, failure.message);
-      else refusals.delete(tried);
       // A follower that learns of a revocation during a read refuses the call, not the connection.
       const isLapsed = isRefused
-        ? refusals.size > this.each.length / 2
+        ? failure.code === "Unauthenticated" && refusals.size > this.each.length / 2
         : isRevokedRead(failure, request);
       const tokenPauseMs = isLapsed ? this.#pauseForToken(failure, options) : undefined;
       const isRetryable = isRemote(failure)
@@ -296,6 +304,18 @@ export class MasterConnection {
         thrown = next;
       }
     }
+  }
+
+  /**
+   * Returns the error that a call gets after masters of another history have refused it. A session's
+   * call may carry the only copy of a program's data, and an operator may yet bring the right masters back,
+   * so it waits as in an outage. Other calls fail once a majority has refused.
+   */
+  #afterMismatch(refusal: WeirError, request: unknown, refusalCount: number): WeirError {
+    const isMajority = refusalCount > this.each.length / 2;
+    if (isMajority) this.pin.noteRefusal(refusal, this.#options.logger);
+    const waits = !isMajority || (!this.pin.isRestored && "session" in (request as object));
+    return waits ? new WeirError("Unavailable", refusal.message, { cause: refusal }) : refusal;
   }
 
   /** Returns the pause before a refused call is repeated, or undefined if it must fail. */
@@ -385,6 +405,7 @@ export class MasterConnection {
       logger: this.#options.logger,
       onSilent,
       credentials,
+      pin: this.pin,
     });
     return client;
   }

@@ -202,6 +202,7 @@ export const leaderCommands = {
     /** The effective ids of the worker's process. */
     runsAs: appended(struct({ uid: unsigned(), gid: unsigned() })),
     build: appended(build),
+    incarnation: appended(text),
   }),
   /** Records that a worker has been silent for so long that its write-back lease has expired. */
   workerSuspect: { worker: workerId },
@@ -291,8 +292,13 @@ export const leaderCommands = {
   },
   /** Stores the rights of directories that have no marker, before their parent's change. */
   markPrefixes: { inodes: list(inode) },
-  /** Gives a restored cluster its own id, and marks all cached UFS metadata as stale. */
-  markRestored: { restoredId: text },
+  /**
+   * Gives a restored cluster its own id, skips the inode ids below `firstInode`, and marks all cached
+   * UFS metadata as stale.
+   */
+  markRestored: { restoredId: text, restoredAt: unsigned(), firstInode: unsigned() },
+  /** The first command of each leader. `startedMs` is its wall-clock time. */
+  beginTerm: { term: unsigned(), startedMs: unsigned() },
   /** Completes a write-back operation. With `error`, the operation failed and is dropped. */
   ufsDone: {
     op: unsigned<WritebackOpId>(),

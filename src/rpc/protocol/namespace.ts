@@ -553,6 +553,8 @@ export const workerState = word("live", "lost", "gone");
 export const misplacedPins = struct({ medium, bytes: unsigned(), hasTier: boolean });
 export type MisplacedPins = Infer<typeof misplacedPins>;
 
+export const unclaimedData = struct({ blockFiles: unsigned(), bytes: unsigned() });
+
 /** A worker's disk failures and corruption counts. */
 export const diskTrouble = struct({
   /** Corrupt or unreadable blocks found since the worker started. */
@@ -571,6 +573,8 @@ export const diskTrouble = struct({
   ),
   /** Directories whose file system is full. */
   full: appended(list(text)),
+  /** Dirty data that a restored backup does not know. It stays until an administrator discards it. */
+  unclaimed: appended(unclaimedData),
 });
 export type DiskTrouble = Infer<typeof diskTrouble>;
 

@@ -47,6 +47,8 @@ export const problemKinds = [
   "wrongUfsClock",
   "slowRevalidation",
   "unfinalizedUpgrade",
+  "wrongCluster",
+  "unclaimedData",
 ] as const;
 
 /**

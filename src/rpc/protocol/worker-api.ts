@@ -16,8 +16,8 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
-import { method } from "../tcp/method.ts";
-import { diskTrouble, medium, tierUsage } from "./namespace.ts";
+import { method, streamMethod } from "../tcp/method.ts";
+import { diskTrouble, medium, tierUsage, unclaimedData } from "./namespace.ts";
 import { blockFileId as blockFile } from "./ids.ts";
 import { processApi } from "./process-api.ts";
 import { blockToken } from "../../security/block-tokens.ts";
@@ -289,6 +289,14 @@ export const workerApi = {
   ),
   /** Renews all leases of this connection. */
   renewLeases: method("renewLeases", struct({}), struct({ leaseMs: unsigned() })),
+  /** Streams the content of the block files that a restored backup does not know. */
+  readUnclaimed: streamMethod(
+    "readUnclaimed",
+    struct({}),
+    struct({ blockFile, offset: unsigned(), bytes }),
+  ),
+  /** Gives up those block files, and returns how many there were. */
+  discardUnclaimed: method("discardUnclaimed", struct({}), unclaimedData),
   status: method(
     "status",
     struct({}),

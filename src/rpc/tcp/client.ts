@@ -12,7 +12,7 @@
 import type { TLSSocket } from "node:tls";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { endWait, startWait } from "../../lib/waits.ts";
-import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { durationText } from "../../lib/units.ts";
 import { FrameConnection } from "./connection.ts";
@@ -34,6 +34,8 @@ import {
 import { peerId } from "../../security/tls/certificates.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import { connectTo, handshakeProblem } from "../../security/tls/tls.ts";
+import { bookmark } from "../protocol/cluster-history.ts";
+import type { ClusterPin } from "./cluster-pin.ts";
 
 const connectTimeoutMs = 3000;
 const probeEveryMs = 500;
@@ -74,6 +76,8 @@ interface Target {
   readonly credentials?: Credentials | undefined;
   /** The role that the server's certificate must have. Default: `master`. */
   readonly serverRole?: "master" | "worker";
+  /** Absent if the calls name nothing by id, so that any cluster may answer them. */
+  readonly pin?: ClusterPin | undefined;
 }
 
 type RequestStart = { method: string; deadlineMs: number; body: Body };
@@ -342,6 +346,7 @@ class Link {
   });
   #nextId = 1;
   #connected = false;
+  readonly #hasSentBookmark: boolean;
   /** Whether the peer has sent a frame, which proves that it accepted the connection. */
   isAccepted = false;
   #silentProbes = 0;
@@ -363,7 +368,7 @@ class Link {
     pingLimit: PingLimit,
     callbacks: { onClose: (error: WeirError) => void; onSilent: () => void },
   ) {
-    const { host, port, credentials, serverRole = "master" } = to;
+    const { host, port, credentials, pin, serverRole = "master" } = to;
     const token = credentials?.token();
     const address = `${host}:${String(port)}`;
     this.address = address;
@@ -395,7 +400,8 @@ class Link {
       onFrame: (frame) => {
         if (frame.kind === "item" && frame.id === announcementId && serverRole === "master") {
           this.#learn(credentials, socket as TLSSocket, frame.body);
-        } else this.#receive(frame);
+        } else if (frame.kind === "bookmark") this.#follow(pin, frame.body);
+        else this.#receive(frame);
       },
       onClose: (error) => {
         clearTimeout(connecting);
@@ -411,6 +417,10 @@ class Link {
         for (const each of pending) each.fail(lost);
       },
     });
+    this.#hasSentBookmark = pin?.bookmark !== undefined;
+    if (pin?.bookmark !== undefined) {
+      this.#connection.send({ kind: "bookmark", id: 0, body: encodeBody(bookmark, pin.bookmark) });
+    }
     if (token === undefined) return;
     this.#authenticate(token);
     this.#renewFrom(credentials!, token);
@@ -463,11 +473,11 @@ class Link {
 
   /**
    * Handles a refused connection by failing all calls as not applied. Every cause except bad
-   * credentials is reported as `Unavailable`, so that callers retry.
+   * credentials and a wrong cluster is reported as `Unavailable`, so that callers retry.
    */
   #refused(cause: WeirError): void {
     this.#connected = false;
-    const code = cause.code === "Unauthenticated" ? cause.code : "Unavailable";
+    const code = hasCode(cause, "Unauthenticated", "WrongCluster") ? cause.code : "Unavailable";
     this.close(new WeirError(code, cause.message, { cause }));
   }
 
@@ -530,7 +540,21 @@ class Link {
     }
   }
 
-  #receive(frame: Frame): void {
+  /** Takes a master's bookmark, which precedes the responses that depend on it. */
+  #follow(pin: ClusterPin | undefined, body: Body): void {
+    try {
+      if (pin === undefined || pin.note(decodeBody(bookmark, body, "bookmark"))) return;
+      // A master that got this client's bookmark sends its refusal next, which says more.
+      if (this.#hasSentBookmark) return;
+      // Two connections were opened before any master had answered, and reached different clusters.
+      const reason = "it belongs to another cluster than the other masters";
+      this.close(new WeirError("Unavailable", `Cannot talk to ${this.address}: ${reason}`));
+    } catch (thrown) {
+      this.close(toWeirError(thrown, `Cannot talk to ${this.address}`));
+    }
+  }
+
+  #receive(frame: Exclude<Frame, { kind: "bookmark" }>): void {
     this.isAccepted = true;
     this.#silentProbes = 0;
     this.#wasHeard = true;

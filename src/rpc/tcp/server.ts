@@ -11,6 +11,7 @@
  *    is closed first.
  * 5. An unauthenticated peer may send a few small frames, with one token and calls of public
  *    methods. `Listener` limits its time. With a valid token it becomes subject to its user's budget.
+ * 6. No call runs for a client whose bookmark the `ClusterGuard` refuses.
  */
 import { once } from "node:events";
 import type { AddressInfo, Socket } from "node:net";
@@ -49,6 +50,7 @@ import { Listener } from "../../security/tls/listener.ts";
 import { type UserBudget, UserBudgets } from "./user-budgets.ts";
 import type { Revocations } from "../../security/revocations.ts";
 import { thisBuild } from "../../lib/package.ts";
+import { type Bookmark, bookmark } from "../protocol/cluster-history.ts";
 
 export interface CallContext {
   /** Aborts on disconnect, cancellation or timeout. Created lazily, so use it only if needed. */
@@ -89,6 +91,22 @@ export interface CallScheduler {
   ): Leave | Promise<Leave> | undefined;
 }
 
+/** Compares clients' bookmarks with the server's cluster. See `ClusterPin`. */
+export interface ClusterGuard {
+  /** Returns the bookmark that clients should advance to, if there is one. */
+  announcement(): Bookmark | undefined;
+  /** Returns undefined if a client that has seen this bookmark may be served. */
+  refusalOf(seen: Bookmark, principal: Principal, peer: string): Refusal | undefined;
+}
+
+export interface Refusal {
+  readonly error: WeirError;
+  /** Sent first, to tell the client of a restore. */
+  readonly announcement?: Bookmark;
+}
+
+/** The least time between two announcements on a connection, within one leader term. */
+const announceEveryMs = 100;
 /** Maximum number of running handlers per connection. Control calls may double it. */
 const maxInFlight = 1024;
 /** A request or response costs at least one unit for each this many bytes. */
@@ -118,6 +136,8 @@ export interface RpcServerOptions {
   readonly verifyToken?: (token: string, signal: AbortSignal) => Promise<Principal>;
   /** Checks a verified token again, before each call and once a second. */
   readonly isRevoked?: (principal: TokenPrincipal) => boolean;
+  /** Without it, bookmarks are ignored. */
+  readonly cluster?: ClusterGuard;
   /** Without a scheduler, calls start as they arrive. Streams always do. */
   readonly scheduler?: CallScheduler;
   /** Wraps the handler of each authorized call that is not a stream. */
@@ -207,6 +227,7 @@ export class RpcServer {
     intercept,
     onOutcome,
     scheduler,
+    cluster,
   }: RpcServerOptions) {
     this.#scheduler = scheduler;
     this.#logger = rateLimited(logger);
@@ -227,6 +248,8 @@ export class RpcServer {
         }
         signal.throwIfAborted();
         if (connection.identity instanceof WeirError) {
+          const mismatch = connection.checkBookmark(holder);
+          if (mismatch !== undefined) throw mismatch;
           connection.join(this.#budgets, holder.name);
           this.#server.admit(connection.socket);
           connection.announce(this.#announcement);
@@ -245,6 +268,7 @@ export class RpcServer {
         this.#logger,
       );
       served.onOutcome = onOutcome;
+      served.cluster = cluster;
       this.#connections.add(served);
       // Track only authenticated connections here, because `Listener` already limits the number and
       // lifetime of unauthenticated ones.
@@ -269,6 +293,11 @@ export class RpcServer {
       this.#limitNewConnections();
     });
     if (credentials?.role === "master") this.#keepAnnouncing(credentials.revocations);
+  }
+
+  /** Call it when the cluster's history has changed. Ends the connections that it now refuses. */
+  checkBookmarks(): void {
+    for (const each of [...this.#connections]) each.endIfOtherCluster();
   }
 
   /** Tells authenticated clients about revocations, before any response that follows them. */
@@ -459,7 +488,12 @@ class ServedConnection {
   /** The client, or the reason why it is not authenticated. */
   identity: Principal | WeirError;
   onOutcome: RpcServerOptions["onOutcome"];
+  cluster: ClusterGuard | undefined;
   socket!: Socket;
+  /** The bookmark that the client presented, if it had one. */
+  #seen: Bookmark | undefined;
+  #announcedIndex = 0;
+  #announcedAtMs = Number.NEGATIVE_INFINITY;
   readonly #handlers: ReadonlyMap<string, Handler>;
   readonly #logger: Logger;
   readonly #calls = new Map<number, ServedCall>();
@@ -579,10 +613,58 @@ class ServedConnection {
     const message = isToken
       ? refusedToken(isExpired ? "has expired" : "was revoked").message
       : "Cannot continue: the client's certificate has expired. Hint: run weir cert issue";
+    this.#interrupt(message);
+    return true;
+  }
+
+  /** Ends the connection so that the client retries its running calls on a new one. */
+  #interrupt(message: string): void {
     const error = new WeirError("Unavailable", message, { outcome: "unknown" });
     for (const id of this.#calls.keys()) this.#refuse(id, error);
     this.#connection.end(error);
-    return true;
+  }
+
+  /** Returns the error with which the connection must end, if the client's bookmark is refused. */
+  checkBookmark(principal: Principal): WeirError | undefined {
+    const refusal = this.#seen && this.cluster?.refusalOf(this.#seen, principal, this.peer);
+    if (refusal?.announcement !== undefined) this.#sendBookmark(refusal.announcement);
+    return refusal?.error;
+  }
+
+  endIfOtherCluster(): void {
+    this.#announcedAtMs = Number.NEGATIVE_INFINITY;
+    const error =
+      this.identity instanceof WeirError ? undefined : this.checkBookmark(this.identity);
+    if (error !== undefined) this.#interrupt(error.message);
+  }
+
+  #takeBookmark(body: Body): void {
+    try {
+      this.#seen = decodeBody(bookmark, body, "bookmark");
+    } catch (thrown) {
+      this.#connection.close(toWeirError(thrown, "Cannot read the client's bookmark"));
+      return;
+    }
+    // A client with a token learns nothing about the cluster until that is verified.
+    const error =
+      this.identity instanceof WeirError ? undefined : this.checkBookmark(this.identity);
+    if (error !== undefined) this.reject(error);
+  }
+
+  /** Called before a response, whose ids the client must be able to tie to this history. */
+  #announceBookmark(): void {
+    if (this.cluster === undefined || this.identity instanceof WeirError) return;
+    const nowMs = performance.now();
+    if (nowMs - this.#announcedAtMs < announceEveryMs) return;
+    const current = this.cluster.announcement();
+    if (current === undefined) return;
+    this.#announcedAtMs = nowMs;
+    if (current.index !== this.#announcedIndex) this.#sendBookmark(current);
+  }
+
+  #sendBookmark(current: Bookmark): void {
+    this.#announcedIndex = current.index;
+    this.#connection.send({ kind: "bookmark", id: 0, body: encodeBody(bookmark, current) });
   }
 
   /**
@@ -644,6 +726,9 @@ class ServedConnection {
       }
       case "ping":
         this.#connection.send({ kind: "pong", id: frame.id });
+        return;
+      case "bookmark":
+        this.#takeBookmark(frame.body);
         return;
       case "reply":
       case "error":
@@ -736,6 +821,7 @@ class ServedConnection {
       const body = handler.encode(value);
       call.charge(body.length / bytesPerUnit);
       this.#sendUfsWait(call);
+      this.#announceBookmark();
       this.#connection.send({ kind: "reply", id: call.id, body });
     } catch (thrown) {
       this.#fail(call, thrown);

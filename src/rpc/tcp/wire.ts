@@ -103,7 +103,9 @@ export type Frame =
   /** The client has consumed `count` more items of a stream. */
   | { kind: "credit"; id: number; count: number }
   | { kind: "ping"; id: number }
-  | { kind: "pong"; id: number };
+  | { kind: "pong"; id: number }
+  /** A client's first frame, or a master's announcement before a response. See `ClusterPin`. */
+  | { kind: "bookmark"; id: number; body: Body };
 
 const kinds = [
   "request",
@@ -115,6 +117,7 @@ const kinds = [
   "credit",
   "ping",
   "pong",
+  "bookmark",
 ] as const satisfies readonly Frame["kind"][];
 
 const packr = new Packr({ useRecords: false, int64AsType: "number", variableMapSize: true });
@@ -256,6 +259,7 @@ function fieldsOf(frame: Frame): unknown[] {
       return [frame.method, frame.deadlineMs, packr.unpack(frame.body)];
     case "reply":
     case "item":
+    case "bookmark":
       return [packr.unpack(frame.body)];
     case "error": {
       const { code, outcome } = frame.error;
@@ -303,6 +307,7 @@ export function decodeFrame(payload: Uint8Array, peer: string, maxValues = Infin
       return { kind, id, method: first, deadlineMs: second, body: packr.pack(third) };
     case "reply":
     case "item":
+    case "bookmark":
       return { kind, id, body: packr.pack(first) };
     case "error": {
       if (typeof first !== "string" || typeof second !== "string") {

@@ -47,6 +47,8 @@ const rules: Record<keyof typeof workerApi, (principal: Principal) => boolean> =
   flushBlockFile: maySeeTiers,
   writeBlockFile: maySeeTiers,
   endBlockFile: maySeeTiers,
+  readUnclaimed: isAdmin,
+  discardUnclaimed: isAdmin,
   processInfo: isAdmin,
   processCredentials: isAdmin,
   processConfig: isAdmin,
@@ -87,11 +89,17 @@ export function authorizeControl<Q>(method: string, request: Q, { principal }: C
   );
 }
 
-/** Writes denied calls and log level changes to the audit log. */
+const auditedMethods = new Set<string>([
+  "setLogLevel",
+  "readUnclaimed",
+  "discardUnclaimed",
+] satisfies (keyof typeof workerApi)[]);
+
+/** Writes denied calls, log level changes and the fate of unclaimed data to the audit log. */
 export function auditControl(audit: AuditLog, call: CallOutcome): void {
   const { principal, peer, method: operation, request, result } = call;
   audit.recordIfDenied({ principal, peer, operation }, result);
-  if (operation !== workerApi.setLogLevel.name || result instanceof WeirError) return;
-  const details = () => ({ target: { level: (request as { level: string }).level } });
+  if (!auditedMethods.has(operation) || result instanceof WeirError) return;
+  const details = () => ({ target: { ...(request as object) } });
   audit.record("admin", { principal, peer, operation, result: "ok", details });
 }

@@ -37,6 +37,7 @@ import { OrphanedData } from "./orphaned-data.ts";
 import { Reporter } from "./reporter.ts";
 import { WorkerTasks, type Attempt } from "../tasks/task-table.ts";
 import type { Throttles } from "../tasks/throttles.ts";
+import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 
 export interface HeartbeatOptions {
   readonly masters: MasterConnection;
@@ -180,6 +181,7 @@ export class WorkerHeartbeat {
           masterApi.registerWorker,
           {
             ...identity,
+            incarnation: this.#incarnation,
             secretFingerprints,
             tiers: blockStore.usage.map(({ medium, quotaBytes }) => ({ medium, quotaBytes })),
             blockSizeBytes: this.#options.blockSizeBytes,
@@ -225,6 +227,12 @@ export class WorkerHeartbeat {
         await retry.pause();
       }
     }
+  }
+
+  #registerAgain(): Promise<void> {
+    return (this.#registering ??= this.#register().finally(() => {
+      this.#registering = undefined;
+    }));
   }
 
   /** Registers again if the startup scan changed the tiers' capacities. */
@@ -347,11 +355,17 @@ export class WorkerHeartbeat {
           await sleep(minBeatMs, signal);
       } catch (err) {
         if (signal.aborted) return;
-        if (!silent && hasCode(err, "PermissionDenied"))
+        // A copy of this worker has registered while this one was cut off. Only one of them may go on.
+        if (hasCode(err, "Stale")) await this.#registerAgain().catch(() => undefined);
+        // One stray master of another cluster does not keep this worker from its work.
+        const isRefused = hasCode(err, "WrongCluster") && this.leaderSilentMs > silentAfterMs;
+        if (isRefused) this.#options.masters.pin.noteRefusal(err, logger);
+        else if (!silent && hasCode(err, "PermissionDenied"))
           logger.warn({ err, master: master.address }, "heartbeat failed");
         else failures.failed(err);
         silent = true;
-        await sleepOn(systemClock, Math.min(policies.reconnect.firstMs, heartbeatMs), signal);
+        const pauseMs = isRefused ? heartbeatMs : Math.min(policies.reconnect.firstMs, heartbeatMs);
+        await sleepOn(systemClock, pauseMs, signal);
       }
     }
   }
@@ -360,12 +374,7 @@ export class WorkerHeartbeat {
     const { blockStore, logger } = this.#options;
     // The master takes the next report as proof that the others are gone.
     for (const blockFile of reply.wanted ?? []) blockStore.track(blockFile);
-    if (reply.register) {
-      this.#registering ??= this.#register().finally(() => {
-        this.#registering = undefined;
-      });
-      await this.#registering;
-    }
+    if (reply.register) await this.#registerAgain();
     this.#restoredId = reply.restoredId ?? this.#restoredId;
     if (reply.schemes !== undefined) this.#options.onSchemes?.(reply.schemes);
     this.#options.throttles?.apply(reply.rateLimits ?? []);

@@ -10,6 +10,7 @@
  *    count toward their tiers' usage.
  * 4. `changes` lists only tracked block files, the ones that are reported to the masters. A dirty
  *    one is tracked, and stays so until the leader has confirmed that its data is in the UFS.
+ * 5. An unclaimed block file stays dirty, whatever the masters say, until `discardUnclaimed`.
  */
 import { pageBytes } from "../../blocks/pages.ts";
 import { type BlockFileId, blockFileName, type Demand, type Sent } from "../../blocks/types.ts";
@@ -67,6 +68,12 @@ export class BlockStore {
   readonly verified: VerifiedFiles;
   readonly space: Capacity;
   readonly placement: Placement;
+  /**
+   * The dirty block files with data that a restored backup does not know. One is `reported` like any
+   * other, because the backup may know its first part. It becomes `silent` when the masters have no
+   * use for it, or they would order its deletion again and again.
+   */
+  readonly unclaimed = new Map<BlockFile, "reported" | "silent">();
   readonly #options: BlockStoreOptions;
   readonly #dirty = new DirtyBlockFiles();
   /** The clean block files that are tracked. */
@@ -132,7 +139,7 @@ export class BlockStore {
     const found = (blockFile: BlockFile, ageMs: number) => {
       blockFile.directory.found(blockFile.bytes);
       const row = blockStore.#add(blockFile, blockStore.uses.recovered(ageMs));
-      if (isTracked(blockFile)) blockStore.changes.note(row);
+      if (blockStore.#isTracked(blockFile)) blockStore.changes.note(row);
     };
     const takeBack = (id: BlockFileId) => {
       const blockFile = blockStore.peek(id);
@@ -195,8 +202,17 @@ export class BlockStore {
       const entry = { path, reason, blockFiles: this.dirtyCountIn(directory) };
       return [hangs ? { ...entry, hangs } : entry];
     });
-    if (damagedBlocks + failing.length + full.length === 0) return undefined;
-    return { damagedBlocks, repairedBlocks, failing, ...(full.length > 0 && { full }) };
+    if (damagedBlocks + failing.length + full.length + this.unclaimed.size === 0) return undefined;
+    let bytes = 0;
+    for (const each of this.unclaimed.keys()) bytes += each.bytes;
+    const unclaimed = { blockFiles: this.unclaimed.size, bytes };
+    return {
+      damagedBlocks,
+      repairedBlocks,
+      failing,
+      ...(full.length > 0 && { full }),
+      ...(unclaimed.blockFiles > 0 && { unclaimed }),
+    };
   }
 
   /** Whether a write was refused for lack of space in the last few seconds. */
@@ -530,9 +546,26 @@ export class BlockStore {
   /** Starts reporting a clean block file to the masters, if it is here. */
   track(id: BlockFileId): void {
     const blockFile = this.peek(id);
-    if (blockFile === undefined || isTracked(blockFile)) return;
-    this.#setSpare(blockFile, true);
+    if (blockFile === undefined || this.#isTracked(blockFile)) return;
+    if (blockFile.dirty) this.unclaimed.set(blockFile, "reported");
+    else this.#setSpare(blockFile, true);
     this.#changed(blockFile);
+  }
+
+  /** Call it when the masters no longer need a block file. Returns true if it must stay anyway. */
+  keepIfUnclaimed(blockFile: BlockFile): boolean {
+    const state = this.unclaimed.get(blockFile);
+    if (state === "reported") {
+      this.unclaimed.set(blockFile, "silent");
+      this.changes.noteRemoval(blockFile.row!);
+    }
+    return state !== undefined;
+  }
+
+  /** Deletes the unclaimed block files. Those that the masters may still need become ordinary ones. */
+  discardUnclaimed(): void {
+    for (const [blockFile, state] of this.unclaimed) if (state === "silent") this.drop(blockFile);
+    this.unclaimed.clear();
   }
 
   /** Stops reporting a block file, unless it is dirty. */
@@ -561,6 +594,7 @@ export class BlockStore {
   async release(id: BlockFileId, { isInUfs = false } = {}): Promise<void> {
     const blockFile = await this.lookUp(id);
     if (blockFile?.dirty !== true || blockFile.writers > 0) return;
+    if (this.keepIfUnclaimed(blockFile)) return;
     if (isInUfs) this.changes.noteRemoval(blockFile.row!);
     else this.#setSpare(blockFile, true);
     blockFile.dirty = false;
@@ -639,14 +673,14 @@ export class BlockStore {
   /** Like `report`, but returns undefined for a block file that is not tracked. */
   trackedReport(id: BlockFileId): BlockFileReport | undefined {
     const blockFile = this.peek(id);
-    return blockFile && isTracked(blockFile) ? this.report(id) : undefined;
+    return blockFile && this.#isTracked(blockFile) ? this.report(id) : undefined;
   }
 
   /** Lazily yields a report for each tracked block file. */
   *trackedReports(): Generator<BlockFileReport, undefined> {
     for (const tracked of [this.#dirty, this.#spare]) {
       for (const { id } of tracked) {
-        const report = this.report(id);
+        const report = this.trackedReport(id);
         if (report !== undefined) yield report;
       }
     }
@@ -657,10 +691,12 @@ export class BlockStore {
     return this.#dirty.countIn(directory);
   }
 
-  /** Deletes all evictable block files in `directory`. */
-  async dropCache(directory: TierDirectory): Promise<void> {
+  /** Deletes the evictable block files that match. */
+  async dropCache(
+    matches: (blockFile: Pick<BlockFile, "id" | "directory">) => boolean,
+  ): Promise<void> {
     let count = 0;
-    for await (const blockFile of this.index.inTurns((each) => each.directory === directory)) {
+    for await (const blockFile of this.index.inTurns(matches)) {
       if (isEvictable(blockFile)) this.dropClean(blockFile);
       if (++count % dropsAtOnce === 0) await this.settle();
     }
@@ -691,9 +727,10 @@ export class BlockStore {
   }
 
   #delete(blockFile: BlockFile): void {
-    if (isTracked(blockFile)) this.changes.noteRemoval(blockFile.row!);
+    if (this.#isTracked(blockFile)) this.changes.noteRemoval(blockFile.row!);
     this.#dirty.delete(blockFile);
     this.#spare.delete(blockFile);
+    this.unclaimed.delete(blockFile);
     this.stripes.delete(blockFile);
     this.index.delete(blockFile);
   }
@@ -705,8 +742,12 @@ export class BlockStore {
     blockFile.directory.usedBytes += bytes;
   }
 
+  #isTracked(blockFile: BlockFile): boolean {
+    return blockFile.dirty ? this.unclaimed.get(blockFile) !== "silent" : blockFile.isSpare;
+  }
+
   #changed(blockFile: BlockFile): void {
-    if (blockFile.row !== undefined && isTracked(blockFile)) this.changes.note(blockFile.row);
+    if (blockFile.row !== undefined && this.#isTracked(blockFile)) this.changes.note(blockFile.row);
   }
 
   #full({ key, loaded }: Pick<BlockFile, "key" | "loaded">): WeirError {
@@ -716,10 +757,6 @@ export class BlockStore {
       `Cannot store block file "${key}": the tiers are full or out of service; ${this.dirtyBytes} dirty bytes are waiting to be persisted`,
     );
   }
-}
-
-function isTracked({ dirty, isSpare }: BlockFile): boolean {
-  return dirty || isSpare;
 }
 
 function notHere(id: BlockFileId, blockIndex: number): WeirError {

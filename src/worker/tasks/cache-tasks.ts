@@ -62,7 +62,8 @@ export async function dropBlockFiles(
       if (only?.has(stripe.id.stripe!) !== false) drop(stripe);
     });
     const blockFile = only ? undefined : await blockStore.lookUp({ inode, writeId });
-    if (blockFile !== undefined && (includesDirty || !blockFile.dirty)) drop(blockFile);
+    if (blockFile === undefined || (blockFile.dirty && !includesDirty)) continue;
+    if (!blockStore.keepIfUnclaimed(blockFile)) drop(blockFile);
   }
   return { kind: "dropped", taskId };
 }

@@ -276,6 +276,15 @@ export class TierDirectory {
     await this.call(() => syncPath(this.path), { syncs: true });
   }
 
+  /**
+   * Replaces the content of an existing file in place, which needs no free space. That is atomic if
+   * `text` has the old length, and fits in a disk sector.
+   */
+  async overwriteText(name: string, text: string, { sync }: { sync: boolean }): Promise<void> {
+    const options = { flag: "r+", flush: sync };
+    await this.call(() => writeFile(join(this.path, name), `${text}\n`, options), { syncs: sync });
+  }
+
   /** Returns the file system's device number, size and available space. */
   async fileSystem(): Promise<{
     device: number;

@@ -229,7 +229,7 @@ describe("A revoked certificate", function () {
     const impostor = await RpcServer.listen({ host, port, logger, credentials });
     opened.push(impostor);
     let registrations = 0;
-    impostor.handle(masterApi.registerWorker, () => {
+    impostor.handle(masterApi.clusterHistory, () => {
       registrations++;
       throw new WeirError("NotLeader", "Cannot register");
     });

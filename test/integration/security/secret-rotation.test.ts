@@ -228,7 +228,12 @@ describe("A rotation of the cluster secret", function () {
     }
 
     const read = await firstReadOf(admin, "/early");
-    const token = new BlockTokens(stolen, 60_000, systemClock).issue(read.token!);
+    const token = new BlockTokens(
+      stolen,
+      60_000,
+      systemClock,
+      () => admin.masters.pin.bookmark,
+    ).issue(read.token!);
     const raw = await openRawBlocks(cluster.config, credentials);
     cleanups.push(() => raw.close());
     const rejected = { code: "Unauthenticated" };
@@ -333,7 +338,12 @@ describe("A rotation of the cluster secret", function () {
     await rotate();
     copyTo(...servers);
     await updateShared();
-    const stolen = new BlockTokens(new Keyring(() => secrets), 60_000, systemClock);
+    const stolen = new BlockTokens(
+      new Keyring(() => secrets),
+      60_000,
+      systemClock,
+      () => admin.masters.pin.bookmark,
+    );
     const forged = stolen.issue((await firstReadOf(admin, "/target")).token!);
     const to = secretFingerprint(loadSecrets(cluster.config)[1]);
     await admin.masters.call(masterApi.rotateSecret, { to, step: "activate" }, limits);

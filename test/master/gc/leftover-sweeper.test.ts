@@ -199,7 +199,7 @@ describe("LeftoverSweeper", function () {
     });
     for (const path of [inherited, later]) await put(mounted, path, "x");
 
-    machine.done({ kind: "markRestored", restoredId: "restored" });
+    machine.done({ kind: "markRestored", restoredId: "restored", restoredAt: 1, firstInode: 0 });
     const fresh = await unlinkOpen("new");
     const original = [inherited, later, unlinkedPath(old, "cluster")];
     assert.deepEqual(await sweep(), [...original, unlinkedPath(fresh, "restored")].sort());

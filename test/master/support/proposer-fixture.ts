@@ -27,8 +27,8 @@ export class ProposerFixture {
       clock: this.clock,
       logger: silentLogger,
       lastClusterTimeMs: () => 5000,
-      isBootstrapped: () => true,
-      onEmpty: () => true,
+      hasBegun: () => true,
+      proposeBeginning: () => true,
       onLeaderTerm: (leaderTerm) =>
         leaderTerm.signal.addEventListener("abort", () => this.proposer.leadershipLost()),
     });

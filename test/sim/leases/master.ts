@@ -85,8 +85,8 @@ export class Master {
     this.leadership = new Leadership({
       clock,
       logger,
-      isBootstrapped: () => true,
-      onEmpty: () => false,
+      hasBegun: () => true,
+      proposeBeginning: () => false,
       lastClusterTimeMs: () => clockOf(metastore).clusterTimeMs,
       onLeaderTerm: (leaderTerm) => {
         const propose = this.proposer.propose.bind(this.proposer);

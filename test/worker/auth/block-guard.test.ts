@@ -36,6 +36,7 @@ function setUp({ size = 0 } = {}) {
     new Keyring(() => [createSecretKey(randomBytes(32))]),
     lifetimeMs,
     clock,
+    () => undefined,
   );
   const writeState = async () => {
     world.masterCalls++;

@@ -42,6 +42,7 @@ describe("locating pages for a co-located client", () => {
     new Keyring(() => [createSecretKey(randomBytes(32))]),
     300_000,
     systemClock,
+    () => undefined,
   );
   let root: { path: string; remove(): Promise<void> };
   let ufs: UnderFileSystem;

@@ -73,7 +73,7 @@ describe("the block file index", () => {
       world.get(2).leases += 1;
       world.blockStore.markDirty(world.get(3));
       await collectGarbage();
-      await world.blockStore.dropCache(world.directory);
+      await world.blockStore.dropCache(() => true);
       await world.put([4]);
       assert.ok(held.dropped);
       assert.deepEqual(

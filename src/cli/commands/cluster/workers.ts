@@ -15,17 +15,27 @@ import {
   withClient,
   addGroup,
 } from "../../context.ts";
-import { disksText } from "../../format/disks-text.ts";
+import { disksText, unclaimedText } from "../../format/disks-text.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, table } from "../../format/output.ts";
 import { limitOption } from "../policy/load-free-persist.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
+import { exportUnclaimed } from "../../../client/admin/unclaimed-data.ts";
+import { workerApi } from "../../../rpc/protocol/worker-api.ts";
 
 /**
  * Minimum delay between polls of a drain's progress. The delay is longer when polls are slow, so
  * that at most 10% of the time is spent polling.
  */
 const pollMs = 500;
+/** The worker responds once the files are deleted, and there may be millions. */
+const discardTimeoutMs = 600_000;
+
+const unclaimedHelp = `
+After a restore, workers keep the unpersisted data that was written since the backup. It has no
+paths any more. Restore a newer backup to get it back with its paths, or export it: each file
+INODE.WRITE then has the bytes that one program wrote to one file, in the order of writing.
+Discarding it cannot be undone.`;
 
 interface DrainOptions extends CommonOptions {
   readonly background?: true;
@@ -91,6 +101,33 @@ export function registerWorkers(program: Command, context: CliContext): void {
         const worker = findNamedWorker(name, await client.replicas.workers());
         const lost = await forgetWorker(client.replicas, worker, { force: options.force === true });
         printResult(output, { lostBlockFiles: lost }, () => `Worker ${worker.id} is forgotten`);
+      }),
+    );
+
+  command("export <name> <dir>", "Save a worker's data that a restored backup does not know", [
+    "export 3 rescued",
+  ])
+    .addHelpText("after", unclaimedHelp)
+    .action((name: string, directory: string, options: CommonOptions) =>
+      withPaths(context, options, ["export", name], async (client, output) => {
+        const worker = findNamedWorker(name, await client.replicas.workers());
+        const connection = client.inodes.workers.connection(worker);
+        const saved = await exportUnclaimed(connection, directory, context.interruption());
+        printResult(output, saved, () => `Saved ${unclaimedText(saved)} in "${directory}"`);
+      }),
+    );
+
+  command("discard <name>", "Delete a worker's data that a restored backup does not know", [
+    "discard 3",
+  ])
+    .addHelpText("after", unclaimedHelp)
+    .action((name: string, options: CommonOptions) =>
+      withPaths(context, options, ["discard", name], async (client, output) => {
+        const worker = findNamedWorker(name, await client.replicas.workers());
+        const limits = { deadlineMs: discardTimeoutMs };
+        const connection = client.inodes.workers.connection(worker);
+        const discarded = await connection.call(workerApi.discardUnclaimed, {}, limits);
+        printResult(output, discarded, () => `Discarded ${unclaimedText(discarded)}`);
       }),
     );
 }

@@ -68,6 +68,7 @@ function idKeys(make: (value: number) => string): (value: number) => string {
 }
 
 export const clusterKey = "meta/cluster";
+export const termsKey = "meta/terms";
 export const clockKey = "meta/clock";
 /** The last committed cluster membership. */
 export const configurationKey = "meta/configuration";

@@ -72,6 +72,7 @@ import { clientProperties } from "../../../lib/object-properties.ts";
 import { versionHistory } from "../../../rpc/protocol/lineage/history.ts";
 import { bucketVersion } from "../../../rpc/protocol/lineage/bucket-versions.ts";
 import { build } from "../../../lib/codec/format-version.ts";
+import { termStart } from "../../../rpc/protocol/cluster-history.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const removedInodeId = 2 as InodeId;
@@ -91,8 +92,13 @@ export const cluster = struct({
   hiddenKey: text,
   /** New with each restore from a backup, which keeps `clusterId` for the workers' tiers. */
   restoredId: appended(text),
+  /** The log index at which the latest restore continued. */
+  restoredAt: appended(unsigned()),
 });
 export type Cluster = Infer<typeof cluster>;
+
+/** `meta/terms`: the latest leader terms, oldest first. */
+export const terms = list(termStart);
 
 /**
  * The replicated clock, stored at `meta/clock`. Neither time ever decreases. `meta/ttlClock` holds
@@ -786,6 +792,8 @@ export const worker = struct({
   hasRunAs: appended(list(struct({ uid: unsigned(), gid: unsigned() }))),
   /** The build with which the worker last registered. */
   build: appended(build),
+  /** The random id of the process that last registered. Only that one may act as this worker. */
+  incarnation: appended(text),
 });
 export type Worker = Infer<typeof worker>;
 

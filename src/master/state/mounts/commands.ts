@@ -65,6 +65,7 @@ import {
   isInSubtree,
   mountOf,
   mountsOf,
+  nextId,
   pathOf,
   writebackOpOf,
   rightsOf,
@@ -93,9 +94,12 @@ import { protectBelow } from "../access/exposed-drafts.ts";
 import { requireKnownEffects } from "../cluster-version.ts";
 
 /** Completes a restore from a backup. The UFS may have changed since it was made. */
-export function markRestored(context: Context, { restoredId }: CommandOf<"markRestored">): void {
-  const known = clusterOf(context.state);
-  if (known !== undefined) context.state.write(cluster, clusterKey, { ...known, restoredId });
+export function markRestored(context: Context, command: CommandOf<"markRestored">): void {
+  const { state } = context;
+  const { restoredId, restoredAt, firstInode } = command;
+  const known = clusterOf(state);
+  if (known !== undefined) state.write(cluster, clusterKey, { ...known, restoredId, restoredAt });
+  state.write(storedId, counterKey("Inode"), Math.max(firstInode, nextId(state, "Inode")));
   expireUfsMetadata(context);
 }
 

@@ -15,6 +15,7 @@ import { fsckItem } from "../fsck-items.ts";
 import { method, streamMethod } from "../../tcp/method.ts";
 import { nothing, optionalCaller } from "./fields.ts";
 import { upgradeStatus } from "../upgrade.ts";
+import { clusterHistory } from "../cluster-history.ts";
 
 const namedAddress = { name: text, host: text, raftPort: unsigned(), rpcPort: unsigned() };
 
@@ -95,6 +96,8 @@ export const clusterMethods = {
     struct({ server: text }),
     struct({ connectionId: text, jwt: text }),
   ),
+  /** Returns the leader's history, for comparison with a bookmark that an earlier process saved. */
+  clusterHistory: method("clusterHistory", nothing, clusterHistory),
   /** Returns the leader's active Raft configuration and each member's replication progress. */
   clusterMembers: method(
     "clusterMembers",

@@ -41,6 +41,8 @@ export const workerMethods = {
       nats: appended(natsServer),
       /** The effective ids of the worker's process. */
       runsAs: appended(struct({ uid: unsigned(), gid: unsigned() })),
+      /** That of its heartbeats. Fails with `ConfigInvalid` while another one has this `uuid`. */
+      incarnation: appended(text),
     }),
     struct({
       worker: unsigned<WorkerId>(),
@@ -92,6 +94,14 @@ export const workerMethods = {
     "checkCached",
     struct({ blockFiles: list(blockFileId) }),
     struct({ orphaned: list(blockFileId), unpersisted: list(blockFileId) }),
+  ),
+  /** Returns those of up to 1,000 dirty block files of which the metadata knows less than `length`. */
+  findUnclaimed: method(
+    "findUnclaimed",
+    struct({
+      blockFiles: list(struct({ inode, writeId: unsigned<WriteId>(), length: unsigned() })),
+    }),
+    struct({ unclaimed: list(blockFileId) }),
   ),
   /** Registers a hidden UFS path to which a worker will upload a job output. Returns the mount. */
   stageOutput: method(

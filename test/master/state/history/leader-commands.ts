@@ -358,7 +358,13 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     kind: "raiseClusterVersion",
     version: formatVersion - present.below(2),
   }),
-  markRestored: () => ({ kind: "markRestored", restoredId: "cluster" }),
+  markRestored: () => ({
+    kind: "markRestored",
+    restoredId: "cluster",
+    restoredAt: 1,
+    firstInode: 0,
+  }),
+  beginTerm: (present) => ({ kind: "beginTerm", term: 2, startedMs: present.below(1000) }),
   fenceLease: (present) => {
     const recalled = present.marked("recall/");
     const inode = recalled.length === 0 ? present.file() : present.id(recalled);

@@ -66,10 +66,11 @@ export class HistoryGuard implements ClusterGuard {
     // An empty master serves nothing. It checks its connections again when it gets a history.
     if (history === undefined) return undefined;
     const continuity = continuityOf(history, seen);
-    // A leader whose memory was restored with its disk does not even begin a new term.
-    const isShort = leadership.leaderTerm !== undefined && seen.index > lastIndex();
-    if (continuity.kind === "continuous" && !isShort) return undefined;
     if (continuity.kind === "continuous" || continuity.kind === "behind") {
+      // A follower may lag. A leader that lacks entries is deposed, or was rolled back together with
+      // its memory, so that it began no new term.
+      const isShort = continuity.kind === "behind" || seen.index > lastIndex();
+      if (!isShort || leadership.leaderTerm === undefined) return undefined;
       const reason = `this master has not reached log index ${seen.index}, which the client has seen`;
       return { error: new WeirError("Unavailable", `Cannot accept calls: ${reason}`) };
     }

@@ -115,6 +115,17 @@ services:
       - certs-master-3:/etc/weir/certs:ro
       - master-3:/var/lib/weir/master
 
+  # Creates the cluster at the first start, and exits. Later it fails if all masters are empty.
+  init:
+    <<: *weir
+    restart: "no"
+    command: ["cluster", "init", "--timeout", "5min", "--record", "/var/lib/weir/cluster-id"]
+    depends_on: [master-1, master-2, master-3]
+    volumes:
+      - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
+      - certs-admin:/etc/weir/certs:ro
+      - initialized:/var/lib/weir
+
   worker-1: &worker
     <<: *weir
     command: ["worker"]
@@ -136,7 +147,11 @@ services:
     # Covers worker.shutdownTimeoutMs, plus time to move remaining dirty data to disk.
     stop_grace_period: 3m
     # Services stop in reverse order, so write-back still has the masters.
-    depends_on: [master-1, master-2, master-3]
+    depends_on:
+      master-1: { condition: service_started }
+      master-2: { condition: service_started }
+      master-3: { condition: service_started }
+      init: { condition: service_completed_successfully }
     volumes:
       - ./deploy/compose/weir.yaml:/etc/weir/weir.yaml:ro
       - certs-worker-1:/etc/weir/certs:ro
@@ -243,6 +258,8 @@ volumes:
   certs-mount:
   certs-gateway:
   certs-admin:
+  # Records that the cluster exists, so that empty masters are not mistaken for a new one.
+  initialized:
   master-1:
   master-2:
   master-3:

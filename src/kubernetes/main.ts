@@ -10,6 +10,7 @@ type Component = () => Promise<{ run(args: string[]): Promise<void> }>;
 
 const components: Readonly<Record<string, Component>> = {
   credentials: () => import("./credentials/run.ts"),
+  init: () => import("./init.ts"),
   zone: () => import("./zone.ts"),
   csi: () => import("./csi/driver.ts"),
   operator: () => import("./operator/run.ts"),

@@ -33,6 +33,9 @@ podSecurityContext:
 cluster:
   # Installs masters, workers and gateways.
   enabled: true
+  # Creates the cluster at the first installation, and records that in the ConfigMap NAME-initialized.
+  # Set it to false if you install in order to restore a backup.
+  initialize: true
   # With OnDelete, an upgrade replaces no master or worker pod until you delete it.
   updateStrategy: RollingUpdate
   # The minimum age of a ready pod, and so the pause between two pods in an upgrade or a drain. A

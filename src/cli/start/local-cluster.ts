@@ -18,7 +18,6 @@ import {
   connectMasters,
   viewThrough,
 } from "../../client/monitoring/cluster-view.ts";
-import { initializeCluster } from "../../client/admin/initialize.ts";
 import { makePrivateDirectory, replaceFile } from "../../lib/os/private-files.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { ensureCredentials } from "../../security/tls/authority.ts";
@@ -44,7 +43,7 @@ import {
   defaultClusterPorts,
 } from "./ports.ts";
 import { requireFuse, requireRoot, requireSpace } from "./preflight.ts";
-import { addMasters, mastersToAdd, mastersWithData } from "./restored.ts";
+import { assembleMasters, mastersWithData, requireMasterData } from "./restored.ts";
 import { changeTiers, recordStop, requireCompatible, savedConfig } from "./saved-state.ts";
 import { readSettings, withSecurity } from "./settings.ts";
 import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
@@ -134,7 +133,6 @@ export class LocalCluster {
       const ports = await choosePorts(layout, options);
       await requireFree(ports);
       parts = await prepare({ layout, lock, ports, options });
-      const toAdd = mastersToAdd(layout, parts.config);
       const startedMs = performance.now();
       // Workers get their ids in the order of their first registration. Starting them in turn
       // makes those ids match the names of their logs and directories.
@@ -145,9 +143,7 @@ export class LocalCluster {
       if (parts.gateway !== undefined) all.push(parts.gateway);
       await Promise.all(all.map((child) => child.start()));
       await Promise.all([
-        toAdd.length > 0
-          ? addMasters(parts.config, toAdd, signal)
-          : initializeCluster(parts.config, { timeoutMs: readyTimeoutMs, signal }),
+        assembleMasters(layout, parts.config, signal),
         ...all.map((child) => child.ready(readyTimeoutMs, signal)),
       ]);
       for (const worker of later) {
@@ -230,6 +226,7 @@ async function prepare(from: {
   const { blockSizeBytes } = saved?.worker ?? sizes;
   const text = localConfigText(layout, ports, { ...sizes, blockSizeBytes }, settings);
   const config = localConfig(layout, text);
+  requireMasterData(layout, config);
   if (saved !== undefined) requireCompatible(saved, config);
   if (settings.master?.rootUri !== undefined) await requireRoot(config.master, { isNew });
   if (saved !== undefined) changeTiers(layout, saved, config);

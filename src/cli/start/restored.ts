@@ -1,11 +1,13 @@
 /**
- * Restores a local cluster from a backup. One stopped master is seeded with the backup, and the
- * next start automatically adds the other, empty masters.
+ * Handles the empty masters of a local cluster: at its first start, after a loss, and after a
+ * restore, which seeds one stopped master with the backup.
  */
+import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { initializeOnce } from "../../client/admin/initialize.ts";
 import { connectMasters } from "../../client/monitoring/cluster-view.ts";
 import { type Layout, layoutOf } from "../../lib/config/local-layout.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -13,7 +15,7 @@ import { withRetries } from "../../lib/retry/retry.ts";
 import { segmentsAmong } from "../../journal/recovery.ts";
 import { safeList } from "./leftovers.ts";
 
-const joinMs = 20_000;
+const joinMs = 25_000;
 
 /**
  * If `weir start` generated the configuration file at `path`, returns its cluster's directories.
@@ -40,31 +42,58 @@ export function restoredDataDir(layout: Layout, config: Config, name: string): s
   return join(layout.state, name);
 }
 
-/** Returns the masters that must join after a restore, which leaves only one master with data. */
-export function mastersToAdd(layout: Layout, config: Config): readonly string[] {
-  const seeded = mastersWithData(layout, config);
-  if (seeded.length !== 1) return [];
-  return config.masters.map(({ name }) => name).filter((name) => name !== seeded[0]);
+/** @throws WeirError `NotFound` if the cluster was initialized, but no master has data any more */
+export function requireMasterData(layout: Layout, config: Config): void {
+  if (!existsSync(layout.record) || mastersWithData(layout, config).length > 0) return;
+  throw new WeirError(
+    "NotFound",
+    `Cannot start the cluster in "${layout.home}": the data of all its masters is gone. Put ` +
+      `"${layout.state}/master-*" back, or run weir backup restore FILE --name master-1. ` +
+      `To start anew, copy your files from "${layout.root}", which weir destroy deletes`,
+  );
 }
 
-/** Adds masters that start with empty directories, one after the other. */
-export async function addMasters(
+/**
+ * Initializes a new cluster. In an existing one, admits the empty masters one after the other: those
+ * that lost their directory, and after a restore all but one.
+ */
+export async function assembleMasters(
+  layout: Layout,
   config: Config,
-  names: readonly string[],
   signal: AbortSignal,
 ): Promise<void> {
-  if (names.length === 0) return;
+  await initializeOnce(config, layout.record, { timeoutMs: joinMs, signal }).catch(
+    (error: unknown) => {
+      // The record is missing, and some masters are empty. The next start writes it.
+      if (!hasCode(error, "AlreadyExists")) throw error;
+    },
+  );
+  const withData = mastersWithData(layout, config);
+  const empty = config.masters.filter(({ name }) => !withData.includes(name));
+  if (empty.length === 0) return;
   const connection = connectMasters(config);
   try {
     // `Unavailable` usually means that the new master is still starting.
     const retryIf = (error: unknown) => hasCode(error, "Unavailable");
-    // Adding the same member again is safe.
+    // Admitting the same master again is safe.
     const options = { deadlineMs: joinMs, idempotent: true, signal };
-    for (const { name, host, raftPort, rpcPort } of config.masters) {
-      if (!names.includes(name)) continue;
-      const member = { name, host, raftPort, rpcPort, promote: true };
+    const { members } = await connection
+      .call(masterApi.clusterMembers, {}, options)
+      .catch((cause: unknown) => {
+        if (withData.length > 1 || !hasCode(cause, "Unavailable")) throw cause;
+        throw new WeirError(
+          "Unavailable",
+          `Cannot start the cluster in "${layout.home}": only ${withData[0]!} has data, and it cannot ` +
+            'lead alone. See "A majority of the masters is lost" in docs/operations/backup-and-recovery.md',
+          { cause },
+        );
+      });
+    for (const { name, host, raftPort, rpcPort } of empty) {
+      const place = { name, host, raftPort, rpcPort };
       await withRetries(policies.busy, { retryIf, signal, timeoutMs: joinMs }, () =>
-        connection.call(masterApi.addMember, member, options),
+        members.some((member) => member.name === name)
+          ? connection.call(masterApi.replaceMember, place, options)
+          : connection.call(masterApi.addMember, { ...place, promote: true }, options),
       );
     }
   } finally {

@@ -15,6 +15,8 @@ export interface Layout {
   readonly config: string;
   /** The directory with the CA, all certificates and the cluster secret. */
   readonly certs: string;
+  /** The file that records that the cluster was initialized, and its id. */
+  readonly record: string;
   readonly logs: string;
   readonly run: string;
   readonly lock: string;
@@ -36,6 +38,7 @@ export function layoutOf(home: string, { ephemeral = false } = {}): Layout {
     state,
     config: join(state, "weir.yaml"),
     certs: join(state, "certs"),
+    record: join(state, "cluster-id"),
     logs: join(state, "logs"),
     run,
     lock: join(run, "supervisor.pid"),

@@ -25,7 +25,9 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { maxCommandsPerEntry, type SessionId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { encode } from "../../lib/codec/schema.ts";
+import { holderOf } from "../../journal/directory-lock.ts";
 import { openJournal } from "../../journal/journal.ts";
+import { segmentsAmong } from "../../journal/recovery.ts";
 import { syncPath, syncParents } from "../../lib/os/file-io.ts";
 import { encodeConfiguration } from "../../raft/membership/configuration-codec.ts";
 import type { Entry, Index, Member, Term } from "../../raft/types.ts";
@@ -69,10 +71,12 @@ const inodesPerIndex = 64;
 
 /** Subdirectories of a master's data directory, in the order they are moved into place. */
 const restoredParts = ["state", "journal"] as const;
+/** What else even an uninitialized master writes to its data directory. A restore leaves it there. */
+const keptParts: readonly string[] = ["audit", "incoming", "revocations"];
 
 export interface RestoreOptions {
   readonly backup: string;
-  /** Must be missing, empty or left by an interrupted restore. May be a mount point. */
+  /** Must have no cluster, except from an interrupted restore. May be a mount point. */
   readonly dataDir: string;
   /** Name of the restored master in the configuration. */
   readonly name: string;
@@ -119,7 +123,7 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
       `Cannot restore master "${name}": the configuration names ${known}`,
     );
   }
-  await requireEmpty(dataDir);
+  await requireEmpty(dataDir, options.logger);
   const backup = await verifyBackup(options.backup, options.onRead);
   requireSupportedBackup(backup.path, backup.header);
   const { host, raftPort, rpcPort } = own;
@@ -130,7 +134,7 @@ export async function restoreBackup(options: RestoreOptions): Promise<Restored> 
   if (firstCreated !== undefined) await syncParents(dataDir, firstCreated);
   const partial = join(dataDir, restoringName);
   // Check again, because verifying the backup can take a long time.
-  await requireEmpty(dataDir);
+  await requireEmpty(dataDir, options.logger);
   try {
     await removeRestored(dataDir);
     await mkdir(partial, { mode: 0o700 });
@@ -172,15 +176,39 @@ export function checkRestored(dataDir: string): void {
   );
 }
 
-/** Throws unless the directory is empty, missing or left by an incomplete restore. */
-async function requireEmpty(dataDir: string): Promise<void> {
+/**
+ * Returns whether a master's directory has no cluster in it. A master that lost its disk is usually
+ * restarted, and creates such a directory, before anybody notices the loss.
+ * @throws WeirError `Busy` if that master is still running
+ */
+async function isUninitialized(dataDir: string, logger: Logger): Promise<boolean> {
+  const journal = join(dataDir, "journal");
+  const names = await readdir(journal).catch(() => undefined);
+  if (names === undefined || segmentsAmong(names).length > 0) return false;
+  const pid = await holderOf(journal);
+  if (pid !== undefined) {
+    const message = `Cannot restore into "${dataDir}": stop its master (process ${pid}) first`;
+    throw new WeirError("Busy", message);
+  }
+  const directory = join(dataDir, "state");
+  const metastore = await openMetastore({ directory, clock: systemClock, logger });
+  const { appliedIndex } = metastore;
+  await metastore.close();
+  return appliedIndex === 0;
+}
+
+/** Throws unless the directory is missing, has no cluster, or is left by an incomplete restore. */
+async function requireEmpty(dataDir: string, logger: Logger): Promise<void> {
   const names: readonly string[] = await readdir(dataDir).catch((thrown: unknown) => {
     if ((thrown as NodeJS.ErrnoException).code === "ENOENT") return [];
     throw toWeirError(thrown, `Cannot restore into "${dataDir}"`);
   });
   const own: readonly string[] = [restoringName, ...restoredParts];
   if (names.length === 0) return;
-  if (names.includes(restoringName) && names.every((name) => own.includes(name))) return;
+  const parts = names.filter((name) => !keptParts.includes(name));
+  if (parts.every((name) => own.includes(name))) {
+    if (names.includes(restoringName) || (await isUninitialized(dataDir, logger))) return;
+  }
   throw new WeirError(
     "AlreadyExists",
     `Cannot restore into "${dataDir}": it contains "${names[0]!}", expected an empty directory; ` +

@@ -217,4 +217,17 @@ describe("compose.yaml [needs: docker] [needs: fuse]", function () {
     await untilHealthy();
     assert.equal(await on("dask", "cat /mnt/weir/cached"), "dirty");
   });
+
+  it("does not initialize again after the masters' volumes are lost, and restores a backup", async () => {
+    await follow("Backups");
+    await follow("Stopping");
+    await docker("volume", "rm", ...[1, 2, 3].map((i) => `${project}_master-${i}`));
+    await assert.rejects(compose("up", "--wait"), /"init" didn't complete successfully/);
+    assert.match(await compose("logs", "init"), /all masters have lost their data/);
+    assert.match(await on("cli", "weir status || true"), /The cluster is uninitialized/);
+    await follow("Restoring a backup");
+    await compose("up", "-d");
+    await untilHealthy();
+    assert.equal(await on("dask", "cat /mnt/weir/cached"), "dirty");
+  });
 });

@@ -142,10 +142,22 @@ describe("the Helm chart [needs: kubernetes]", function () {
     assert.equal((await healthy()).masters.length, 3);
   });
 
+  it("does not initialize again when all masters have lost their volumes", async () => {
+    await follow(commands("Restoring a backup")[0]!, "weir user add later --ids 2000:2000");
+    await release.loseMasters();
+    // The upgrade creates the Job again.
+    await follow("helm upgrade weir deploy/helm/weir -n weir -f values.yaml");
+    await release.assertUninitialized();
+  });
+
   it("restores a backup", async () => {
-    const [backUp, restore] = commands("Restoring a backup");
-    await follow(backUp!, "weir user add later --ids 2000:2000", restore!);
-    await healthy();
+    const id = await namespace.kubectl(
+      "get",
+      "configmap/weir-initialized",
+      "-o=jsonpath={.data.*}",
+    );
+    await follow(commands("Restoring a backup")[1]!);
+    assert.equal((await healthy()).id, id);
     assert.doesNotMatch(await release.weir("user", "ls"), /later/);
     await assertIntact();
   });

@@ -171,12 +171,19 @@ describe("The operator [needs: kubernetes]", function () {
     ]);
   });
 
-  it("takes a backup from which the masters can be restored", async () => {
+  it("does not initialize masters that all lost their volumes, and restores them from a backup", async () => {
     await follow("Backups");
     await reaches("Complete", "BackedUp");
     const [file] = /[\w-]+\.weirbackup/.exec(await tenant.kubectl("logs", "job/backup-now"))!;
     const before = (await resource()).status!;
     assert.ok(before.lastBackupTime);
+    await release.loseMasters();
+    // A restarted operator creates the Job again.
+    await system.kubectl("delete", "pods", "--selector=app.kubernetes.io/component=operator");
+    await release.assertUninitialized();
+    await until("the advice", async () =>
+      /uninitialized/.test(await reaches("NotServing", "Available")),
+    );
     await follow("Restoring a backup");
     const pod = codeBlocks(guide, "Restoring a backup")[0]!;
     await tenant.apply(pod.replace("BACKUP", file).replace(/image: .*/, `image: ${image()}`));

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { Initialized } from "../../../src/client/admin/initialize.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
@@ -14,8 +15,9 @@ describe("empty masters", function () {
   let cluster: MasterCluster;
   let clusterId: string;
   const init = (...args: string[]) => weir(cluster.configPath, "cluster", "init", ...args);
-  const initialized = () =>
-    weirJson<{ clusterId: string; isNew: boolean }>(cluster.configPath, "cluster", "init");
+  const initialized = (...args: string[]) =>
+    weirJson<Initialized>(cluster.configPath, "cluster", "init", ...args);
+  const local = (name: string) => join(cluster.directory, name);
 
   async function loseDisks(...places: number[]): Promise<void> {
     for (const place of places) await cluster.masters[place]!.kill();
@@ -55,11 +57,12 @@ describe("empty masters", function () {
   it("form one cluster, however often they are asked", async () => {
     const asked = Promise.all([initialized(), initialized()]);
     await cluster.startAll();
-    const results = [...(await asked), await initialized()];
+    const results = [...(await asked), await initialized("--record", local("record"))];
     clusterId = results[0]!.clusterId;
     assert.match(clusterId, /^[0-9a-f-]{36}$/);
     assert.deepEqual(results.map((each) => each.isNew).sort(), [false, false, true]);
     for (const each of results) assert.equal(each.clusterId, clusterId);
+    await weirJson(cluster.configPath, "backup", "create", local("backup"));
   });
 
   it("are not initialized beside a master that has data", async () => {
@@ -74,6 +77,25 @@ describe("empty masters", function () {
     await loseDisks(0, 1, 2);
     await cluster.startAll();
     await assertUninitialized(2);
+    const { status, stderr } = await init("--record", local("record"));
+    assert.equal(status, 2);
+    assert.match(stderr, new RegExp(`Cannot find the cluster ${clusterId}.*weir backup restore`));
+  });
+
+  it("can be restored into, once they are stopped", async () => {
+    const target = ["--name", "master-1", "--data-dir", cluster.dataDir(0)];
+    const restore = () => weir(cluster.configPath, "backup", "restore", local("backup"), ...target);
+    assert.match((await restore()).stderr, /stop its master/);
+    await cluster.masters[0]!.kill();
+    const { status, stderr } = await restore();
+    assert.equal(status, 0, stderr);
+    await cluster.startAll();
+    assert.deepEqual(await initialized("--record", local("record")), { clusterId, isNew: false });
+  });
+
+  it("form another cluster if they are asked to", async () => {
+    await loseDisks(0);
+    await cluster.startAll();
     const again = await initialized();
     assert.ok(again.isNew && again.clusterId !== clusterId);
   });

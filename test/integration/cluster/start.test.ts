@@ -225,7 +225,7 @@ describe("weir start", function () {
       assert.deepEqual(readdirSync(join(home, "other")), []);
     }));
 
-  it("restores a backup only into its own cluster", () =>
+  it("refuses to start without its masters, restores a backup, and replaces a lost master", () =>
     withHome(async (home, starts) => {
       const first = new Start(home, "--no-fuse");
       starts.push(first);
@@ -245,6 +245,9 @@ describe("weir start", function () {
       for (const name of ["master-1", "master-2", "master-3"]) {
         rmSync(join(state, name), { recursive: true });
       }
+      const lost = weir(home, "start", "--no-fuse", "--ports", "auto");
+      assert.equal(lost.status, 2);
+      assert.match(lost.output, /the data of all its masters is gone.*weir backup restore/);
       // The stop persisted it, and a restored cluster would find it in the UFS.
       rmSync(join(state, "root", "after"), { recursive: true });
       const restored = weir(home, "backup", "restore", "b", "--name", "master-2");
@@ -260,7 +263,28 @@ describe("weir start", function () {
         members: unknown[];
       };
       assert.equal(members.length, 3);
+      await eventually(
+        "three voters",
+        () => !/learner/.test(weir(home, "cluster", "members").output),
+      );
       await second.end("SIGINT");
+
+      // A start that is killed just after initializing leaves no record.
+      const { record } = layoutOf(home);
+      const clusterId = readFileSync(record, "utf8");
+      rmSync(record);
+      const third = new Start(home, "--no-fuse");
+      starts.push(third);
+      await third.up();
+      assert.equal(readFileSync(record, "utf8"), clusterId);
+      await third.end("SIGINT");
+
+      rmSync(join(state, "master-1"), { recursive: true });
+      const fourth = new Start(home, "--no-fuse");
+      starts.push(fourth);
+      await fourth.up();
+      assert.equal(weir(home, "fs", "stat", "/before").status, 0);
+      await fourth.end("SIGINT");
     }));
 
   it("reports a busy port with its process and a hint, and starts nothing", () =>

@@ -9,7 +9,7 @@ import type { ClusterMember } from "../../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../../../rpc/leader-discovery/master-connection.ts";
 import { attempt } from "../../attempt.ts";
-import { initializeCluster } from "../../../client/admin/initialize.ts";
+import { initializeCluster, initializeOnce } from "../../../client/admin/initialize.ts";
 import { statusOf } from "../../../client/monitoring/cluster-view.ts";
 import {
   type CliContext,
@@ -76,12 +76,19 @@ export function registerCluster(program: Command, context: CliContext): void {
       "How long to wait for all masters to start (default: 2min)",
       parseDuration,
     )
-    .action(async (options: CommonOptions & { timeout?: number }) => {
+    .option(
+      "--record <file>",
+      "For scripts that run at every start: initialize only if this file is missing, then create it",
+    )
+    .action(async (options: CommonOptions & { timeout?: number; record?: string }) => {
       const config = configOf(context, options);
-      const result = await initializeCluster(config, {
+      const waiting = {
         timeoutMs: options.timeout ?? initTimeoutMs,
-        onWait: (reason) => context.stderr.write(`Waiting for ${reason}\n`),
-      });
+        onWait: (reason: string) => context.stderr.write(`Waiting for ${reason}\n`),
+      };
+      const result = await (options.record === undefined
+        ? initializeCluster(config, waiting)
+        : initializeOnce(config, options.record, waiting));
       printResult(outputOf(context, options), result, ({ clusterId, isNew }) =>
         isNew
           ? `Initialized the cluster "${config.clusterName}". Its id is ${clusterId}`

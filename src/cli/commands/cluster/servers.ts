@@ -48,7 +48,7 @@ export function registerServers(program: Command, context: CliContext): void {
   program
     .command("kubernetes")
     .description("Run a Kubernetes component; the Helm chart starts these")
-    .argument("<component>", "One of credentials, zone, csi and operator")
+    .argument("<component>", "One of credentials, init, zone, csi and operator")
     .argument("[options...]", "Options of the component")
     .option("--json", "Has no effect: the log is always JSON lines")
     .passThroughOptions()

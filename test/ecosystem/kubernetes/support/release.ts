@@ -1,7 +1,8 @@
 /** Installs the chart and runs the CLI against the result. */
+import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import type { KubernetesObject } from "@kubernetes/client-node";
+import type { KubernetesObject, V1Pod } from "@kubernetes/client-node";
 import { parse } from "yaml";
 import { chart, image, run, until } from "./cluster.ts";
 import type { Namespace } from "./namespace.ts";
@@ -73,6 +74,34 @@ export class Release {
   /** Uninstalls the release. Its pods may still be stopping afterwards. */
   async uninstall(): Promise<void> {
     await this.namespace.helm("uninstall", this.name, "--ignore-not-found");
+  }
+
+  /** Deletes the volumes and pods of all masters, and the Job that has initialized them. */
+  async loseMasters(): Promise<void> {
+    const { namespace } = this;
+    const old = (await namespace.pods(this.selector("master"))).map(({ metadata }) => metadata!);
+    await namespace.kubectl("delete", "jobs", "-l", this.selector("init"), "--cascade=foreground");
+    const objects = old.flatMap(({ name }) => [`pvc/data-${name!}`, `pod/${name!}`]);
+    await namespace.kubectl("delete", "--wait=false", ...objects);
+    await until("new masters", async () => {
+      const pods = await namespace.pods(this.selector("master"));
+      const isNew = ({ metadata, status }: V1Pod) =>
+        status?.phase === "Running" && old.every(({ uid }) => uid !== metadata!.uid);
+      return pods.filter(isNew).length === old.length;
+    });
+  }
+
+  /** Waits for the Job `init` to complete, and checks that it has left the masters empty. */
+  async assertUninitialized(): Promise<void> {
+    const selector = `--selector=${this.selector("init")}`;
+    await until("the Job init", () =>
+      this.namespace.kubectl("wait", "jobs", selector, "--for=condition=Complete", "--timeout=5s"),
+    );
+    assert.match(await this.namespace.kubectl("logs", selector), /was initialized before/);
+    await until("only empty masters", async () => {
+      const status = await this.shell("weir status || true");
+      return /The cluster is uninitialized/.test(status) && !/ down /.test(status);
+    });
   }
 
   /** Runs the CLI as the admin and returns its output. Rejects unless it exits with 0. */

@@ -13,7 +13,7 @@ import type { PointReader, StateReader } from "../metastore/types.ts";
 import { xattrRefusal } from "../state/access/xattr-permissions.ts";
 import { xattrKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf, may, xattrOf } from "../state/core/queries.ts";
+import { clusterOf, inodeOf, may, xattrOf } from "../state/core/queries.ts";
 import { ufsEtagOf } from "../state/mounts/buckets.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { beforeOverwrite, hidesPrevious } from "../state/content/previous-content.ts";
@@ -60,8 +60,13 @@ export async function withXattr(
   });
 }
 
-/** Adds `ufsEtag` to a status. That needs read permission, because it is a hash of the content. */
-export function withUfsEtag(reader: PointReader, caller: Actor, status: FileStatus): FileStatus {
+/**
+ * Adds the fields from which the S3 API makes an ETag. `ufsEtag` needs read permission, because it is
+ * a hash of the content.
+ */
+export function withUfsEtag(reader: PointReader, caller: Actor, given: FileStatus): FileStatus {
+  const restoredAt = clusterOf(reader)?.restoredAt;
+  const status = restoredAt === undefined ? given : { ...given, restoredAt };
   const current = inodeOf(reader, status.inode);
   const inode = current && beforeOverwrite(current);
   if (inode?.version !== status.version || hidesPrevious(inode, caller)) return status;

@@ -311,6 +311,11 @@ export const fileStatus = struct({
   appendBase: appended(struct({ version: unsigned(), mtime: timestamp })),
   /** Log index at which the inode last lost a name. */
   movedIndex: appended(unsigned()),
+  /**
+   * The log index of the cluster's latest restore, after which `version` numbers are used again. Set
+   * by the calls that can set `ufsEtag`.
+   */
+  restoredAt: appended(unsigned()),
 });
 export type FileStatus = Infer<typeof fileStatus>;
 

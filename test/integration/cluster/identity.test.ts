@@ -9,6 +9,7 @@ import { eventually } from "../../support/eventually.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
+import { versionEtag } from "../../../src/gateway/s3/objects/record.ts";
 
 describe("a cluster's identity [needs: fuse]", function () {
   this.timeout(180_000);
@@ -28,6 +29,15 @@ describe("a cluster's identity [needs: fuse]", function () {
   async function put(path: string, text: string): Promise<void> {
     await writeFile(at("upload"), text);
     await must("fs", "put", at("upload"), path);
+  }
+
+  async function etagAfterWrite(text: string): Promise<string> {
+    await writeFile(at("mnt/d/edited"), text);
+    const client = await connect();
+    const { status } = await client
+      .resolve("/d/edited", { xattrs: [] })
+      .finally(() => client.close());
+    return versionEtag(status);
   }
 
   /** Gives the master another data directory, which `fill` creates, and starts it again. */
@@ -151,6 +161,7 @@ describe("a cluster's identity [needs: fuse]", function () {
     await untilMountReads("d/one", "first branch");
     const { ino } = await stat(at("mnt/d/one"));
     const edited = await open(at("mnt/d/edited"));
+    const etag = await etagAfterWrite("lost edit");
     await restore("older");
     await put("/d/two", "other branch");
     await untilCat("/d/two", "other branch");
@@ -158,6 +169,8 @@ describe("a cluster's identity [needs: fuse]", function () {
     assert.ok((await stat(at("mnt/d/two"))).ino > ino);
     await assert.rejects(edited.readFile(), { code: "EIO" });
     await edited.close().catch(() => undefined);
+    // Both edits have the same inode, version and size.
+    assert.notEqual(await etagAfterWrite("next edit"), etag);
   });
 
   it("gets that data back with a newer backup, and discards the rest only on request", async () => {
@@ -165,7 +178,7 @@ describe("a cluster's identity [needs: fuse]", function () {
     await untilMountReads("d/after", "only on the worker");
     await untilMountReads("d/log", "head,tail");
     await eventually("the report", async () => (await unclaimedBytes()) > 0);
-    assert.deepEqual(await must("workers", "discard", "1"), { blockFiles: 2, bytes: 24 });
+    assert.deepEqual(await must("workers", "discard", "1"), { blockFiles: 4, bytes: 42 });
     await eventually("the report to end", async () => (await unclaimedBytes()) === 0);
     await untilCat("/d/after", "only on the worker");
   });

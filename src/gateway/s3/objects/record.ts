@@ -111,11 +111,12 @@ function digestOf(file: FileStatus, value: Uint8Array | undefined): ObjectDigest
 
 /**
  * The ETag of a file that has no digest and is not in a bucket. The suffix tells clients that it is
- * not an MD5. The mtime is left out, because a listing may not know it yet.
+ * not an MD5. The mtime is left out, because a listing may not know it yet. A restore changes the
+ * ETag, or a client's cached copy of the lost version 5 would pass for the new version 5.
  */
-export function versionEtag({ inode, version, size }: FileStatus): string {
+export function versionEtag({ inode, version, size, restoredAt = 0 }: FileStatus): string {
   const hex = (value: number, digits: number) => value.toString(16).padStart(digits, "0");
-  return `${hex(inode, 14)}${hex(version, 10)}${hex(size % 2 ** 32, 8)}-1`;
+  return `${hex(inode, 14)}${hex(version, 10)}${hex((size + restoredAt) % 2 ** 32, 8)}-1`;
 }
 
 function tryDecode<T>(schema: Schema<T>, value: Uint8Array | undefined): T | undefined {

@@ -27,9 +27,9 @@ const everyday: Readonly<Record<string, Readonly<Record<string, string>>>> = {
 const others: Readonly<Record<string, readonly string[]>> = {
   Monitor: ["status", "dashboard", "stats", "processes", "logs"],
   Diagnose: ["doctor", "bench", "fsck", "journal"],
-  Maintain: ["cluster", "workers", "backup"],
-  Secure: ["login", "logout", "user", "token", "whoami", "cert"],
-  Deploy: ["master", "worker", "gateway", "kubernetes", "completion"],
+  Maintain: ["cluster", "host", "workers", "backup"],
+  Secure: ["login", "logout", "user", "token", "whoami", "cert", "join-token"],
+  Deploy: ["join", "master", "worker", "gateway", "kubernetes", "completion"],
 };
 const othersHeading = "Operate a cluster (see weir COMMAND --help):";
 

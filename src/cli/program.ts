@@ -32,6 +32,9 @@ import { showMessage } from "./paths.ts";
 import { registerCompletion } from "./completion/command.ts";
 import { translateOperands } from "./path-operands.ts";
 import { registerDashboard } from "./commands/cluster/dashboard.ts";
+import { registerHost } from "./commands/host/host.ts";
+import { registerJoin } from "./commands/host/join.ts";
+import { registerJoinToken } from "./commands/host/join-token.ts";
 import { registerTrash } from "./commands/fs/trash.ts";
 
 const usageExitCode = 64;
@@ -62,6 +65,9 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerDoctor(program, context);
   registerStats(program, context);
   registerBench(program, context);
+  registerJoin(program, context);
+  registerJoinToken(program, context);
+  registerHost(program, context);
   registerServers(program, context);
   registerCluster(program, context);
   registerWorkers(program, context);

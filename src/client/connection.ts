@@ -199,7 +199,15 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     if (kindOfTopic(topic) === "inode") return inodes.isOpen(id);
     return leaseHolder?.needsChanges(id, isCrowded) === true;
   };
-  const feed = new ChangeFeed({ masters: masters.preferred, watches, listener, clock, logger });
+  const feed = new ChangeFeed({
+    get masters() {
+      return masters.preferred;
+    },
+    watches,
+    listener,
+    clock,
+    logger,
+  });
   const traffic = TrafficReporter.to(masters, [inodes.byMount], () => {
     const { local, remote } = inodes.readBytes;
     const writeBytes = inodes.writtenBytes;

@@ -1,10 +1,11 @@
 /**
  * Registers a gateway or FUSE mount with the masters, and answers the diagnostic calls that they
- * forward. The process polls every configured master, not just the leader, so that it stays listed
+ * forward. The process polls every master, not just the leader, so that it stays listed
  * even without a quorum.
  */
 import { hostname } from "node:os";
 import { decode, encode } from "../lib/codec/schema.ts";
+import type { MasterAddress } from "../lib/config/config.ts";
 import { toWeirError, WeirError } from "../lib/errors.ts";
 import { silentLogger } from "../lib/logger.ts";
 import { policies } from "../lib/retry/policies.ts";
@@ -18,6 +19,7 @@ import {
 } from "../rpc/protocol/process-api.ts";
 import { RpcClient } from "../rpc/tcp/client.ts";
 import type { Method } from "../rpc/tcp/method.ts";
+import { followMasters } from "../security/joining/known-masters.ts";
 import { type DiagnosticsOptions, type DiagnosticsServer, serveDiagnostics } from "./service.ts";
 
 /**
@@ -34,9 +36,8 @@ export function registerProcess(
   const server = new RelayedServer();
   serveDiagnostics(server, options);
   const stopping = new AbortController();
-  const { signal } = stopping;
 
-  const poll = async (master: RpcClient) => {
+  const poll = async (master: RpcClient, signal: AbortSignal) => {
     const retry = new Retry(policies.slow, { signal });
     let results: RelayedResult[] = [];
     while (!signal.aborted) {
@@ -51,11 +52,25 @@ export function registerProcess(
     }
     master.close();
   };
-  credentials?.revocations.followMajorityOf(config.masters);
-  for (const { host, rpcPort: port } of config.masters) {
-    void poll(new RpcClient({ host, port, credentials, logger: silentLogger }));
-  }
-  return () => stopping.abort();
+  const polls = new Map<string, AbortController>();
+  const pollOnly = (masters: readonly MasterAddress[]) => {
+    const wanted = new Map(masters.map((each) => [`${each.host}:${each.rpcPort}`, each]));
+    for (const [key, ending] of polls) if (!wanted.has(key) && polls.delete(key)) ending.abort();
+    for (const [key, { host, rpcPort: port }] of wanted) {
+      if (polls.has(key)) continue;
+      const { signal } = polls.set(key, new AbortController()).get(key)!;
+      void poll(new RpcClient({ host, port, credentials, logger: silentLogger }), signal);
+    }
+  };
+  const follow = (masters: readonly MasterAddress[]) => {
+    credentials?.revocations.followMajorityOf(masters);
+    pollOnly(masters);
+  };
+  followMasters(config, follow, stopping.signal);
+  return () => {
+    stopping.abort();
+    pollOnly([]);
+  };
 }
 
 class RelayedServer implements DiagnosticsServer {

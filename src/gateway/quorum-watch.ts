@@ -88,7 +88,7 @@ export class QuorumWatch extends EventEmitter<{ change: []; contact: [RpcClient]
     let leader: RpcClient | undefined;
     while (!this.#isClosed) {
       // A leader steps down without a quorum, so the others have nothing to add while it answers.
-      const known = leader === undefined ? this.#masters.each : [leader];
+      const known = leader === undefined ? this.#masters.members : [leader];
       const candidates = [...new Set([...known, this.#masters.leader])];
       try {
         leader = await Promise.any(candidates.map((each) => this.#probe(each)));

@@ -83,6 +83,7 @@ import { contentOf } from "./state/command-table.ts";
 import { serveTrash } from "./handlers/trash.ts";
 import { Keyring, allRetired } from "../security/keyring.ts";
 import { revocationsOf } from "./state/access/revocations.ts";
+import { serveHosts } from "./handlers/hosts.ts";
 import { serveRevocations } from "./handlers/revocations.ts";
 import { formatVersion } from "../lib/codec/format-version.ts";
 import { serveUpgrade } from "./runtime/upgrade.ts";
@@ -456,6 +457,7 @@ async function start(
   serveNatsLogins(server, parts);
   serveProcesses(server, parts, { credentials, monitor, audit, keyring });
   serveRevocations(server, parts);
+  serveHosts(server, parts, audit);
   const statistics = new Statistics(parts, leaderLink, () => metadataOps);
   statistics.serve(server);
   serveBackup(authorized, parts);

@@ -79,10 +79,11 @@ export class Revocations {
   }
 
   /**
-   * Lets a majority of these masters confirm and overrule announcements. The caller must stay
+   * Lets a majority of these masters, in place of any earlier ones, confirm and overrule announcements. The caller must stay
    * connected to all of them, or true entries would remain open to being overruled.
    */
   followMajorityOf(masters: readonly { host: string; rpcPort: number }[]): void {
+    this.#voters.clear();
     for (const { host, rpcPort } of masters) this.#voters.add(`${host}:${rpcPort}`);
   }
 

@@ -54,6 +54,7 @@ import { Pins } from "./eviction/pins.ts";
 import { LogStore } from "./jobs/log-store.ts";
 import { UfsMounts } from "./tasks/ufs-mounts.ts";
 import { outputStager } from "./writeback/staging-tasks.ts";
+import { followMasters } from "../security/joining/known-masters.ts";
 import { loadCredentials, secretFingerprint } from "../security/tls/credentials.ts";
 import { hostBoundaryOf, privatePathsOf } from "./auth/host-boundary.ts";
 import { tokenChecks } from "./auth/user-tokens.ts";
@@ -190,7 +191,7 @@ export async function startWorker(
   let nats: WorkerNats | undefined;
   try {
     await saveIdentity(tiers, stateDir);
-    credentials?.revocations.followMajorityOf(config.masters);
+    followMasters(config, (masters) => credentials?.revocations.followMajorityOf(masters));
     credentials?.revocations.keepIn(stateDir, logger);
     ownRunner = await openRunner(own, { scratchDir, hidden: privatePathsOf(config), logger });
     nats = await openNats({ config, uuid, keyring, credentials, workerList, logger });

@@ -39,6 +39,9 @@ export interface Readiness {
   readonly s3Url?: string;
 }
 
+/** The directories for the processes to run in, for their logs and for their pid files. */
+type Directories = Pick<Layout, "home" | "logs" | "run">;
+
 /** The backoff resets once a process has run for this long. */
 const stableAfterMs = 10_000;
 /** `ready` rejects after this many failed starts. */
@@ -46,7 +49,7 @@ const attemptsToBecomeReady = 3;
 
 export class SupervisedChild {
   readonly spec: ChildSpec;
-  readonly #layout: Layout;
+  readonly #layout: Directories;
   readonly #onEvent: (line: string) => void;
   #shouldRun = false;
   #process: ChildProcess | undefined;
@@ -56,7 +59,7 @@ export class SupervisedChild {
   #hasExitedCleanly = false;
   #cancelRestart: (() => void) | undefined;
 
-  constructor(spec: ChildSpec, layout: Layout, onEvent: (line: string) => void) {
+  constructor(spec: ChildSpec, layout: Directories, onEvent: (line: string) => void) {
     this.spec = spec;
     this.#layout = layout;
     this.#onEvent = onEvent;

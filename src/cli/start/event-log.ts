@@ -27,7 +27,7 @@ export class EventLog {
   }
 
   /** Starts logging to `supervisor.log`, beginning with the events buffered so far. */
-  writeTo(layout: Layout): void {
+  writeTo(layout: Pick<Layout, "logs">): void {
     this.#file = logOf(layout, "supervisor");
     for (const line of this.#early) this.#append(line);
   }

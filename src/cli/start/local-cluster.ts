@@ -32,6 +32,7 @@ import {
   sizesFor,
   workerEnvironment,
   workerNames,
+  workerTuning,
 } from "./local-config.ts";
 import { type Lock, takeLock } from "../../lib/os/pid-lock.ts";
 import {
@@ -278,12 +279,7 @@ async function prepare(from: {
     ),
     workers: workerNames.map((name) =>
       child("worker", name, [], {
-        // Enlarge the thread pool, because each hung UFS call occupies a thread.
-        UV_THREADPOOL_SIZE: "32",
-        // Make glibc return large buffers to the system as soon as they are freed, but reuse those
-        // of single messages: faulting in new pages costs more than encrypting them.
-        MALLOC_MMAP_THRESHOLD_: "4194304",
-        MALLOC_TRIM_THRESHOLD_: "16777216",
+        ...workerTuning,
         ...workerEnvironment(layout, name, config),
       }),
     ),

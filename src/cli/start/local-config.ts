@@ -26,6 +26,16 @@ export interface Sizes {
 
 export const workerNames = ["worker-1", "worker-2"] as const;
 
+/** The environment variables that every worker should have. */
+export const workerTuning = {
+  // Enlarge the thread pool, because each hung UFS call occupies a thread.
+  UV_THREADPOOL_SIZE: "32",
+  // Make glibc return large buffers to the system as soon as they are freed, but reuse those
+  // of single messages: faulting in new pages costs more than encrypting them.
+  MALLOC_MMAP_THRESHOLD_: "4194304",
+  MALLOC_TRIM_THRESHOLD_: "16777216",
+};
+
 const mebibyte = 1024 ** 2;
 const gibibyte = 1024 ** 3;
 const smallestBlockBytes = 64 * 1024;

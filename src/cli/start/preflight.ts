@@ -54,7 +54,7 @@ export function requireFuse(layout: Layout, device = "/dev/fuse"): void {
  */
 export async function requireRoot(
   { rootUri: uri, rootOptions: options }: Config["master"],
-  { isNew }: { readonly isNew: boolean },
+  { isNew, hint = "master.rootUri in weir.yaml" }: { isNew: boolean; hint?: string },
 ): Promise<void> {
   if (!isNew && !uri.startsWith("file:")) return;
   const { openUfs, validateUri } = await import("../../ufs/open.ts");
@@ -72,7 +72,7 @@ export async function requireRoot(
     throw new WeirError(
       code,
       `Cannot use ${uri} as the root UFS: ${partsOf(message).reason}. ` +
-        "Hint: make sure that it exists and is writable, or correct master.rootUri in weir.yaml",
+        `Hint: make sure that it exists and is writable, or correct ${hint}`,
       { cause },
     );
   }
@@ -96,7 +96,8 @@ export function requireSpace(layout: Layout, neededBytes = neededDiskBytes): Spa
   return { diskBytes, memoryBytes: freeMemoryBytes() };
 }
 
-function freeMemoryBytes(): number {
+/** Returns the free space on tmpfs, or 0 if this user cannot write there. */
+export function freeMemoryBytes(): number {
   try {
     accessSync("/dev/shm", constants.W_OK);
     const shared = statfsSync("/dev/shm");

@@ -66,7 +66,7 @@ const returnIntervalMs = 10_000;
 type Master = Pick<RpcClient, "address" | "call" | "stream">;
 
 interface FeedOptions {
-  /** The masters, in the order of preference. */
+  /** The masters, in the order of preference. It is read again after each failure, and may change. */
   readonly masters: readonly Master[];
   readonly watches: Watches;
   readonly listener: ChangeListener;
@@ -95,10 +95,12 @@ export class ChangeFeed {
   }
 
   async #follow(): Promise<void> {
-    const { masters, watches, listener, clock, logger } = this.#options;
+    const { watches, listener, clock, logger } = this.#options;
     const { signal } = this.#stop;
     const retry = new Retry(policies.reconnect, { clock, signal });
     for (let place = 0; !signal.aborted; ) {
+      const { masters } = this.#options;
+      place %= masters.length;
       const master = masters[place]!;
       const subscription = (this.#current = new Subscription(master, this.#options));
       const returning = place > 0 && this.#untilFirstRecovers(subscription.over);
@@ -110,7 +112,7 @@ export class ChangeFeed {
       if (subscription.confirmedIndex !== undefined)
         listener.onLive(false, subscription.confirmedIndex);
       const returns = await returning;
-      place = returns ? 0 : (place + 1) % masters.length;
+      place = returns ? 0 : place + 1;
       if (!returns) await retry.pause();
     }
   }

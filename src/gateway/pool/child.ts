@@ -6,6 +6,7 @@ import { createLogger, processLog, silentLogger } from "../../lib/logger.ts";
 import { stopOnSignals } from "../../lib/os/process.ts";
 import { assertRelease } from "../../lib/os/threads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { followMasters } from "../../security/joining/known-masters.ts";
 import { loadCredentials } from "../../security/tls/credentials.ts";
 import type { Gateway } from "../context.ts";
 import { type Service, startService } from "../service.ts";
@@ -33,7 +34,7 @@ export async function runChild(): Promise<void> {
 async function start({ release, config, revocations }: Start): Promise<Service> {
   assertRelease(release, operation);
   const credentials = loadCredentials(config, "gateway");
-  credentials?.revocations.followMajorityOf(config.masters);
+  followMasters(config, (masters) => credentials?.revocations.followMajorityOf(masters));
   credentials?.revocations.restore(revocations);
   const service = await startService(config, createLogger("gateway", config.logLevel), credentials);
   if (credentials !== undefined) stayConnected(service.gateway);
@@ -44,7 +45,7 @@ async function start({ release, config, revocations }: Start): Promise<Service> 
 function stayConnected({ masters }: Gateway): void {
   const options = { deadlineMs: masterContactMs };
   setInterval(() => {
-    for (const master of masters.each) {
+    for (const master of masters.members) {
       master.call(masterApi.status, { exact: false }, options).catch(() => undefined);
     }
   }, masterContactMs);

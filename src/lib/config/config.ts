@@ -506,6 +506,8 @@ export const configSchema = z
          * while it waits for a new one. 0 fails its writes instead.
          */
         lapseGraceMs: measure(duration, 0).prefault("3d"),
+        /** Lifetime of the certificates of joined hosts, which renew them after half of it. */
+        hostCertificateLifetimeMs: measure(duration, 10_000, 315_360_000_000).prefault("365d"),
         /** Lifetime of block access tokens. Server clocks must differ by less than half of it. */
         blockTokenLifetimeMs: measure(duration, 1000).prefault("5min"),
         /**

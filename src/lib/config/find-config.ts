@@ -2,7 +2,7 @@
  * Finds the configuration file. The order is: --config, $WEIR_CONFIG, then in the nearest cluster
  * directory the file of a running `weir start`, weir.yaml, and the generated .weir/weir.yaml. If
  * weir.yaml lists no masters, it is only input for `weir start`, so the generated file comes first.
- * The last resort is the user's own file, ~/.config/weir/weir.yaml.
+ * Then comes the user's own file, ~/.config/weir/weir.yaml, and last that of a joined host.
  *
  * A configuration decides where data and tokens go, so one that the user has not named must pass
  * git's ownership check. The Python and R clients follow the same rules.
@@ -23,6 +23,9 @@ export interface ConfigPlace {
 
 const hint = "Hint: run as its owner, or ask them for a WEIR_CONFIG (weir cert issue client)";
 
+/** The directory of a host that root has joined to a cluster. */
+export const systemDirectory = "/etc/weir";
+
 /**
  * Returns the configuration file's path.
  * @throws WeirError `ConfigInvalid` if there is none, or if it belongs to another user
@@ -33,6 +36,7 @@ export function findConfig(place: ConfigPlace, flag: string | undefined): string
   const home = findHome(place.cwd);
   const found = (home === undefined ? undefined : configIn(home)) ?? userConfig(place);
   if (found !== undefined) return found;
+  if (existsTrusted(join(systemDirectory, "host.json"))) return join(systemDirectory, "weir.yaml");
   throw new WeirError(
     "ConfigInvalid",
     `Cannot find a cluster: no weir.yaml or .weir/weir.yaml applies to "${place.cwd}". ` +

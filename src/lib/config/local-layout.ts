@@ -49,7 +49,7 @@ export function layoutOf(home: string, { ephemeral = false } = {}): Layout {
 }
 
 /** Returns the path of a process's log file. */
-export function logOf(layout: Layout, name: string): string {
+export function logOf(layout: Pick<Layout, "logs">, name: string): string {
   return join(layout.logs, `${name}.log`);
 }
 

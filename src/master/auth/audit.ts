@@ -36,6 +36,8 @@ const routine = new Set([
   "dataPolicies",
   "policies",
   "users",
+  "hosts",
+  "joinTokens",
   "processInfo",
   "processCredentials",
   "revokedCertificates",
@@ -50,7 +52,7 @@ const plainFields = [
   ...["inode", "name", "fileKind", "mode", "uid", "gid", "size", "change", "policy", "keys"],
   ...["mount", "readOnly", "shared", "unset", "worker", "end", "op", "ids", "treeOp", "lineage"],
   ...["user", "ttlMs", "host", "to", "process", "level", "immutable", "tag", "checkout"],
-  ...["certificateId", "step", "version", "force"],
+  ...["certificateId", "step", "version", "force", "roles"],
 ];
 
 export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome): void {
@@ -117,9 +119,10 @@ function isAdministration(operation: string, roles: Roles): boolean {
  */
 function tokenIdOf(operation: string, fields: Fields, response: unknown, result: string): unknown {
   if (result !== "ok") return undefined;
-  if (operation === "createToken") return (response as Fields)["id"];
+  if (operation === "createToken" || operation === "createJoinToken")
+    return (response as Fields)["id"];
   if (operation === "createS3Key") return (response as Fields)["accessKeyId"];
-  return operation === "revokeToken" ? fields["id"] : undefined;
+  return operation === "revokeToken" || operation === "revokeJoinToken" ? fields["id"] : undefined;
 }
 
 /**

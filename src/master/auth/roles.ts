@@ -21,6 +21,7 @@ export const writers: Roles = [...users, "mount", "gateway"];
 export const readers: Roles = [...writers, "read-only"];
 const readersAndWorkers: Roles = [...readers, "worker"];
 const members: Roles = [...readersAndWorkers, "master"];
+const joinedHosts: Roles = ["master", "worker", "gateway", "mount", "admin"];
 
 const methodRoles: Record<keyof typeof masterApi, Roles> = {
   status: members,
@@ -127,6 +128,11 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   revokeCertificate: admins,
   revokedCertificates: admins,
   rotateSecret: admins,
+  createJoinToken: admins,
+  joinTokens: admins,
+  revokeJoinToken: admins,
+  hosts: admins,
+  removeHost: admins,
   backup: admins,
   fsck: admins,
   users: admins,
@@ -170,6 +176,10 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   handOff: workers,
   mountTargets: workers,
   jobCode: workers,
+
+  pollHost: joinedHosts,
+  renewCertificate: joinedHosts,
+  sharedFiles: ["master"],
 
   renewToken: ["master"],
   notifyChanges: ["worker", "gateway"],

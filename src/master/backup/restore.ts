@@ -33,6 +33,7 @@ import { encodeConfiguration } from "../../raft/membership/configuration-codec.t
 import type { Entry, Index, Member, Term } from "../../raft/types.ts";
 import { type Command, entryPayload, ownRequest } from "../../rpc/protocol/commands.ts";
 import { MachineHost } from "../runtime/machine-host.ts";
+import { joinTokensOf } from "../state/access/hosts.ts";
 import { allAccounts } from "../reads/accounts.ts";
 import { sessionsPage } from "../reads/listings.ts";
 import { clockOf, mountsOf } from "../state/core/queries.ts";
@@ -295,13 +296,17 @@ function requireSecret(metastore: Metastore, config: Config): void {
   }
 }
 
-/** Revokes all tokens and S3 keys, and returns their number. */
+/** Revokes all tokens, join tokens and S3 keys, and returns their number. */
 async function revokeTokens(
   metastore: Metastore,
   machine: MachineHost,
   term: number,
 ): Promise<number> {
-  let count = 0;
+  const ids = joinTokensOf(metastore).flatMap(({ id, isRevoked }) => (isRevoked ? [] : id));
+  let count = ids.length;
+  if (count > 0) {
+    await machine.apply([commandEntry(metastore, term, [{ kind: "revokeJoinTokens", ids }])]);
+  }
   for await (const { tokens } of allAccounts(metastore)) {
     if (tokens[0] === undefined) continue;
     const command = { kind: "revokeAllTokens", id: tokens[0].id } as const;

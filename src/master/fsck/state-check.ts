@@ -128,6 +128,7 @@ const keyPrefixes = [
   "unlinkedUsage/",
   ...multipartTables,
   "user/",
+  "host/",
   "uuid/",
   "worker/",
   "xattr/",
@@ -203,6 +204,7 @@ export class StateCheck {
     });
     yield passOver(["derivedid/"], (_, key, value) => tables.derivedId(key, value));
     yield passOver(["user/"], (_, key, value) => tables.user(key, value));
+    yield passOver(["host/"], (_, key, value) => tables.host(key, value));
     yield passOver(["sessions/"], (_, key, value) => this.#sessions.countRow(key, value));
     yield passOver(["reserved/"], (_, key, value) => this.#sessions.reservationRow(key, value));
     const leases = new DirectoryLeaseRows(this.#context);

@@ -33,6 +33,8 @@ import {
   leaseSummaryKey,
   conditionalWritesKey,
   revocationsKey,
+  hostKey,
+  joinTokensKey,
 } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { baseVersion } from "../../rpc/protocol/conflicts.ts";
@@ -42,6 +44,7 @@ import { isMove } from "../state/core/queries.ts";
 import { contention } from "../state/directory-leases/bans.ts";
 import { leaseSummary } from "../state/directory-leases/table.ts";
 import { conditionalWrites, type ConditionalWrite } from "../state/writeback/reserved-entries.ts";
+import { joinedHost, storedJoinTokens } from "../../rpc/protocol/hosts.ts";
 import { revocations } from "../../rpc/protocol/revocations.ts";
 
 const counterNames: readonly CounterName[] = [
@@ -69,6 +72,7 @@ const metaSchemas: ReadonlyMap<string, Schema<unknown>> = new Map<string, Schema
   [conditionalWritesKey, conditionalWrites],
   [syncIntervalsKey, model.count],
   [revocationsKey, revocations],
+  [joinTokensKey, storedJoinTokens],
   [ttlClockKey, model.stateClock],
   [treeOpIdsKey, model.treeOpIds],
   [dataPolicyIdsKey, model.dataPolicyIds],
@@ -104,6 +108,11 @@ export class TableRows {
   user(key: string, value: Uint8Array): void {
     const name = recordOf(this.#context, model.account, key, value)?.user.name;
     if (name !== undefined) this.#checkKey(key, userKey(name), `user "${name}"`);
+  }
+
+  host(key: string, value: Uint8Array): void {
+    const name = recordOf(this.#context, joinedHost, key, value)?.name;
+    if (name !== undefined) this.#checkKey(key, hostKey(name), `host "${name}"`);
   }
 
   derivedId(key: string, value: Uint8Array): void {

@@ -10,6 +10,7 @@ import type { Keyring } from "../../security/keyring.ts";
 import { activeEntry, certificateIdPattern, retiredEntry } from "../../security/revocations.ts";
 import { secretFingerprint } from "../../security/tls/credentials.ts";
 import { retireSecrets } from "../auth/retirement.ts";
+import type { PointReader } from "../metastore/types.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { revocationsOf } from "../state/access/revocations.ts";
 import { confirmedLeader, type MasterParts, readBarrier } from "./context.ts";
@@ -48,10 +49,7 @@ export function serveRevocations(server: RpcServer, parts: MasterParts): void {
         throw new WeirError("InvalidArgument", `${operation}: you are using it. ${hint}`);
       }
       await confirmedLeader(parts, signal);
-      if (revocationsOf(metastore).length >= maxRevocations) {
-        const hint = "Hint: use weir cert rotate-ca";
-        throw new WeirError("QuotaExceeded", `${operation}: the list is full. ${hint}`);
-      }
+      requireRevocationSpace(metastore, operation);
       const revocations = [{ id, reason, atMs: Date.now() }];
       await execute(
         proposer,
@@ -88,6 +86,13 @@ export function serveRevocations(server: RpcServer, parts: MasterParts): void {
     await retireSecrets(metastore, keyring, apply);
     return {};
   });
+}
+
+/** @throws WeirError `QuotaExceeded` if no more certificates can be revoked */
+export function requireRevocationSpace(reader: PointReader, operation: string): void {
+  if (revocationsOf(reader).length < maxRevocations) return;
+  const hint = "Hint: use weir cert rotate-ca";
+  throw new WeirError("QuotaExceeded", `${operation}: the list of revocations is full. ${hint}`);
 }
 
 function requireKeyring({ config, keyring }: MasterParts, operation: string): Keyring {

@@ -84,6 +84,7 @@ import type { PointReader } from "../metastore/types.ts";
 import { scan, uploadedBy } from "./ranges.ts";
 import type { Entry, Target } from "./core/targets.ts";
 import { emptyTrash, expireTrash, restoreTrash } from "./trash/commands.ts";
+import * as hosts from "./access/hosts.ts";
 import { addRevocations, reseal } from "./access/revocations.ts";
 import { recordVersions } from "./lineage/input-versions.ts";
 import { raiseClusterVersion } from "./cluster-version.ts";
@@ -306,6 +307,11 @@ const clientTable: Table<ClientCommand["kind"]> = {
 const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   // Cluster, sessions and directory leases
   addRevocations: describe(addRevocations, "leader", "noInodes", "noQuota", "noScan"),
+  addJoinToken: describe(hosts.addJoinToken, "leader", "noInodes", "noQuota", "noScan"),
+  revokeJoinTokens: describe(hosts.revokeJoinTokens, "leader", "noInodes", "noQuota", "noScan"),
+  addHostKeys: describe(hosts.addHostKeys, "leader", "noInodes", "noQuota", "noScan"),
+  setHostRevision: describe(hosts.setHostRevision, "leader", "noInodes", "noQuota", "noScan"),
+  removeHost: describe(hosts.removeHost, "leader", "noInodes", "noQuota", "noScan"),
   reseal: describe(reseal, "leader", "noInodes", "noQuota", "noScan"),
   bootstrap: describe(mounts.bootstrap, "leader", "noInodes", "noQuota", "noScan"),
   beginTerm: describe(beginTerm, "leader", "noInodes", "noQuota", "noScan"),

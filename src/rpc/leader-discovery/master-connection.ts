@@ -20,6 +20,7 @@ import type { Actor, Caller } from "../protocol/namespace.ts";
 import { otherLeader } from "./leader-probe.ts";
 import { isRemote, leaderAddressOf } from "../tcp/wire.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
+import { readKnownMasters } from "../../security/joining/known-masters.ts";
 import { type Outages, OutageWait } from "./outages.ts";
 import { ReaderChoice } from "./reader-choice.ts";
 import { ClusterPin } from "../tcp/cluster-pin.ts";
@@ -31,6 +32,8 @@ const failover: RetryPolicy = { firstMs: 5, maxMs: 100 };
  * client learns even if every configured master is replaced.
  */
 const maxKnown = 32;
+/** How often the list of a joined host is read while it is needed. */
+const listedForMs = 500;
 
 export interface CallOptions {
   readonly deadlineMs: number;
@@ -84,6 +87,8 @@ export class MasterConnection {
   readonly #clock: Clock;
   /** The index into `#known` of the last known leader, or of the next master to try. */
   readonly #targets: { current: number };
+  /** The masters that this host's agent lists, as of `atMs`. None unless the host has joined. */
+  readonly #listed: { atMs: number; masters: readonly RpcClient[] };
   /** Chooses among the configured masters, never one that was learned from a redirect. */
   readonly #readers: ReaderChoice;
   /** Unresponsive masters for which a leader probe is running. */
@@ -105,12 +110,14 @@ export class MasterConnection {
       this.#known = [...this.each];
       this.#suspects = new Set();
       this.#targets = { current: 0 };
+      this.#listed = { atMs: Number.NEGATIVE_INFINITY, masters: [] };
       this.#readers = new ReaderChoice(this.each.length, options.clock, options.reader);
     } else {
       this.each = params.shared.each;
       this.#known = params.shared.#known;
       this.#suspects = params.shared.#suspects;
       this.#targets = params.shared.#targets;
+      this.#listed = params.shared.#listed;
       this.#readers = params.shared.#readers;
     }
   }
@@ -130,9 +137,24 @@ export class MasterConnection {
     return this.#options.outages;
   }
 
-  /** The configured masters, in the order in which this client prefers them for reads. */
+  /** The masters of today: those that a joined host lists, and otherwise the configured ones. */
+  get members(): readonly RpcClient[] {
+    const listed = this.#listed;
+    const nowMs = this.#clock.monotonicMs();
+    if (this.credentials !== undefined && nowMs - listed.atMs >= listedForMs) {
+      listed.atMs = nowMs;
+      listed.masters = readKnownMasters(this.credentials.settings.security.certsDir).flatMap(
+        ({ host, rpcPort }) => this.at(`${host}:${rpcPort}`) ?? [],
+      );
+    }
+    return listed.masters.length > 0 ? listed.masters : this.each;
+  }
+
+  /** The masters, in the order in which this client prefers them for reads. */
   get preferred(): readonly RpcClient[] {
-    return this.#readers.order.map((index) => this.each[index]!);
+    return [
+      ...new Set([...this.#readers.order.map((index) => this.each[index]!), ...this.members]),
+    ];
   }
 
   /** The connection to the master that is believed to lead. */
@@ -217,6 +239,8 @@ export class MasterConnection {
       );
     for (;;) {
       let failure = toWeirError(thrown, `Cannot call "${method.name}"`);
+      // This also adds the masters that have joined since to those that are tried.
+      const minority = this.members.length / 2;
       const isRefused = hasCode(failure, "Unauthenticated", "WrongCluster") && !isRemote(failure);
       if (isRefused) refusals.set(tried, failure.message);
       else refusals.delete(tried);
@@ -238,14 +262,14 @@ export class MasterConnection {
       const unknown = failure.outcome === "unknown";
       // A follower that learns of a revocation during a read refuses the call, not the connection.
       const isLapsed = isRefused
-        ? failure.code === "Unauthenticated" && refusals.size > this.each.length / 2
+        ? failure.code === "Unauthenticated" && refusals.size > minority
         : isRevokedRead(failure, request);
       const tokenPauseMs = isLapsed ? this.#pauseForToken(failure, options) : undefined;
       const isRetryable = isRemote(failure)
         ? failure.code === "NotLeader" ||
           failure.code === "Busy" ||
           (failure.code === "Unavailable" && (unknown || isOutage))
-        : failure.code === "Unavailable" || (isRefused && refusals.size <= this.each.length / 2);
+        : failure.code === "Unavailable" || (isRefused && refusals.size <= minority);
       if ((!isRetryable && tokenPauseMs === undefined) || (unknown && !idempotent)) {
         // If a retry timed out, on the client or on the master, report the error that caused the
         // retry, which explains more than the timeout does.
@@ -312,7 +336,7 @@ export class MasterConnection {
    * so it waits as in an outage. Other calls fail once a majority has refused.
    */
   #afterMismatch(refusal: WeirError, request: unknown, refusalCount: number): WeirError {
-    const isMajority = refusalCount > this.each.length / 2;
+    const isMajority = refusalCount > this.members.length / 2;
     if (isMajority) this.pin.noteRefusal(refusal, this.#options.logger);
     const waits = !isMajority || (!this.pin.isRestored && "session" in (request as object));
     return waits ? new WeirError("Unavailable", refusal.message, { cause: refusal }) : refusal;
@@ -381,6 +405,7 @@ export class MasterConnection {
   close(): void {
     // A closed connection fails like a master that is down.
     this.endOutageWaits();
+    this.#listed.atMs = Number.POSITIVE_INFINITY;
     for (const client of this.#known) client.close();
   }
 
@@ -415,7 +440,9 @@ export class MasterConnection {
     if (this.outages && this.#hasContact) this.outages.leaderlessAtMs = this.#clock.monotonicMs();
     if (this.#suspects.has(suspect) || this.#options.skipsProbes) return;
     this.#suspects.add(suspect);
-    const others = this.#known.filter((each) => each !== suspect);
+    const others = [...new Set([...this.members, ...this.#known])].filter(
+      (each) => each !== suspect,
+    );
     const address = await otherLeader(suspect, others);
     this.#suspects.delete(suspect);
     const leader = this.#indexOf(address);

@@ -24,6 +24,7 @@ import { login, sessionHold, storedToken, tokenInfo, user } from "./users.ts";
 import { leaseMode, leaseRecall } from "./directory-leases.ts";
 import { returning } from "./command-result.ts";
 import { trashItemName } from "./trash.ts";
+import { hostKey, storedJoinToken } from "./hosts.ts";
 import { resealing, revocations } from "./revocations.ts";
 import { bucketVersion } from "./lineage/bucket-versions.ts";
 import { build } from "../../lib/codec/format-version.ts";
@@ -617,4 +618,22 @@ export const leaderCommands = {
   addRevocations: { revocations, unless: optional(text) },
   /** Replaces encrypted credentials in the row `key`, where they are still present. */
   reseal: { key: name, changes: list(resealing) },
+
+  // Joining
+  /** At the limit, the token replaces one that was revoked or that expired before `nowMs`. */
+  addJoinToken: { token: storedJoinToken, nowMs: unsigned() },
+  revokeJoinTokens: { ids: list(text) },
+  /**
+   * Records keys of a host, unless one is revoked. `joining` is absent for a renewal. With it, a
+   * name that is taken requires one of its keys, among `keys` or as `provenId`.
+   */
+  addHostKeys: {
+    name: text,
+    address: text,
+    keys: list(hostKey),
+    joining: optional(struct({ token: text, provenId: optional(text) })),
+  },
+  setHostRevision: { name: text, revision: unsigned() },
+  /** Forgets a host, and revokes its keys. */
+  removeHost: { name: text, atMs: unsigned() },
 } as const;

@@ -15,6 +15,7 @@ import { monitoringMethods } from "./master/monitoring.ts";
 import { workerMethods } from "./master/workers.ts";
 import { feedMethods } from "./master/feed.ts";
 import { trashMethods } from "./trash.ts";
+import { hostMethods } from "./hosts.ts";
 import { revocationMethods } from "./revocations.ts";
 
 export const masterApi = {
@@ -28,6 +29,7 @@ export const masterApi = {
   ...clusterMethods,
   ...feedMethods,
   ...revocationMethods,
+  ...hostMethods,
   ...monitoringMethods,
   ...workerMethods,
   ...multipartMethods,

@@ -2,14 +2,21 @@
  * The cluster's certificate authority. Keys are ECDSA P-256. Keys and certificates are passed as
  * PEM.
  */
-import { createPrivateKey, KeyObject, randomBytes, webcrypto } from "node:crypto";
+import { createPrivateKey, createPublicKey, KeyObject, randomBytes, webcrypto } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync, appendFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { isIP } from "node:net";
 import type * as X509 from "@peculiar/x509";
 import { WeirError } from "../../lib/errors.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
-import { certificatesIn, dayMs, isSignedBy, remainingMs, certificateId } from "./certificates.ts";
+import {
+  certificatesIn,
+  dayMs,
+  identityIn,
+  isSignedBy,
+  remainingMs,
+  certificateId,
+} from "./certificates.ts";
 import { certsLayout, credentialsError } from "./credentials.ts";
 import { type CertificateRole, certificateRoles } from "../principal.ts";
 import { keepsNewestSecret } from "../../lib/config/cluster-secret.ts";
@@ -18,6 +25,8 @@ const algorithm = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const yearMs = 365 * dayMs;
 /** Certificates are backdated by this much, for machines whose clocks are behind. */
 const clockSkewMs = 3_600_000;
+/** The organization in the subject of a certificate that its holder may renew. */
+const renewableMark = "joined host";
 
 /**
  * Loads the library on first use, because that is slow. It always uses the CommonJS build: the ES
@@ -71,11 +80,94 @@ export interface CertificateRequest {
   readonly hosts?: readonly string[] | undefined;
   /** Default: one year. */
   readonly lifetimeMs?: number | undefined;
+  /** Lets the holder renew it. Otherwise a lifetime that an admin has chosen would mean nothing. */
+  readonly isRenewable?: boolean | undefined;
+}
+
+/** Returns a new private key. */
+export async function createKey(): Promise<string> {
+  return keyText((await newKeys()).privateKey);
+}
+
+const spkiOf = (publicKey: KeyObject) => publicKey.export({ type: "spki", format: "der" });
+function importPrivateKey(pem: string) {
+  const der = createPrivateKey(pem).export({ type: "pkcs8", format: "der" });
+  return webcrypto.subtle.importKey("pkcs8", der, algorithm, false, ["sign"]);
+}
+
+/** Returns a PKCS #10 request, which proves that the host `name` has the private `key`. */
+export async function createRequest(key: string, name: string): Promise<string> {
+  const spki = spkiOf(createPublicKey(key));
+  const request = await loadX509().Pkcs10CertificateRequestGenerator.create({
+    name: [{ CN: [name] }],
+    keys: {
+      privateKey: await importPrivateKey(key),
+      publicKey: await webcrypto.subtle.importKey("spki", spki, algorithm, true, ["verify"]),
+    },
+    signingAlgorithm: algorithm,
+  });
+  return request.toString("pem");
+}
+
+/**
+ * Returns the public key of a request. Without the check of its signature, a host could claim
+ * another's key, which the host's removal would then revoke.
+ * @throws WeirError `InvalidArgument`
+ */
+export async function keyOfRequest(pem: string, name: string): Promise<KeyObject> {
+  let cause: unknown;
+  try {
+    const request = new (loadX509().Pkcs10CertificateRequest)(pem);
+    const der = Buffer.from(request.publicKey.rawData);
+    const key = createPublicKey({ key: der, type: "spki", format: "der" });
+    const isSupported = key.asymmetricKeyDetails?.namedCurve === "prime256v1";
+    if (isSupported && request.subject === `CN=${name}` && (await request.verify())) return key;
+  } catch (error) {
+    cause = error;
+  }
+  const expected = `expected a signed PKCS #10 request for "CN=${name}" with a P-256 key`;
+  throw new WeirError("InvalidArgument", `Cannot issue a certificate: ${expected}`, { cause });
+}
+
+/**
+ * Returns the request that renews a certificate. Returns undefined unless a CA in `ca` has issued it
+ * as renewable. It may have expired.
+ */
+export function renewableRequest(
+  pem: string,
+  { ca, clusterName }: Readonly<Record<"ca" | "clusterName", string>>,
+): { id: string; publicKey: KeyObject; request: CertificateRequest } | undefined {
+  let certificate;
+  try {
+    [certificate] = certificatesIn(pem);
+  } catch {
+    return undefined;
+  }
+  if (certificate === undefined || !isSignedBy([certificate], ca)) return undefined;
+  const identity = identityIn(certificate.toLegacyObject(), clusterName);
+  const isRenewable = certificate.subject.split("\n").includes(`O=${renewableMark}`);
+  if (identity?.kind !== "certificate" || !isRenewable) return undefined;
+  const { id, role, name } = identity;
+  const hosts = certificate
+    .subjectAltName!.split(", ")
+    .flatMap((entry) => /^(?:DNS|IP Address):(.+)$/.exec(entry)?.[1] ?? []);
+  const request = { clusterName, role, name, hosts, isRenewable };
+  return { id, publicKey: certificate.publicKey, request };
 }
 
 /** Issues a certificate with a new private key, and returns both in one PEM string. */
 export async function issueCertificate(
   signer: string,
+  request: CertificateRequest,
+): Promise<string> {
+  const key = await createKey();
+  return (await certifyKey(signer, createPublicKey(key), request)) + key;
+}
+
+/** Issues a certificate for a public key. */
+export async function certifyKey(
+  signer: string,
+  publicKey: KeyObject,
   request: CertificateRequest,
 ): Promise<string> {
   const { clusterName, role, name = role, hosts = [], lifetimeMs = yearMs } = request;
@@ -87,15 +179,17 @@ export async function issueCertificate(
   }
   const x509 = loadX509();
   const issuer = new x509.X509Certificate(x509.PemConverter.decodeFirst(signer));
-  const issuerKey = createPrivateKey(signer).export({ type: "pkcs8", format: "der" });
-  const keys = await newKeys();
   const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
   const certificate = await x509.X509CertificateGenerator.create({
-    subject: [{ OU: [role] }, { CN: [name] }],
+    subject: [
+      ...(request.isRenewable ? [{ O: [renewableMark] }] : []),
+      { OU: [role] },
+      { CN: [name] },
+    ],
     issuer: issuer.subjectName,
     ...validity(lifetimeMs),
-    publicKey: keys.publicKey,
-    signingKey: await webcrypto.subtle.importKey("pkcs8", issuerKey, algorithm, false, ["sign"]),
+    publicKey: spkiOf(publicKey),
+    signingKey: await importPrivateKey(signer),
     signingAlgorithm: algorithm,
     extensions: [
       new x509.BasicConstraintsExtension(false, undefined, true),
@@ -108,7 +202,7 @@ export async function issueCertificate(
       ]),
     ],
   });
-  return `${certificate.toString("pem")}\n${keyText(keys.privateKey)}`;
+  return `${certificate.toString("pem")}\n`;
 }
 
 /**

@@ -16,7 +16,7 @@ export function certificatesIn(text: string): X509Certificate[] {
  * hash of the whole certificate would not do, because anyone can turn an ECDSA signature into a
  * second valid one.
  */
-export function certificateId({ publicKey }: X509Certificate): string {
+export function certificateId({ publicKey }: Pick<X509Certificate, "publicKey">): string {
   return hash("sha256", publicKey.export({ type: "spki", format: "der" })).slice(0, 32);
 }
 

@@ -24,6 +24,7 @@ import {
 import { printResult, table } from "../../format/output.ts";
 import { parseDuration } from "../../format/units.ts";
 import { issueClientConfig } from "./client-config.ts";
+import { Publisher, spreadText } from "../../host/publish.ts";
 import { registerNatsConfig } from "./nats-config.ts";
 import { registerRevoke } from "./revoke.ts";
 
@@ -120,9 +121,20 @@ export function registerCert(program: Command, context: CliContext): void {
     "rotate-ca --dir ca --retire",
   ])
     .option("--retire", "Finish the rotation: stop trusting the old CA")
+    .option("--force", "With --retire, continue without the joined hosts that are down")
     .option(...dirOption)
-    .action(async (options: CertOptions & { retire?: true }) => {
+    .action(async (options: CertOptions & { retire?: true; force?: true }) => {
       const { clusterName, security } = configWithDir(options);
+      const publisher = await Publisher.open(security.certsDir, "Cannot rotate the CA");
+      if (publisher !== undefined) {
+        await (options.retire ? publisher.retireAuthority(options) : publisher.addAuthority());
+        const next = options.retire
+          ? "Earlier join tokens no longer work"
+          : "Next: give users the new ca.crt. Only then run weir cert rotate-ca --retire";
+        const { ca } = certsLayout(security.certsDir);
+        report(options, [ca], `${spreadText(await publisher.untilSpread())}\n${next}`);
+        return;
+      }
       const copy = "Next: copy ca.crt to every host and client";
       if (options.retire === true) {
         report(options, retireAuthorities(security.certsDir), copy);

@@ -23,6 +23,8 @@ import {
 import { printResult, sheet, table } from "../../format/output.ts";
 import { integerUpTo, parseDuration } from "../../format/units.ts";
 import { type Progress, withProgress } from "../../progress/progress.ts";
+import { registerConfigure } from "../host/configure.ts";
+import { registerCreate } from "../host/join.ts";
 import { registerUpgrade } from "./upgrade.ts";
 import { withLeader } from "./leader.ts";
 
@@ -60,7 +62,9 @@ export function registerCluster(program: Command, context: CliContext): void {
     "Initialize the cluster, manage its masters, check their clock, and finalize upgrades",
     ["init", "members", "add master-4 --host 10.0.0.4 --wait"],
   );
+  registerCreate(cluster, context);
   const command = commandsBelow(cluster);
+  registerConfigure(command, context);
   const withAddress = (subcommand: Command) =>
     subcommand
       .option("--host <host>", "Host of the master (default: from the configuration)")

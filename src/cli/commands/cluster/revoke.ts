@@ -1,7 +1,7 @@
 /** `weir cert revoke`, `revoked` and `rotate-secret`: end credentials in a running cluster. */
 import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
-import { resolve } from "node:path";
+import { dirname, resolve } from "node:path";
 import type { Command } from "commander";
 import {
   retireOldSecrets,
@@ -23,6 +23,7 @@ import {
   withClient,
 } from "../../context.ts";
 import { printResult, table } from "../../format/output.ts";
+import { Publisher, spreadText } from "../../host/publish.ts";
 
 interface Options extends CommonOptions {
   readonly dir?: string;
@@ -87,6 +88,9 @@ export function registerRevoke(group: Command, context: CliContext): void {
           : { ...security, certsDir: resolve(context.cwd, dir), secretFile: undefined },
       );
       const { path } = paths;
+      const publisher = await Publisher.open(dirname(path), "Cannot rotate the cluster secret");
+      if (publisher !== undefined)
+        return rotateOnJoinedHosts(context, options, { publisher, path });
       const hasFile = existsSync(path);
       // Only retiring works without the file, as in a pod that has just an admin's certificate.
       if (!hasFile && (dir !== undefined || options.retire !== true)) {
@@ -125,6 +129,35 @@ export function registerRevoke(group: Command, context: CliContext): void {
         printResult(output, result, () => lines.join("\n"));
       });
     });
+}
+
+/** Like the steps for copied files, but the hosts' agents do the copying. */
+async function rotateOnJoinedHosts(
+  context: CliContext,
+  options: Options,
+  { publisher, path }: { readonly publisher: Publisher; readonly path: string },
+): Promise<void> {
+  if (options.retire !== true) {
+    publisher.addSecret();
+    const behind = await publisher.untilSpread();
+    const next =
+      "Next: update shared NATS servers, if any. Then run weir cert rotate-secret --retire";
+    const text = `Added a new secret\n${spreadText(behind)}\n${next}`;
+    printResult(outputOf(context, options), { files: [path], behind }, () => text);
+    return;
+  }
+  await publisher.requireSpread(options);
+  const expected = readClusterSecrets(path).map(secretFingerprint).at(-1);
+  await withClient(context, options, async (client, output) => {
+    const result = await retireOldSecrets(client, { expected, force: options.force });
+    publisher.dropOldSecrets();
+    const lines = [
+      result.wasRotated ? "Retired the old secret" : "The cluster has no old secret",
+      spreadText(await publisher.untilSpread()),
+      ...result.warnings.map((each) => `Warning: ${each}`),
+    ];
+    printResult(output, result, () => lines.join("\n"));
+  });
 }
 
 /** Explains the access that a revocation leaves. `isServer` is undefined if the role is unknown. */

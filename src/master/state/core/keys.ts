@@ -88,6 +88,8 @@ export const inodeCountKey = "meta/inodes";
 export const syncIntervalsKey = "meta/syncIntervals";
 /** Key of the revoked certificates and rotated secrets, oldest first. */
 export const revocationsKey = "meta/revocations";
+/** Key of the join tokens, oldest first. */
+export const joinTokensKey = "meta/joinTokens";
 
 export type CounterName =
   | "Inode"
@@ -355,6 +357,15 @@ export function sessionCountKey(owner: string): string {
 
 export function derivedIdKey(uidOrGid: number): string {
   return `derivedid/${uidOrGid}`;
+}
+
+export function hostKey(name: string): string {
+  return `host/${name}`;
+}
+/** Returns the key range of the joined hosts whose names sort after `after`. */
+export function hostRange(after: string | undefined): KeyRange {
+  const all = prefixRange("host/");
+  return after === undefined ? all : { from: `${hostKey(after)}\0`, to: all.to };
 }
 
 export function userKey(name: string): string {

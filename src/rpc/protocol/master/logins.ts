@@ -1,6 +1,7 @@
 /** The master's RPC methods for single sign-on, and the others that need no credential. */
 import { boolean, optional, struct, text, unsigned } from "../../../lib/codec/schema.ts";
 import { method } from "../../tcp/method.ts";
+import { joinCluster } from "../hosts.ts";
 import { sessionId } from "../ids.ts";
 import { nothing } from "./fields.ts";
 
@@ -42,4 +43,5 @@ export const publicApi = {
    * `SessionExpired` after `security.lapseGraceMs`, or once the user is removed.
    */
   holdSession: method("holdSession", struct({ session: sessionId, holdKey: text }), nothing),
+  joinCluster,
 };

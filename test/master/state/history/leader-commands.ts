@@ -112,6 +112,31 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     revocations: [{ id: present.one(["a", "b"]), atMs: 1, reason: "" }],
     unless: present.perhaps("a"),
   }),
+  addJoinToken: (present) => ({
+    kind: "addJoinToken",
+    token: {
+      id: present.one(["a", "b"]),
+      hash: "hash",
+      roles: ["worker"],
+      expiresAtMs: present.below(9),
+      isRevoked: false,
+    },
+    nowMs: present.below(9),
+  }),
+  revokeJoinTokens: (present) => ({ kind: "revokeJoinTokens", ids: [present.one(["a", "c"])] }),
+  addHostKeys: (present) => ({
+    kind: "addHostKeys",
+    name: present.one(["one", "two"]),
+    address: "10.0.0.1",
+    keys: [{ role: present.one(["worker", "mount"] as const), id: `key-${present.below(99)}` }],
+    joining: present.perhaps({ token: "b", provenId: present.perhaps("key-1") }),
+  }),
+  setHostRevision: (present) => ({
+    kind: "setHostRevision",
+    name: present.one(["one", "two"]),
+    revision: present.below(9),
+  }),
+  removeHost: (present) => ({ kind: "removeHost", name: present.one(["one", "two"]), atMs: 1 }),
   reseal: (present) => ({
     kind: "reseal",
     key: present.one(["user/ann", "meta/cluster"]),

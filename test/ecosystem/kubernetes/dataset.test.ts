@@ -432,6 +432,7 @@ describe("A Dataset [needs: kubernetes]", function () {
       });
     };
     const says = (pattern: RegExp) => reports(pattern, "Ready", namespace, "partner");
+    await s3.start("ROTATED_KEY");
     await s3.request("PUT", "partner-data");
     await s3.request("PUT", "partner-data/a", "shared");
     await create({ externalId: "of-another-team" });

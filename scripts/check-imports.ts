@@ -41,7 +41,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   fuse: ["lib", "security", "metrics", "diagnostics", "client", "rpc"],
   kubernetes: ["lib", "security", "metrics", "client", "rpc"],
   // Backups and stopped masters' files are the masters' own: the offline tools for them live there.
-  // `weir start` opens the root UFS to check it before any worker runs.
+  // `weir start` checks the root UFS and the format of the stored data before any server runs.
   cli: [
     "api",
     "lib",
@@ -54,6 +54,8 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
     "diagnostics/settings.ts",
     "master/backup",
     "master/fsck",
+    "master/stored-format.ts",
+    "worker/tiers/stored-format.ts",
     "raft/membership/configuration-codec.ts",
     "ufs/open.ts",
   ],

@@ -86,6 +86,7 @@ import { revocationsOf } from "./state/access/revocations.ts";
 import { serveHosts } from "./handlers/hosts.ts";
 import { serveRevocations } from "./handlers/revocations.ts";
 import { formatVersion } from "../lib/codec/format-version.ts";
+import { checkMasterFormat } from "./stored-format.ts";
 import { serveUpgrade } from "./runtime/upgrade.ts";
 import { HistoryGuard } from "./runtime/history-guard.ts";
 import { latestTermOf } from "./state/history.ts";
@@ -153,6 +154,7 @@ async function start(
   const syncs = metrics?.histogram("weir_journal_sync_duration_seconds");
   const commits = metrics?.histogram("weir_raft_commit_duration_seconds");
   const observeCall = metrics && rpcObserver(metrics);
+  await checkMasterFormat(config.master.dataDir);
   const credentials = loadCredentials(config, "master");
   credentials?.revocations.keepIn(config.master.dataDir, logger);
   const keyring = Keyring.open(config, credentials?.revocations);

@@ -35,6 +35,7 @@ import { serveControl } from "./control-server.ts";
 import { emptyFailingDisks } from "./integrity/failing-disks.ts";
 import { QueuePoller } from "./tasks/queue-poller.ts";
 import { openQueue } from "../ufs/s3/queue.ts";
+import { checkTierFormats } from "./tiers/stored-format.ts";
 import { watchFreeSpace, openTiers } from "./tiers/tiers.ts";
 import { WorkerHeartbeat } from "./heartbeat/heartbeat.ts";
 import { workerUuid } from "./identity.ts";
@@ -149,6 +150,8 @@ export async function startWorker(
   // Limit each disk and local UFS to a share of the thread pool, so that a slow one cannot block
   // I/O to the others.
   const threadsPerDevice = Math.max(3, Math.floor(threads / 4));
+  const directories = own.tiers.flatMap((tier) => tier.directories);
+  await checkTierFormats([...directories, stateDir], own.diskTimeoutMs);
   const tiers = await openTiers(own.tiers, await currentBootId(), {
     callMs: own.diskTimeoutMs,
     maxAtOnce: threadsPerDevice,

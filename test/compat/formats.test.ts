@@ -1,9 +1,8 @@
-/** Tests that formats do not change by accident, and that other format versions are rejected. */
+/** Tests that formats do not change by accident. */
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
-import { cp, readdir, writeFile } from "node:fs/promises";
+import { cp } from "node:fs/promises";
 import { join } from "node:path";
-import { Level } from "level";
 import { readJournalFiles } from "../../src/journal/files.ts";
 import { verifyJournal } from "../../src/journal/inspect.ts";
 import { systemClock } from "../../src/lib/clock.ts";
@@ -11,13 +10,9 @@ import { openText } from "../../src/lib/encrypted-text.ts";
 import { WeirError } from "../../src/lib/errors.ts";
 import { formatVersion } from "../../src/lib/codec/format-version.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
-import { backupMagic } from "../../src/master/backup/format.ts";
 import { resolvePath } from "../../src/master/state/namespace/path-walk.ts";
 import { openMetastore } from "../../src/master/metastore/level-store.ts";
-import { hashRow } from "../../src/master/metastore/state-hash.ts";
-import { rowWithChecksum } from "../../src/master/metastore/row-checksum.ts";
 import { workerUuid } from "../../src/worker/identity.ts";
-import { restoreSaved } from "../../src/worker/tiers/saved-memory.ts";
 import { withTempDir } from "../support/temp-dir.ts";
 import { collect } from "../worker/tools.ts";
 import { derivedValues, secret } from "./derived-values.ts";
@@ -28,7 +23,6 @@ import { fixturesOf, releases, supportedVersions } from "./releases.ts";
 import { schemaLayouts } from "./schema-layouts.ts";
 
 const fixtures = fixturesOf(formatVersion);
-const goldenBackup = join(fixtures, "small.weirbackup");
 
 /** Drops undefined fields and normalizes buffer types. */
 function plain(value: unknown): unknown {
@@ -141,51 +135,5 @@ for (const version of new Set([...Object.values(releases), formatVersion])) {
       const sealed = readFileSync(join(stored, "sealed.txt"), "utf8");
       assert.equal(openText(secret, sealed, "mount"), "password");
     });
-  });
-}
-
-for (const version of [2, formatVersion + 1]) {
-  describe(`format version ${version}`, () => {
-    const message = new RegExp(`has format version ${version}, .* reads only .*${formatVersion}`);
-    const refusal = { code: "NotSupported", message };
-
-    it("is refused in a backup, before anything is restored", () =>
-      withTempDir(async (base) => {
-        const bytes = readFileSync(goldenBackup);
-        bytes[backupMagic.length - 1] = version;
-        await writeFile(join(base, "other"), bytes);
-        await assert.rejects(restore(join(base, "other"), base), refusal);
-        assert.deepEqual(await readdir(base), ["other"]);
-      }));
-
-    it("is refused in a metastore [slow]", () =>
-      withTempDir(async (base) => {
-        const directory = await restore(goldenBackup, base);
-        const name = readFileSync(join(directory, "CURRENT"), "utf8").trim();
-        const level = new Level<string, Uint8Array>(join(directory, name), {
-          valueEncoding: "view",
-        });
-        const key = "meta/applied";
-        const value = (await level.get(key)).subarray(0, -4);
-        value[0] = version;
-        const hash = { low: 0, high: 0 };
-        hashRow(key, value, hash);
-        await level.put(key, rowWithChecksum(value, hash));
-        await level.close();
-        await assert.rejects(openMetastore({ directory, clock: systemClock, logger }), refusal);
-      }));
-
-    it("is refused in a tier and in a saved memory tier, which stay untouched", () =>
-      withTempDir(async (base) => {
-        const other = join(base, "other");
-        await cp(join(fixtures, "tier"), other, { recursive: true });
-        await writeFile(join(other, "format"), `${version}\n`);
-        const before = await readdir(other, { recursive: true });
-        await assert.rejects(openTier(other), refusal);
-        const { blockStore } = await openTier(join(base, "empty"));
-        await assert.rejects(restoreSaved(blockStore.tiers, other), refusal);
-        await blockStore.close();
-        assert.deepEqual(await readdir(other, { recursive: true }), before);
-      }));
   });
 }

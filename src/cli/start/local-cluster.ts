@@ -45,7 +45,13 @@ import {
 } from "./ports.ts";
 import { requireFuse, requireRoot, requireSpace } from "./preflight.ts";
 import { assembleMasters, mastersWithData, requireMasterData } from "./restored.ts";
-import { changeTiers, recordStop, requireCompatible, savedConfig } from "./saved-state.ts";
+import {
+  changeTiers,
+  recordStop,
+  requireCompatible,
+  requireReadable,
+  savedConfig,
+} from "./saved-state.ts";
 import { readSettings, withSecurity } from "./settings.ts";
 import { type ShutdownOptions, type ShutdownReport, stopDataPath } from "./shutdown.ts";
 import { StopChannel } from "./stop-channel.ts";
@@ -120,6 +126,7 @@ export class LocalCluster {
    */
   static async start(options: LocalClusterOptions, signal: AbortSignal): Promise<LocalCluster> {
     const layout = layoutOf(options.home, options);
+    if (!layout.ephemeral) await requireReadable(layout);
     makePrivateDirectory(dirname(layout.run));
     mkdirSync(layout.run, { recursive: true });
     const lock = takeLock(layout.lock);

@@ -3,9 +3,12 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync
 import { hostname } from "node:os";
 import { dirname, join } from "node:path";
 import type { Config } from "../../lib/config/config.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { stateDirOf } from "../../lib/config/worker-state-dir.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
+import { checkMasterFormat } from "../../master/stored-format.ts";
+import { checkTierFormats } from "../../worker/tiers/stored-format.ts";
+import { safeList } from "./leftovers.ts";
 import { localConfig, workerDataDir, workerNames, workerTiers } from "./local-config.ts";
 import { removeTree } from "./remove-tree.ts";
 import type { ShutdownReport } from "./shutdown.ts";
@@ -24,6 +27,27 @@ export function savedConfig(layout: Layout): Config | undefined {
     `Cannot use "${layout.state}": it was created as "${dirname(certsDir)}", and its metadata ` +
       "refers to files there. Move it back, or delete it with: weir destroy",
   );
+}
+
+/**
+ * Checks the format of the masters' and workers' data without changing anything. The servers check
+ * their own too, but by then the start has replaced the configuration and the record of the last stop.
+ * @throws WeirError `NotSupported` if this build cannot read it
+ */
+export async function requireReadable(layout: Layout): Promise<void> {
+  const masters = safeList(layout.state).filter((name) => /^master-\d+$/.test(name));
+  try {
+    for (const name of masters) await checkMasterFormat(join(layout.state, name));
+    const saved = savedConfig(layout);
+    if (saved === undefined) return;
+    const storage = workerNames.map((name) => storageOf(layout, saved, name));
+    const paths = storage.flatMap(({ memory, disk }) => [...memory, ...disk]);
+    await checkTierFormats(paths, saved.worker.diskTimeoutMs);
+  } catch (cause) {
+    if (!hasCode(cause, "NotSupported")) throw cause;
+    const message = `${cause.message}. Nothing in "${layout.state}" was changed; for a new cluster, start in another directory`;
+    throw new WeirError("NotSupported", message, { cause });
+  }
 }
 
 /** @throws WeirError `ConfigInvalid` if `next` changes the block size or the root UFS */

@@ -39,6 +39,7 @@ import { sessionsPage } from "../reads/listings.ts";
 import { clockOf, mountsOf } from "../state/core/queries.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import type { Metastore } from "../metastore/types.ts";
+import { checkMetastoreFormat } from "../stored-format.ts";
 import { restoringName } from "./format.ts";
 import {
   type OnRead,
@@ -191,6 +192,7 @@ async function isUninitialized(dataDir: string, logger: Logger): Promise<boolean
     const message = `Cannot restore into "${dataDir}": stop its master (process ${pid}) first`;
     throw new WeirError("Busy", message);
   }
+  await checkMetastoreFormat(dataDir);
   const directory = join(dataDir, "state");
   const metastore = await openMetastore({ directory, clock: systemClock, logger });
   const { appliedIndex } = metastore;

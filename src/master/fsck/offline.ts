@@ -8,6 +8,7 @@ import type { FsckEnd, FsckProgress } from "../../rpc/protocol/fsck-items.ts";
 import { indexBackup } from "../backup/indexed.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import { type RowSource, runCheck } from "./run-check.ts";
+import { checkMetastoreFormat } from "../stored-format.ts";
 import { requireSupportedState } from "../runtime/machine-host.ts";
 
 /**
@@ -34,6 +35,7 @@ export async function checkOffline(
       `Cannot check "${path}": it has no "state" directory, ${expected}`,
     );
   }
+  await checkMetastoreFormat(path);
   const metastore = await openMetastore({ directory, clock: systemClock, logger: silentLogger });
   try {
     requireSupportedState(metastore);

@@ -23,7 +23,7 @@ import {
 } from "node:fs/promises";
 import { createServer, type Server } from "node:net";
 import { dirname, join } from "node:path";
-import { fileFormatVersion, requireFormatVersion } from "../../lib/codec/format-version.ts";
+import { fileFormatVersion } from "../../lib/codec/format-version.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { Medium } from "../../rpc/protocol/namespace.ts";
 import { DiskCalls, type DiskLimits, defaultDiskLimits } from "../../lib/os/disk-calls.ts";
@@ -33,6 +33,7 @@ import { countWrites, openGuarded, type TierFile } from "../../lib/os/guarded-fi
 import { MemoryFile } from "../../lib/os/memory-file.ts";
 import { syncPath, ignoring } from "../../lib/os/file-io.ts";
 import { once } from "node:events";
+import { checkFormatOf } from "./stored-format.ts";
 
 /** Read errors after which the directory is taken out of service. */
 const maxReadErrors = 5;
@@ -336,8 +337,8 @@ async function makeOwnDirectory(path: string): Promise<void> {
 }
 
 async function prepare(path: string, nonce: string): Promise<void> {
-  await chmod(path, 0o700);
   const hasVersion = await checkFormatOf(path);
+  await chmod(path, 0o700);
   for (const below of ["block-files", "quarantine"]) {
     await makeOwnDirectory(join(path, below));
   }
@@ -345,20 +346,6 @@ async function prepare(path: string, nonce: string): Promise<void> {
   // On a full disk, the new nonce needs the inode and the space of the old one.
   await rm(join(path, "nonce"), { force: true });
   await writePrivate(join(path, "nonce"), nonce);
-}
-
-/**
- * Checks the format version of a directory of block files. Returns false if none is recorded.
- * Without this check, the startup scan would mistake another version's dirty data for corrupt
- * files.
- * @throws WeirError `NotSupported` for another format version
- */
-export async function checkFormatOf(path: string): Promise<boolean> {
-  const text = await ignoring(readFile(join(path, "format"), "utf8"), "ENOENT");
-  // A power failure soon after the first start can leave the file empty.
-  if (!/^\d+\n$/.test(text ?? "")) return false;
-  requireFormatVersion(Number(text), `the block files in "${path}"`);
-  return true;
 }
 
 async function writePrivate(file: string, text: string): Promise<void> {

@@ -9,7 +9,8 @@ import { WeirError } from "../../lib/errors.ts";
 import type { BlockFile, Tier } from "../storage/block-file.ts";
 import { isPackName } from "../packs/pack.ts";
 import { sidecarsOf } from "../storage/sidecar-files.ts";
-import { checkFormatOf, type TierDirectory } from "./directory.ts";
+import type { TierDirectory } from "./directory.ts";
+import { checkFormatOf } from "./stored-format.ts";
 import { syncPath } from "../../lib/os/file-io.ts";
 
 /**

@@ -113,6 +113,7 @@ for (const version of [16, formatVersion + 1]) {
         await writeFile(backup, bytes);
         const commands = [`backup verify ${backup}`, `fsck ${backup}`];
         await assertRefused(base, restore(backup, join(base, "data")), ...commands);
+        assert.match((await weirIn({}, ["backup", "ls", base])).stdout, / other format\n/);
       }));
 
     it("is refused in a journal, and in a metastore with or without one", () =>

@@ -41,7 +41,10 @@ export interface ListedBackup {
   readonly bytes: number;
   readonly header: BackupHeader | undefined;
   readonly end: BackupEnd | undefined;
+  /** Why the backup cannot be read. */
   readonly damage: string | undefined;
+  /** Set if the reason is its format. The build that wrote it can still read it. */
+  readonly isOtherFormat?: boolean;
 }
 
 /**
@@ -115,8 +118,8 @@ async function inspect(path: string): Promise<ListedBackup> {
     });
     return { path, bytes, header, end, damage: undefined };
   } catch (thrown) {
-    const { message } = toWeirError(thrown, "Cannot read the backup");
-    return { path, bytes, header, end, damage: message };
+    const { code, message } = toWeirError(thrown, "Cannot read the backup");
+    return { path, bytes, header, end, damage: message, isOtherFormat: code === "NotSupported" };
   }
 }
 

@@ -17,6 +17,7 @@ import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import type { Method } from "../tcp/method.ts";
 import type { Actor, Caller } from "../protocol/namespace.ts";
+import { askMaster } from "./ask-master.ts";
 import { otherLeader } from "./leader-probe.ts";
 import { isRemote, leaderAddressOf } from "../tcp/wire.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
@@ -361,6 +362,7 @@ export class MasterConnection {
     wait: OutageWait,
   ): Promise<boolean> {
     const { code } = failure;
+    if (code === "NotLeader" && (await this.#hasNoCluster(tried))) return false;
     const isUnanswered =
       code === "Unavailable" || (code === "DeadlineExceeded" && this.#known[tried]!.isSilent);
     const isLeaderless =
@@ -380,6 +382,13 @@ export class MasterConnection {
     // gives up only if no other responds; any other `Unavailable` comes from the UFS itself.
     if (code === "DeadlineExceeded") return wait.extendIfSilent("any");
     return code === "Unavailable" && wait.extendIfSilent("all");
+  }
+
+  /** Returns whether a master is empty, and this client has never seen a cluster that could return. */
+  async #hasNoCluster(master: number): Promise<boolean> {
+    if (this.pin.bookmark !== undefined) return false;
+    const status = await askMaster(this.#known[master]!, masterApi.status, { exact: false }, 1000);
+    return !(status instanceof Error) && status.nodeId === "";
   }
 
   /** A master that has lost its quorum still answers pings, and holds the calls that it has logged. */

@@ -7,7 +7,8 @@
  * 1. Only evidence of an outage extends a wait, each time by one operation timeout. Other failures,
  *    such as a full tier or an unreachable UFS, keep their ordinary timeout.
  * 2. No wait is extended past `limitMs` from its start, or from the end of a token's lapse.
- * 3. Masters that have never responded are no evidence: the address may be wrong.
+ * 3. Masters that have never responded are no evidence: the address may be wrong. Nor are
+ *    uninitialized ones, unless the client has seen their cluster.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";

@@ -4,6 +4,9 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Initialized } from "../../../src/client/admin/initialize.ts";
+import { systemClock } from "../../../src/lib/clock.ts";
+import { silentLogger } from "../../../src/lib/logger.ts";
+import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import { eventually } from "../../support/eventually.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
@@ -31,9 +34,18 @@ describe("empty masters", function () {
     assert.equal(status, 1);
     assert.match(stdout, advice);
     assert.match(stdout, /master-2 +\S+ +uninitialized/);
-    const connection = cluster.connect();
-    const options = { deadlineMs: 10_000 };
-    const call = connection.each[place]!.call(masterApi.openSession, { clientName: "x" }, options);
+    const clock = systemClock;
+    const limits = { operationTimeoutMs: 2000, limitMs: Infinity, leaderlessAtMs: -Infinity };
+    const connection = new MasterConnection({
+      masters: cluster.addresses,
+      credentials: cluster.credentials(),
+      outages: { ...limits, clock, workers: async () => [] },
+      clock,
+      logger: silentLogger,
+    });
+    // The call does not wait for an outage to end, because there never was a cluster.
+    const options = { deadlineMs: 2000, idempotent: true };
+    const call = connection.call(masterApi.openSession, { clientName: "x" }, options);
     await assert.rejects(call, { message: advice }).finally(() => connection.close());
   }
 

@@ -98,7 +98,7 @@ export function registerBackup(program: Command, context: CliContext): void {
     printResult(outputOf(context, options), found, () =>
       table(
         ["BACKUP", "TAKEN", "FROM", "VERSION", "INDEX", "INODES", "SIZE", "STATE"],
-        found.map(({ path, header, end, bytes, damage }) => [
+        found.map(({ path, header, end, bytes, damage, isOtherFormat }) => [
           path,
           header === undefined ? "-" : new Date(header.takenMs).toISOString(),
           header === undefined ? "-" : `${header.clusterName} ${header.master}`,
@@ -106,7 +106,7 @@ export function registerBackup(program: Command, context: CliContext): void {
           header?.index ?? "-",
           end === undefined ? "-" : countText(end.inodes),
           bytesText(bytes),
-          damage === undefined ? "complete" : "DAMAGED",
+          damage === undefined ? "complete" : isOtherFormat ? "other format" : "DAMAGED",
         ]),
       ),
     );

@@ -207,6 +207,15 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     listener,
     clock,
     logger,
+    onUser: (user, index) => {
+      if (credentials?.updateUser(user) !== true) return;
+      // Checking the new groups locally is not enough. A cached file may be below a directory that
+      // the user can no longer search, and only the masters check all ancestors.
+      logger.info({ user }, "the user's identity has changed; dropping all caches");
+      leaseHolder?.onUserChanged(index);
+      inodes.layouts.clear();
+      listener.onGap(index);
+    },
   });
   const traffic = TrafficReporter.to(masters, [inodes.byMount], () => {
     const { local, remote } = inodes.readBytes;

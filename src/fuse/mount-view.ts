@@ -30,7 +30,7 @@ import {
   squashedStatus,
 } from "./squash.ts";
 import { fromText } from "../client/path-names.ts";
-import { loadCredentials, tokenFileOf } from "../security/tls/credentials.ts";
+import { type Credentials, loadCredentials, tokenFileOf } from "../security/tls/credentials.ts";
 
 export interface View {
   /** The namespace inode that serves as the mount's root. */
@@ -51,6 +51,7 @@ export interface View {
 
 /**
  * Wraps `files` according to the mount options, if any apply. `self` is the mounting user.
+ * `credentials` are those of the client below `files`, which follow changes of the token's user.
  * @throws WeirError `NotFound` or `NotDirectory` for a bad subdirectory, `NotPermitted` if a
  *   non-root user specifies a foreign uid or gid, `InvalidArgument` for `allowOther` with a token
  */
@@ -59,6 +60,7 @@ export async function viewOf(
   config: Pick<Config, "clusterName" | "fuse" | "security">,
   self: Caller = processCaller(),
   state = new SavedState(),
+  credentials?: Pick<Credentials, "user">,
 ): Promise<FileSystem> {
   const { fuse, security } = config;
   const { uid, gid, subdirectory, rootSquash, allSquash } = fuse;
@@ -88,7 +90,16 @@ export async function viewOf(
     // files. The kernel checks permissions against the displayed owner and would otherwise deny
     // access.
     const shownUid = uid ?? (self.uid === 0 || self.uid === user.uid ? undefined : self.uid);
-    const view = { root, uid: shownUid, gid, rootAs: undefined, user, allSquash };
+    const view = {
+      root,
+      uid: shownUid,
+      gid,
+      rootAs: undefined,
+      allSquash,
+      get user() {
+        return credentials?.user ?? user;
+      },
+    };
     return new MountView(files, view).as(user);
   }
   const { anonymousUid, anonymousGid } = security;
@@ -129,7 +140,7 @@ async function rootOf(files: FileSystem, path: string): Promise<InodeId> {
 
 export class MountView extends DerivedFiles {
   readonly #view: View;
-  /** If set, overrides the owner of new inodes. */
+  /** The owner of new inodes, if the caller is remapped. */
   readonly #owner: Owner | undefined;
   /** With `all_squash`, the local user who makes the calls. */
   readonly #local: Owner | undefined;
@@ -161,8 +172,9 @@ export class MountView extends DerivedFiles {
     const { user, allSquash } = this.#view;
     if (user !== undefined) {
       const local = allSquash === true && caller !== "superuser" ? caller : undefined;
-      const below = this.below.as(local === undefined ? user : squashedCaller(user, local));
-      return new MountView(below, this.#view, { owner: user, local });
+      const ids = callerOfUser(user);
+      const below = this.below.as(local === undefined ? ids : squashedCaller(ids, local));
+      return new MountView(below, this.#view, { local });
     }
     if (caller === "superuser") return new MountView(this.below.as(caller), this.#view);
     const mapped = this.#mapCaller(caller);
@@ -258,9 +270,8 @@ export class MountView extends DerivedFiles {
   protected override owned<T extends { readonly uid: number; readonly gid: number }>(
     options: T,
   ): T {
-    return this.#owner === undefined
-      ? options
-      : { ...options, uid: this.#owner.uid, gid: this.#owner.gid };
+    const owner = this.#view.user ?? this.#owner;
+    return owner === undefined ? options : { ...options, uid: owner.uid, gid: owner.gid };
   }
 
   protected override opened(handle: FileHandle): FileHandle {

@@ -134,6 +134,7 @@ async function main(): Promise<void> {
   const mounted = await startFuse(config, files, logger, {
     state,
     backlog,
+    credentials: client.masters.credentials,
     keepsDeadMount: values["keep-dead-mount"],
     metrics: monitor.metrics,
     pathOf: async (inode) => {

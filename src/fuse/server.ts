@@ -29,6 +29,7 @@ import {
   removeDeadMounts,
 } from "./mount-point.ts";
 import { unmount } from "../lib/os/unmount.ts";
+import type { Credentials } from "../security/tls/credentials.ts";
 import { MountView, viewOf } from "./mount-view.ts";
 import { descriptorsOfDevice } from "../lib/os/mount-tool.ts";
 import { mountNative } from "./libfuse/native.ts";
@@ -51,6 +52,8 @@ const readAheadKiB = { kernel: 2048, native: 1024 } as const;
 type Transport = "kernel" | "native";
 
 export interface StartOptions extends Supervision {
+  /** The credentials of the client that the mount uses. */
+  readonly credentials?: Pick<Credentials, "user"> | undefined;
   /**
    * libfuse cannot mount over a mount left by a killed process. If this is set, fail in that case
    * instead of unmounting the old mount.
@@ -96,7 +99,7 @@ export async function startFuse(
   const config = { ...configured, fuse: { ...configured.fuse, ...options.inherited } };
   const { mountPoint, readOnly } = config.fuse;
   await checkMachine();
-  const shown = await viewOf(fileSystem, config, processCaller(), start.state);
+  const shown = await viewOf(fileSystem, config, processCaller(), start.state, start.credentials);
   if (options.inherited === undefined) await prepareMountPoint(mountPoint, logger, "cover");
   const root = shown instanceof MountView ? shown.root : rootInodeId;
   const { metrics, pathOf } = start;

@@ -34,8 +34,11 @@ export class TokenVerifier {
   readonly #lapsed = new LRUCache<string, WeirError>({ max: maxRemembered });
   /** For each token, the running revocation check and the one that is waiting for it. */
   readonly #checks = new Map<string, { readonly running: Promise<void>; next?: Promise<void> }>();
-  /** Tokens that the masters have accepted at least once, and that are therefore not forged. */
-  readonly #confirmed = new LRUCache<string, true>({ max: maxRemembered });
+  /**
+   * Tokens that the masters have accepted at least once, and that are therefore not forged. Each has
+   * its user's latest groups, which single sign-on changes without a new token.
+   */
+  readonly #confirmed = new LRUCache<string, readonly number[]>({ max: maxRemembered });
   #keys: PublicTokenKeys | undefined;
   /** The masters that have sent their keys since these last changed. */
   #asked = new WeakSet<RpcClient>();
@@ -101,7 +104,7 @@ export class TokenVerifier {
     }
     const refusal = this.#refusalOf(token);
     if (refusal !== undefined) throw refusal;
-    return user;
+    return { ...user, groups: this.#confirmed.get(token) ?? user.groups };
   }
 
   #refusalOf(token: string): WeirError | undefined {
@@ -149,8 +152,8 @@ export class TokenVerifier {
     const options = { deadlineMs: this.#quorum.maxWaitMs, idempotent: true };
     const answer = this.#masters.call(masterApi.verifyToken, { token }, options);
     await this.#quorum.unlessLost(answer).then(
-      () => {
-        this.#confirmed.set(token, true);
+      ({ groups }) => {
+        this.#confirmed.set(token, groups);
         this.#lapsed.delete(token);
       },
       (error: unknown) => {

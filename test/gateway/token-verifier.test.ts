@@ -16,7 +16,8 @@ async function duringFirstCheck({ isRetired = false } = {}) {
   const user = { name: "ann", role: "user", uid: 1, gid: 1, groups: [] } as const;
   const { token } = await keys.sign(user, Date.now() + 3_600_000);
   const answers: ((outcome?: Promise<void>) => void)[] = [];
-  const masters = { call: () => new Promise<void>((resolve) => answers.push(resolve)) };
+  const answer = () => new Promise<void>((resolve) => answers.push(resolve));
+  const masters = { call: () => answer().then(() => user) };
   const quorum = Object.assign(new EventEmitter(), {
     state: "present",
     require: setImmediate,

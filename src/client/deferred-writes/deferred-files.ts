@@ -37,15 +37,7 @@ import type { NewAttributes } from "./predictions.ts";
 const maxBufferingFiles = 128;
 
 export class DeferredFiles extends OverlaidFiles {
-  /** Undefined if nothing can be deferred for this caller. */
-  readonly #planner: Planner | undefined;
-  /**
-   * Equal to `#planner` if `fuse.deferCommits` is on, and undefined otherwise. Used for the
-   * operations that are deferred only in that mode.
-   */
-  readonly #queuePlanner: Planner | undefined;
-  /** Set together with `#planner`. */
-  readonly #caller: Actor | undefined;
+  #lastPlanner: Planner | undefined;
 
   /** Wraps `client`. From then on, all changes must go through the returned wrapper. */
   static over(client: InodeClient, options: DeferralOptions): DeferredFiles {
@@ -57,13 +49,18 @@ export class DeferredFiles extends OverlaidFiles {
     return new DeferredFiles(client, pending);
   }
 
-  private constructor(client: InodeClient, pending: PendingChanges) {
-    super(client, pending);
-    const { identity, leases, isWriteThrough } = client;
-    if (identity === "unknown" || leases === undefined || isWriteThrough) return;
-    this.#caller = identity;
-    this.#planner = new Planner(client, pending, identity);
-    if (pending.queue.isOrdered) this.#queuePlanner = this.#planner;
+  /** The planner for the caller's current identity, or undefined if nothing can be deferred. */
+  get #planner(): Planner | undefined {
+    const { identity, leases, isWriteThrough } = this.client;
+    if (identity === "unknown" || leases === undefined || isWriteThrough) return undefined;
+    if (this.#lastPlanner?.caller !== identity)
+      this.#lastPlanner = new Planner(this.client, this.pending, identity);
+    return this.#lastPlanner;
+  }
+
+  /** Like `#planner`, for the operations that are deferred only with `fuse.deferCommits`. */
+  get #queuePlanner(): Planner | undefined {
+    return this.pending.queue.isOrdered ? this.#planner : undefined;
   }
 
   as(caller: Actor): DeferredFiles {
@@ -110,7 +107,13 @@ export class DeferredFiles extends OverlaidFiles {
         { parent, name },
         { kind: "file", ...options },
         (reserved, effects) =>
-          new BufferedFile(pending, { client, caller: this.#caller!, reserved, options, effects }),
+          new BufferedFile(pending, {
+            client,
+            caller: this.#planner!.caller,
+            reserved,
+            options,
+            effects,
+          }),
       );
       if (file !== undefined) return new DeferredHandle(pending, file.status.inode, file);
     }
@@ -265,7 +268,7 @@ export class DeferredFiles extends OverlaidFiles {
       return undefined;
     const reserved = await commits.reserve().catch(undefinedOn("QuotaExceeded", "SessionExpired"));
     if (reserved === undefined) return undefined;
-    const effects = this.#planner.create(place, reserved.inode, attributes);
+    const effects = this.#planner?.create(place, reserved.inode, attributes);
     if (effects !== undefined) return accept(reserved, effects);
     commits.discard(reserved);
     return undefined;

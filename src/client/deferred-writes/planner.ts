@@ -41,17 +41,17 @@ export interface Plan extends Effects {
 }
 
 export class Planner {
+  readonly caller: Actor;
   readonly #client: InodeClient;
   readonly #leases: DirectoryLeases;
   readonly #pending: PendingChanges;
-  readonly #caller: Actor;
 
   /** `client` must have directory leases enabled. `caller` is the user whose permissions apply. */
   constructor(client: InodeClient, pending: PendingChanges, caller: Actor) {
     this.#client = client;
     this.#leases = client.leases!;
     this.#pending = pending;
-    this.#caller = caller;
+    this.caller = caller;
   }
 
   /** Leases a directory that is about to change, if that is likely to pay off. */
@@ -69,7 +69,7 @@ export class Planner {
       const status = await this.#client.getStatus(directory);
       const isListed = this.#leases.holds(directory, "shared");
       if (!status.loaded || (!isListed && status.size > changes * pageSize)) return;
-      if (!may(this.#caller, status, permission.read | permission.write)) return;
+      if (!may(this.caller, status, permission.read | permission.write)) return;
       demand.delete(directory);
       if (!(await this.#leases.acquire(directory, "exclusive"))) return;
     }
@@ -111,7 +111,7 @@ export class Planner {
   create(place: PathPlace, inode: InodeId, attributes: NewAttributes): Effects | undefined {
     const parent = this.#directory(place.parent);
     if (parent === undefined || !this.#mayName(place)) return undefined;
-    if (this.child(place) !== "absent" || !mayCreate(this.#caller, attributes)) return undefined;
+    if (this.child(place) !== "absent" || !mayCreate(this.caller, attributes)) return undefined;
     const now = this.#pending.now(parent);
     const status = statusOfNew(parent, inode, attributes, now);
     return {
@@ -128,7 +128,7 @@ export class Planner {
     if (origin === undefined || !this.#shareDisk(origin.parent, place.parent)) return undefined;
     if (file === undefined || parent?.mountId !== file.mountId || this.#isInUse(inode))
       return undefined;
-    if (!isSingleFile(file) || !isOwner(this.#caller, file)) return undefined;
+    if (!isSingleFile(file) || !isOwner(this.caller, file)) return undefined;
     if (this.child(place) !== "absent" || !this.#mayName(place)) return undefined;
     const now = this.#pending.now(parent, file);
     return {
@@ -200,7 +200,7 @@ export class Planner {
     const directory = before.kind === "directory" ? inode : this.#parentOfUnpersisted(before);
     if (directory === undefined || this.#terms(directory) === undefined) return undefined;
     const seenAt = this.#pending.now(before);
-    const status = withAttributes(this.#caller, before, changes, seenAt);
+    const status = withAttributes(this.caller, before, changes, seenAt);
     if (status === undefined) return undefined;
     const { mode, uid, gid } = changes;
     const { atime, mtime } = changes.touch === true ? status : changes;
@@ -230,9 +230,7 @@ export class Planner {
   unchangedBy(inode: InodeId, change: InodeUpdate): FileStatus | undefined {
     if (change.kind !== "removeXattr" || namespaceOf(change.name) !== "acl") return undefined;
     const status = this.#directory(inode);
-    return status && status.hasXattrs !== true && isOwner(this.#caller, status)
-      ? status
-      : undefined;
+    return status && status.hasXattrs !== true && isOwner(this.caller, status) ? status : undefined;
   }
 
   /**
@@ -243,7 +241,7 @@ export class Planner {
     const status = this.#directory(inode);
     if (status === undefined || this.#leases.table.needsUfsCheck(inode)) return undefined;
     const isSame =
-      isOwner(this.#caller, status) && restatesOwner(status, changes, this.#pending.now());
+      isOwner(this.caller, status) && restatesOwner(status, changes, this.#pending.now());
     return isSame ? status : undefined;
   }
 
@@ -273,7 +271,7 @@ export class Planner {
   #directory(inode: InodeId): FileStatus | undefined {
     const status = this.#terms(inode) && this.#status(inode);
     if (status?.kind !== "directory" || status.nlink === 0) return undefined;
-    return may(this.#caller, status, permission.write | permission.execute) ? status : undefined;
+    return may(this.caller, status, permission.write | permission.execute) ? status : undefined;
   }
 
   /** Asks both leases, because the older one may date from before the masters found a disk. */
@@ -293,10 +291,10 @@ export class Planner {
     const child = this.#status(inode);
     if (child === undefined || this.#isInUse(inode)) return undefined;
     if ((child.lineageId ?? child.draft) !== undefined) return undefined;
-    if (child.attributesPending === true && this.#caller !== "superuser") return undefined;
+    if (child.attributesPending === true && this.caller !== "superuser") return undefined;
     // No lease covers a file with several names, but no other client knows a new one.
     if (child.kind !== "directory" && child.nlink !== 1 && !isNew) return undefined;
-    return isDeniedBySticky(this.#caller, parent, child) ? undefined : child;
+    return isDeniedBySticky(this.caller, parent, child) ? undefined : child;
   }
 
   /**

@@ -39,6 +39,11 @@ const cheapPageSize = 32;
 /** Each lookup of a large file pays for the attributes of this many of its siblings. */
 const siblingsPerLargeFile = 16;
 
+interface User {
+  /** See `InodeMetadata.identity`. */
+  readonly identity: Actor | "unknown";
+}
+
 export class DirectoryLeases {
   readonly table: LeaseTable;
   readonly paths: PathLeases;
@@ -46,20 +51,20 @@ export class DirectoryLeases {
   readonly #options: InodeClientOptions;
   readonly #holder: LeaseHolder;
   readonly #loader: PageLoader;
-  readonly #caller: Actor | "unknown";
+  readonly #user: User;
 
-  /**
-   * `caller` is the user as the masters would see it, or "unknown" if
-   * the client cannot tell (see `callerToMasters`).
-   */
-  constructor(options: InodeClientOptions, holder: LeaseHolder, caller: Actor | "unknown") {
+  constructor(options: InodeClientOptions, holder: LeaseHolder, user: User) {
     this.table = holder.table;
     this.paths = new PathLeases(options, holder);
     this.trees = new TreeLeases(options, holder);
     this.#options = options;
     this.#holder = holder;
     this.#loader = new PageLoader(options, holder);
-    this.#caller = caller;
+    this.#user = user;
+  }
+
+  get #caller(): Actor | "unknown" {
+    return this.#user.identity;
   }
 
   /** Whether mkdir should also request a lease on the new directory. */

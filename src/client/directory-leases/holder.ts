@@ -257,6 +257,13 @@ export class LeaseHolder implements ChangeListener, SessionObserver, Leases {
     this.ownChanges.discardAll();
   }
 
+  /** Gives up the leases that were granted to the former identity, and all that they cover. */
+  onUserChanged(index: number): void {
+    this.table.releaseUpTo(positionOfRead(index));
+    // A lookup in flight may name one of those leases.
+    this.ownChanges.discardAll();
+  }
+
   /** Copies committed atime updates into the cache, so that later reads do not send them again. */
   #touch({ reads }: CommandOf<"touchAtimes">, position: number, isExact: boolean): void {
     for (const { inode, at: atime, previous } of reads) {

@@ -109,7 +109,7 @@ export class LeaseTable {
   readonly #hooks: ((directory: InodeId) => Promise<void>)[] = [];
   readonly #unsent: LeaseRelease[] = [];
   readonly #stop = new AbortController();
-  /** The id of the latest user recall, which covers late grants of any directory. */
+  /** The position of the latest `releaseUpTo`, which covers late grants of any directory. */
   #userRecallId = 0;
   #isSending = false;
   #isFetching = false;
@@ -304,12 +304,7 @@ export class LeaseTable {
 
   /** Stops using a lease at once, and releases it as soon as that is safe. */
   onRecall({ directory, id, keepsShared, user }: Recall): void {
-    if (user !== undefined) {
-      this.#userRecallId = Math.max(this.#userRecallId, id);
-      for (const [each, lease] of this.#leases)
-        if (lease.id <= id) this.onRecall({ directory: each, id: lease.id, keepsShared: false });
-      return;
-    }
+    if (user !== undefined) return this.releaseUpTo(id);
     const release = { directory, id, keepsShared };
     (keepsShared ? this.#downgraded : this.#released).add(release);
     const lease = this.#leases.get(directory);
@@ -318,6 +313,13 @@ export class LeaseTable {
       else this.#drop(directory);
     }
     void this.#releaseWhenSafe(release);
+  }
+
+  /** Gives up all leases that were granted up to a log position, even if their grants arrive later. */
+  releaseUpTo(position: number): void {
+    this.#userRecallId = Math.max(this.#userRecallId, position);
+    for (const [directory, { id }] of this.#leases)
+      if (id <= position) this.onRecall({ directory, id, keepsShared: false });
   }
 
   /** Records that change notifications up to log index `index` may have been missed. */

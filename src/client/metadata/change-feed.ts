@@ -9,6 +9,7 @@
  * 2. The confirmation also waits until the feed has delivered all changes that the read reflects,
  *    because the read's response can overtake queued changes.
  * 3. A feed whose confirmation takes `feedSilenceMs` counts as lost, even if it is still connected.
+ * 4. A confirmation reports the token's current user before it lets any cache be trusted for longer.
  */
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
@@ -19,6 +20,7 @@ import { Retry } from "../../lib/retry/retry.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { idOfTopic, kindOfTopic, type Topic } from "../../rpc/protocol/master/feed.ts";
+import type { User } from "../../rpc/protocol/users.ts";
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import type { Watches } from "./watches.ts";
 
@@ -70,6 +72,8 @@ interface FeedOptions {
   readonly masters: readonly Master[];
   readonly watches: Watches;
   readonly listener: ChangeListener;
+  /** Called with the token's user, as of log index `index`, before each confirmation takes effect. */
+  readonly onUser?: (user: User, index: number) => void;
   readonly clock: Clock;
   readonly logger: Logger;
 }
@@ -230,7 +234,8 @@ class Subscription {
         if (this.confirmedIndex === undefined) throw error;
       });
     if (response === undefined) return false;
-    const { appliedIndex: index, feedIndex, missed, refused } = response;
+    const { appliedIndex: index, feedIndex, missed, refused, user } = response;
+    if (user !== undefined) this.#options.onUser?.(user, index);
     while (this.#streamIndex < feedIndex && !signal.aborted) {
       await new Promise<void>((resolve) => {
         this.#onItem = resolve;

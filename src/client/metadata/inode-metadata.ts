@@ -13,6 +13,7 @@ import { mayAccess, permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Method } from "../../rpc/tcp/method.ts";
 import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
+import type { TokenUser } from "../../security/tls/credentials.ts";
 import { callerToMasters, hasChangingGroups } from "../caller.ts";
 import type { Capacity, DirectoryEntry, KeptListing, LookupOptions } from "../file-system.ts";
 import { DirectoryLeases } from "../directory-leases/directory-leases.ts";
@@ -29,11 +30,6 @@ import { directoryPages } from "./directory-pages.ts";
 const listPageSize = 500;
 
 export abstract class InodeMetadata {
-  /**
-   * The user whose permissions the masters will check, or "unknown" if
-   * the client cannot tell. See `callerToMasters`.
-   */
-  readonly identity: Actor | "unknown";
   /** This client's directory leases, or undefined if it does not use them. */
   readonly leases: DirectoryLeases | undefined;
   readonly layouts: Layouts;
@@ -42,19 +38,34 @@ export abstract class InodeMetadata {
   protected readonly cache: MetadataCache;
   /** The requests in flight for statuses that were missing from the cache. */
   readonly #fetching = new Map<InodeId, Promise<FileStatus>>();
+  #identity:
+    | { readonly user: TokenUser | undefined; readonly actor: Actor | "unknown" }
+    | undefined;
 
   constructor(options: InodeClientOptions, shared: SharedParts) {
-    const { masters, cache, config, caller, leaseHolder } = options;
-    const user = masters.credentials?.user;
-    // A gateway must not answer from former groups. A user's own mount needs an identity to use its
-    // leases, and reveals only what that user has already fetched.
-    const asksMasters = leaseHolder === undefined && hasChangingGroups(user);
-    this.identity = asksMasters ? "unknown" : callerToMasters(caller, config.security, user);
-    this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this.identity);
+    const { masters, cache, leaseHolder } = options;
+    this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this);
     this.layouts = shared.layouts.through(masters);
     this.options = options;
     this.shared = shared;
     this.cache = cache;
+  }
+
+  /**
+   * The user whose permissions the masters will check, or "unknown" if the client cannot tell. See
+   * `callerToMasters`. Do not keep the value: it changes with the token's user.
+   */
+  get identity(): Actor | "unknown" {
+    const { masters, config, caller, leaseHolder } = this.options;
+    const user = masters.credentials?.user;
+    if (this.#identity === undefined || this.#identity.user !== user) {
+      // A mount learns of new groups from the change feed, a moment later than the masters. Clients
+      // without leases gain little from local checks, so they do not accept even that delay.
+      const asksMasters = leaseHolder === undefined && hasChangingGroups(user);
+      const actor = asksMasters ? "unknown" : callerToMasters(caller, config.security, user);
+      this.#identity = { user, actor };
+    }
+    return this.#identity.actor;
   }
 
   /** @throws WeirError `NotFound`, `NotDirectory` */

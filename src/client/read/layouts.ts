@@ -92,6 +92,11 @@ export class Layouts {
     return new Layouts({ ...this.#options, version }, lru(1));
   }
 
+  /** Forgets all layouts, and thus their block tokens. */
+  clear(): void {
+    this.#known.clear();
+  }
+
   /** Returns the cluster's block size in bytes, from the layout of any file. */
   async blockSizeBytes(inode: InodeId): Promise<number> {
     if (this.#blockSizeBytes === undefined) {

@@ -3,6 +3,7 @@
  * are added to responses outside the state machine, so they never reach the journal, and a retried
  * request gets a new one.
  */
+import { createHash } from "node:crypto";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { WriteId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
@@ -18,7 +19,7 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
 import type { BlockToken, Grant } from "../../security/block-tokens.ts";
-import { ordinaryUserOf, type Principal } from "../../security/principal.ts";
+import { ordinaryUserOf, type Principal, type TokenPrincipal } from "../../security/principal.ts";
 import { sealFingerprint } from "../../security/sealed-fingerprints.ts";
 import {
   blockFileOf,
@@ -63,8 +64,8 @@ export function serveBlockTokens(server: MasterServer, parts: MasterParts): void
     }
     const owner = ownerOf(parts, call.principal, "superuser");
     if (blockTokens?.isAuthentic(token) !== true || token.owner.split(":")[0] !== owner) {
-      // The token's secret may have been retired. A writer's lease proves its right just as well,
-      // and a reader fetches the layout again.
+      // The token's secret may have been retired, or its user's groups have changed. A writer's
+      // lease proves its right just as well, and a reader fetches the layout again.
       const grant = token.mode === "write" ? token.grants[0] : undefined;
       const lease = grant && writerLeaseOf(metastore, grant);
       if (blockTokens && lease && isKnownOwner(parts, call.principal, lease.session)) {
@@ -278,10 +279,23 @@ function writeStateOf({ metastore }: MasterParts, { inode, writeId }: BlockFileN
  * Returns the owner to record in a block token: the client's uid or role, which does not change
  * when credentials are rotated. The cluster id is included because a new cluster with the same
  * secret would reuse inode numbers. A role is followed by the uid that the client acts for, if any,
- * so that workers can tell the users of a mount apart.
+ * so that workers can tell the users of a mount apart. A user's tokens name the role and groups too,
+ * so that they cannot be renewed once those have changed.
  */
 function ownerOf({ metastore }: MasterParts, principal: Principal, caller: Actor): string {
   const { clusterId } = clusterOf(metastore)!;
-  if (principal.kind === "token") return `${clusterId}/${principal.uid}`;
+  if (principal.kind === "token") return `${clusterId}.${rightsHashOf(principal)}/${principal.uid}`;
   return `${clusterId}/${principal.role}${caller === "superuser" ? "" : `:${caller.uid}`}`;
+}
+
+const rightsHashes = new WeakMap<TokenPrincipal, string>();
+
+function rightsHashOf(principal: TokenPrincipal): string {
+  let hash = rightsHashes.get(principal);
+  if (hash === undefined) {
+    const text = [principal.role, principal.gid, ...principal.groups].join();
+    hash = createHash("sha256").update(text).digest("base64url").slice(0, 11);
+    rightsHashes.set(principal, hash);
+  }
+  return hash;
 }

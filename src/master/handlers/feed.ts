@@ -70,7 +70,9 @@ export function serveFeed(server: RpcServer, parts: MasterParts): void {
       if (subscription === undefined) throw new WeirError("NotFound", `${operation}: it has ended`);
       const { scanned, ...response } = feed.confirm(subscription, request, metastore.appliedIndex);
       call.charge(costOfRows(scanned));
-      return response;
+      if (call.principal.kind !== "token") return response;
+      const { name, role, uid, gid, groups } = call.principal;
+      return { ...response, user: { name, role, uid, gid, groups } };
     });
   });
 }

@@ -46,7 +46,7 @@ export function reasonToSpare(
   entries: readonly ForeignEntry[],
   { record, path, existing, hashOf }: Replacement,
 ): string | undefined {
-  const caller = callerOf(record);
+  const caller = callerOf(reader, record);
   const all = permission.read | permission.write | permission.execute;
   // Parents come first, so no message names an entry of a directory that the owner may not list.
   for (const { below, node, parent } of entries) {

@@ -23,6 +23,7 @@ import type { Job, JobOwner, LineageOutput } from "../../rpc/protocol/namespace.
 import type { Task, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { lineageOf, ufsOwnerOf, workerOf } from "../state/core/queries.ts";
+import { currentOwnerOf } from "../state/lineage/input-commands.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { EventType, ObservedAttempt } from "./openlineage/events.ts";
 import { proposePublishing, type PublishingOptions } from "./publishing.ts";
@@ -178,7 +179,8 @@ export class JobAttempts {
   ): Promise<AttemptEnd> {
     const { clock, reader, runJob } = this.#options;
     const { id: lineage, record, epoch, worker } = started;
-    const { job, owner, outputs } = record;
+    const { job, outputs } = record;
+    const owner = currentOwnerOf(reader, record);
     if (!this.#isInFlight(lineage, epoch)) return cancelledError(lineage);
     const startedMs = clock.monotonicMs();
     const cancel = new AbortController();

@@ -179,7 +179,7 @@ export class Reuse {
     if (run?.committed !== true || run.history?.isArchived === true) {
       return "its outputs are no longer kept";
     }
-    const caller = callerOf(record);
+    const caller = callerOf(reader, record);
     const obstacleAt = (inode: InodeId, path: string) => {
       const node = inodeOf(reader, inode);
       if (node?.lineageId !== id || node.nlink === 0)

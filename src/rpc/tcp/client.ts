@@ -438,6 +438,7 @@ class Link {
    * Checks periodically whether the user's token was replaced, and sends the new one to the server,
    * so that the connection and its open block files survive the old token's expiry. A failure is
    * ignored here: the client reconnects when the old token expires, and reports any error then.
+   * A valid token of another user needs a new connection, which ends the former user's rights now.
    */
   #renewFrom(credentials: Credentials, first: string): void {
     let presented = first;
@@ -445,7 +446,13 @@ class Link {
       const token = credentials.token()!;
       if (token === presented || this.#held !== undefined) return;
       presented = token;
-      await this.#present(token);
+      await this.#present(token).catch((error: unknown) => {
+        if (!hasCode(error, "Conflict")) return;
+        const reason = "the token file now has another user's token";
+        this.close(
+          new WeirError("Unavailable", `Cannot stay connected to ${this.address}: ${reason}`),
+        );
+      });
     };
     this.#renewer = setInterval(() => void renew().catch(() => undefined), renewEveryMs).unref();
   }

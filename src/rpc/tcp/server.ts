@@ -244,7 +244,7 @@ export class RpcServer {
         if (
           !(connection.identity instanceof WeirError || isSameUser(connection.identity, holder))
         ) {
-          throw new WeirError("Unauthenticated", "Cannot change the user of a connection");
+          throw new WeirError("Conflict", "Cannot change the user of a connection");
         }
         signal.throwIfAborted();
         if (connection.identity instanceof WeirError) {

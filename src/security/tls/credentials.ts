@@ -6,6 +6,7 @@ import { hkdfSync } from "node:crypto";
 import { accessSync, constants, existsSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
+import { isDeepStrictEqual } from "node:util";
 import { decodeJwt } from "jose/jwt/decode";
 import { type Access, accessIn } from "../../lib/config/access.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -102,8 +103,6 @@ export class Credentials {
   readonly clusterName: string;
   /** The role of the certificate, or undefined if this process uses a token. */
   readonly role: CertificateRole | undefined;
-  /** The user that the token claims to belong to. Only servers verify the claim. */
-  readonly user: TokenUser | undefined;
   /** Every version of the CA file that this process has used for a connection. */
   readonly caHistory = new Set<string>();
   readonly revocations: Revocations;
@@ -111,6 +110,7 @@ export class Credentials {
   readonly tokenFile: string | undefined;
   readonly #fixedToken: string | undefined;
   readonly #security: Config["security"];
+  #user: TokenUser | undefined;
   #tls: TlsSettings;
   #lastWarning: string | undefined;
 
@@ -128,7 +128,26 @@ export class Credentials {
     this.#tls = loadTls(security, clusterName, this.role);
     this.revocations = sharedRevocations({ clusterName, ca: this.#tls.options.ca });
     this.revocations.add(readTrust(security).revoked);
-    this.user = claimedUser(this.token());
+    this.#user = claimedUser(this.token());
+  }
+
+  /**
+   * The token's user: the one that a master has last reported, or else the one that the token claims.
+   * The object is the same until the user changes.
+   */
+  get user(): TokenUser | undefined {
+    return this.#user;
+  }
+
+  /**
+   * Records the user that a master sees, and returns whether it has changed. Single sign-on changes
+   * groups without a new token, and a token file can be replaced by anybody's token.
+   */
+  updateUser({ name, role, uid, gid, groups }: TokenUser): boolean {
+    const user = { name, role, uid, gid, groups };
+    if (isDeepStrictEqual(user, this.#user)) return false;
+    this.#user = user;
+    return true;
   }
 
   /** The id of the current certificate, or undefined if this process uses a token. */

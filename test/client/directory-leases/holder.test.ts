@@ -39,7 +39,7 @@ describe("a directory that its lease holder has created", () => {
     holder = new LeaseHolder({ ...parts, capacity });
     holder.onConfirmed(clock.monotonicMs());
     const config = { client: { prefetchBytes: 0 } };
-    leases = new DirectoryLeases({ ...parts, config } as never, holder, "superuser");
+    leases = new DirectoryLeases({ ...parts, config } as never, holder, { identity: "superuser" });
   }
 
   /** Delivers the response to a create. The inode id is also its name and its log index. */

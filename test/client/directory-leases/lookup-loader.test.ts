@@ -78,7 +78,7 @@ describe("a name that is looked up under a wide lease", () => {
     const status = { ...f, size: 2 ** 26 };
     const segments = [{ fileOffset: 0, length: status.size, block: { writeId: 1 } }];
     const earlier = { status, segments, ufs: { writeId: 1 } } as unknown as FileLayout;
-    const leases = new DirectoryLeases({ cache } as never, holder, "superuser");
+    const leases = new DirectoryLeases({ cache } as never, holder, { identity: "superuser" });
     const open = () => leases.open(f.inode, { cached: () => earlier } as never);
     await lookUp("f");
     cache.putStatus(status, { index: 10, requestedAtMs: 0 });
@@ -99,7 +99,7 @@ describe("a name that is looked up under a wide lease", () => {
       session: { ensure() {} },
       config: { client: {} },
     };
-    return new DirectoryLeases(options as never, holder, "superuser").paths;
+    return new DirectoryLeases(options as never, holder, { identity: "superuser" }).paths;
   }
 
   it("gets its lease with the first file of each further `ab` in ab/cd/file", async () => {

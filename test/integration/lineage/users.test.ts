@@ -48,6 +48,26 @@ describe("jobs of ordinary users [needs: root]", () => {
     await rm(cluster.directory, { recursive: true, force: true });
   });
 
+  it("lose a group with their owner, even if they were recorded before", async () => {
+    const user = { uid: 15_003, groups: [3000] };
+    await admin.mkdir("/team", { mode: 0o750 });
+    await admin.setAttributes("/team", { gid: 3000 });
+    await admin.writeFile("/team/f", Buffer.from("secret"), { writeType: "CACHE_THROUGH" });
+    const member = await connect(await configOfUser(cluster, user));
+    const reader = await record(member, "/team-copy", shellJob('cat "$WEIR_IN_0"/*'), "/team");
+    const groups = await record(member, "/team-groups", shellJob("id -G"));
+    await member.close();
+    await admin.users.remove(`user-${user.uid}`);
+    const former = await connect(await configOfUser(cluster, { uid: user.uid }));
+    try {
+      await assert.rejects(former.lineages.run(reader), /may not/);
+      await former.lineages.run(groups);
+      assert.equal(await text(former.readFile("/team-groups")), `${user.uid}\n`);
+    } finally {
+      await former.close();
+    }
+  });
+
   it("run as their owner, also when an admin's read recovers them", async () => {
     assert.equal(await run(ann, "/id", shellJob("id -u; id -G")), "15001\n15001\n");
     const { uid, lineageId } = await ann.stat("/id");

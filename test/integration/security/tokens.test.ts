@@ -4,6 +4,7 @@ import { mkdtemp, rename, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
+import { isDeepStrictEqual } from "node:util";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { ClientOptions } from "../../../src/client/connection.ts";
 import { connect } from "../../../src/client/sdk.ts";
@@ -181,6 +182,52 @@ describe("Roles and tokens", () => {
       await file.close();
       assert.equal(await text(admin.readFile("/home/renewed")), "before after");
       assert.equal(sessions, 1);
+    });
+  }
+
+  for (const change of ["loses a group", "is replaced by another user"]) {
+    it(`end cached rights when the user of a token file ${change}`, async () => {
+      const name = change.replaceAll(" ", "-");
+      const tokenFile = join(cluster.directory, name);
+      const signIn = async (name: string, ids: typeof ann) => {
+        await admin.users.add({ name, role: "user", ...ids });
+        await writeFile(`${tokenFile}.new`, (await admin.users.createToken(name)).token);
+        await rename(`${tokenFile}.new`, tokenFile);
+      };
+      await signIn(name, ann);
+      const client = await clientOf(configWith({ tokenFile }), { role: "mount", leases: true });
+      const { inodes } = client;
+      // Only an ancestor keeps other users out, so checking the file and its directory is not enough.
+      await admin.mkdir(`/${name}`, { mode: 0o750 });
+      await admin.setAttributes(`/${name}`, { gid: 50 });
+      const { inode: directory } = await admin.mkdir(`/${name}/open`);
+      const { inode } = await admin.writeFile(`/${name}/open/f`, Buffer.from("secret"));
+      const open = async () => (await inodes.open(inode, { read: true, write: false })).close();
+      await eventually("a lease", () => inodes.leases!.acquire(directory, "shared"));
+      await open();
+      const [token] = (await inodes.layouts.fetch(inode, 0)).tokens!;
+
+      const uid = change === "loses a group" ? ann.uid : 15_004;
+      if (uid === ann.uid) await admin.users.remove(name);
+      const ids = { uid, gid: uid, groups: [] };
+      await signIn(uid === ann.uid ? name : `${name}-2`, ids);
+      await eventually("the new identity", async () => isDeepStrictEqual(inodes.identity, ids));
+      assert.equal(inodes.leases!.table.size, 0);
+      await eventually("the leader to see the new user", async () =>
+        isDeepStrictEqual((await client.users.whoami()).user, ids),
+      );
+      await assert.rejects(open(), { code: "PermissionDenied" });
+      await assert.rejects(inodes.lookup(directory, "f"), { code: "PermissionDenied" });
+      await assert.rejects(
+        client.masters.call(
+          masterApi.renewBlockToken,
+          { token: token! },
+          { ...within, idempotent: true },
+        ),
+        {
+          message: /not issued to this client/,
+        },
+      );
     });
   }
 

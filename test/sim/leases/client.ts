@@ -68,7 +68,7 @@ export class Client {
     watches.isNeeded = () => true;
     this.feed = new ChangeFeed({ masters: masters.each, watches, listener: holder, clock, logger });
     this.options = { masters, session, clock, config, cache } as unknown as InodeClientOptions;
-    this.#leases = new DirectoryLeases(this.options, holder, "superuser");
+    this.#leases = new DirectoryLeases(this.options, holder, { identity: "superuser" });
     this.host = clock;
     this.session = session;
     this.holder = holder;

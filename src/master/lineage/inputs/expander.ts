@@ -85,7 +85,7 @@ export class InputExpander {
     for (const retry = new Retry(relisting); ; ) {
       const record = lineageOf(reader, id);
       if (record?.committed !== false || record.running !== undefined) return;
-      const view = this.#viewOf(callerOf(record), leaderTerm.signal);
+      const view = this.#viewOf(callerOf(reader, record), leaderTerm.signal);
       await this.#hashFileInputs(view, id, record);
       if (!hasTreeInputs(record)) return;
       const entries = await this.#listComputed(view, id, record, upstream);
@@ -110,8 +110,10 @@ export class InputExpander {
    * metadata that is older than `maxAgeMs` is fetched again.
    */
   changes(id: LineageId, caller: Actor, signal: AbortSignal, maxAgeMs = 0): Promise<InputChanges> {
-    const record = lineageOf(this.#options.reader, id)!;
-    return inputChangesOf(this.#viewOf(readerOf(record, caller), signal, maxAgeMs), id, record);
+    const { reader } = this.#options;
+    const record = lineageOf(reader, id)!;
+    const view = this.#viewOf(readerOf(reader, record, caller), signal, maxAgeMs);
+    return inputChangesOf(view, id, record);
   }
 
   /**
@@ -119,7 +121,7 @@ export class InputExpander {
    * files there that may have the recorded content.
    */
   async refresh(record: Lineage): Promise<void> {
-    const view = this.#viewOf(callerOf(record), this.#options.leaderTerm.signal);
+    const view = this.#viewOf(callerOf(this.#options.reader, record), this.#options.leaderTerm.signal);
     const { reader, caller } = view;
     const listed = new Set<string>();
     const candidates: InodeId[] = [];

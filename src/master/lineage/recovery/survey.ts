@@ -195,7 +195,7 @@ export class RecoverySurvey {
    */
   async #twinOf(record: Lineage, { path, inode, hash }: InputFile): Promise<Inode | undefined> {
     if (hash === undefined) return undefined;
-    const [reader, caller] = [this.#reader, callerOf(record)];
+    const [reader, caller] = [this.#reader, callerOf(this.#reader, record)];
     const at = resolvePath(reader, path, { caller, follow: true });
     for (const file of [at.found ? at.inode : undefined, inodeOf(reader, inode)]) {
       if (file?.kind !== "file" || file.nlink === 0 || contentHashOf(reader, file) !== hash)

@@ -1004,6 +1004,8 @@ export const lineage = struct({
   outputs: list(lineageOutput),
   job,
   owner: jobOwner,
+  /** The name of the ordinary user whose token recorded the job. See `currentOwnerOf`. */
+  userName: appended(text),
   state: lineageState,
   /** The attempt in flight, if `state` is `running`. */
   running: optional(

@@ -14,6 +14,7 @@ import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { validateDefinition, validateJob } from "../../../rpc/protocol/lineage/job-validation.ts";
 import type { JobOwner } from "../../../rpc/protocol/namespace.ts";
 import { requireRemovable, requireWriteIn, requireWriteOrOwn } from "../access/permissions.ts";
+import { accountOf } from "../access/users.ts";
 import {
   allocateId,
   type Context,
@@ -24,7 +25,7 @@ import {
 } from "../core/context.ts";
 import { jobNameKey, lineageKey, supersededKey } from "../core/keys.ts";
 import type { Inode, Lineage } from "../core/model.ts";
-import { inodeOf, isInSubtree, linksOf } from "../core/queries.ts";
+import { inodeOf, isInSubtree, linksOf, sessionOf } from "../core/queries.ts";
 import { releaseCode, retainCode } from "../job-code.ts";
 import { create, dropDirectory, requireWritableDirectory } from "../namespace/commands.ts";
 import { dropFileLink, requireLoaded } from "../namespace/links.ts";
@@ -76,6 +77,13 @@ function ownerOf({ caller }: Context, { uid, gid }: CommandOf<"recordLineage">):
   return { uid: caller.uid, gid: caller.gid, groups: caller.groups, isAdmin: false };
 }
 
+/** Returns the name of the session's user, unless an admin records the job or acts as its owner. */
+function userNameOf({ state, session }: Context, { uid, isAdmin }: JobOwner): string | undefined {
+  const name = sessionOf(state, session)?.owner?.split(":")[1];
+  const user = name === undefined ? undefined : accountOf(state, name)?.user;
+  return !isAdmin && user?.uid === uid && user.role !== "admin" ? name : undefined;
+}
+
 /**
  * Records a job, or a new version of one, and creates empty placeholders for its outputs. The job's
  * owner must be able to read its inputs. Returns the new lineage's id.
@@ -89,7 +97,8 @@ export function recordLineage(
   const previous = command.replaces === undefined ? undefined : beginUpdate(sent, command.replaces);
   const isForUser = sent.caller === "superuser" && previous?.owner.isAdmin === false;
   const owner = isForUser ? previous.owner : ownerOf(sent, command);
-  const context = { ...sent, caller: callerOf({ owner }) };
+  const userName = isForUser ? previous.userName : userNameOf(sent, owner);
+  const context = { ...sent, caller: callerOf(sent.state, { owner, userName }) };
   requireValid(validateDefinition(command));
   const bound = command.checkout === undefined ? bindInputs(context, inputs) : [];
   const id = allocateId(context, "Lineage") as LineageId;
@@ -97,6 +106,7 @@ export function recordLineage(
     inputs: bound,
     outputs: [],
     owner,
+    userName,
     name: command.name ?? previous?.name,
     job: retainCode(context, { job, owner }),
     state: "recorded",
@@ -139,7 +149,8 @@ function beginUpdate(context: Context, id: LineageId) {
     const abandoned = withdraw(context, pending, requireLineage(context, pending));
     putLineage(context, pending, ended(abandoned, { error: "a newer version replaced the job" }));
   }
-  return { current, origin: originOf(id, record), owner: record.owner, name: record.name };
+  const { owner, userName, name } = record;
+  return { current, origin: originOf(id, record), owner, userName, name };
 }
 
 /**

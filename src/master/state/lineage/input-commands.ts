@@ -16,7 +16,9 @@ import type { LineageId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
 import { inputPageFiles, splitGlob } from "../../../rpc/protocol/lineage/inputs.ts";
-import type { Actor, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { Actor, JobOwner, LineageInput } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { accountOf } from "../access/users.ts";
 import { retireInode } from "../content/block-files.ts";
 import { type Context, patchInternal, refuse, requireInode } from "../core/context.ts";
 import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
@@ -66,14 +68,27 @@ export function releaseInputs(context: Context, record: Lineage, { isKept = fals
   if (record.expansion !== undefined) dropLastPage(context, record.expansion, isKept);
 }
 
+export type Owned = Pick<Lineage, "owner" | "userName">;
+
+/**
+ * Returns a job's owner with the groups that the user has now. A job may first run, and list its input
+ * directories, long after it was recorded. The job of a removed user keeps the recorded groups.
+ */
+export function currentOwnerOf(reader: PointReader, { owner, userName }: Owned): JobOwner {
+  const user = userName === undefined ? undefined : accountOf(reader, userName)?.user;
+  if (user?.uid !== owner.uid) return owner;
+  // As when it is recorded, a user's job never gets gid 0.
+  return { ...owner, gid: user.gid === 0 ? owner.gid : user.gid, groups: user.groups };
+}
+
 /** Returns the user whose permissions apply to a job's inputs. */
-export function callerOf({ owner }: Pick<Lineage, "owner">): Actor {
-  return owner.isAdmin ? "superuser" : owner;
+export function callerOf(reader: PointReader, record: Owned): Actor {
+  return record.owner.isAdmin ? "superuser" : currentOwnerOf(reader, record);
 }
 
 /** Returns who reads a job's inputs for `caller`. An admin acts as the owner, who will see them. */
-export function readerOf(record: Lineage, caller: Actor): Actor {
-  return caller === "superuser" ? callerOf(record) : caller;
+export function readerOf(reader: PointReader, record: Lineage, caller: Actor): Actor {
+  return caller === "superuser" ? callerOf(reader, record) : caller;
 }
 
 /**
@@ -106,7 +121,7 @@ export function expandInputs(
   }
   const producers = new Set(before?.producers);
   for (const file of files) {
-    requireAccess(context, file, permission.read, callerOf(record));
+    requireAccess(context, file, permission.read, callerOf(state, record));
     requireReproducible(context, file);
     requireEarlier(context, id, file);
     const producer = inodeOf(state, file.inode)?.lineageId;

@@ -40,7 +40,7 @@ import {
 } from "../core/queries.ts";
 import { resolvePath } from "../namespace/path-walk.ts";
 import { accessRightsOf } from "../retention/origin.ts";
-import { callerOf } from "./input-commands.ts";
+import { callerOf, type Owned } from "./input-commands.ts";
 import { contentHashOf } from "./input-hashes.ts";
 import { inputPage, inputPageCount, inputPageOf } from "./inputs.ts";
 import { pathBelow } from "./outputs.ts";
@@ -129,7 +129,7 @@ export function successorPathsOf(reader: PointReader, input: InputFile): string[
  */
 export function recordedVersionOf(
   reader: PointReader,
-  record: Pick<Lineage, "owner">,
+  record: Owned,
   input: InputFile,
 ): PinnedObject | string {
   const { versionId, object, size, hash } = input;
@@ -141,7 +141,7 @@ export function recordedVersionOf(
   if (mount === undefined) {
     return "the bucket with its recorded version was unmounted. Hint: mount it at the same path again";
   }
-  const caller = callerOf(record);
+  const caller = callerOf(reader, record);
   const denied = caller === "superuser" ? undefined : deniedAccess(reader, caller, input, object);
   if (denied !== undefined) return `user ${record.owner.uid} may not ${denied}`;
   const pinned = pinFingerprint(fingerprint, versionId);

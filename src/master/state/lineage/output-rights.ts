@@ -132,7 +132,7 @@ export function inheritRights(
 export function mayReplace(reader: PointReader, record: Lineage, old: Inode): boolean {
   return (
     old.uid === record.owner.uid ||
-    may(reader, callerOf(record), old, permission.write) ||
+    may(reader, callerOf(reader, record), old, permission.write) ||
     old.uid === defaultsBelow(reader, primaryLinkOf(reader, old.id)!.parent).owner?.uid
   );
 }

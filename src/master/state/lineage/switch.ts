@@ -92,7 +92,7 @@ export function switchOutput(
     refuse("NotFound", `the new version of "${path}" was removed`);
   }
   if (node.mountId !== parent.mountId) refuse("CrossMount", `"${path}" is now on another mount`);
-  const asOwner = { ...context, caller: callerOf(record) };
+  const asOwner = { ...context, caller: callerOf(state, record) };
   requireAccess(asOwner, { inode: parent.id, path }, permission.execute);
   requireWriteIn(asOwner, requireWritableDirectory(asOwner, parent.id));
   requireDepthToMove(context, node, node.link, to);

@@ -16,6 +16,7 @@ import {
 import { method, streamMethod } from "../../tcp/method.ts";
 import { leaseRecall } from "../directory-leases.ts";
 import { inodeId as inode } from "../ids.ts";
+import { user } from "../users.ts";
 import { appliedIndex } from "./fields.ts";
 
 /** An id and a `TopicKind` in one number, which is cheap to store and to look up. */
@@ -97,6 +98,8 @@ const confirmation = struct({
   missed: optional(list(change)),
   /** The added topics that are missing, hidden from the user, or over a limit. */
   refused: list(topic),
+  /** The user of the connection's token, with the groups that the master checks now. */
+  user: appended(user),
 });
 export type Confirmation = Infer<typeof confirmation>;
 

@@ -18,6 +18,7 @@ import {
 } from "../state/core/model.ts";
 import { baseOf, targetNameOf } from "../state/writeback/base-versions.ts";
 import { isSuperseded, takesLaterVersion } from "../state/writeback/superseded.ts";
+import { createsPrivateMarker } from "../state/writeback/markers.ts";
 import {
   inodeOf,
   mountOf,
@@ -376,10 +377,11 @@ export class WritebackAttempts {
       baseOf(reader, targetNameOf(op)).object === undefined;
     // A denial often ends without Weir's operator, when a policy or a key is repaired. And the
     // rename that follows a failed upload would replace its target with outdated content. Uploads
-    // would pass a failed chmod, into a directory that should be private.
+    // would pass a failed chmod or mkdir, into a directory that should be private.
     const mustGoOn =
       error.code === "PermissionDenied" ||
       op.revokes === true ||
+      (createsPrivateMarker(reader, op) && error.code !== "NameTooLong") ||
       (precedesReplacement && !needsNewName);
     const isPermanent =
       failure === "refused" && (isTagging || (attempts >= permanentErrorAttempts && !mustGoOn));

@@ -113,8 +113,14 @@ export async function removeEmpty(
     return name.startsWith(temporaryPrefix) && !name.includes("/");
   };
   if (token !== undefined || !keys.every(isOurs)) return;
-  requirePermit(control, operation);
-  await Promise.all(keys.map((each) => store.delete(each.key, operation, listedFingerprint(each))));
+  const remove = async (each: ListedObject) => {
+    requirePermit(control, operation);
+    await store.delete(each.key, operation, listedFingerprint(each));
+  };
+  // The hidden objects are earlier versions of the directory's files, so its marker goes last.
+  const marker = keys.find((each) => each.key === below(key));
+  await Promise.all(keys.filter((each) => each !== marker).map(remove));
+  if (marker !== undefined) await remove(marker);
   await store.pruneDirectories?.(key, control, operation);
 }
 

@@ -5,6 +5,10 @@
  * Readers use the source directory until its rename completes, so nothing is deleted before
  * everything is copied. Objects that are added to the source meanwhile are moved too. An object
  * that cannot be copied may stay, together with the markers that hold its directories' rights.
+ *
+ * Invariant: a directory's marker is copied before anything below it, and deleted after everything
+ * below it. A prefix without its marker is open to anyone who mounts the bucket, and a crash could
+ * leave it so.
  */
 import { Readable } from "node:stream";
 import { isDeepStrictEqual } from "node:util";
@@ -43,6 +47,8 @@ import {
 import { type ObjectStore, pageLimit } from "./store.ts";
 
 type DirectoryControl = Conditional & Pick<Move, "onDenied" | "keepsEqualTargets">;
+
+type MarkerMoves = readonly Promise<unknown>[];
 
 interface RenameKeys {
   readonly source: string;
@@ -221,7 +227,16 @@ class DirectoryRename {
     let startAfter: string | undefined;
     let movedCount = 0;
     let hasObjects = false;
+    /** The copied markers that may still go in this pass, with their fingerprints, by key. */
+    const markers = new Map<string, string>();
+    const keepMarkersAbove = (key: string) => {
+      for (const each of markersAbove(key)) markers.delete(each);
+    };
     for await (const listed of store.pagesBelow(source, operation)) {
+      // The listing of a directory that spans pages is too old by its end to prove it empty, so its
+      // marker is left to the next pass.
+      keepMarkersAbove(listed[0]!.key);
+      await this.#deleteMarkers(markers);
       const page = deletes ? listed.filter(({ key }) => !this.#staying.has(key)) : listed;
       hasObjects ||= page.length > 0;
       requirePermit(control, operation);
@@ -241,14 +256,23 @@ class DirectoryRename {
         if (deletes) return size > 0;
         return copiedThrough !== undefined && compareKeys(key, copiedThrough) <= 0;
       };
-      if (deletes) await this.#deleteCopied(page.filter(isCopied));
+      const copied = deletes ? page.filter(isCopied) : [];
+      for (const each of copied) if (isMarker(each)) markers.set(each.key, listedFingerprint(each));
+      const remaining = await this.#deleteCopied(copied.filter((each) => !isMarker(each)));
       const others = page.filter((each) => !isCopied(each));
-      const move = (object: ListedObject) => {
+      // Moves start in key order, so those of the markers above an object are already here.
+      const markerMoves = new Map<string, Promise<unknown>>();
+      const move = async (object: ListedObject) => {
         const { key } = object;
         const mayBeThere = token !== undefined || present.has(this.#targetOf(key));
-        const moved = this.#move(object, { mayBeThere, deletes });
-        // Once deleting has begun, the markers above the object may be gone.
-        return deletes ? moved : moved.catch((thrown: unknown) => this.#leave(key, thrown));
+        const after = markersAbove(key).flatMap((each) => markerMoves.get(each) ?? []);
+        const moved = this.#move(object, { mayBeThere, deletes, after });
+        if (isMarker(object)) markerMoves.set(key, moved);
+        // Only the copying pass may leave an object, so that its markers are known to stay.
+        if (!deletes) return moved.catch((thrown: unknown) => this.#leave(key, thrown, after));
+        const end = await moved;
+        if (end === "remains") remaining.push(key);
+        else if (end !== "gone") markers.set(key, end.fingerprint);
       };
       for (const batch of batchesOf(others, objectsPerCheckpoint)) {
         await pMap(batch, move, requestConcurrency);
@@ -260,35 +284,68 @@ class DirectoryRename {
             : compareKeys(last, copiedThrough) > 0;
         if (isProgress) await checkpoint?.write(last, control);
       }
+      for (const key of remaining) keepMarkersAbove(key);
       startAfter = this.#targetOf(listed.at(-1)!.key);
       await control.pace?.();
     }
+    await this.#deleteMarkers(markers);
     return hasObjects;
   }
 
+  /** Deletes the markers of emptied directories, deepest first, and clears the map. */
+  async #deleteMarkers(markers: Map<string, string>): Promise<void> {
+    const [store, control, operation] = [this.#store, this.#control, this.#operation];
+    const remove = async (key: string) => {
+      const fingerprint = markers.get(key);
+      if (fingerprint === undefined) return;
+      await control.pace?.();
+      requirePermit(control, operation);
+      try {
+        await store.delete(key, operation, fingerprint);
+        control.onProgress?.();
+      } catch (thrown) {
+        if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
+        for (const each of markersAbove(key)) markers.delete(each);
+      }
+    };
+    const levels: string[][] = [];
+    for (const key of markers.keys()) (levels[markersAbove(key).length] ??= []).push(key);
+    for (const level of Object.values(levels).reverse())
+      await pMap(level, remove, requestConcurrency);
+    markers.clear();
+  }
+
   /** Leaves an object in place if its copy was denied and the caller allows that. Throws if not. */
-  async #leave(key: string, thrown: unknown): Promise<void> {
+  async #leave(key: string, thrown: unknown, markerMoves: MarkerMoves): Promise<void> {
+    // The denial may be that of a marker above the object.
+    await Promise.all(markerMoves);
     const { onDenied } = this.#control;
     if (onDenied === undefined || !hasCode(thrown, "PermissionDenied") || key.endsWith("/"))
       throw thrown;
     onDenied(await pathOfKey(this.#store, key, this.#operation), thrown);
     this.#staying.add(key);
-    for (const { index } of key.matchAll(/\//g)) this.#staying.add(key.slice(0, index + 1));
+    for (const each of markersAbove(key)) this.#staying.add(each);
   }
 
-  /** Deletes copied source objects, except those that have changed since they were listed. */
-  async #deleteCopied(objects: readonly ListedObject[]): Promise<void> {
+  /** Deletes copied source objects. Returns the keys of those that changed after their listing. */
+  async #deleteCopied(objects: readonly ListedObject[]): Promise<string[]> {
+    if (objects.length === 0) return [];
     const known = objects.map((each) => ({ key: each.key, fingerprint: listedFingerprint(each) }));
     const refusals = await this.#store.deleteMany(known, this.#control, this.#operation);
     const refusal = refusals.find(({ error }) => !hasCode(error, "Stale", "NotFound"));
     if (refusal !== undefined) throw refusal.error;
     if (objects.length > refusals.length) this.#control.onProgress?.();
+    return refusals.map(({ key }) => key);
   }
 
+  /**
+   * Copies an object once the moves in `after` have ended. If it was copied earlier and `deletes` is
+   * set, deletes it instead; for a marker, returns the fingerprint with which to do that later.
+   */
   async #move(
     listed: ListedObject,
-    { mayBeThere, deletes }: { mayBeThere: boolean; deletes: boolean },
-  ) {
+    { mayBeThere, deletes, after }: { mayBeThere: boolean; deletes: boolean; after: MarkerMoves },
+  ): Promise<"gone" | "remains" | { readonly fingerprint: string }> {
     const { key } = listed;
     const [store, control, operation] = [this.#store, this.#control, this.#operation];
     const target = this.#targetOf(key);
@@ -297,7 +354,7 @@ class DirectoryRename {
       store.head(key, operation),
       mayBeThere ? store.head(target, operation) : undefined,
     ]);
-    if (head === undefined) return;
+    if (head === undefined) return "gone";
     const source = { key, head };
     const found = present && { key: target, head: present };
     const isOutdated = found !== undefined && precedes(found.head, source);
@@ -323,12 +380,14 @@ class DirectoryRename {
         noted.mtime !== undefined || !fromMetadata(found.head.Metadata ?? {}).mtime;
       if (!mayHaveMtime || (await readNote(store, found, operation)).mtime === undefined)
         await note(objectFingerprint(present));
-      if (!deletes) return;
+      if (!deletes) return "remains";
+      if (isMarker(listed)) return { fingerprint: print };
       requirePermit(control, operation);
       await store.delete(key, operation, print);
       control.onProgress?.();
-      return;
+      return "gone";
     }
+    await Promise.all(after);
     let { expected } = control;
     if (expected === null && found !== undefined) {
       expected = objectFingerprint(present);
@@ -349,9 +408,12 @@ class DirectoryRename {
         this.#changed.set(key, listedVersion(listed));
       if (isUsableEtag(head.ETag) && !isOutdated) control.onProgress?.();
     } catch (thrown) {
+      // The objects below a marker cannot go ahead of it, so the whole rename starts again.
+      if (isMarker(listed) && hasCode(thrown, "Stale")) throw conflictError(operation);
       // The object was replaced or deleted after the HEAD. The next pass handles it.
       if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
     }
+    return "remains";
   }
 
   async #copy(source: ObjectHead, target: string, control: Conditional) {
@@ -371,6 +433,15 @@ class DirectoryRename {
   #targetOf(key: string): string {
     return this.#renameKeys.target + key.slice(this.#renameKeys.source.length);
   }
+}
+
+function isMarker({ key }: ListedObject): boolean {
+  return key.endsWith("/");
+}
+
+/** Returns the keys that the markers of the directories above an object or marker would have. */
+function markersAbove(key: string): string[] {
+  return [...key.slice(0, -1).matchAll(/\//g)].map(({ index }) => key.slice(0, index + 1));
 }
 
 /** Unlike a fingerprint, this changes if the same bytes are written again. */

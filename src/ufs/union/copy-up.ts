@@ -39,6 +39,7 @@ export async function copyUpTree(
   if ((await layers.having(layers.others, path)).length === 0) return true;
   const { kind } = found.stat;
   if (kind === "directory") {
+    await layers.closeDirectories(found, write, control);
     if (found.layer !== write) {
       await layers.makeParents(path, control);
       await write.ufs.mkdir(

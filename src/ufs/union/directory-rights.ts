@@ -20,3 +20,9 @@ export function guardingLower<S extends UfsStat>(upper: S, lower: UfsStat): S {
 export function isPublic(rights: Rights): boolean {
   return (withoutAcls(rights).mode & 0o055) === 0o055;
 }
+
+/** Returns whether one layer's directory admits users whom the union, which shows `shown`, keeps out. */
+export function isMoreOpen(own: UfsStat, shown: UfsStat): boolean {
+  if (isPublic(shown) || shown.hasDefaultRights === true) return false;
+  return own.hasDefaultRights === true || ((limitedTo(own, shown).mode ^ own.mode) & 0o055) !== 0;
+}

@@ -34,7 +34,7 @@ import {
 } from "./whiteouts.ts";
 import { ignoreCodes, isUnreachable } from "../errors.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
-import { guardingLower } from "./directory-rights.ts";
+import { guardingLower, isMoreOpen } from "./directory-rights.ts";
 
 export interface UnionLayer {
   /**
@@ -51,6 +51,15 @@ export interface VisibleEntry {
   readonly stat: UfsStat;
   /** The layers that contribute to the entry. Only a directory can have several. */
   readonly contributing: readonly UnionLayer[];
+  /** The directories on the path, top down, that only another layer keeps private. */
+  readonly openDirectories?: readonly OpenDirectory[];
+}
+
+interface OpenDirectory {
+  readonly layer: UnionLayer;
+  readonly path: string;
+  /** The status that the union shows. */
+  readonly shown: UfsStat;
 }
 
 /** The object that a write would replace. */
@@ -98,6 +107,7 @@ export class UnionLayers {
     checkPath(path, operation);
     let contributing: readonly UnionLayer[] = this.all;
     let found: VisibleEntry | undefined;
+    const openDirectories: OpenDirectory[] = [];
     for (const prefix of path === "" ? [""] : ["", ...prefixesOf(path)]) {
       if (found !== undefined && found.stat.kind !== "directory") return undefined;
       const mayBeMasked =
@@ -112,20 +122,38 @@ export class UnionLayers {
       const index = stats.findIndex((stat) => stat !== undefined);
       if (index < 0) return undefined;
       const [layer, stat] = [contributing[index]!, stats[index]!];
+      const lower = stats
+        .slice(index + 1)
+        .flatMap((each) => (each?.kind === "directory" ? each : []));
+      const shown = stat.kind === "directory" ? lower.reduce(guardingLower, stat) : stat;
+      // An administrator chose the roots of the layers.
+      for (const [at, own] of prefix === "" || stat.kind !== "directory" ? [] : stats.entries()) {
+        if (own?.kind === "directory" && isMoreOpen(own, shown))
+          openDirectories.push({ layer: contributing[at]!, path: prefix, shown });
+      }
       contributing =
         stat.kind === "directory"
           ? contributing.filter((_, at) => stats[at]?.kind === "directory")
           : [layer];
-      const lower = stats
-        .slice(index + 1)
-        .flatMap((each) => (each?.kind === "directory" ? each : []));
-      found = {
-        layer,
-        stat: stat.kind === "directory" ? lower.reduce(guardingLower, stat) : stat,
-        contributing,
-      };
+      found = { layer, stat: shown, contributing, openDirectories };
     }
     return found;
+  }
+
+  /**
+   * Gives the directories on an entry's path the rights that the union shows, where they are more
+   * open in `layer`. Call this before the entry moves there. Its files would otherwise be exposed to
+   * that layer's other users, and to everyone once the private directory is gone.
+   */
+  async closeDirectories(
+    { openDirectories = [] }: VisibleEntry,
+    layer: UnionLayer,
+    control: OperationControl,
+  ): Promise<void> {
+    for (const { path, shown } of openDirectories.filter((each) => each.layer === layer)) {
+      requireMetadata(layer.ufs, path, shown);
+      await layer.ufs.setAttributes(path, rightsOf(shown), control);
+    }
   }
 
   /** Like `find`, but falls back to the write layer if another layer is unreachable. */
@@ -385,11 +413,9 @@ export class UnionLayers {
   }
 
   /** Copies a file into the write layer and makes that copy visible. */
-  async copyUp(
-    path: string,
-    { layer, stat }: VisibleEntry,
-    control: OperationControl,
-  ): Promise<void> {
+  async copyUp(path: string, found: VisibleEntry, control: OperationControl): Promise<void> {
+    const { layer, stat } = found;
+    await this.closeDirectories(found, this.write, control);
     await this.copy(path, { source: layer, stat, target: this.write }, control);
     await this.exposeWriteLayer(path, control);
   }

@@ -123,6 +123,7 @@ export async function relocate(
   }
   if (target !== layers.write) await dropAncestorWhiteouts(layers, path, control, operation);
   await requireNotShadowed(layers, path, { source, target, keep }, operation);
+  await layers.closeDirectories(found, target, control);
   const copy = await layers.copy(path, { source, stat, target, clientProperties }, control);
   // Remove any whiteout that hides the new copy. Both layers now have the same content, so it does
   // not matter which one readers see.

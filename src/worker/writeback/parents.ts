@@ -7,6 +7,7 @@ import type { Rights } from "../../rpc/inode-rules/rights.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { splitPath } from "../../ufs/paths.ts";
 import type { OperationControl, UnderFileSystem } from "../../ufs/types.ts";
+import { isPublic } from "../../ufs/union/directory-rights.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 
 /** Returns the path at which the action creates or replaces an entry, if it does. */
@@ -44,10 +45,9 @@ export async function restoreParents(
   if (rights.length === 0) return;
   const missing = await missingParents(ufs, action);
   for (const [level, path] of [...missing.entries()].reverse()) {
-    await ufs.mkdir(
-      path,
-      { mode: 0o700, ...rights[level], acls: rights[level]?.acls ?? {}, hasMarker: false },
-      control,
-    );
+    const own = rights[level];
+    // In a union's bucket, only a marker can keep the directory private.
+    const hasMarker = own === undefined || !isPublic(own);
+    await ufs.mkdir(path, { mode: 0o700, ...own, acls: own?.acls ?? {}, hasMarker }, control);
   }
 }

@@ -337,6 +337,17 @@ describe("merging of write-back operations", () => {
     });
   }
 
+  it("uploads nothing into a private directory whose marker is refused", async () => {
+    let refusals = 0;
+    world.ufs.mkdir = () => {
+      refusals++;
+      return Promise.reject(new WeirError("UfsRejected", "refused"));
+    };
+    write("f", mkdir("closed"));
+    await world.runUntil(() => refusals > 24 || executed.includes("persist closed/f"));
+    assert.ok(!executed.includes("persist closed/f"));
+  });
+
   for (const isOwn of [true, false]) {
     it(`hides ${isOwn ? "its old" : "a replaced"} object when a file leaves a private directory`, async () => {
       const { machine, session, top } = world;

@@ -49,6 +49,19 @@ for (const order of orders) {
         assert.match(await ufs.relocate("e/sub/e", { from: "hot", to: "cold" }), /^cold:/);
       }));
 
+    it("keep a directory private that another layer has with a wider mode", () =>
+      withUnion(order, async ({ ufs, hot, cold }) => {
+        for (const name of ["migrated", "renamed"]) {
+          await cold.mkdir(name, { mode: 0o700 });
+          await hot.mkdir(name, { mode: 0o755 });
+          await put(cold, `${name}/sub/f`, "secret");
+        }
+        await ufs.relocate("migrated/sub/f", { from: "cold", to: "hot" });
+        assert.equal((await hot.stat("migrated"))!.mode, 0o700);
+        await ufs.rename("renamed", "e", { of: "directory" });
+        assert.equal((await ufs.stat("e"))!.mode, 0o700);
+      }));
+
     it("include files added to the directory externally during the move", () =>
       withUnion(order, async ({ ufs, hot, cold, watched }) => {
         await put(cold, "d/b", "b");

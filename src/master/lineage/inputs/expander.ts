@@ -121,7 +121,10 @@ export class InputExpander {
    * files there that may have the recorded content.
    */
   async refresh(record: Lineage): Promise<void> {
-    const view = this.#viewOf(callerOf(this.#options.reader, record), this.#options.leaderTerm.signal);
+    const view = this.#viewOf(
+      callerOf(this.#options.reader, record),
+      this.#options.leaderTerm.signal,
+    );
     const { reader, caller } = view;
     const listed = new Set<string>();
     const candidates: InodeId[] = [];

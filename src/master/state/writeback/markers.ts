@@ -4,10 +4,12 @@
  * Invariant: a directory that is stricter than its parent has a marker, because it would otherwise
  * become more open when the bucket is mounted again (access/prefix-rights.ts).
  */
+import { withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import type { PointReader } from "../../metastore/types.ts";
 import { isStricterThan } from "../access/prefix-rights.ts";
 import { type Context, patchInode } from "../core/context.ts";
-import type { Inode } from "../core/model.ts";
+import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { isObjectStore, storesRightsInMarkers } from "../mounts/object-stores.ts";
 import { queueAttributes } from "./queue.ts";
@@ -25,6 +27,16 @@ export function needsMarker({ state }: Context, directory: Inode, parent: Inode)
   return (
     storesRightsInMarkers(mountOf(state, directory.mountId)) && isStricterThan(directory, parent)
   );
+}
+
+/** Returns whether an operation creates a marker that keeps some users out of its directory. */
+export function createsPrivateMarker(
+  reader: PointReader,
+  { action, mountId }: WritebackOp,
+): boolean {
+  if (action.kind !== "mkdir" || action.hasMarker === false) return false;
+  const isPublic = (withoutAcls(action).mode & 0o055) === 0o055;
+  return !isPublic && storesRightsInMarkers(mountOf(reader, mountId));
 }
 
 /** Restores the invariant for an inode that is about to move into `parent`. */

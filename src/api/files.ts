@@ -16,7 +16,7 @@ export function fileInfoOf(path: string, status: FileStatus, cache?: CacheState)
     path,
     name: posix.basename(path),
     kind,
-    ...pick(status, "size", "inode", "uid", "gid", "nlink", "persistence", "mountPoint"),
+    ...pick(status, "size", "inode", "uid", "gid", "nlink", "persistence", "mountPoint", "hasAcl"),
     mode: status.mode.toString(8).padStart(4, "0"),
     atimeMs: epochMsOf(status.atime),
     mtimeMs: epochMsOf(status.mtime),

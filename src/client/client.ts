@@ -78,6 +78,8 @@ export interface WriteFileOptions {
   readonly writeReplicas?: number | undefined;
   /** Permission bits of a new file. Default: 0o644. */
   readonly mode?: number | undefined;
+  /** Bits to clear from `mode`, unless the directory has a default ACL. Default: none. */
+  readonly umask?: number | undefined;
   /** Fail with `AlreadyExists` if the file exists. Default: false. */
   readonly exclusive?: boolean | undefined;
   /** Append to an existing file instead of replacing it. Default: false. */
@@ -256,17 +258,18 @@ export class WeirClient {
   /** Creates a directory. `parents` acts like `mkdir -p`; parents get mode 0755. */
   async mkdir(
     path: string,
-    options: { parents?: boolean; mode?: number | undefined } = {},
+    options: { parents?: boolean; mode?: number | undefined; umask?: number } = {},
   ): Promise<FileStatus> {
-    const mode = options.mode ?? 0o755;
+    const { mode = 0o755, umask } = options;
     if (options.parents !== true) {
       const { parent, name } = await this.#paths.place(path);
-      return this.inodes.mkdir(parent, name, { mode, ...this.#paths.owner });
+      return this.inodes.mkdir(parent, name, { mode, umask, ...this.#paths.owner });
     }
     const names = splitPath(path);
     let status = await this.stat("/");
     for (const [place, name] of names.entries()) {
-      status = await this.#ensureDirectory(status, name, place < names.length - 1 ? 0o755 : mode);
+      const own = place < names.length - 1 ? { mode: 0o755 } : { mode, umask };
+      status = await this.#ensureDirectory(status, name, own);
       if (status.kind === "symlink") {
         status = await this.#paths.stat(`/${names.slice(0, place + 1).join("/")}`);
       }
@@ -275,8 +278,12 @@ export class WeirClient {
     throw new WeirError("AlreadyExists", `Cannot create "${path}": it exists as a ${status.kind}`);
   }
 
-  async #ensureDirectory(above: FileStatus, name: string, mode: number): Promise<FileStatus> {
-    const ownership = { mode, ...this.#paths.owner };
+  async #ensureDirectory(
+    above: FileStatus,
+    name: string,
+    rights: { mode: number; umask?: number | undefined },
+  ): Promise<FileStatus> {
+    const ownership = { ...rights, ...this.#paths.owner };
     return (
       (await this.inodes.lookup(above.inode, name).catch(undefinedOn("NotFound"))) ??
       (await this.inodes.mkdir(above.inode, name, ownership).catch(undefinedOn("AlreadyExists"))) ??
@@ -436,6 +443,7 @@ export class WeirClient {
     const { parent, name } = await this.#paths.place(path);
     const createOptions = {
       mode,
+      umask: options.umask,
       exclusive,
       writeType,
       writeReplicas,

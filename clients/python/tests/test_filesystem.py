@@ -152,3 +152,27 @@ def test_a_move_to_another_ufs_is_persisted(fs, top, tmp_path):
     fs.mv(f"{top}/d", f"{top}/ufs")
     assert (tmp_path / "d" / "a").read_bytes() == b"old"
     assert not fs.exists(f"{top}/d")
+
+
+def test_copies_are_no_more_open_than_with_cp(fs, top, tmp_path):
+    local = tmp_path / "private"
+    local.mkdir(0o700)
+    (local / "f").touch(0o600)
+    fs.put(str(local), f"{top}/put", recursive=True)
+    fs.cp(f"{top}/put", f"{top}/copy", recursive=True)
+    fs.get(f"{top}/copy", str(tmp_path / "got"), recursive=True)
+    for name, mode in [("", 0o700), ("/f", 0o600)]:
+        assert [fs.info(f"{top}/{each}{name}")["mode"] for each in ("put", "copy")] == [mode] * 2
+        assert os.stat(f"{tmp_path}/got{name}").st_mode & 0o777 == mode
+    fs.cp(f"{top}/d/a", f"{top}/copy/f")
+    assert fs.info(f"{top}/copy/f")["mode"] == 0o600
+
+
+def test_a_move_to_another_ufs_keeps_a_file_private(weir_cluster, fs, top, tmp_path):
+    fs.client.request("POST", "/mounts", json={"path": f"{top}/ufs", "uri": tmp_path.as_uri()})
+    fs.pipe(f"{top}/ufs/a", b"public")
+    weir_cluster.cli("fs", "chmod", "640", f"{top}/d/a")
+    source = fs.info(f"{top}/d/a")
+    fs.mv(f"{top}/d/a", f"{top}/ufs/a")
+    [moved] = fs.ls(f"{top}/ufs", detail=True)
+    assert (moved["name"], moved["mode"], moved["gid"]) == (f"{top}/ufs/a", 0o640, source["gid"])

@@ -14,6 +14,7 @@
 weir_read <- function(path, reader = NULL, ..., client = weir_connect()) {
   reader <- reader %||% read_bytes
   with_local_copy(path, function(file) {
+    file.create(file) # The mode of a new download would cost a request.
     weir_download(path, file, client)
     reader(file, ...)
   })
@@ -25,11 +26,16 @@ weir_download <- function(path, file, client = weir_connect()) {
   request <- new_request(client, "GET", "files/content", list(path = api_path(path)))
   partial <- tempfile(".weir-", dirname(file))
   on.exit(unlink(partial, expand = FALSE))
-  if (!file.create(partial, showWarnings = FALSE)) {
+  umask <- Sys.umask("077")
+  is_created <- file.create(partial, showWarnings = FALSE)
+  Sys.umask(umask)
+  if (!is_created) {
     fail("InvalidArgument", 'Cannot create a file in the local directory "', dirname(file), '"')
   }
-  if (file.exists(file)) Sys.chmod(partial, file.mode(file), use_umask = FALSE)
   perform(client, request, partial)
+  # As with cp, an existing file keeps its mode, and a new one gets that of its source.
+  mode <- if (file.exists(file)) file.mode(file) else mode_of_download(path, client) & !umask
+  Sys.chmod(partial, mode, use_umask = FALSE)
   if (!file.rename(partial, file)) fail("InvalidArgument", 'Cannot replace "', file, '"')
   invisible(file)
 }
@@ -64,12 +70,19 @@ weir_write <- function(x, path, writer = NULL, ..., overwrite = TRUE, write_type
 #' @export
 weir_upload <- function(file, path, overwrite = TRUE, write_type = NULL, client = weir_connect()) {
   require_local_file(file)
-  query <- list(path = api_path(path), parents = TRUE, writeType = write_type)
+  mode <- format(file.mode(file) & as.octmode("755") & !Sys.umask(), width = 4)
+  query <- list(path = api_path(path), parents = TRUE, writeType = write_type, mode = mode)
   request <- new_request(client, "PUT", "files/content", query) |>
     httr2::req_headers(`If-None-Match` = if (!overwrite) "*") |>
     httr2::req_body_file(file, "application/octet-stream")
   perform(client, request)
   invisible(path)
+}
+
+# The group bits of a file with an ACL are its mask, which may grant more than the group has.
+mode_of_download <- function(path, client) {
+  info <- call_api(client, "GET", "files/stat", list(path = api_path(path), follow = TRUE))
+  as.octmode(info$mode) & as.octmode(if (isTRUE(info$hasAcl)) "700" else "777")
 }
 
 # Calls `use` with a temporary file name. The name ends like `path`, because many readers and

@@ -34,6 +34,10 @@ export const fileInfo = z
       .describe("If the latest changes were appends: the ETag from before the first of them"),
     persistence: z.enum(["none", "pending", "persisted"]),
     mountPoint: z.boolean(),
+    hasAcl: z
+      .boolean()
+      .optional()
+      .describe("It has an ACL, whose mask is the group bits of `mode`"),
     target: z.string().optional().describe("The target of a symbolic link"),
     rdev: z.number().optional().describe("The number of a device: major × 2^32 + minor"),
     lineageId: z.int().optional().describe("The job that produces the file"),

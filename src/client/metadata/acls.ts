@@ -7,6 +7,7 @@ import {
   decodeAcl,
   defaultAclName,
   encodeAcl,
+  modeWithoutAcl,
 } from "../../rpc/inode-rules/acl.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeClient } from "../inode-client.ts";
@@ -25,6 +26,19 @@ export async function readAcls(
   const access = await readAcl(inodes, status, accessAclName);
   const defaults = await readAcl(inodes, status, defaultAclName);
   return { access: access ?? aclOfMode(status.mode), defaults };
+}
+
+/**
+ * Returns the mode with which to create a copy, before the umask. As with cp(1), that is the source's
+ * mode without set-id bits. The group bits of a file with an ACL are its mask, which may grant far
+ * more than the group has, so such a mode is narrowed. Only then does this send a request.
+ */
+export async function modeOfCopy(
+  inodes: Pick<InodeClient, "getXattr">,
+  source: FileStatus,
+): Promise<number> {
+  const acl = source.hasAcl === true ? await readAcl(inodes, source, accessAclName) : undefined;
+  return modeWithoutAcl(acl, source.mode) & (source.kind === "directory" ? 0o1777 : 0o777);
 }
 
 /** Sets the given ACLs. An empty list removes that ACL. */

@@ -120,6 +120,19 @@ public class Routes {
   }
 
   @Test
+  public void keepsATreePrivateThatMovesToAnotherMount() throws IOException {
+    assertTrue(routed.rename(at("/own/closed"), at("/rw/closed")));
+    for (var each : Map.of("/rw/closed", "0700", "/rw/closed/f", "0600").entrySet()) {
+      String route = "/api/v1/files/stat?path=" + each.getKey();
+      var stat = URI.create(System.getenv("WEIR_ENDPOINT") + route).toURL().openConnection();
+      stat.setRequestProperty("Authorization", "Bearer " + System.getenv("ADMIN_TOKEN"));
+      String info = new String(stat.getInputStream().readAllBytes());
+      assertTrue(info, info.contains("\"mode\":\"" + each.getValue()));
+    }
+    assertTrue(routed.delete(at("/rw/closed"), true));
+  }
+
+  @Test
   public void refusesToChangeAReadOnlyMount() throws IOException {
     assertEquals("old", read(keyless, "/frozen/ro/file"));
     write(routed, "/frozen/a", "a");

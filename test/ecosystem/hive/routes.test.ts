@@ -30,10 +30,10 @@ describe("Routing of s3a:// [needs: maven] [needs: venv] [needs: s3]", function 
     const options = { ...store, uid: "1000", gid: "1000" };
     await admin.setAttributes("/", { uid: 1000 });
     await admin.mounts.add("/whole", `s3://${bucket}-whole`, { options });
-    for (const name of ["rw", "span/in", "leaving"]) {
+    for (const name of ["rw", "span/in", "leaving", "own"]) {
       await admin.mounts.add(`/${name.replace("/", "-")}`, `s3://${bucket}/${name}`, { options });
     }
-    for (const path of ["/whole", "/rw", "/span-in", "/leaving"]) {
+    for (const path of ["/whole", "/rw", "/span-in", "/leaving", "/own"]) {
       await admin.setAttributes(path, { uid: 1000 });
     }
     await admin.policies.set("/whole", { writeType: "MUST_CACHE" });
@@ -41,6 +41,10 @@ describe("Routing of s3a:// [needs: maven] [needs: venv] [needs: s3]", function 
     await admin.mkdir("/admin", { mode: 0o700 });
     await admin.mounts.add("/admin/private", `s3://${bucket}/private`, { options });
     await mkdir(join(cluster.directory, "disk"));
+    await admin.mkdir("/own/closed", { mode: 0o700 });
+    await admin.writeFile("/own/closed/f", Buffer.from("secret"), { mode: 0o600 });
+    for (const path of ["/own/closed", "/own/closed/f"])
+      await admin.setAttributes(path, { uid: 1000 });
     await admin.mkdir("/rw/nest");
     await admin.mounts.add("/rw/nest/disk", `file://${cluster.directory}/disk`);
 

@@ -13,7 +13,7 @@ import { weir, weirJson } from "../support/weir-command.ts";
 const size = { masters: 1, workers: 1, startTimeoutMs: 60_000 } as const;
 
 describe("weir fs put and get", () => {
-  it("keep a tree intact through a rename and write-back, and from a mounted UFS", () =>
+  it("keep a tree intact through a rename and write-back, and from a mounted UFS, with the modes of cp", () =>
     withTempDir((local) =>
       withCluster({ ...size, directory: join(local, "cluster") }, async (cluster) => {
         const ok = async (...args: string[]) => {
@@ -57,9 +57,46 @@ describe("weir fs put and get", () => {
           workers.map(({ bytes }) => bytes),
           [content.length],
         );
+
+        await compareModesWithCp(ok, local);
       }),
     )).timeout(240_000);
 });
+
+/** Copies a tree onto a partly existing one with each command, and with cp(1). */
+async function compareModesWithCp(fs: (...args: string[]) => Promise<string>, local: string) {
+  const shell = (script: string) => String(execFileSync("sh", ["-ec", script], { cwd: local }));
+  const modesIn = (directory: string) => shell(`find ${directory} -printf '%P %m\\n' | sort`);
+  shell(`
+    mkdir -p from/t/private from/t/shared from/t/old from/t/read-only onto/t/old
+    cd from/t; touch private/f open setuid secret old/f read-only/f ../../onto/t/old/f
+    chmod 700 private; chmod 777 shared; chmod 666 open; chmod 4755 setuid; chmod 600 secret
+    chmod 555 read-only; cd ../..; chmod 700 onto/t/old; chmod 600 onto/t/old/f
+    cp -a onto by-cp; cp -a onto by-get; cp -r from/t by-cp`);
+  await fs("mount", "/from", `file://${local}/from`, "--read-only");
+  for (const name of ["by-put", "by-copy", "by-preserve"])
+    await fs("put", "--recursive", join(local, "onto"), `/${name}`);
+  await fs("get", "--recursive", "/from/t", join(local, "by-get/t"));
+  await fs("put", "--recursive", join(local, "from/t"), "/by-put/t");
+  await fs("cp", "--recursive", "/from/t", "/by-copy");
+  await fs("cp", "--recursive", "--preserve", "/by-copy/t", "/by-preserve");
+  await fs("persist", "--wait", "/");
+  for (const copy of [
+    "by-get",
+    "cluster/root/by-put",
+    "cluster/root/by-copy",
+    "cluster/root/by-preserve",
+  ])
+    assert.equal(modesIn(`${copy}/t`), modesIn("by-cp/t"), copy);
+
+  // The mode shows the ACL's mask, 0640, although the group may not read.
+  await fs("acl", "/by-copy/t/secret", "--modify", "u:7:r");
+  await fs("cp", "/by-copy/t/secret", "/plain");
+  await fs("cp", "--preserve", "/by-copy/t/secret", "/preserved");
+  assert.match(await fs("acl", "/plain"), /user::rw-\ngroup::---\nother::---/);
+  assert.match(await fs("acl", "/preserved"), /user:7:r--\ngroup::---/);
+  shell("chmod -R u+w from by-cp by-get cluster/root");
+}
 
 /** Creates a small tree with directories, valid and dangling links, an empty file and odd names. */
 function makeTree(tree: string): string {

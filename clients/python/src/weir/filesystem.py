@@ -13,14 +13,16 @@ from datetime import UTC, datetime
 from functools import partial
 from glob import has_magic
 from pathlib import Path
+from stat import S_ISGID
 from time import time
 from typing import IO, Any, Literal
+from uuid import uuid4
 
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.compression import compr
 from fsspec.core import get_compression
 from fsspec.spec import AbstractFileSystem
-from fsspec.utils import stringify_path
+from fsspec.utils import isfilelike, stringify_path
 
 from weir.batches import Range, prefetch, read_ranges
 from weir.client import Client
@@ -236,21 +238,46 @@ class WeirFileSystem(AbstractFileSystem):
             can_copy = entry["kind"] in ("file", "directory") and not entry["mountPoint"]
             if error.code != "CrossMount" or not can_copy or target.startswith(f"{source}/"):
                 raise
-            if entry["kind"] == "directory":
-                body = {"path": target, "mode": entry["mode"]}
-                self.client.request("POST", "/files/mkdir", json=body)
-                for child in self.ls(source, detail=False):
-                    self._move(child, f"{target}/{posixpath.basename(child)}")
-            else:
-                # The source leaves its UFS, so the copy must be in the other one first.
-                self._copy(source, target, mode=entry["mode"], writeType="CACHE_THROUGH")
-            self.rm_file(source)
+            self._move_by_copy(entry, source, target)
+
+    def _move_by_copy(self, entry: dict[str, Any], source: str, target: str) -> None:
+        """Gives the copy the source's mode only together with its group, if that matters."""
+        mode = _plain_mode(entry)
+        # In another group, a user can move from either class to the other.
+        first_mode = mode & 0o1700 | (mode >> 3 & mode & 0o7) * 0o11
+        copy = target
+        if entry["kind"] == "directory":
+            mode |= int(entry["mode"], 8) & S_ISGID
+            first_mode |= 0o700
+            body = {"path": target, "mode": f"{first_mode:04o}"}
+            self.client.request("POST", "/files/mkdir", json=body)
+            for child in self.ls(source, detail=False):
+                self._move(child, f"{target}/{posixpath.basename(child)}")
+        else:
+            if self.isfile(target):
+                # An upload over that file would keep its rights.
+                copy = posixpath.join(self._parent(target), f".moved-{uuid4().hex}")
+            # The source leaves its UFS, so the copy must be in the other one first.
+            self._copy(source, copy, mode=f"{first_mode:04o}", writeType="CACHE_THROUGH")
+        if mode != first_mode:
+            params, changes = {"path": copy}, {"gid": entry["gid"], "mode": f"{mode:04o}"}
+            with suppress(PermissionError):
+                self.client.request("PATCH", "/files/attributes", params=params, json=changes)
+        if copy != target:
+            self.client.request("POST", "/files/rename", json={"from": copy, "to": target})
+        self.rm_file(source)
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
-        if self.isdir(path1):
-            self.makedirs(path2, exist_ok=True)
+        entry = self._call("GET", "/files/stat", path1, follow=True)
+        mode = _mode_of_copy(_plain_mode(entry))
+        if entry["kind"] == "directory":
+            self._make_directory_copy(path2, mode)
         else:
-            self._copy(path1, path2)
+            self._copy(path1, path2, mode=f"{mode:04o}")
+
+    def _make_directory_copy(self, path: str, mode: int) -> None:
+        body = {"path": self._strip_protocol(path), "parents": True, "mode": f"{mode | 0o700:04o}"}
+        self.client.request("POST", "/files/mkdir", json=body, idempotent=True)
 
     def _copy(self, source: str, target: str, **params: object) -> None:
         with self.open(source, cache_type="none") as file:
@@ -330,13 +357,45 @@ class WeirFileSystem(AbstractFileSystem):
         mode: str = "overwrite",
         **kwargs: Any,
     ) -> None:
-        if self._intrans or os.path.isdir(lpath):
-            super().put_file(lpath, rpath, callback, mode, **kwargs)
+        permissions = _mode_of_copy(os.stat(lpath).st_mode)
+        if os.path.isdir(lpath):
+            self._make_directory_copy(rpath, permissions)
+            return
+        params = {"mode": f"{permissions:04o}"}
+        if self._intrans:
+            super().put_file(lpath, rpath, callback, mode, params=params, **kwargs)
             return
         with open(lpath, "rb") as file:
             callback.set_size(os.path.getsize(lpath))
-            self._upload(rpath, _OPEN_MODES[mode], file)
+            self._upload(rpath, _OPEN_MODES[mode], file, **params)
             callback.relative_update(file.tell())
+
+    def get_file(
+        self,
+        rpath: str,
+        lpath: Any = None,
+        callback: Callback = DEFAULT_CALLBACK,
+        outfile: Any = None,
+        **kwargs: Any,
+    ) -> None:
+        if outfile is None and not isfilelike(lpath):
+            # fsspec would create the target so that everyone can read it.
+            entry = self._call("GET", "/files/stat", rpath, follow=True)
+            mode = _plain_mode(entry) & 0o777
+            if entry["kind"] == "directory":
+                os.makedirs(lpath, mode | 0o700, exist_ok=True)
+                return
+            os.makedirs(os.path.dirname(os.path.abspath(lpath)), exist_ok=True)
+            # A file that cannot be read must not empty the target.
+            with (
+                self.open(rpath, "rb", **kwargs) as source,
+                open(lpath, "wb", opener=partial(os.open, mode=mode)) as target,
+            ):
+                callback.set_size(source.size)
+                while data := source.read(self.blocksize):
+                    callback.relative_update(target.write(data))
+        else:
+            super().get_file(rpath, lpath, callback, outfile, **kwargs)
 
     def cat_file(
         self, path: str, start: int | None = None, end: int | None = None, **kwargs: Any
@@ -418,6 +477,20 @@ def _info_of(entry: dict[str, Any]) -> Info:
         "mtime": entry["mtimeMs"] / 1000,
         **{key: entry.get(key) for key in ("uid", "gid", "etag")},
     }
+
+
+def _plain_mode(entry: dict[str, Any]) -> int:
+    """Returns a mode without set-id bits that gives nobody more, even without the entry's ACL."""
+    return int(entry["mode"], 8) & (0o1700 if entry.get("hasAcl") else 0o1777)
+
+
+def _mode_of_copy(mode: int) -> int:
+    """Applies the umask as cp(1) does. Like other uploads, a copy is writable only by its owner."""
+    umask = 0
+    # os.umask would change it for all threads.
+    with suppress(OSError, IndexError), open("/proc/self/status", "rb") as status:
+        umask = int(status.read().split(b"\nUmask:")[1].split()[0], 8)
+    return mode & 0o755 & ~umask
 
 
 def _raise_unless_missing(error: OSError) -> None:

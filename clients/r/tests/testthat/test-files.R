@@ -71,3 +71,12 @@ test_that("arrow writes and queries a partitioned data set", {
     dplyr::collect()
   expect_equal(sort(cars$mpg), sort(mtcars$mpg[mtcars$cyl == 6]))
 })
+
+test_that("a private file stays private through an upload and a download", {
+  file <- tempfile()
+  writeLines("secret", file)
+  Sys.chmod(file, "600")
+  path <- weir_upload(file, file.path(new_directory(), "a"))
+  expect_equal(weir_stat(path)$mode, "0600")
+  expect_equal(file.mode(weir_download(path, tempfile())), as.octmode("600"))
+})

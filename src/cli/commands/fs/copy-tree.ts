@@ -1,9 +1,11 @@
 /** Copies files within the namespace, several at a time. The data passes through this client. */
 import type { WeirClient } from "../../../client/client.ts";
-import { hasCode, WeirError } from "../../../lib/errors.ts";
+import { modeOfCopy, readAcls, writeAcls } from "../../../client/metadata/acls.ts";
+import { undefinedOn, WeirError } from "../../../lib/errors.ts";
 import type { FileStatus } from "../../../rpc/protocol/namespace.ts";
 import { attempt } from "../../attempt.ts";
 import { showPath, isWithin } from "../../paths.ts";
+import { makeDirectoryCopy, processUmask } from "./copy-modes.ts";
 import {
   type Transferred,
   type WriteOptions,
@@ -15,12 +17,20 @@ import type { Progress } from "../../progress/progress.ts";
 /** The client methods needed for copying. */
 type Copier = Pick<
   WeirClient,
-  "stat" | "walk" | "readFile" | "writeFile" | "mkdir" | "symlink" | "remove" | "setAttributes"
+  | "stat"
+  | "walk"
+  | "readFile"
+  | "writeFile"
+  | "mkdir"
+  | "symlink"
+  | "remove"
+  | "setAttributes"
+  | "inodes"
 >;
 
 export interface CopyOptions extends WriteOptions {
   readonly recursive: boolean;
-  /** Also copies owners and timestamps. Modes are always copied. */
+  /** Copies owners, modes, ACLs and timestamps exactly. Otherwise, see copy-modes.ts. */
   readonly preserve: boolean;
   readonly progress?: Progress;
 }
@@ -53,7 +63,7 @@ export async function copyTree(
     );
   }
   const total = { files: 0, bytes: 0 };
-  const directories: { status: FileStatus; at: string }[] = [];
+  const directories: { status: FileStatus; at: string; mode: number | undefined }[] = [];
   const above = from === "/" ? 0 : from.length;
   const same: { path: string; at: string }[] = [];
   await forEachConcurrently(
@@ -63,11 +73,15 @@ export async function copyTree(
       await attempt(["copy", showPath(path)], async () => {
         if (status.kind === "symlink") await replaceSymlink(client, status.target ?? "", at);
         if (status.kind !== "file") return;
-        if (await isSameFile(client, at, status)) {
+        const existing = await client.stat(at, { follow: true }).catch(undefinedOn("NotFound"));
+        if (existing?.inode === status.inode) {
           same.push({ path, at });
           return;
         }
-        total.bytes += await copyFile(client, path, at, status, options);
+        if (options.preserve && existing?.kind === "file")
+          await closeToOthers(client, at, existing);
+        const bytes = await copyFile(client, path, at, status, options);
+        total.bytes += bytes;
         total.files++;
       });
     },
@@ -75,15 +89,19 @@ export async function copyTree(
       // Runs sequentially, so that a directory is created before its entries.
       if (status.kind !== "directory") return;
       const at = to + path.slice(above);
-      await client.mkdir(at, { mode: 0o700 | status.mode }).catch((error: unknown) => {
-        if (!hasCode(error, "AlreadyExists")) throw error;
-      });
-      directories.push({ status, at });
+      const mode = await makeDirectoryCopy(
+        client,
+        at,
+        await initialModeOf(client, status, options),
+      );
+      directories.push({ status, at, mode });
     },
   );
   // Set directory attributes last: creating entries changes the mtime and needs write access.
-  for (const { status, at } of directories.reverse())
-    await copyAttributes(client, at, status, options);
+  for (const { status, at, mode } of directories.reverse()) {
+    if (options.preserve) await copyAttributes(client, at, status);
+    else if (mode !== undefined) await client.setAttributes(at, { mode });
+  }
   const [first, ...others] = same;
   if (first === undefined) return total;
   const more = others.length === 0 ? "" : `, as are ${others.length} more pairs`;
@@ -93,14 +111,14 @@ export async function copyTree(
   );
 }
 
-/** Returns whether `path` resolves to the given inode. */
-async function isSameFile(client: Copier, path: string, { inode }: FileStatus): Promise<boolean> {
-  try {
-    return (await client.stat(path, { follow: true })).inode === inode;
-  } catch (error) {
-    if (hasCode(error, "NotFound")) return false;
-    throw error;
-  }
+/** With `preserve`, a copy is private until it has the owner and group that its mode is meant for. */
+async function initialModeOf(client: Copier, source: FileStatus, { preserve }: CopyOptions) {
+  return preserve ? 0o700 & (source.mode | 0o600) : modeOfCopy(client.inodes, source);
+}
+
+/** Keeps the readers of a file that is about to be overwritten from seeing the new content. */
+async function closeToOthers(client: Copier, path: string, { mode }: FileStatus): Promise<void> {
+  if ((mode & 0o077) !== 0) await client.setAttributes(path, { mode: mode & 0o700 });
 }
 
 async function copyFile(
@@ -111,22 +129,30 @@ async function copyFile(
   options: CopyOptions,
 ): Promise<number> {
   const { writeType, writeReplicas } = options;
-  const { mode } = status;
+  const mode = await initialModeOf(client, status, options);
   const source = client.readFile(from);
   const created = await client.writeFile(to, options.progress?.count(source) ?? source, {
     writeType,
     writeReplicas,
     mode,
+    umask: processUmask(),
   });
-  await copyAttributes(client, to, status, options);
+  if (options.preserve) await copyAttributes(client, to, status);
   return created.size;
 }
 
-async function copyAttributes(
-  client: Copier,
-  path: string,
-  { mode, uid, gid, atime, mtime }: FileStatus,
-  { preserve }: CopyOptions,
-): Promise<void> {
-  await client.setAttributes(path, preserve ? { mode, uid, gid, atime, mtime } : { mode });
+async function copyAttributes(client: Copier, path: string, source: FileStatus): Promise<void> {
+  const { kind, mode, uid, gid, atime, mtime } = source;
+  // The mode is the mask of an ACL, so the ACLs go first, and replace any inherited ones.
+  const target = await client.stat(path, { follow: true });
+  if (source.hasXattrs === true || target.hasXattrs === true) {
+    const { access, defaults = [] } = await readAcls(client.inodes, source);
+    await client.setAttributes(path, { uid, gid });
+    await writeAcls(
+      client.inodes,
+      target,
+      kind === "directory" ? { access, defaults } : { access },
+    );
+  }
+  await client.setAttributes(path, { mode, uid, gid, atime, mtime });
 }

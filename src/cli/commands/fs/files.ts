@@ -35,7 +35,7 @@ export function registerFiles(command: AddCommand, context: CliContext): void {
   ])
     .usage("[options] <from...> <to>")
     .option("-r, --recursive", "Copy directories recursively")
-    .option("-p, --preserve", "Also preserve owners and timestamps")
+    .option("-p, --preserve", "Preserve owners, modes, ACLs and timestamps")
     .addOption(
       new Option("-w, --write-type <type>", "How the new files are persisted").choices(writeTypes),
     )

@@ -1,6 +1,6 @@
 /**
  * Copies files between the local disk and the namespace, several at a time. Local names stay in
- * buffers, because they may not be valid UTF-8.
+ * buffers, because they may not be valid UTF-8. Copies get their modes as copy-modes.ts describes.
  */
 import { createReadStream } from "node:fs";
 import {
@@ -17,11 +17,13 @@ import {
 import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { FileStatus, WriteType } from "../../../rpc/protocol/namespace.ts";
 import type { WeirClient } from "../../../client/client.ts";
+import { modeOfCopy } from "../../../client/metadata/acls.ts";
 import { attempt } from "../../attempt.ts";
 import { joinPath, showPath } from "../../paths.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { countOf } from "../../format/output.ts";
 import type { Progress } from "../../progress/progress.ts";
+import { finalModeOf, makeDirectoryCopy, processUmask } from "./copy-modes.ts";
 
 export interface Transferred {
   readonly files: number;
@@ -42,7 +44,8 @@ export async function getFile(
   progress: Progress,
 ): Promise<Transferred> {
   let bytes = 0;
-  const target = await open(local, "w", status.mode & 0o777).catch((error: unknown) => {
+  const mode = await modeOfCopy(client.inodes, status);
+  const target = await open(local, "w", mode).catch((error: unknown) => {
     throw toWeirError(error, `Cannot write "${local.toString()}"`);
   });
   try {
@@ -65,7 +68,7 @@ export async function getTree(
   progress: Progress,
 ): Promise<Transferred> {
   const total = { files: 0, bytes: 0 };
-  const directories: { status: FileStatus; at: Buffer }[] = [];
+  const directories: { status: FileStatus; at: Buffer; mode: number | undefined }[] = [];
   const above = path === "/" ? 0 : path.length;
   await forEachConcurrently(
     client.walk(path, { follow: true }),
@@ -87,13 +90,15 @@ export async function getTree(
       // Runs sequentially, so that a directory is created before its entries.
       if (status.kind !== "directory") return;
       const at = Buffer.concat([Buffer.from(local), Buffer.from(each.slice(above), "latin1")]);
-      await mkdir(at, { recursive: true });
-      directories.push({ status, at });
+      const wanted = await modeOfCopy(client.inodes, status);
+      const isNew = (await mkdir(at, { recursive: true, mode: wanted | 0o700 })) !== undefined;
+      const mode = isNew ? finalModeOf((await lstat(at)).mode, wanted) : undefined;
+      directories.push({ status, at, mode });
     },
   );
   // Set directory attributes last: creating entries changes the mtime and needs write access.
-  for (const { status, at } of directories.reverse()) {
-    await chmod(at, status.mode & 0o777);
+  for (const { status, at, mode } of directories.reverse()) {
+    if (mode !== undefined) await chmod(at, mode);
     await copyTimes(status, at);
   }
   return total;
@@ -109,6 +114,7 @@ export async function putStream(
   const status = await client.writeFile(path, source, {
     writeType: options.writeType,
     writeReplicas: options.writeReplicas,
+    umask: processUmask(),
   });
   return { files: 1, bytes: status.size };
 }
@@ -128,6 +134,7 @@ export async function putTree(
     throw new WeirError("IsDirectory", `Cannot put "${local}": it is a directory; use --recursive`);
   }
   const total = { files: 0, bytes: 0 };
+  const unwritable: { to: string; mode: number }[] = [];
   // Wraps `work` so that an error names the file that failed, not just the top of the tree.
   const each = (work: (entry: LocalEntry) => Promise<void>) => (entry: LocalEntry) =>
     entry.to === path ? work(entry) : attempt(["write", showPath(entry.to)], () => work(entry));
@@ -138,7 +145,8 @@ export async function putTree(
         const status = await client.writeFile(to, progress.count(readLocal(at)), {
           writeType: options.writeType,
           writeReplicas: options.writeReplicas,
-          mode,
+          mode: mode & 0o777,
+          umask: processUmask(),
         });
         total.files++;
         total.bytes += status.size;
@@ -150,11 +158,11 @@ export async function putTree(
     }),
     each(async ({ kind, to, mode }) => {
       if (kind !== "directory") return;
-      await client.mkdir(to, { mode }).catch((error: unknown) => {
-        if (!hasCode(error, "AlreadyExists")) throw error;
-      });
+      const final = await makeDirectoryCopy(client, to, mode);
+      if (final !== undefined) unwritable.push({ to, mode: final });
     }),
   );
+  for (const { to, mode } of unwritable.reverse()) await client.setAttributes(to, { mode });
   return total;
 }
 

@@ -84,7 +84,9 @@ async function assemble(request: S3Request, listed: ListedPart[], etag: string):
   const digest = () => ({ etag, checksum, parts: objectParts });
   try {
     const content = { upload: upload.id, parts, result };
-    await storeObject(request, content, { metadata: upload.metadata, digest });
+    // The object is as private as the most private source of its parts.
+    const mode = parts.reduce((all, part) => all & (part.mode ?? 0o644), 0o777);
+    await storeObject(request, content, { metadata: upload.metadata, digest, mode });
   } catch (error) {
     if (!hasCode(error, "Lost")) throw error;
     throw new S3Error("InvalidPart", `${error.message}. Hint: upload it again`);

@@ -4,10 +4,16 @@ import { maxPartBytes, maxPartNumber } from "../../../rpc/protocol/multipart.ts"
 import { checksumHeader } from "../checksums.ts";
 import { S3Error } from "../errors.ts";
 import { hashed } from "../objects/put.ts";
-import { withCopySource } from "../objects/source.ts";
+import { copiedMode, withCopySource } from "../objects/source.ts";
 import type { S3Reply, S3Request } from "../request.ts";
 import type { XmlDocument } from "../xml.ts";
-import { type Digest, requireOpenUpload, rethrowEnded, targetOf } from "./upload.ts";
+import {
+  type Digest,
+  type PartAttributes,
+  requireOpenUpload,
+  rethrowEnded,
+  targetOf,
+} from "./upload.ts";
 
 export async function uploadPart(request: S3Request): Promise<S3Reply> {
   const part = await preparePart(request);
@@ -26,7 +32,8 @@ export async function uploadPartCopy(request: S3Request): Promise<S3Reply> {
     const range = sourceRange(request.headers["x-amz-copy-source-range"], source.size);
     part.requireRoom(range.length);
     const { chunks, digest } = hashed(read(range), part.algorithm);
-    await part.store(chunks, digest);
+    const mode = await copiedMode(request, source);
+    await part.store(chunks, () => ({ ...digest(), mode }));
     return { CopyPartResult: { LastModified: new Date(), ...digestElements(digest()) } };
   });
   return { xml };
@@ -61,8 +68,8 @@ async function preparePart(request: S3Request) {
       yield chunk;
     }
   }
-  const store = (source: AsyncIterable<Uint8Array>, digest: () => Digest) => {
-    const part = { upload: upload.id, number, attributes: () => JSON.stringify(digest()) };
+  const store = (source: AsyncIterable<Uint8Array>, attributes: () => PartAttributes) => {
+    const part = { upload: upload.id, number, attributes: () => JSON.stringify(attributes()) };
     const { multipart } = request.client;
     return multipart.putPart(targetOf(request), part, limited(source)).catch(rethrowEnded);
   };

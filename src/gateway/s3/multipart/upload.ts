@@ -29,9 +29,12 @@ const digest = z.object({
   checksum: z.object({ algorithm, value: z.string() }).optional(),
 });
 export type Digest = z.infer<typeof digest>;
+/** A part that was copied also has the mode that a copy of its source may have. */
+const partAttributes = digest.extend({ mode: z.number().optional() });
+export type PartAttributes = z.infer<typeof partAttributes>;
 const completion = digest.extend({ inode: z.number().transform((id) => id as InodeId) });
 
-export type Part = UploadPart & Digest;
+export type Part = UploadPart & PartAttributes;
 export type OpenUpload = Awaited<ReturnType<typeof requireOpenUpload>>;
 
 interface PartPage {
@@ -60,7 +63,9 @@ export async function requireOpenUpload(request: S3Request, page?: PartPage) {
   return {
     ...upload,
     ...uploadSettings.parse(JSON.parse(attributes)),
-    parts: parts.map((part): Part => ({ ...part, ...digest.parse(JSON.parse(part.attributes)) })),
+    parts: parts.map(
+      (part): Part => ({ ...part, ...partAttributes.parse(JSON.parse(part.attributes)) }),
+    ),
   };
 }
 

@@ -15,7 +15,7 @@ import { checksumElements } from "./attributes.ts";
 import { writeConditions } from "./conditions.ts";
 import { metadataHeaders, metadataOf } from "./metadata.ts";
 import type { ObjectDigest } from "./record.ts";
-import { copySourceHeaders, copySourceOf, withCopySource } from "./source.ts";
+import { copiedMode, copySourceHeaders, copySourceOf, withCopySource } from "./source.ts";
 import { storeObject } from "./store.ts";
 
 export const putOperations: readonly S3Operation[] = [
@@ -80,6 +80,7 @@ function copyObject(request: S3Request): Promise<XmlDocument> {
         tags: (replacesTags ? given : source).tags,
       },
       digest,
+      mode: await copiedMode(request, source),
       precondition: isInPlace ? (current) => requireSame(source.status, current) : undefined,
     });
     return {

@@ -1,6 +1,7 @@
 /** Reads the object that `x-amz-copy-source` names. */
 import type { ReadRange } from "../../../client/file-system.ts";
 import { bytesOf } from "../../../client/files/file-streams.ts";
+import { modeOfCopy } from "../../../client/metadata/acls.ts";
 import { toText } from "../../../client/path-names.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import { isExpected, isUnmodified } from "../../http/conditions.ts";
@@ -42,6 +43,11 @@ export async function withCopySource<T>(
       throw new S3Error("SlowDown", "Cannot copy the object: it was replaced or deleted meanwhile");
     }
   });
+}
+
+/** Returns the mode of a new object that is copied from `source`, as cp(1) with umask 022 would. */
+export async function copiedMode({ client }: S3Request, source: S3Object): Promise<number> {
+  return (await modeOfCopy(client.inodes, source.status)) & 0o755;
 }
 
 /** @throws S3Error `InvalidArgument`; `NotImplemented` for a version */

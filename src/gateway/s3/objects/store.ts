@@ -13,6 +13,8 @@ import { type ObjectMetadata, requireStorable } from "./metadata.ts";
 import { digestXattr } from "../../../rpc/inode-rules/xattr.ts";
 import { encodeRecord, etagOf, type ObjectDigest } from "./record.ts";
 
+const ifTaken = undefinedOn("AlreadyExists");
+
 export interface StoreOptions extends Omit<ReplaceOptions, "xattrs"> {
   readonly metadata: ObjectMetadata;
   /** Called after the source has ended, possibly more than once. */
@@ -31,7 +33,7 @@ export async function storeObject(
 ): Promise<FileStatus> {
   await requireStorable(request, metadata);
   if (request.key.endsWith("/") && !("upload" in source))
-    return storeMarker(request, source, metadata);
+    return storeMarker(request, source, metadata, options.mode);
   const path = objectPath(request);
   const check = async (status: FileStatus | undefined) => {
     const current =
@@ -54,6 +56,7 @@ async function storeMarker(
   request: S3Request,
   source: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
   metadata: ObjectMetadata,
+  copiedMode = 0o755,
 ): Promise<FileStatus> {
   const { client, bucket, key, headers } = request;
   const path = objectPath(request);
@@ -67,7 +70,9 @@ async function storeMarker(
     await client.removals.observe([path], { beneath, mode: "settled" });
     checkWrite(request, await findObject(client, path));
   }
-  const exclusive = headers["if-none-match"] === "*";
+  const isPrivate = (copiedMode & 0o044) !== 0o044;
+  const isMade = isPrivate && (await makePrivateDirectory(request, copiedMode));
+  const exclusive = headers["if-none-match"] === "*" && !isMade;
   const status = await withDeepestAncestor(client, { path, beneath }, (place) =>
     client.inodes.putMarker(place, { uid: client.owner.uid, exclusive, properties: metadata }),
   );
@@ -88,6 +93,40 @@ async function storeMarker(
   }
   await client.inodes.waitTagged(status);
   return status;
+}
+
+/**
+ * Prepares the copy of a private directory's marker, which would otherwise get the rights of its new
+ * parent. Returns whether it has created the directory. As with cp(1), an existing one keeps its
+ * rights, unless it is only the prefix of the caller's objects that were copied before the marker.
+ */
+async function makePrivateDirectory(request: S3Request, copiedMode: number): Promise<boolean> {
+  const { client, bucket } = request;
+  const { inodes, owner } = client;
+  // The source may be an empty file. Whoever may read it may search the directory.
+  const mode = 0o700 | copiedMode | ((copiedMode & 0o044) >> 2);
+  const path = objectPath(request);
+  const target = { path, beneath: bucketPath(bucket) };
+  const made = await withDeepestAncestor(client, target, async ({ parent, name, below }) => {
+    let place = { parent, name };
+    for (const next of below) {
+      const above =
+        (await inodes.mkdir(place.parent, place.name, { ...owner, mode: 0o755 }).catch(ifTaken)) ??
+        (await inodes.lookup(place.parent, place.name, { fresh: true }));
+      place = { parent: above.inode, name: next };
+    }
+    return inodes.mkdir(place.parent, place.name, { ...owner, mode }).catch(ifTaken);
+  });
+  if (made !== undefined) return true;
+  const {
+    inode,
+    prefix,
+    uid,
+    mode: former,
+  } = (await client.resolve(path, { noSymlinks: true })).status;
+  if (prefix === "implicit" && (uid === owner.uid || inodes.identity === "superuser"))
+    await inodes.setAttributes(inode, { mode: former & (0o7000 | mode) });
+  return false;
 }
 
 /**

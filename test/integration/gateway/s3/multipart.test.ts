@@ -52,6 +52,36 @@ describe("S3 multipart uploads", function () {
   };
   before(() => world.admin.mkdir("/shared", { mode: 0o777 }));
 
+  it("give a copy no wider mode than its source, or than the file that it replaces", async () => {
+    const { admin, s3 } = world;
+    const modeOf = async (key: string) => (await admin.stat(`/shared/${key}`)).mode;
+    const copy = (from: string, Key: string) =>
+      s3.send(new sdk.CopyObjectCommand({ Bucket: "shared", Key, CopySource: `shared/${from}` }));
+    await admin.writeFile("/shared/secret", Buffer.from("text"), { mode: 0o4640 });
+    await admin.writeFile("/shared/open", Buffer.from("text"), { mode: 0o666 });
+    await copy("secret", "copy");
+    assert.equal(await modeOf("copy"), 0o640);
+    await copy("open", "copy");
+    assert.equal(await modeOf("copy"), 0o640);
+
+    const upload = await begin(s3, "/shared/joined");
+    const first = await upload.part(1, large);
+    const { CopyPartResult } = await s3.send(
+      new sdk.UploadPartCopyCommand({ ...upload.id, PartNumber: 2, CopySource: "shared/secret" }),
+    );
+    await upload.complete([first, { PartNumber: 2, ETag: CopyPartResult!.ETag }]);
+    assert.equal(await modeOf("joined"), 0o640);
+
+    await admin.mkdir("/shared/closed", { mode: 0o700 });
+    await copy("open", "late/f");
+    for (const key of ["new/deep", "late"]) {
+      await copy("closed/", `${key}/`);
+      assert.equal(await modeOf(key), 0o700, key);
+    }
+    for (const key of ["secret", "open", "copy", "joined", "closed", "new", "late"])
+      await admin.remove(`/shared/${key}`, { recursive: true });
+  });
+
   it("can be aborted even if a modified client stored malformed attributes", async () => {
     const { admin, gateway, key } = world;
     const { inode: directory } = await admin.stat("/shared");

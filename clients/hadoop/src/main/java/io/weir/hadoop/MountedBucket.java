@@ -41,6 +41,8 @@ import org.apache.hadoop.util.functional.RemoteIterators;
  * call returns. Programs that use the bucket directly therefore see the same files.
  */
 final class MountedBucket extends FileSystem {
+  private static final int ANY_MODE = 0777;
+
   private final WeirS3AFileSystem s3a;
   private final RestClient client;
   private final Namespace namespace;
@@ -246,7 +248,12 @@ final class MountedBucket extends FileSystem {
   public FSDataOutputStream create(
       Path given, FsPermission ignored, boolean overwrite,
       int bufferSize, short replication, long blockSize, Progressable progress) throws IOException {
-    Path path = makeQualified(given);
+    return createFile(makeQualified(given), overwrite, ANY_MODE);
+  }
+
+  /** A new file in a mount gets no permission that {@code maxMode} lacks. */
+  private FSDataOutputStream createFile(Path path, boolean overwrite, int maxMode)
+      throws IOException {
     if (!concerns(path)) {
       return s3a.create(path, overwrite);
     }
@@ -255,7 +262,7 @@ final class MountedBucket extends FileSystem {
     if (existing != null && (existing.isDirectory() || !overwrite)) {
       throw new FileAlreadyExistsException(path + " already exists");
     }
-    FsPermission mode = FsPermission.getFileDefault().applyUMask(umask);
+    FsPermission mode = limited(FsPermission.getFileDefault(), maxMode);
     ConsumerRaisingIOE<File> upload =
         file -> {
           Path target = enter(path, "none");
@@ -281,27 +288,38 @@ final class MountedBucket extends FileSystem {
 
   @Override
   public boolean mkdirs(Path given, FsPermission ignored) throws IOException {
-    Path path = makeQualified(given);
+    return makeDirectory(makeQualified(given), ANY_MODE);
+  }
+
+  private boolean makeDirectory(Path path, int maxMode) throws IOException {
     if (!concerns(path)) {
       return s3a.mkdirs(path);
     }
     if (!isFixed(path)) {
       Path directory = enter(path, "name");
-      if (createDirectories(directory)) {
+      if (createDirectories(directory, maxMode)) {
         namespace.settle(directory);
       }
     }
     return true;
   }
 
+  private FsPermission limited(FsPermission mode, int maxMode) {
+    return new FsPermission((short) (mode.applyUMask(umask).toShort() & maxMode));
+  }
+
+  private void createDirectories(Path weirPath) throws IOException {
+    createDirectories(weirPath, ANY_MODE);
+  }
+
   /** Applies the umask to missing parents too. Returns false if the directory exists. */
-  private boolean createDirectories(Path weirPath) throws IOException {
+  private boolean createDirectories(Path weirPath, int maxMode) throws IOException {
     WeirStatus existing = namespace.find(weirPath);
     if (existing != null && existing.isDirectory()) {
       return false;
     }
     createDirectories(weirPath.getParent());
-    namespace.mkdirs(weirPath, FsPermission.getDirDefault().applyUMask(umask));
+    namespace.mkdirs(weirPath, limited(FsPermission.getDirDefault(), maxMode));
     return true;
   }
 
@@ -378,7 +396,7 @@ final class MountedBucket extends FileSystem {
       namespace.rename(moved, target, overwrite);
       namespace.settle(target);
     } else if (source.isDirectory()) {
-      mkdirs(to);
+      makeDirectory(to, modeOfCopy(from) | 0700);
       for (FileStatus child : listStatus(from)) {
         move(child, new Path(to, BucketMounts.keyOf(to) + child.getPath().getName()), false);
       }
@@ -389,8 +407,15 @@ final class MountedBucket extends FileSystem {
     }
   }
 
+  /** Returns the widest mode for a copy. A key outside the mounts has no mode to keep. */
+  private int modeOfCopy(Path from) throws IOException {
+    var mount = mounts.covering(from);
+    return mount == null ? ANY_MODE : namespace.stat(mount.toWeir(from)).modeOfCopy();
+  }
+
   private void copy(Path from, Path to, boolean overwrite) throws IOException {
-    try (var in = s3a.open(from); var out = create(to, overwrite)) {
+    int maxMode = modeOfCopy(from);
+    try (var in = s3a.open(from); var out = createFile(to, overwrite, maxMode)) {
       try {
         in.transferTo(out);
       } catch (IOException | RuntimeException e) {

@@ -17,6 +17,7 @@ final class WeirStatus extends FileStatus implements EtagSource {
   final String baseEtag;
 
   private final String etag;
+  private final boolean hasExtendedAcl;
 
   /** Converts a FileInfo of the REST API. */
   WeirStatus(Path path, JsonObject info, Identity identity, long blockSizeBytes) {
@@ -34,6 +35,14 @@ final class WeirStatus extends FileStatus implements EtagSource {
     inode = info.get("inode").getAsLong();
     etag = info.has("etag") ? info.get("etag").getAsString() : null;
     baseEtag = info.has("baseEtag") ? info.get("baseEtag").getAsString() : etag;
+    hasExtendedAcl = info.has("hasAcl");
+  }
+
+  /** Returns the widest mode that gives nobody more on a copy with another group and no ACL. */
+  int modeOfCopy() {
+    int mode = getPermission().toShort();
+    int shared = hasExtendedAcl ? 0 : mode >> 3 & mode & 07;
+    return mode & 0700 | shared * 011;
   }
 
   /** Returns null unless this is a regular file. */

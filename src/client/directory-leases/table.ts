@@ -304,7 +304,10 @@ export class LeaseTable {
 
   /** Stops using a lease at once, and releases it as soon as that is safe. */
   onRecall({ directory, id, keepsShared, user }: Recall): void {
-    if (user !== undefined) return this.releaseUpTo(id);
+    if (user !== undefined) {
+      this.releaseUpTo(id);
+      return;
+    }
     const release = { directory, id, keepsShared };
     (keepsShared ? this.#downgraded : this.#released).add(release);
     const lease = this.#leases.get(directory);

@@ -25,7 +25,7 @@ import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
 import { type Context, patchInternal } from "../core/context.ts";
 import { inputPageKey, lineageKey } from "../core/keys.ts";
-import { type Inode, type Lineage, lineage, type Mount } from "../core/model.ts";
+import { type Inode, lineage, type Mount } from "../core/model.ts";
 import {
   ancestorsOf,
   inodeOf,

@@ -12,7 +12,7 @@ import { MasterConnection } from "../../rpc/leader-discovery/master-connection.t
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { HostRole } from "../../security/joining/join-token.ts";
 import { readKnownMasters } from "../../security/joining/known-masters.ts";
-import { certifyKey, renewableRequest } from "../../security/tls/authority.ts";
+import { certifyKey, isDueForRenewal, renewableRequest } from "../../security/tls/authority.ts";
 import {
   certificateId,
   certificatesIn,
@@ -104,11 +104,10 @@ export class HostAgent {
     if (reply.files !== undefined && files.saveShared(reply.files)) this.#noteRevision();
     files.saveMasters(reply.masters);
     files.saveRevoked(reply.revoked);
-    const lifetimeMs = files.config.security.hostCertificateLifetimeMs;
     for (const role of roles) {
       const old = this.#certificateOf(role);
       const isRecorded = reply.keyIds.includes(certificateId(old));
-      if (isRecorded && remainingMs(old) > lifetimeMs / 2 && this.#hasCurrentIssuer(role)) continue;
+      if (isRecorded && !isDueForRenewal(old) && this.#hasCurrentIssuer(role)) continue;
       const request = { certificate: old.toString(), address: record.address };
       const { certificate } = await this.#as(role).call(
         masterApi.renewCertificate,

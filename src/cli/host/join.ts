@@ -84,7 +84,8 @@ export async function prepareJoiningHost(
   await requireOwnAddress(address);
   check("");
   const ask = (wanted: readonly HostRole[], settings: string) => {
-    const aliases = gatewayNames(record.aliases, merged(parseSharedSettings(settings), local));
+    const names = gatewayNames(record.aliases, merged(parseSharedSettings(settings), local));
+    const aliases = wanted.includes("gateway") ? names : [];
     const enrollment = {
       record: { ...record, aliases },
       roles: wanted,

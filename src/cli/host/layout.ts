@@ -59,6 +59,8 @@ export interface HostRecord {
   readonly mountPoint: string;
   readonly mountOptions?: string | undefined;
   readonly usesSystemd: boolean;
+  /** The default directory of a memory tier, at or below the layout's `memory`. */
+  readonly memoryDir: string;
   /** The size of the default memory tier; 0 for none. */
   readonly memoryBytes: number;
   /** The CA pins of the tokens that this host has used. They outlast a rotation of the CA. */

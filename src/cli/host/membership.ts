@@ -54,6 +54,20 @@ export async function settleMaster(starting: Starting): Promise<void> {
   }
 }
 
+/** Returns whether the host's master belongs to a cluster, or undefined if it does not respond. */
+export function masterHasData(files: HostFiles): Promise<boolean | undefined> {
+  const { address, rpcPort } = requireRecord(files.layout);
+  const connection = connectAs(files.config, "admin");
+  return connection
+    .at(`${address}:${rpcPort}`)!
+    .call(masterApi.status, { exact: false }, { deadlineMs: 2000 })
+    .then(
+      ({ nodeId }) => nodeId !== "",
+      () => undefined,
+    )
+    .finally(() => connection.close());
+}
+
 async function becomeVoter(
   connection: MasterConnection,
   { record, nodeId }: { readonly record: HostRecord; readonly nodeId: string },

@@ -1,10 +1,11 @@
 /** The options that `weir cluster create` and `weir join` share, and the checks of a new host. */
+import { randomBytes } from "node:crypto";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { createServer } from "node:net";
 import { hostname, networkInterfaces } from "node:os";
-import { resolve } from "node:path";
+import { join, resolve } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { parse, stringify } from "yaml";
@@ -122,6 +123,10 @@ export async function planHost(
   return {
     clusterName: "",
     memoryBytes: memoryBytes < minMemoryBytes ? 0 : memoryBytes,
+    // A new host in a directory that was deleted must not find the old one's blocks.
+    memoryDir: layout.isSystem
+      ? layout.memory
+      : join(layout.memory, randomBytes(4).toString("hex")),
     pins: [],
     ...before,
     name,

@@ -124,7 +124,9 @@ export function generateConfig(
   const worker = values["worker"] as Values;
   if (Array.isArray(worker["tiers"])) {
     worker["tiers"] = worker["tiers"].map((tier: Values | null) => ({
-      directories: [directoryOfTier(layout, tier?.["medium"])],
+      directories: [
+        tier?.["medium"] === "MEM" ? record.memoryDir : diskOf(layout, tier?.["medium"]),
+      ],
       ...tier,
     }));
   }
@@ -132,6 +134,6 @@ export function generateConfig(
   return { text, config: loadConfig({ file: { path: layout.config, text } }) };
 }
 
-function directoryOfTier({ memory, data }: HostLayout, medium: unknown): string {
-  return medium === "MEM" ? memory : join(data, medium === "HDD" ? "hdd-blocks" : "blocks");
+function diskOf({ data }: HostLayout, medium: unknown): string {
+  return join(data, medium === "HDD" ? "hdd-blocks" : "blocks");
 }

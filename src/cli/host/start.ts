@@ -4,9 +4,10 @@ import { makePrivateDirectory } from "../../lib/os/private-files.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil } from "../../lib/retry/retry.ts";
 import { durationText } from "../../lib/units.ts";
+import { credentialsError } from "../../security/tls/credentials.ts";
 import { renewExpired } from "./agent.ts";
 import { processesOf, requireRecord, updateRecord } from "./layout.ts";
-import { settleMaster, type Starting } from "./membership.ts";
+import { masterHasData, settleMaster, type Starting } from "./membership.ts";
 
 const readyTimeoutMs = 120_000;
 
@@ -20,8 +21,21 @@ export async function startHost(starting: Starting): Promise<void> {
   const { layout } = files;
   const record = requireRecord(layout);
   await renewExpired(files, record);
+  for (const role of record.roles) {
+    const problem = credentialsError({ certsDir: layout.certs }, record.clusterName, role);
+    if (problem === undefined) continue;
+    const reason = problem.replace(
+      /\. Hint: replace it .*/,
+      ". Hint: run weir join with a new token",
+    );
+    throw new WeirError("Unauthenticated", reason);
+  }
   const tierDirs = files.config.worker.tiers.flatMap(({ directories }) => directories);
-  if (record.roles.includes("worker") && !record.usesSystemd && tierDirs.includes(layout.memory)) {
+  if (
+    record.roles.includes("worker") &&
+    !record.usesSystemd &&
+    tierDirs.includes(record.memoryDir)
+  ) {
     makePrivateDirectory(layout.memory);
   }
   await runner.start();
@@ -38,9 +52,10 @@ export async function startHost(starting: Starting): Promise<void> {
     }
     updateRecord(layout, { hasStarted: true });
   } catch (error) {
-    const { roles, isVoter, hasStarted } = requireRecord(layout);
-    const isNeeded = roles.includes("master") ? isVoter : hasStarted;
-    if (isNeeded !== true) await runner.stop();
+    const hasData = record.roles.includes("master") ? await masterHasData(files) : undefined;
+    if (hasData ?? record.hasStarted) {
+      starting.onEvent("The host's processes keep trying, until weir host stop");
+    } else await runner.stop();
     throw error;
   }
 }

@@ -3,7 +3,16 @@
  * exits, and reports on each through a file in the `run` directory.
  */
 import { spawn } from "node:child_process";
-import { closeSync, existsSync, openSync, readFileSync, rmSync } from "node:fs";
+import {
+  closeSync,
+  copyFileSync,
+  existsSync,
+  openSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  truncateSync,
+} from "node:fs";
 import { join } from "node:path";
 import { sleep } from "../../lib/clock.ts";
 import type { Config } from "../../lib/config/config.ts";
@@ -43,6 +52,8 @@ export interface Runner {
 
 export const tokenVariable = "WEIR_JOIN_TOKEN";
 const graceMs = 5000;
+const maxLogBytes = 64 * 1024 ** 2;
+const rotateEveryMs = 60_000;
 
 const statePath = (layout: HostLayout, role: ProcessRole) => join(layout.run, `${role}.state`);
 const stopPath = (layout: HostLayout) => join(layout.run, "stopped.json");
@@ -66,7 +77,10 @@ export async function supervise(
     const children = roles.map((role) => ({ role, child: childOf(layout, record, role, onEvent) }));
     await Promise.all(children.map(({ child }) => child.start()));
     for (const { role, child } of children) void report(statePath(layout, role), child, signal);
+    const logs = [...roles, "host"].map((name) => logOf(layout, name));
+    const rotating = setInterval(() => logs.forEach(rotateLog), rotateEveryMs);
     await runAgent(files, onEvent, signal);
+    clearInterval(rotating);
     const failures: string[] = [];
     for (const { role, child } of children.reverse()) {
       const wasReady = child.readiness() !== undefined;
@@ -116,6 +130,17 @@ async function report(path: string, child: SupervisedChild, signal: AbortSignal)
       // A full disk must not end the supervisor.
     }
     await sleep(policies.slow.maxMs, signal).catch(() => undefined);
+  }
+}
+
+/** Keeps one predecessor. The file is truncated and not renamed, because its process has it open. */
+function rotateLog(path: string): void {
+  try {
+    if (statSync(path).size < maxLogBytes) return;
+    copyFileSync(path, `${path}.1`);
+    truncateSync(path);
+  } catch {
+    // The log is missing, or the disk is full.
   }
 }
 

@@ -77,6 +77,9 @@ export class Systemd implements Runner {
       chownSync(path, 0, gid);
       chmodSync(path, statSync(path).mode | 0o040);
     }
+    // Root may have restored a backup there.
+    const { dataDir } = this.#files.config.master;
+    if (existsSync(dataDir)) run("chown", "-RhP", "--from=0", "weir:weir", dataDir);
     setVariables(join(layout.home, "environment"), {
       MASTER_NAME: record.name,
       MOUNT_POINT: record.mountPoint,

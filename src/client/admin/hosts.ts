@@ -56,7 +56,10 @@ export async function removeHost(
     }
   }
   const { members } = await masters.call(masterApi.clusterMembers, {}, limits);
-  if (members.some((each) => each.name === name)) {
+  if (
+    host.keys.some(({ role }) => role === "master") &&
+    members.some((each) => each.name === name)
+  ) {
     await masters.call(masterApi.removeMember, { name }, { ...limits, deadlineMs: 60_000 });
   }
   await masters.call(masterApi.removeHost, { name }, limits);

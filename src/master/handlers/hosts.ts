@@ -57,11 +57,19 @@ export function serveHosts(server: RpcServer, parts: MasterParts, audit: AuditLo
     );
   };
 
-  server.handle(masterApi.createJoinToken, async ({ roles, ttlMs }, { signal }) => {
+  server.handle(masterApi.createJoinToken, async ({ roles, ttlMs }, { principal, signal }) => {
     const operation = "Cannot create a join token";
     if (roles.length === 0 || ttlMs === 0 || ttlMs > maxTtlDays * 86_400_000) {
       const expected = `a role, and a positive lifetime of at most ${maxTtlDays} days`;
       throw new WeirError("InvalidArgument", `${operation}: expected ${expected}`);
+    }
+    // Gateways and workers see the tokens of their users, an admin's included. Without this check,
+    // they could use one to obtain the signing key.
+    if (principal.kind === "token" && roles.some((each) => each === "master" || each === "admin")) {
+      throw new WeirError(
+        "NotPermitted",
+        `${operation} for a master or admin: that requires an admin's certificate. Hint: run this on a master's host, without WEIR_TOKEN`,
+      );
     }
     await parts.leader(signal);
     const created = newJoinToken(ownFiles(operation).issuerId);
@@ -214,7 +222,8 @@ export function serveHosts(server: RpcServer, parts: MasterParts, audit: AuditLo
   server.handle(masterApi.removeHost, async ({ name }, { signal }) => {
     const operation = `Cannot remove host "${name}"`;
     await confirmedLeader(parts, signal);
-    if (parts.raft.members().some((each) => each.name === name)) {
+    const hasMaster = hostOf(metastore, name)?.keys.some(({ role }) => role === "master");
+    if (hasMaster && parts.raft.members().some((each) => each.name === name)) {
       const hint = `Hint: first run weir cluster remove ${name}`;
       throw new WeirError("Busy", `${operation}: its master is a member. ${hint}`);
     }

@@ -2,7 +2,14 @@
  * The cluster's certificate authority. Keys are ECDSA P-256. Keys and certificates are passed as
  * PEM.
  */
-import { createPrivateKey, createPublicKey, KeyObject, randomBytes, webcrypto } from "node:crypto";
+import {
+  createPrivateKey,
+  createPublicKey,
+  KeyObject,
+  randomBytes,
+  webcrypto,
+  type X509Certificate,
+} from "node:crypto";
 import { existsSync, mkdirSync, readFileSync, appendFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { isIP } from "node:net";
@@ -82,6 +89,11 @@ export interface CertificateRequest {
   readonly lifetimeMs?: number | undefined;
   /** Lets the holder renew it. Otherwise a lifetime that an admin has chosen would mean nothing. */
   readonly isRenewable?: boolean | undefined;
+}
+
+/** Returns whether half of the lifetime of a certificate from this CA has passed. */
+export function isDueForRenewal({ validFrom, validTo }: X509Certificate): boolean {
+  return Date.now() > (Date.parse(validFrom) + clockSkewMs + Date.parse(validTo)) / 2;
 }
 
 /** Returns a new private key. */

@@ -4,6 +4,7 @@ import { dirname, join, resolve } from "node:path";
 import type { Command } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import { sharedFilesPath } from "../../../security/joining/shared-files.ts";
 import { silentLogger } from "../../../lib/logger.ts";
 import { pruneBackups, timestampedName } from "../../../master/backup/prune.ts";
 import { listBackups, verifyBackup } from "../../../master/backup/read.ts";
@@ -202,6 +203,9 @@ function fileTask(label: string, path: string, passes: number): Task {
  * that must precede the `weir master` command.
  */
 function nextSteps(config: Config, name: string, start: string): string {
+  if (start === "" && existsSync(sharedFilesPath(config.security.certsDir))) {
+    return "\nNow run this here, and then on the other masters' hosts after emptying their data:\n  weir host start\n";
+  }
   const others = config.masters.filter((master) => master.name !== name);
   const first = `\nNow start it:\n  ${start}weir master --name ${name}\n`;
   if (others.length === 0) return first;

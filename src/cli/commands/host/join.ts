@@ -131,6 +131,7 @@ export async function setUpHost(
       await prepare(files, signal);
       files.saveConfig();
       const background = runnerOf(files);
+      if (options.foreground && background instanceof Systemd) throw busy("systemd runs it");
       if (background.isRunning()) {
         if (options.foreground) throw busy("it is running. Hint: first run weir host stop");
         if (!isDeepStrictEqual(before, ownOptions())) await background.stop();

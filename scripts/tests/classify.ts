@@ -39,6 +39,7 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/security/permissions/",
     "integration/security/block-tokens.",
     "integration/security/host.",
+    "integration/security/intruder-joining.",
     "integration/security/invalidation.",
     "integration/security/provisioned-volumes.",
     "integration/security/removed-bytes.",

@@ -1,5 +1,6 @@
 /** Installs the units as their guide says, in a container that boots systemd. */
 import assert from "node:assert/strict";
+import { codeBlocks } from "../../support/page-commands.ts";
 import { natsServerPid } from "../nats-server-pid.ts";
 import { docker, example, image, run, shell, until } from "./docker.ts";
 
@@ -48,6 +49,16 @@ async function assertStopOrder(): Promise<void> {
   assert.doesNotMatch(journal, /(weir-\w+|application)\.service: (Failed|Killing)/);
 }
 
+async function bootNewHost(): Promise<void> {
+  await docker("rm", "--force", host);
+  await docker(
+    ...["run", "--detach", "--tty", "--name", host, "--network=none", "--cgroupns=private"],
+    ...["--cap-add=SYS_ADMIN", "--device=/dev/fuse", "--security-opt=apparmor=unconfined"],
+    ...["--tmpfs=/run", "--shm-size=512m", host],
+  );
+  await until("systemd to boot", () => sh("systemctl is-active multi-user.target"));
+}
+
 describe("the systemd units [needs: docker] [needs: fuse]", function () {
   this.timeout(600_000);
   this.bail(true);
@@ -61,13 +72,7 @@ describe("the systemd units [needs: docker] [needs: fuse]", function () {
     const directory = "test/ecosystem/deployment";
     const file = `${directory}/systemd.Dockerfile`;
     await docker(...build, `--build-arg=IMAGE=${image}`, "-t", host, "-f", file, directory);
-    await docker("rm", "--force", host);
-    await docker(
-      ...["run", "--detach", "--tty", "--name", host, "--network=none", "--cgroupns=private"],
-      ...["--cap-add=SYS_ADMIN", "--device=/dev/fuse", "--security-opt=apparmor=unconfined"],
-      ...["--tmpfs=/run", "--shm-size=512m", host],
-    );
-    await until("systemd to boot", () => sh("systemctl is-active multi-user.target"));
+    await bootNewHost();
     await sh(configure);
   });
 
@@ -115,5 +120,26 @@ describe("the systemd units [needs: docker] [needs: fuse]", function () {
     await sh(`systemctl kill --signal=KILL ${units}`);
     await until("a new mount", () => sh("echo again > /mnt/weir/again"));
     assert.equal(await sh("weir fs cat /again"), "again");
+  });
+
+  it("are installed by joining, and return after a reboot with renewed credentials", async () => {
+    await bootNewHost();
+    const create =
+      "weir cluster create --root /srv/ufs --name one --roles worker,gateway,mount --systemd";
+    assert.match(await sh(create), /--roles master --systemd/);
+    assert.equal(await sh("systemd-analyze verify /etc/systemd/system/weir-* 2>&1"), "");
+    await sh("echo hello > /mnt/weir/hello");
+    await sh(codeBlocks("operations/deployment.md", "Renewing certificates", "sh")[0]!);
+    await docker("restart", "-t", "300", host);
+    await until("the mount", () => sh("grep hello /mnt/weir/hello"));
+    await sh(create);
+    const changeable = "find /etc/weir -writable; find /etc/weir -readable -name admin.pem";
+    assert.equal(await sh(`runuser -u weir -- sh -c '${changeable}'`), "");
+  });
+
+  it("start a joined master that root has restored", async () => {
+    await sh(`weir backup create /saved; weir host stop; rm -r /var/lib/weir/master
+      weir backup restore /saved --name one; weir host start`);
+    assert.equal(await sh("cat /mnt/weir/hello"), "hello");
   });
 });

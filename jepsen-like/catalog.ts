@@ -2,6 +2,7 @@
 import { bytes } from "./bytes/run.ts";
 import { leases } from "./leases/run.ts";
 import { mastersWorkloads } from "./masters-workloads.ts";
+import { mistakes } from "./mistakes/run.ts";
 import { outside } from "./outside/run.ts";
 import { progress } from "./progress/run.ts";
 import { onMasters } from "./run.ts";
@@ -28,4 +29,5 @@ export const workloads: Readonly<Record<string, Workload>> = {
   s3,
   progress,
   upgrade,
+  mistakes,
 };

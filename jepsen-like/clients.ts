@@ -43,6 +43,13 @@ async function compile(program: string): Promise<string> {
 
 const compiled = new Map<string, Promise<string>>();
 
+/** Returns the path of the bundle of a program in this directory. */
+export function bundleOf(program: string): Promise<string> {
+  const compiling = compiled.get(program) ?? compile(program);
+  compiled.set(program, compiling);
+  return compiling;
+}
+
 /**
  * Runs `program` from this directory and calls `onOperation` as each operation ends.
  * @throws Error if the program fails
@@ -64,9 +71,7 @@ export async function runClient<Of extends Timed>(
     readonly extension: AbortSignal;
   },
 ): Promise<Of[]> {
-  const compiling = compiled.get(program) ?? compile(program);
-  compiled.set(program, compiling);
-  const path = await compiling;
+  const path = await bundleOf(program);
   const [first, ...words] = [...command, process.execPath, path, JSON.stringify(order)];
   const child = spawn(first, words, {
     stdio: ["pipe", "pipe", "inherit"],

@@ -15,7 +15,14 @@ import { Proxies } from "./cluster/proxies.ts";
 import { hostIn, surround, type Surroundings } from "./cluster/surroundings.ts";
 import { damageStrikes } from "./faults/damage.ts";
 import { copyFaults, diskStrikes } from "./faults/disks.ts";
-import { type FaultKind, inLanes, longestMs, mastersFor, needing } from "./faults/kinds.ts";
+import {
+  type FaultKind,
+  inLanes,
+  longestMs,
+  mastersFor,
+  type MistakeKind,
+  needing,
+} from "./faults/kinds.ts";
 import { machineStrikes } from "./faults/machines.ts";
 import { memberStrikes } from "./faults/members.ts";
 import { type ClientMount, holderStrikes, mountStrikes } from "./faults/mounts.ts";
@@ -52,6 +59,8 @@ export interface Setup {
   readonly packageOf?: LocalClusterOptions["packageOf"];
   /** Whether clock faults also strike the FUSE mounts. */
   readonly skewsMounts?: boolean;
+  /** Names of further hosts, on which the workload starts processes itself. */
+  readonly spareHosts?: readonly string[];
 }
 
 export interface World extends Victims {
@@ -153,7 +162,7 @@ async function inflictAll(
   needsMore: (share: number) => boolean,
 ): Promise<InflictedFault[]> {
   const { seed, seconds, operations, faults } = world.options;
-  const strikes: Strikes<FaultKind> = {
+  const strikes: Strikes<Exclude<FaultKind, MistakeKind>> = {
     ...processStrikes(world),
     ...mountStrikes(world.clientMounts),
     ...holderStrikes(world, world.clientMounts),
@@ -194,13 +203,14 @@ async function makeWorld(
   const { directory, faults } = options;
   const names = namesOf(options, setup);
   const hasBucket = setup.mountsBucket ?? needing("bucket", faults).length > 0;
-  const { skewsMounts = false } = setup;
+  const { skewsMounts = false, spareHosts = [] } = setup;
   const surroundings = await surround({
     directory,
     faults,
     names,
     hasBucket,
     skewsMounts,
+    spareHosts,
     atTheEnd,
   });
   const { links } = surroundings;

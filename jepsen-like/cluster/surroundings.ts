@@ -26,6 +26,7 @@ export interface SurroundOptions {
   readonly names: Names;
   readonly hasBucket: boolean;
   readonly skewsMounts: boolean;
+  readonly spareHosts: readonly string[];
   /** Registers a cleanup function to run after all processes have exited. */
   readonly atTheEnd: (close: () => unknown) => void;
 }
@@ -47,7 +48,7 @@ export async function surround(options: SurroundOptions): Promise<Surroundings> 
 
   const links = lacks("netns")
     ? await Proxies.create(names)
-    : await Network.create([...masters, ...workers, ...clients]);
+    : await Network.create([...masters, ...workers, ...clients, ...options.spareHosts]);
   atTheEnd(() => links.close());
   if (links instanceof Network) await madeFor("shaping", () => links.probe());
 

@@ -20,6 +20,30 @@ const laneNames = ["masters", "around", "workers", "mounts"] as const;
 
 type Row = readonly [nemesis: string, lane: (typeof laneNames)[number], needs?: Means];
 
+/** An operator's mistakes, which only the workload `mistakes` makes, one at a time. */
+const mistakes = {
+  "wipe-master": ["wipe", "masters", "hosts"],
+  "wipe-masters": ["wipe", "masters", "hosts"],
+  "wrong-cluster": ["wipe", "masters", "hosts"],
+  "restore-backup": ["restore", "masters", "hosts"],
+  "restore-twice": ["restore", "masters", "hosts"],
+  "restore-older": ["restore", "masters", "hosts"],
+  "roll-back-master": ["roll-back", "masters", "hosts"],
+  "roll-back-masters": ["roll-back", "masters", "hosts"],
+  "roll-back-disk": ["roll-back", "masters", "hosts"],
+  "swap-tiers": ["swap", "masters", "hosts"],
+  "swap-disks": ["swap", "masters", "hosts"],
+  "double-master": ["double", "masters", "hosts"],
+  "double-worker": ["double", "masters", "hosts"],
+  "double-mount": ["double", "masters", "hosts"],
+  "clone-master": ["double", "masters", "hosts"],
+  "clone-disk": ["double", "masters", "hosts"],
+} as const satisfies Record<string, Row>;
+
+export type MistakeKind = keyof typeof mistakes;
+
+export const mistakeKinds = Object.keys(mistakes) as readonly MistakeKind[];
+
 const table = {
   "cut-leader": ["partition", "around"],
   "cut-one": ["partition", "around"],
@@ -89,6 +113,8 @@ const table = {
 
   "kill-fuse": ["fuse", "around"],
   "restart-fuse": ["fuse", "around"],
+
+  ...mistakes,
 } as const satisfies Record<string, Row>;
 
 export type FaultKind = keyof typeof table;
@@ -115,7 +141,7 @@ export function mayBeKilled(client: number): boolean {
 }
 
 export const clusterFaults = faultKinds.filter(
-  (kind) => ![...mountFaults, ...holderFaults, ...gatewayFaults].includes(kind),
+  (kind) => ![...mountFaults, ...holderFaults, ...gatewayFaults, ...mistakeKinds].includes(kind),
 );
 
 /** Excludes the fault that legitimately loses unpersisted data without lineage. */

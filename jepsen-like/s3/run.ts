@@ -80,7 +80,8 @@ async function runIn(world: World): Promise<Verdict> {
   }
 }
 
-async function saveAccess({ cluster, gateways, options }: World): Promise<Access> {
+/** Creates an S3 key, and saves it with the gateways' addresses for the clients. */
+export async function saveAccess({ cluster, gateways, options }: World): Promise<Access> {
   const endpoints = gateways.map(async (each) => String((await each.ready())["s3Url"]));
   const access = {
     endpoints: await Promise.all(endpoints),

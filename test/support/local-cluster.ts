@@ -11,7 +11,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { closeSync, fstatSync, openSync, readdirSync, readFileSync } from "node:fs";
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { stringify } from "yaml";
@@ -296,6 +296,26 @@ export class ControlledProcess {
     const { args } = this.#options;
     const own = [file, ...args.slice(args.indexOf("--config"))];
     return new ControlledProcess({ ...this.#options, args: own });
+  }
+
+  /**
+   * Returns an unstarted second process with these settings, and a log of its own. `prefix` replaces
+   * the command that runs it on its host.
+   */
+  double(
+    name: string,
+    changes: { prefix?: readonly string[]; environment?: Readonly<Record<string, string>> } = {},
+  ): ControlledProcess {
+    const { command, args, logPath, environment } = this.#options;
+    const words = [command, ...args];
+    const program = words.splice(words.indexOf(process.execPath));
+    return new ControlledProcess({
+      ...this.#options,
+      ...on({ ...loopback, command: changes.prefix ?? words }, program),
+      name,
+      logPath: join(dirname(logPath), `${name}.log`),
+      environment: { ...environment, ...changes.environment },
+    });
   }
 
   /** Returns the output since the latest start. */

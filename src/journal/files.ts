@@ -10,7 +10,8 @@
  */
 import { constants, mkdir, open, readdir, readFile, rename, rm, statfs } from "node:fs/promises";
 import { join, resolve } from "node:path";
-import { lockDirectory } from "./directory-lock.ts";
+import { WeirError } from "../lib/errors.ts";
+import { tryLockDirectory } from "../lib/os/directory-lock.ts";
 import { syncPath, syncParents, writeAll } from "../lib/os/file-io.ts";
 import { WriteThread } from "./write-thread.ts";
 
@@ -52,7 +53,11 @@ export async function openJournalFiles(path: string): Promise<JournalFiles> {
   const directory = resolve(path);
   const firstCreated = await mkdir(directory, { recursive: true });
   if (firstCreated !== undefined) await syncParents(directory, firstCreated);
-  const lock = await lockDirectory(directory);
+  const lock = await tryLockDirectory(directory);
+  if (lock === undefined) {
+    const message = `Cannot open "${directory}": another process has it open. Hint: stop that master, or give each its own master.dataDir`;
+    throw new WeirError("Busy", message);
+  }
   const at = (name: string) => join(directory, name);
   return {
     ...readJournalFiles(directory),
@@ -71,7 +76,7 @@ export async function openJournalFiles(path: string): Promise<JournalFiles> {
       const { bavail, bsize } = await statfs(directory);
       return bavail * bsize;
     },
-    close: () => lock.release(),
+    close: async () => lock.release(),
   };
 }
 

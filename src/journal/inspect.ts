@@ -5,7 +5,7 @@
 import { readdir } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import { WeirError } from "../lib/errors.ts";
-import { holderOf } from "./directory-lock.ts";
+import { isDirectoryLocked } from "../lib/os/directory-lock.ts";
 import { type ReadableFiles, readJournalFiles } from "./files.ts";
 import {
   decodeFrame,
@@ -62,11 +62,10 @@ export async function openStoppedJournal(path: string): Promise<ReadableFiles> {
   for (const directory of [join(resolve(path), "journal"), resolve(path)]) {
     const names = await readdir(directory).catch(() => []);
     if (segmentsAmong(names).length === 0) continue;
-    const holder = await holderOf(directory);
-    if (holder !== undefined) {
+    if (await isDirectoryLocked(directory)) {
       throw new WeirError(
         "Busy",
-        `Cannot read the journal in "${directory}": process ${holder} has it open; stop that master first`,
+        `Cannot read the journal in "${directory}": another process has it open; stop that master first`,
       );
     }
     return readJournalFiles(directory);

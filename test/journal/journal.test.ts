@@ -181,20 +181,6 @@ describe("journal on files", () => {
     );
   });
 
-  it("ignores a stale lock whose process id was reused", async () => {
-    await (await directory.open()).close();
-    await writeFile(`${directory.path}/lock`, `${process.ppid} other-boot:12345 0`);
-    await (await directory.open()).close();
-  });
-
-  it("ignores a lock file left empty or zeroed by a power loss", async () => {
-    await (await directory.open()).close();
-    for (const left of ["", "\0".repeat(60)]) {
-      await writeFile(`${directory.path}/lock`, left);
-      await (await directory.open()).close();
-    }
-  });
-
   it("lists its contents and any corruption", async () => {
     const journal = await directory.open();
     await journal.initialize(identity);

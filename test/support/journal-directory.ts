@@ -44,8 +44,7 @@ export class JournalDirectory {
     const from = this.path;
     this.#generation++;
     mkdirSync(this.path);
-    const names = readdirSync(from).filter((name) => name !== "lock");
-    for (const name of names.sort().reverse()) {
+    for (const name of readdirSync(from).sort().reverse()) {
       try {
         copyFileSync(join(from, name), join(this.path, name));
       } catch (thrown) {

@@ -25,7 +25,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { maxCommandsPerEntry, type SessionId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { encode } from "../../lib/codec/schema.ts";
-import { holderOf } from "../../journal/directory-lock.ts";
+import { isDirectoryLocked } from "../../lib/os/directory-lock.ts";
 import { openJournal } from "../../journal/journal.ts";
 import { segmentsAmong } from "../../journal/recovery.ts";
 import { syncPath, syncParents } from "../../lib/os/file-io.ts";
@@ -187,10 +187,8 @@ async function isUninitialized(dataDir: string, logger: Logger): Promise<boolean
   const journal = join(dataDir, "journal");
   const names = await readdir(journal).catch(() => undefined);
   if (names === undefined || segmentsAmong(names).length > 0) return false;
-  const pid = await holderOf(journal);
-  if (pid !== undefined) {
-    const message = `Cannot restore into "${dataDir}": stop its master (process ${pid}) first`;
-    throw new WeirError("Busy", message);
+  if (await isDirectoryLocked(journal)) {
+    throw new WeirError("Busy", `Cannot restore into "${dataDir}": stop its master first`);
   }
   await checkMetastoreFormat(dataDir);
   const directory = join(dataDir, "state");

@@ -5,10 +5,10 @@
  * Invariants
  * 1. The directory belongs to the worker's uid and has mode 0700. The nonce has mode 0600 and
  *    changes at each start, so reading it proves that a client shares this storage.
- * 2. At most one worker on this host uses the directory.
+ * 2. At most one worker on this host uses the directory, even across containers.
  * 3. All file I/O goes through `call` or `openFile`, which enforce a timeout on disks.
  */
-import { createHash, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import {
   chmod,
   lstat,
@@ -21,7 +21,6 @@ import {
   statfs,
   writeFile,
 } from "node:fs/promises";
-import { createServer, type Server } from "node:net";
 import { dirname, join } from "node:path";
 import { fileFormatVersion } from "../../lib/codec/format-version.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
@@ -32,8 +31,8 @@ import { batched } from "../storage/group-commit.ts";
 import { countWrites, openGuarded, type TierFile } from "../../lib/os/guarded-file.ts";
 import { MemoryFile } from "../../lib/os/memory-file.ts";
 import { syncPath, ignoring } from "../../lib/os/file-io.ts";
-import { once } from "node:events";
 import { checkFormatOf } from "./stored-format.ts";
+import { type DirectoryLock, tryLockDirectory } from "../../lib/os/directory-lock.ts";
 
 /** Read errors after which the directory is taken out of service. */
 const maxReadErrors = 5;
@@ -53,7 +52,7 @@ export class TierDirectory {
    */
   readonly bootId: number;
   readonly #blockFilesPath: string;
-  readonly #lock: Server | undefined;
+  readonly #lock: DirectoryLock | undefined;
   readonly #calls: DiskCalls;
   /** Bytes used or reserved by block files. */
   usedBytes = 0;
@@ -71,7 +70,7 @@ export class TierDirectory {
 
   private constructor(
     options: Pick<TierDirectory, "path" | "medium" | "nonce" | "bootId">,
-    { lock, calls }: { readonly lock: Server | undefined; readonly calls: DiskCalls },
+    { lock, calls }: { readonly lock: DirectoryLock | undefined; readonly calls: DiskCalls },
   ) {
     this.path = options.path;
     this.#blockFilesPath = join(options.path, "block-files");
@@ -95,7 +94,7 @@ export class TierDirectory {
   ): Promise<TierDirectory> {
     const nonce = randomBytes(32).toString("hex");
     const calls = new DiskCalls(path, limits);
-    let lock: Server | undefined;
+    let lock: DirectoryLock | undefined;
     let failure: unknown;
     try {
       await calls.run(async () => {
@@ -105,7 +104,7 @@ export class TierDirectory {
       });
     } catch (error) {
       if (!isDiskError(error) && !calls.hangs) {
-        lock?.close();
+        lock?.release();
         throw error;
       }
       failure = error;
@@ -303,10 +302,7 @@ export class TierDirectory {
   }
 
   async close(): Promise<void> {
-    await new Promise<void>((resolve) => {
-      if (this.#lock === undefined) resolve();
-      else this.#lock.close(() => resolve());
-    });
+    this.#lock?.release();
   }
 }
 
@@ -356,16 +352,11 @@ async function writePrivate(file: string, text: string): Promise<void> {
   await rename(`${file}.new`, file);
 }
 
-/** Locks a directory with a Linux abstract socket, which is released when the process dies. */
-async function takeLock(path: string): Promise<Server | undefined> {
-  if (process.platform !== "linux") return undefined;
-  const { dev, ino } = await stat(path);
-  const digest = createHash("sha256").update(`${dev}:${ino}`).digest("hex").slice(0, 32);
-  const server = createServer((socket) => socket.destroy());
-  await once(server.listen(`\0weir-tier-${digest}`), "listening").catch((cause: unknown) => {
-    const message = `Cannot use the tier directory "${path}": another worker uses it`;
-    throw new WeirError("Busy", message, { cause });
-  });
-  server.unref();
-  return server;
+async function takeLock(path: string): Promise<DirectoryLock> {
+  const lock = await tryLockDirectory(path);
+  if (lock !== undefined) return lock;
+  throw new WeirError(
+    "Busy",
+    `Cannot use the tier directory "${path}": another worker uses it. Hint: stop that worker, or give each its own directories in worker.tiers`,
+  );
 }

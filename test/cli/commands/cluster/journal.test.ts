@@ -199,10 +199,7 @@ describe("weir journal", () => {
     for (const args of [["inspect"], ["verify"], ["inspect", "--export"]]) {
       const { status, stderr } = await weir(...args, directory.path);
       assert.notEqual(status, 0);
-      assert.match(
-        stderr,
-        new RegExp(`process ${process.pid} has it open; stop that master first`),
-      );
+      assert.match(stderr, /another process has it open; stop that master first/);
     }
     await journal.close();
     const { stderr } = await weir("verify", "/nonexistent");

@@ -224,6 +224,48 @@ export const plantedBugs: readonly PlantedBug[] = [
     workload: "upgrade",
     nemesis: "kill-leader",
   },
+
+  // An operator's mistakes
+  {
+    bug: {
+      name: "deletes dirty data that a restored backup does not know",
+      file: "src/worker/tasks/cache-tasks.ts",
+      find: "if (!blockStore.keepIfUnclaimed(blockFile)) drop(blockFile);",
+      replace: "drop(blockFile);",
+    },
+    workload: "mistakes",
+    nemesis: "restore-backup",
+  },
+  {
+    bug: {
+      name: "takes masters on old disks for the current ones",
+      file: "src/rpc/protocol/cluster-history.ts",
+      find: 'if (!hasSameOrigin(seen, history) || reusedFrom !== undefined) return { kind: "rolledBack" };',
+      replace: 'return { kind: "continuous" };',
+    },
+    workload: "mistakes",
+    nemesis: "roll-back-masters",
+  },
+  {
+    bug: {
+      name: "lets a worker with dirty data join another cluster",
+      file: "src/worker/cluster-binding.ts",
+      find: "if (dirtyCount > 0) {",
+      replace: "if (dirtyCount < 0) {",
+    },
+    workload: "mistakes",
+    nemesis: "wrong-cluster",
+  },
+  {
+    bug: {
+      name: "runs two workers on one tier directory",
+      file: "src/worker/tiers/directory.ts",
+      find: "lock = await takeLock(path);",
+      replace: "",
+    },
+    workload: "mistakes",
+    nemesis: "double-worker",
+  },
 ];
 
 function mutant(name: string): Bug {

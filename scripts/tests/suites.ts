@@ -85,7 +85,7 @@ export const suites: readonly Suite[] = [
   { name: "cluster", summary: "real masters, workers and NATS", schedule: "rotating" },
   {
     name: "faults",
-    summary: "ten workloads on real clusters under faults",
+    summary: "eleven workloads on real clusters under faults",
     schedule: "rotating",
     needs: ["netns"],
     commands: {
@@ -99,6 +99,7 @@ export const suites: readonly Suite[] = [
       "s3 [needs: s3]": faultRun("s3"),
       "progress [needs: fuse] [needs: s3]": faultRun("progress"),
       "upgrade [needs: fuse]": faultRun("upgrade"),
+      "mistakes [needs: fuse]": faultRun("mistakes"),
     },
   },
   {

@@ -563,6 +563,25 @@ describe("raft node: members", function () {
       assert.equal(changes.length, 4);
     });
 
+    it("is stopped as a copy if it still runs at its old address [slow]", async () => {
+      cluster = await LoopbackCluster.make(3);
+      await cluster.startAll();
+      await cluster.write("a");
+      await cluster.converged();
+      const original = ((await cluster.leader()) + 1) % 3;
+      const { name } = cluster.places[original]!;
+      const copy = await cluster.addMaster(name);
+      const journal = (cluster.members[original]!.journal as MemoryJournal).copy();
+      cluster.members[copy]!.journal = journal;
+      const peers = cluster.peers.with(original, cluster.places[copy]!);
+      await cluster.start(copy, { peers });
+      const { message } = await eventually("the copy to stop", () => cluster.members[copy]!.fatal);
+      assert.match(message, new RegExp(`"${name}" is running at .* is a copy`));
+      await cluster.write("b");
+      assert.deepEqual(await cluster.converged(), ["a", "b"]);
+      assert.equal(cluster.members[original]!.fatal, undefined);
+    });
+
     it("can swap addresses with other members [slow]", async () => {
       const { logger, said } = listening();
       cluster = await LoopbackCluster.make(3, { logger });

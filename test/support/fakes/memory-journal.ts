@@ -60,6 +60,11 @@ export class MemoryJournal implements Journal {
     return new MemoryJournal(this.#options, this.#durable);
   }
 
+  /** Returns a journal with what this one has synced, as a copy of its directory would have. */
+  copy(): MemoryJournal {
+    return new MemoryJournal(this.#options, this.#durable);
+  }
+
   /** Makes the next sync fail, and with it every later call. */
   failNextSync(error: Error): void {
     this.#failure = error;

@@ -11,7 +11,7 @@ import type { Build } from "../../../lib/codec/format-version.ts";
 /** A connection that lasted less than this is reopened only after a backoff. */
 const settledMs = 1000;
 /** Keep-alive interval. The connection closes after `maxSilentBeats` intervals without traffic. */
-const beatMs = 500;
+export const beatMs = 500;
 const maxSilentBeats = 6;
 /** Messages to a peer are dropped while this many bytes are unsent. */
 const maxUnsentBytes = 16 * 1024 * 1024;

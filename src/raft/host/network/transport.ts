@@ -10,6 +10,7 @@
  * 5. A member is tried at its logged address and then at its configured address, because all
  *    members may have moved at once. The handshake confirms its identity.
  * 6. Both ends present a master's certificate. Nothing from any other peer is decoded.
+ * 7. While a member is connected, the same node id is refused from any other address.
  */
 import { once } from "node:events";
 import type { AddressInfo, Socket } from "node:net";
@@ -36,7 +37,7 @@ import {
   type Refused,
   versionRefusal,
 } from "./handshake.ts";
-import { beat, Link, type Peer, takesMessages, watchSilence } from "./link.ts";
+import { beat, beatMs, Link, type Peer, takesMessages, watchSilence } from "./link.ts";
 import type { MemberAddress } from "../../membership/member-change.ts";
 import { decodeMessage, encodeMessage, haveSameBytes } from "../../messages.ts";
 import type { Message, NodeId } from "../../types.ts";
@@ -110,6 +111,8 @@ interface Inbound {
   readonly knownAt: number | undefined;
   /** The caller's advertised address. */
   readonly place: MemberAddress | undefined;
+  /** Called for each frame. */
+  readonly listeners: Set<() => void>;
 }
 
 export class Transport {
@@ -441,6 +444,13 @@ export class Transport {
     const names = peers.map((peer) => peer.name);
     const reply = answerHello(identity(), { names, roster: roster() }, caller);
     if (reply.kind === "refused") return this.#refuse(socket, caller.name, reply);
+    const original = caller.purpose === "messages" ? this.#inbound.get(caller.nodeId!) : undefined;
+    if (original !== undefined && (await this.#isCopy(caller, original))) {
+      const { host, raftPort } = original.place!;
+      const reason = `"${caller.name}" is running at ${host}:${raftPort}, and this data directory is a copy of its own. Hint: start a new master with an empty directory, and run weir cluster add`;
+      const details = { permanent: true, removed: undefined, nodeId: identity().nodeId };
+      return this.#refuse(socket, caller.name, { kind: "refused", reason, ...details });
+    }
     socket.write([encode(helloReply, reply)]);
     this.#handshaking.delete(socket);
     if (caller.purpose === "messages" || caller.purpose === "snapshot") socket.trust();
@@ -468,9 +478,33 @@ export class Transport {
         return;
       case "messages": {
         const { knownAt, place } = caller;
-        this.#receive(caller.nodeId!, { socket, knownAt, place });
+        this.#receive(caller.nodeId!, { socket, knownAt, place, listeners: new Set() });
       }
     }
+  }
+
+  /**
+   * Returns whether `caller` runs beside another process with its node id. Both would vote and
+   * acknowledge entries, each for another leader. A member that has moved looks the same at first,
+   * but its old connection falls silent. Frames that were already on their way prove nothing.
+   */
+  async #isCopy({ place }: Hello, original: Inbound): Promise<boolean> {
+    if (place === undefined || original.place === undefined) return false;
+    if (place.host === original.place.host && place.raftPort === original.place.raftPort)
+      return false;
+    const { clock } = this.#options;
+    const provenMs = clock.monotonicMs() + beatMs;
+    const { listeners, socket } = original;
+    let onFrame = () => {};
+    const isRunning = await new Promise<boolean>((resolve) => {
+      onFrame = () => {
+        if (clock.monotonicMs() > provenMs) resolve(true);
+      };
+      listeners.add(onFrame);
+      socket.onClose(() => resolve(false));
+    });
+    listeners.delete(onFrame);
+    return isRunning;
   }
 
   #receive(from: NodeId, inbound: Inbound): void {
@@ -486,6 +520,7 @@ export class Transport {
     const heard = watchSilence(socket, clock, () => undefined);
     socket.onFrame((payload) => {
       heard();
+      for (const listener of inbound.listeners) listener();
       if (payload.length === 0) socket.write([beat]);
       else onMessage(decodeMessage(payload, from, self));
     });

@@ -14,16 +14,19 @@ import { one } from "../faults/victims.ts";
 import { recoveryMs } from "./load.ts";
 import { type Operator, spareHost } from "./operator.ts";
 
+/** A server that is refused for any later reason has already touched the other's files. */
+const isLocked = /another (process has it open|worker uses it)/;
+
 export async function doubleMaster(operator: Operator): Promise<void> {
   const master = one(operator.masters, operator.random);
-  await expectRefusal(operator, master.double(`${master.name}-again`));
-  await expectRefusal(operator, onSpareHost(operator, master));
+  await expectRefusal(operator, master.double(`${master.name}-again`), isLocked);
+  await expectRefusal(operator, onSpareHost(operator, master), isLocked);
 }
 
 export async function doubleWorker(operator: Operator): Promise<void> {
   const worker = one(operator.workers, operator.random);
-  await expectRefusal(operator, worker.double(`${worker.name}-again`));
-  await expectRefusal(operator, onSpareHost(operator, worker));
+  await expectRefusal(operator, worker.double(`${worker.name}-again`), isLocked);
+  await expectRefusal(operator, onSpareHost(operator, worker), isLocked);
 }
 
 export async function doubleMount(operator: Operator): Promise<void> {
@@ -31,9 +34,14 @@ export async function doubleMount(operator: Operator): Promise<void> {
   await expectRefusal(operator, supervisor.double(`${supervisor.name}-again`));
 }
 
-async function expectRefusal(operator: Operator, double: ControlledProcess): Promise<void> {
+async function expectRefusal(
+  operator: Operator,
+  double: ControlledProcess,
+  reason = /^/,
+): Promise<void> {
   const runs = await operator.tryStart(double);
   assert(!runs, `${double.name} runs on the directories of a running process`);
+  assert(reason.test(await double.log()), `${double.name} opened a running process's directories`);
 }
 
 /** The copy has the original's node id, and would give it a second vote. It must stop. */

@@ -1,4 +1,8 @@
 import assert from "node:assert/strict";
+import { connect } from "node:net";
+import { encode } from "../../../src/lib/codec/schema.ts";
+import { FramedSocket } from "../../../src/raft/host/network/framed-socket.ts";
+import { hello, helloOf } from "../../../src/raft/host/network/handshake.ts";
 import { type Clock, systemClock } from "../../../src/lib/clock.ts";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { type Logger, silentLogger } from "../../../src/lib/logger.ts";
@@ -570,6 +574,17 @@ describe("raft node: members", function () {
       await cluster.converged();
       const original = ((await cluster.leader()) + 1) % 3;
       const { name } = cluster.places[original]!;
+      // A short second connection, as after a replacement, must not make the others forget the first.
+      const { clusterId, status } = cluster.members[original]!.node!;
+      const ids = { clusterName: "test", clusterId, name, nodeId: status.nodeId };
+      const self = { ...ids, stage: "member", members: [] } as const;
+      for (const peer of cluster.peers.filter((each) => each.name !== name)) {
+        const socket = new FramedSocket(connect(peer.port, peer.host), 1);
+        socket.write([encode(hello, helloOf(self, "messages", peer.name, { knownAt: undefined }))]);
+        await socket.next(10_000);
+        socket.close();
+      }
+      await cluster.write("b");
       const copy = await cluster.addMaster(name);
       const journal = (cluster.members[original]!.journal as MemoryJournal).copy();
       cluster.members[copy]!.journal = journal;
@@ -577,8 +592,8 @@ describe("raft node: members", function () {
       await cluster.start(copy, { peers });
       const { message } = await eventually("the copy to stop", () => cluster.members[copy]!.fatal);
       assert.match(message, new RegExp(`"${name}" is running at .* is a copy`));
-      await cluster.write("b");
-      assert.deepEqual(await cluster.converged(), ["a", "b"]);
+      await cluster.write("c");
+      assert.deepEqual(await cluster.converged(), ["a", "b", "c"]);
       assert.equal(cluster.members[original]!.fatal, undefined);
     });
 

@@ -121,7 +121,10 @@ export class Transport {
   readonly #peerLogger: Logger;
   readonly #sockets = new Set<Socket>();
   readonly #links = new Map<NodeId, Link>();
+  /** Each peer's newest open connection. */
   readonly #inbound = new Map<NodeId, Inbound>();
+  /** All open incoming connections with their peers, oldest first. */
+  readonly #allInbound = new Map<Inbound, NodeId>();
   /** Members last reached at the address in the configuration file, not the one in the Raft log. */
   readonly #moved = new Map<NodeId, Peer>();
   /**
@@ -512,8 +515,12 @@ export class Transport {
     const { socket } = inbound;
     const self = identity().nodeId!;
     this.#inbound.set(from, inbound);
+    this.#allInbound.set(inbound, from);
     socket.onClose(() => {
-      if (this.#inbound.get(from) === inbound) this.#inbound.delete(from);
+      this.#allInbound.delete(inbound);
+      this.#inbound.delete(from);
+      // A peer that still looks for this master's predecessor connects a second time, and hangs up.
+      for (const [other, id] of this.#allInbound) if (id === from) this.#inbound.set(from, other);
     });
     // The peer is up again, so skip the reconnect backoff.
     this.#links.get(from)?.reconnectNow();

@@ -138,6 +138,7 @@ export const suites: readonly Suite[] = [
   { name: "browser", summary: "the dashboard and the documentation site in headless Chromium" },
   { name: "oidc", summary: "single sign-on with oidc-provider in headless Chromium" },
   { name: "engines", summary: "jobs on Slurm and Dask" },
+  { name: "slurm", summary: "a cluster for the length of a job, on a Slurm with two nodes" },
   { name: "trino", summary: "a Trino join of two mounted buckets; installs Trino" },
   { name: "dvc", summary: "the same pipeline under DVC and Weir; installs DVC and scikit-learn" },
   { name: "spark", summary: "Spark over weir:// and s3a://; installs Spark and hadoop-aws" },

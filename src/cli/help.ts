@@ -29,7 +29,7 @@ const others: Readonly<Record<string, readonly string[]>> = {
   Diagnose: ["doctor", "bench", "fsck", "journal"],
   Maintain: ["cluster", "host", "workers", "backup"],
   Secure: ["login", "logout", "user", "token", "whoami", "cert", "join-token"],
-  Deploy: ["join", "master", "worker", "gateway", "kubernetes", "completion"],
+  Deploy: ["join", "master", "worker", "gateway", "kubernetes", "slurm", "completion"],
 };
 const othersHeading = "Operate a cluster (see weir COMMAND --help):";
 

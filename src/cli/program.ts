@@ -35,6 +35,7 @@ import { registerDashboard } from "./commands/cluster/dashboard.ts";
 import { registerHost } from "./commands/host/host.ts";
 import { registerJoin } from "./commands/host/join.ts";
 import { registerJoinToken } from "./commands/host/join-token.ts";
+import { registerSlurm } from "./commands/host/slurm.ts";
 import { registerTrash } from "./commands/fs/trash.ts";
 
 const usageExitCode = 64;
@@ -78,6 +79,9 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerBackup(program, context);
   registerJournal(program, context);
   registerFsck(program, context);
+  registerSlurm(program, context, (inner, args) =>
+    buildProgram(inner, version).parseAsync(args, { from: "user" }),
+  );
   registerCompletion(program, context);
   program.hook("preAction", (_, command) => translateOperands(context, command));
   groupByTask(program);

@@ -3,12 +3,12 @@
  */
 import { createLogger } from "../lib/logger.ts";
 import { Supervisor } from "./supervisor/supervisor.ts";
+import { onStopSignal } from "../lib/os/stop-signals.ts";
 
 const supervisor = new Supervisor({
   args: process.argv.slice(2),
   logger: createLogger("fuse-supervisor"),
   exit: (status) => process.exit(status),
 });
-process.on("SIGTERM", () => supervisor.stop());
-process.on("SIGINT", () => supervisor.stop());
+onStopSignal(() => supervisor.stop());
 supervisor.start();

@@ -146,7 +146,7 @@ describe("the weir command", () => {
       const help = await weir([...name.split(" ").slice(1), "--help"]);
       assert.equal(help.status, 0);
       assert.match(help.stdout, new RegExp(`Examples:\n {2}\\$ ${name}`));
-      const hasNoResult = ["weir completion", "weir journal skip"].includes(name);
+      const hasNoResult = /^weir (completion|journal skip|slurm \w+)$/.test(name);
       if (command.commands.length === 0 && !hasNoResult) assert.match(help.stdout, /--json/);
     });
   }

@@ -16,6 +16,7 @@ import { durationText } from "../../lib/units.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { inheritedEnvironment } from "./settings.ts";
+import { stopSignal } from "../../lib/os/stop-signals.ts";
 
 export interface ChildSpec {
   readonly name: string;
@@ -123,7 +124,7 @@ export class SupervisedChild {
   }
 
   /** Sends `signal`, then SIGKILL after `graceMs`. Returns whether the process exited with 0. */
-  async stop(graceMs: number, signal: NodeJS.Signals = "SIGTERM"): Promise<boolean> {
+  async stop(graceMs: number, signal = stopSignal()): Promise<boolean> {
     this.suspend();
     const child = this.#process;
     if (child === undefined) return this.#hasExitedCleanly;

@@ -157,7 +157,7 @@ async function persistAll({ config }: Running, options: ShutdownOptions): Promis
  * Returns one message per write-back conflict. They are shown at shutdown because stopping while a
  * file is being overwritten can itself create a conflict.
  */
-async function conflictsText(config: Config): Promise<string[]> {
+export async function conflictsText(config: Config): Promise<string[]> {
   const masters = connectMasters(config);
   const { problems } = await masters
     .call(masterApi.problems, {}, { deadlineMs: stallMs, idempotent: true })
@@ -168,7 +168,8 @@ async function conflictsText(config: Config): Promise<string[]> {
     .map(({ path, detail }) => `Conflict at ${showPath(path)}: ${showMessage(detail)}`);
 }
 
-function leftText(left: FlushResult): string[] {
+/** Describes the data that is not in the UFS, in a few lines. */
+export function leftText(left: FlushResult): string[] {
   if (left.kind === "unknown") return [`Some data may not be persisted: ${left.error}`];
   const { queue, dirty } = left;
   const lines = [

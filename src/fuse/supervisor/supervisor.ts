@@ -28,6 +28,7 @@ import {
   type ToServer,
   type ToSupervisor,
 } from "./protocol.ts";
+import { stopSignal } from "../../lib/os/stop-signals.ts";
 
 /**
  * How much saved state the supervisor aims to read at once. The socket buffers about four times
@@ -91,7 +92,7 @@ export class Supervisor {
     if (this.#isStopping) return;
     this.#beginStopping();
     if (this.#active === undefined) void this.#finish(0);
-    else this.#active.process.kill("SIGTERM");
+    else this.#active.process.kill(stopSignal());
   }
 
   #restart(): Promise<RestartOutcome> {
@@ -185,7 +186,7 @@ export class Supervisor {
     else if (server === this.#successor) this.#successor = undefined;
     else return;
     if (this.#isStopping || this.#mount === undefined) {
-      void this.#finish(status ?? (signal === "SIGTERM" ? 0 : exitCodeOf.Internal));
+      void this.#finish(status ?? (signal === stopSignal() ? 0 : exitCodeOf.Internal));
       return;
     }
     const reason = server.failure ?? signal ?? `status ${String(status)}`;

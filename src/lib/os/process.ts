@@ -5,6 +5,7 @@ import { type Config, loadConfig } from "../config/config.ts";
 import { exitCodeOf, toWeirError, WeirError } from "../errors.ts";
 import type { Logger } from "../logger.ts";
 import { writeOrLose } from "./output.ts";
+import { onStopSignal } from "./stop-signals.ts";
 
 /** Timeout of a graceful stop. Acknowledged data is safe even if the stop is cut short. */
 const stopLimitMs = 4500;
@@ -93,8 +94,7 @@ export function stopOnSignals(options: {
       (error: unknown) => die(error, options.operation),
     );
   };
-  process.on("SIGTERM", () => end(0));
-  process.on("SIGINT", () => end(0));
+  onStopSignal(() => end(0));
   return end;
 }
 

@@ -40,22 +40,7 @@ describe(`A user's configuration file on another host ${tags}`, function () {
     hosts.write("spark/core-site.xml", "<configuration/>");
     await hosts.start();
     await user(`R CMD INSTALL ${resolve("clients/r")}`);
-    await admin(`
-      mkdir root weir
-      cat >weir/weir.yaml <<END
-masters: [{name: m, host: 10.9.0.1}]
-master: {dataDir: $PWD/m, rootUri: "file://$PWD/root"}
-worker: {host: 10.9.0.1, dataDir: $PWD/w, scratchDir: $PWD/s, tiers: [{medium: SSD, directories: [$PWD/b], quotaBytes: 1GB}]}
-security: {certsDir: $PWD/weir/certs}
-END
-      weir cert init --dir ca
-      for r in master worker admin; do weir cert issue $r --name m --dir ca --out weir/certs; done
-      weir cert issue gateway --dir ca --out weir/certs --host 10.9.0.1
-      weir master --name m >m.log 2>&1 &
-      weir cluster init || true
-      weir worker >w.log 2>&1 &
-      weir gateway --host 10.9.0.1 >g.log 2>&1 &
-      timeout 100 sh -c 'until grep -q READY w.log && grep -q READY g.log; do sleep 1; done' || { tail *.log; exit 1; }`);
+    await admin("weir cluster create --root root --roles worker,gateway --dir weir");
     const [issue, install] = codeBlocks("operations/deployment.md", "Giving users access", "sh");
     assert.doesNotMatch(await admin(`exec 2>&1\n${issue!}`), /Warning/);
     await send("bob/weir.yaml");

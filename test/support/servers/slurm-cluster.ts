@@ -1,4 +1,4 @@
-/** A real single-node Slurm on loopback, with a private state directory. Requires root. */
+/** A real Slurm with private state: one node on loopback, or several hosts. Requires root. */
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { existsSync } from "node:fs";
@@ -10,6 +10,7 @@ import { eventually } from "../eventually.ts";
 import { freePorts } from "../free-ports.ts";
 import type { ControlledProcess } from "../local-cluster.ts";
 import { startSealed } from "../sealed-process.ts";
+import type { Hosts } from "./hosts.ts";
 
 export class SlurmCluster {
   readonly configFile: string;
@@ -65,14 +66,56 @@ export class SlurmCluster {
   }
 }
 
-/** Avoids cgroups, which belong to the host. The daemons bind to their host name, `localhost`. */
+/**
+ * Starts a node on each of these hosts, and the controller on the first. They end with the hosts.
+ * Gives the uids accounts, and returns the environment for Slurm's commands.
+ */
+export async function startSlurmOn(
+  hosts: Hosts,
+  names: readonly string[],
+  uids: readonly number[],
+): Promise<Record<string, string>> {
+  const nodeLines = `
+SlurmctldHost=${names[0]!}
+KillWait=30
+NodeName=${names.join()} CPUs=8 RealMemory=1024
+PartitionName=main Nodes=ALL Default=YES`;
+  hosts.write("slurm.conf", commonConfigOf("/run") + nodeLines);
+  hosts.write("munge.key", randomBytes(32).toString("hex"), 0o600);
+  const environment = { SLURM_CONF: join(hosts.directory, "slurm.conf") };
+  const accounts = uids.map((uid) => `user${uid}:x:${uid}:${uid}::/run/tmp/home-${uid}:/bin/sh`);
+  for (const name of names) {
+    const script = `
+      { cat /etc/passwd; printf '%s\\n' ${accounts.join(" ")}; } >/run/passwd
+      mount --bind /run/passwd /etc/passwd
+      munged -f --key-file=$PWD/munge.key --socket=/run/munge.socket \\
+        --pid-file=/run/munge.pid --seed-file=/run/munge.seed --log-file=/run/munge.log
+      ${name === names[0] ? "slurmctld -D >/run/slurmctld.log 2>&1 &" : ""}
+      slurmd -D >/run/slurmd.log 2>&1 &`;
+    await hosts.run(name, script, { environment });
+  }
+  const states = () => hosts.run(names[0]!, "sinfo --noheader --format=%T", { environment });
+  await eventually("the nodes of Slurm", async () => (await states()) === "idle\n", 60_000);
+  return environment;
+}
+
+/** The daemons bind to their host name, `localhost`. */
 function configOf(directory: string, [controllerPort, nodePort]: readonly number[]): string {
-  return `
-ClusterName=weir
+  return `${commonConfigOf(directory)}
 SlurmctldHost=localhost(127.0.0.1)
 SlurmctldPort=${controllerPort}
 SlurmdPort=${nodePort}
 CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
+KillWait=1
+NodeName=localhost NodeAddr=127.0.0.1 CPUs=8 RealMemory=1024
+PartitionName=main Nodes=localhost Default=YES
+`;
+}
+
+/** Avoids cgroups, which belong to the host. */
+function commonConfigOf(directory: string): string {
+  return `
+ClusterName=weir
 AuthInfo=socket=${directory}/munge.socket
 StateSaveLocation=${directory}/state
 SlurmdSpoolDir=${directory}/spool
@@ -84,8 +127,5 @@ SelectType=select/cons_tres
 SelectTypeParameters=CR_CPU
 SchedulerParameters=batch_sched_delay=0,sched_min_interval=0
 SlurmdParameters=config_overrides
-KillWait=1
-NodeName=localhost NodeAddr=127.0.0.1 CPUs=8 RealMemory=1024
-PartitionName=main Nodes=localhost Default=YES
 `;
 }

@@ -163,7 +163,7 @@ function identify(socket: TLSSocket, credentials: Credentials, ca: string): Prin
       "no certificate or token was sent. Hint: set WEIR_TOKEN (see weir token create)",
     );
   }
-  const hint = "Hint: get a new one with weir cert issue";
+  const hint = "Hint: get a new one with weir cert issue, or for a joined host with weir join";
   if (!socket.authorized) {
     const code = String(socket.authorizationError);
     const reason = code === "CERT_HAS_EXPIRED" ? "has expired" : `is not trusted (${code})`;

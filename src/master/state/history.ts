@@ -14,7 +14,8 @@ import type { PointReader } from "../metastore/types.ts";
 /** Records the start of a leader term. A leader serves no call before this is applied. */
 export function beginTerm({ state, index }: Context, command: CommandOf<"beginTerm">): void {
   const known = state.read(termsSchema, termsKey) ?? [];
-  const startedMs = Math.max(command.startedMs, (known.at(-1)?.startedMs ?? 0) + 1);
+  const earliestMs = Math.min((known.at(-1)?.startedMs ?? 0) + 1, Number.MAX_SAFE_INTEGER);
+  const startedMs = Math.max(command.startedMs, earliestMs);
   const all = [...known, { term: command.term, index, startedMs }];
   state.write(termsSchema, termsKey, all.slice(-maxTerms));
 }

@@ -97,6 +97,7 @@ import { requireKnownEffects } from "../cluster-version.ts";
 export function markRestored(context: Context, command: CommandOf<"markRestored">): void {
   const { state } = context;
   const { restoredId, restoredAt, firstInode } = command;
+  if (firstInode > 2 ** 52) refuse("InvalidArgument", "too few inode ids would be left");
   const known = clusterOf(state);
   if (known !== undefined) state.write(cluster, clusterKey, { ...known, restoredId, restoredAt });
   state.write(storedId, counterKey("Inode"), Math.max(firstInode, nextId(state, "Inode")));

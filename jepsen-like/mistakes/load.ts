@@ -29,6 +29,8 @@ const directories = Object.keys(policies);
 const sizes = [...Array<number>(8).fill(2), ...Array<number>(9).fill(40), 2500, 2500, 8400].map(
   (count) => count * recordBytes,
 );
+/** A search still finds a deleted record in its pack, so every round also has larger files. */
+const unpackedSize = sizes.at(-1)!;
 const storedFiles = 400;
 const storedPerRound = 6;
 const maxOpenFiles = 8;
@@ -144,6 +146,9 @@ export class Load {
     for (const via of ["mount", "mount", "sdk"] as const) await this.#hold(take(created).path, via);
     await this.#appendToLogs();
     await this.#openLog();
+    for (const directory of directories.slice(1)) {
+      await this.create(this.#one(this.#clients), "sdk", directory, unpackedSize);
+    }
     // Leave a file whose write-back has hardly begun.
     await this.create(this.#one(this.#clients), "sdk", directories[0]);
   }
@@ -193,9 +198,14 @@ export class Load {
     this.#recentFrom = this.#paths.length;
   }
 
-  async create(client: ClientHandle, via: Route, directory = this.#one(directories)) {
+  async create(
+    client: ClientHandle,
+    via: Route,
+    directory = this.#one(directories),
+    size = this.#one(sizes),
+  ) {
     const path = `${directory}/file-${this.#serial++}`;
-    const operation = await this.#write(client, via, { path, version: 1, size: this.#one(sizes) });
+    const operation = await this.#write(client, via, { path, version: 1, size });
     this.#paths.push(path);
     return operation;
   }

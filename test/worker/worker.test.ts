@@ -35,6 +35,7 @@ import {
   twoTiers,
   until,
 } from "./tools.ts";
+import { notLeader } from "../../src/rpc/tcp/wire.ts";
 
 const MiB = 1024 * 1024;
 const zero = { sec: 0, nsec: 0 };
@@ -232,6 +233,14 @@ describe("worker", () => {
     before = heard();
     await until(() => heard() > before + 3, "more reports");
     assert.equal(joined.beats.length, last);
+  });
+
+  it("reports to the leader that it registered with, even if no configured master names it", async () => {
+    const leader = await extraMaster();
+    master.leader = false;
+    master.refusal = notLeader(`127.0.0.1:${leader.port}`);
+    await start();
+    await until(() => leader.beats.length > 0, "it reports to the leader");
   });
 
   it("reports only once to a master that is known under two host names", async () => {

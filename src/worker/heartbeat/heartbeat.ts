@@ -155,6 +155,7 @@ export class WorkerHeartbeat {
   /** Starts reporting and accepting tasks. Call once the worker is ready to serve. */
   start(): void {
     for (const master of this.#options.masters.each) this.#startReporting(master);
+    this.#reportToAny([this.#options.masters.leader]);
     this.#loops.push(this.#deliver());
     void this.#orphans.run(this.#stopping.signal);
     void this.#correctQuotas();
@@ -243,6 +244,20 @@ export class WorkerHeartbeat {
     await blockStore.scanned;
     if (quotas() === reported || this.#stopping.signal.aborted) return;
     await this.#register().catch(() => undefined);
+  }
+
+  /**
+   * Starts reporting to those of these masters that get no reports yet. Responses to heartbeats
+   * usually name new masters. But a worker that joined when there was one master gets no response
+   * once that master is gone, and the cluster continues on others or is restored there.
+   */
+  #reportToAny(candidates: readonly RpcClient[]): void {
+    for (const master of candidates) {
+      const isKnown = [...this.#reporting].some(([address, { knownAs }]) =>
+        [address, knownAs].includes(master.address),
+      );
+      if (!isKnown) this.#startReporting(master);
+    }
   }
 
   #startReporting(master: RpcClient): void {
@@ -355,11 +370,13 @@ export class WorkerHeartbeat {
           await sleep(minBeatMs, signal);
       } catch (err) {
         if (signal.aborted) return;
+        const { masters } = this.#options;
+        if (this.leaderSilentMs > silentAfterMs) this.#reportToAny(masters.members);
         // A copy of this worker has registered while this one was cut off. Only one of them may go on.
         if (hasCode(err, "Stale")) await this.#registerAgain().catch(() => undefined);
         // One stray master of another cluster does not keep this worker from its work.
         const isRefused = hasCode(err, "WrongCluster") && this.leaderSilentMs > silentAfterMs;
-        if (isRefused) this.#options.masters.pin.noteRefusal(err, logger);
+        if (isRefused) masters.pin.noteRefusal(err, logger);
         else if (!silent && hasCode(err, "PermissionDenied"))
           logger.warn({ err, master: master.address }, "heartbeat failed");
         else failures.failed(err);

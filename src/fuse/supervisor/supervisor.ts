@@ -29,6 +29,7 @@ import {
   type ToSupervisor,
 } from "./protocol.ts";
 import { stopSignal } from "../../lib/os/stop-signals.ts";
+import { Retry } from "../../lib/retry/retry.ts";
 
 /**
  * How much saved state the supervisor aims to read at once. The socket buffers about four times
@@ -40,9 +41,9 @@ const neverNotified = new Int32Array(new SharedArrayBuffer(4));
 
 /**
  * Delay before trying again when a replacement process fails to start. Until one succeeds, calls on
- * the mount fail with EIO.
+ * the mount fail with EIO. It grows, because some causes last until an operator mounts again.
  */
-const retryDelayMs = 1000;
+const restartPolicy = { firstMs: 1000, maxMs: 10_000 };
 /**
  * This many crashes within this time count as a crash loop, probably caused by a request that the
  * kernel resends to each new process. The supervisor then fails the queued requests.
@@ -76,6 +77,7 @@ export class Supervisor {
   #successor: Server | undefined;
   readonly #restartWaiters: ((outcome: RestartOutcome) => void)[] = [];
   #refusing: NodeJS.Timeout | undefined;
+  readonly #retry = new Retry(restartPolicy);
   #failureTimesMs: number[] = [];
   #isStopping = false;
 
@@ -131,6 +133,7 @@ export class Supervisor {
         break;
       case "serving":
         server.phase = "serving";
+        this.#retry.reset();
         this.#backlog = emptyBacklog();
         if (this.#mount === undefined) void this.#onMounted(message.serving);
         this.#endRestart({ pid: message.serving.pid });
@@ -216,7 +219,7 @@ export class Supervisor {
       }, refuseEveryMs);
       setTimeout(() => {
         if (this.#active === undefined) this.#startSuccessor();
-      }, retryDelayMs);
+      }, this.#retry.nextPauseMs());
     }
   }
 

@@ -307,13 +307,14 @@ async function waitFor(
 ): Promise<void> {
   const retry = new Retry(policies.poll, { timeoutMs: catchUpMs });
   do {
-    const { members } = await membersOf(connection);
+    const { members, lastIndex } = await membersOf(connection);
     const member = members.find((each) => each.name === name && each.role !== "outgoing");
     if (member === undefined) {
       throw new WeirError("NotFound", `Stopped waiting for "${name}": it was removed meanwhile`);
     }
     if (promote ? member.role === "voter" : member.isActive === true && member.lag === 0) return;
-    if (member.lag !== undefined) progress.remaining(member.lag);
+    // A member without entries gets a snapshot. After a restore, its lag would be in the billions.
+    if (member.lag !== undefined && member.lag < lastIndex) progress.remaining(member.lag);
   } while (await retry.again());
   throw new WeirError("DeadlineExceeded", `Timed out waiting for "${name}" to catch up`);
 }

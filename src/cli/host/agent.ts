@@ -69,6 +69,8 @@ export class HostAgent {
   readonly #files: HostFiles;
   readonly #onEvent: (line: string) => void;
   readonly #connections = new Map<HostRole, MasterConnection>();
+  /** Without this, a host and its clone would overwrite each other's address forever. */
+  #hasSentAddress = false;
 
   constructor(files: HostFiles, onEvent: (line: string) => void = () => undefined) {
     this.#files = files;
@@ -106,14 +108,20 @@ export class HostAgent {
     files.saveRevoked(reply.revoked);
     for (const role of roles) {
       const old = this.#certificateOf(role);
-      const isRecorded = reply.keyIds.includes(certificateId(old));
-      if (isRecorded && !isDueForRenewal(old) && this.#hasCurrentIssuer(role)) continue;
+      // A renewal also records the key and the address.
+      const isRecorded =
+        reply.keyIds.includes(certificateId(old)) &&
+        (reply.address === record.address || this.#hasSentAddress);
+      const isDue = isDueForRenewal(old) || !this.#hasCurrentIssuer(role);
+      if (isRecorded && !isDue) continue;
       const request = { certificate: old.toString(), address: record.address };
       const { certificate } = await this.#as(role).call(
         masterApi.renewCertificate,
         request,
         limits,
       );
+      this.#hasSentAddress = true;
+      if (!isDue) continue;
       await files.saveCertificate(role, certificate);
       this.#onEvent(`renewed the ${role} certificate until ${this.#certificateOf(role).validTo}`);
     }
@@ -142,6 +150,7 @@ export class HostAgent {
   close(): void {
     for (const each of this.#connections.values()) each.close();
     this.#connections.clear();
+    this.#hasSentAddress = false;
   }
 
   #noteRevision(): void {

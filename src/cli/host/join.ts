@@ -46,6 +46,13 @@ export async function prepareJoiningHost(
   const { layout } = files;
   const { endpoints } = options;
   const before = readRecord(layout);
+  if (before === undefined && options.roles === undefined) {
+    const hint = "Hint: pass --roles, such as --roles worker,mount";
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot join: "${layout.home}" has no roles yet. ${hint}`,
+    );
+  }
   if (before === undefined) requireUnused(layout);
   let record = await planHost({ layout, cwd: context.cwd }, options, before);
   const local = localSettingsOf(layout, options);
@@ -72,9 +79,14 @@ export async function prepareJoiningHost(
     return;
   }
   if (token === undefined) {
+    const isRenamed = before?.roles.includes("gateway") && namesOf(before) !== namesOf(record);
+    const reason =
+      isRenamed && roles.length === 1
+        ? `its gateway needs a new certificate for the names ${namesOf(record)}`
+        : `it has no valid certificate as ${roles.join(" or ")}`;
     throw new WeirError(
       "Unauthenticated",
-      `Cannot join: this host needs a token, because it has no valid certificate as ${roles.join(" or ")}. ` +
+      `Cannot join: this host needs a token, because ${reason}. ` +
         `Hint: run weir join-token create on a master, and pass --token, --token-file or ${tokenVariable}`,
     );
   }
@@ -110,6 +122,8 @@ export async function prepareJoiningHost(
     await files.saveCertificate(role, reply.certificates[i]!);
 }
 
+const namesOf = ({ address, aliases }: HostRecord) => [address, ...aliases].join(", ");
+
 /** Stands for a master whose name is not known yet. */
 function seedOf({ host, port }: Endpoint, index: number): MasterAddress {
   return { name: `unknown-${index + 1}`, host, rpcPort: port, raftPort: 0 };
@@ -129,7 +143,6 @@ async function rolesToRequest(
   if (token !== undefined && !pins.includes(token.pin)) return record.roles;
   files.saveConfig();
   await renewExpired(files, before);
-  const namesOf = ({ address, aliases }: HostRecord) => [address, ...aliases].join();
   const usable = before.roles.filter(
     (role) =>
       credentialsError({ certsDir: certs }, before.clusterName, role) === undefined &&

@@ -6,8 +6,10 @@ import { pollUntil } from "../../lib/retry/retry.ts";
 import { durationText } from "../../lib/units.ts";
 import { credentialsError } from "../../security/tls/credentials.ts";
 import { renewExpired } from "./agent.ts";
-import { processesOf, requireRecord, updateRecord } from "./layout.ts";
+import type { HostFiles } from "./files.ts";
+import { type HostRecord, processesOf, requireRecord, updateRecord } from "./layout.ts";
 import { masterHasData, settleMaster, type Starting } from "./membership.ts";
+import { requireOwnAddress } from "./options.ts";
 
 const readyTimeoutMs = 120_000;
 
@@ -56,6 +58,24 @@ export async function startHost(starting: Starting): Promise<void> {
     if (hasData ?? record.hasStarted) {
       starting.onEvent("The host's processes keep trying, until weir host stop");
     } else await runner.stop();
+    await requireUnmoved(files, record);
     throw error;
   }
+}
+
+/** Explains the failure of a host whose servers cannot listen because its address has changed. */
+async function requireUnmoved({ layout, config }: HostFiles, record: HostRecord): Promise<void> {
+  const { name, address } = record;
+  if (processesOf(record).every((role) => role === "mount")) return;
+  await requireOwnAddress(address).catch((cause: unknown) => {
+    const other = config.masters.find((each) => each.name !== name);
+    const master = other ? `${other.host}:${other.rpcPort}` : `NEW_ADDRESS:${record.rpcPort}`;
+    const dir = layout.isSystem ? "" : ` --dir ${layout.home}`;
+    throw new WeirError(
+      "ConfigInvalid",
+      `Cannot start host "${name}": it no longer has the address ${address}. ` +
+        `Hint: run weir join ${master} --host NEW_ADDRESS${dir}`,
+      { cause },
+    );
+  });
 }

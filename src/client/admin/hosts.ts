@@ -3,6 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import type { JoinedHost } from "../../rpc/protocol/hosts.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import { soleReplicaText } from "./workers.ts";
 
 const limits = { deadlineMs: 30_000, idempotent: true };
 
@@ -20,8 +21,9 @@ export async function listHosts(
 
 /**
  * Takes a host's master out of the Raft group, revokes its certificates and frees its name. Returns
- * the host. It can be repeated after a failure.
- * @param options.force Remove it even if its worker has not been removed from the cluster.
+ * the host. Its worker is forgotten if it has stopped and no data is lost with it. It can be repeated
+ * after a failure.
+ * @param options.force Remove it even if its worker is live, or has the only replica of some data.
  * @throws WeirError `NotFound`; `InvalidArgument` for the caller's own host; `Busy`
  */
 export async function removeHost(
@@ -38,23 +40,7 @@ export async function removeHost(
     const hint = "Hint: run this on another master";
     throw new WeirError("InvalidArgument", `${operation}: you are using its certificate. ${hint}`);
   }
-  if (!force && host.keys.some(({ role }) => role === "worker")) {
-    const { workers } = await masters.call(
-      masterApi.workers,
-      { consistency: "linearizable" },
-      limits,
-    );
-    const own = workers.find(
-      (each) => each.address.startsWith(`${host.address}:`) && each.state !== "gone",
-    );
-    if (own !== undefined) {
-      throw new WeirError(
-        "Busy",
-        `${operation}: worker ${own.id} at its address may hold unpersisted data. Hint: first run ` +
-          `weir workers drain ${own.id}, stop the host and run weir workers forget ${own.id}, or pass --force to cut it off`,
-      );
-    }
-  }
+  if (!force) await requireIdleWorkers(masters, name, operation);
   const { members } = await masters.call(masterApi.clusterMembers, {}, limits);
   if (
     host.keys.some(({ role }) => role === "master") &&
@@ -64,4 +50,30 @@ export async function removeHost(
   }
   await masters.call(masterApi.removeHost, { name }, limits);
   return host;
+}
+
+/** Throws `Busy` unless `weir workers forget` would accept each of the host's workers. */
+async function requireIdleWorkers(
+  masters: MasterConnection,
+  ofHost: string,
+  operation: string,
+): Promise<void> {
+  const request = { consistency: "linearizable", ofHost } as const;
+  const { workers } = await masters.call(masterApi.workers, request, limits);
+  for (const { id, state, isSuspect } of workers) {
+    if (state === "live" && isSuspect !== true) {
+      throw new WeirError(
+        "Busy",
+        `${operation}: its worker ${id} is live, and may hold unpersisted data. Hint: run weir workers drain ${id}, ` +
+          "stop the host, and retry once weir workers ls no longer shows it as live. Or pass --force to cut it off",
+      );
+    }
+    const { soleReplicas } = await masters.call(masterApi.unpersistedOn, { worker: id }, limits);
+    if (soleReplicas === 0) continue;
+    throw new WeirError(
+      "Busy",
+      `${operation}: on its worker ${id}, ${soleReplicaText(soleReplicas)}. Hint: start the host and ` +
+        `run weir workers drain ${id}, or accept the loss with weir workers forget ${id} --force`,
+    );
+  }
 }

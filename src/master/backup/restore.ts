@@ -24,7 +24,7 @@ import type { Config } from "../../lib/config/config.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { maxCommandsPerEntry, type SessionId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
-import { encode } from "../../lib/codec/schema.ts";
+import { decode, encode } from "../../lib/codec/schema.ts";
 import { isDirectoryLocked } from "../../lib/os/directory-lock.ts";
 import { openJournal } from "../../journal/journal.ts";
 import { segmentsAmong } from "../../journal/recovery.ts";
@@ -32,10 +32,12 @@ import { syncPath, syncParents } from "../../lib/os/file-io.ts";
 import { encodeConfiguration } from "../../raft/membership/configuration-codec.ts";
 import type { Entry, Index, Member, Term } from "../../raft/types.ts";
 import { type Command, entryPayload, ownRequest } from "../../rpc/protocol/commands.ts";
+import { joinedHost } from "../../rpc/protocol/hosts.ts";
 import { MachineHost } from "../runtime/machine-host.ts";
 import { joinTokensOf } from "../state/access/hosts.ts";
 import { allAccounts } from "../reads/accounts.ts";
 import { sessionsPage } from "../reads/listings.ts";
+import { hostRange } from "../state/core/keys.ts";
 import { clockOf, mountsOf } from "../state/core/queries.ts";
 import { openMetastore } from "../metastore/level-store.ts";
 import type { Metastore } from "../metastore/types.ts";
@@ -51,7 +53,8 @@ import {
 import { isSealed } from "../../lib/encrypted-text.ts";
 import { decryptedOptions } from "../../rpc/protocol/credentials.ts";
 import { leaseHolders } from "../directory-leases/holders.ts";
-import { loadSecrets, secretPaths } from "../../security/tls/credentials.ts";
+import { readRevokedFile } from "../../security/revocations.ts";
+import { certsLayout, loadSecrets, secretPaths } from "../../security/tls/credentials.ts";
 import { readClusterSecrets } from "../../lib/config/cluster-secret.ts";
 import { retireSecrets } from "../auth/retirement.ts";
 
@@ -254,6 +257,7 @@ async function seedState(
     });
     const sessions = await endSessions(metastore, machine, term);
     const revokedTokens = keepTokens === true ? 0 : await revokeTokens(metastore, machine, term);
+    await keepRevocations(metastore, machine, term, config);
     const firstInode = restoredAt * inodesPerIndex;
     const mark = { kind: "markRestored", restoredId, restoredAt, firstInode } as const;
     await machine.apply([commandEntry(metastore, term, [mark])]);
@@ -314,6 +318,32 @@ async function revokeTokens(
     count += tokens.length;
   }
   return count;
+}
+
+/**
+ * Revokes the certificates that this host knows as revoked, and drops the hosts that have no other.
+ * Otherwise a host that was removed after the backup would return, beside any successor of its name.
+ */
+async function keepRevocations(
+  metastore: Metastore,
+  machine: MachineHost,
+  term: number,
+  { security }: Config,
+): Promise<void> {
+  const ids = new Set(readRevokedFile(certsLayout(security.certsDir).revoked));
+  if (ids.size === 0) return;
+  const apply = (command: Command) => machine.apply([commandEntry(metastore, term, [command])]);
+  const atMs = Math.floor(systemClock.wallMs());
+  const revocations = [...ids].map((id) => ({ id, atMs, reason: "kept by a restore" }));
+  await apply({ kind: "addRevocations", revocations, unless: undefined });
+  for (let after: string | undefined; ; ) {
+    const rows = await metastore.iterate(hostRange(after), maxCommandsPerEntry);
+    if (rows.length === 0) return;
+    for (const { name, keys } of rows.map(([key, value]) => decode(joinedHost, value, key))) {
+      if (keys.every(({ id }) => ids.has(id))) await apply({ kind: "removeHost", name, atMs });
+      after = name;
+    }
+  }
 }
 
 /** Closes all sessions with ordinary `closeSession` commands and returns their number. */

@@ -26,11 +26,12 @@ import type { Principal } from "../../security/principal.ts";
 import { certificateIdPattern } from "../../security/revocations.ts";
 import { certifyKey, keyOfRequest, renewableRequest } from "../../security/tls/authority.ts";
 import { certificateId } from "../../security/tls/certificates.ts";
+import { unpersistedOn } from "../reads/listings.ts";
 import { execute } from "../runtime/leader-loop.ts";
 import { hostOf, joinTokensOf } from "../state/access/hosts.ts";
 import { revocationsOf } from "../state/access/revocations.ts";
 import { hostRange } from "../state/core/keys.ts";
-import { clusterOf } from "../state/core/queries.ts";
+import { clusterOf, workersOf } from "../state/core/queries.ts";
 import { confirmedLeader, type MasterParts } from "./context.ts";
 import { requireRevocationSpace } from "./revocations.ts";
 
@@ -197,6 +198,7 @@ export function serveHosts(server: RpcServer, parts: MasterParts, audit: AuditLo
     return {
       files: isKnown && files.revision > revision ? partFor(files, [role]) : undefined,
       masters: masters(),
+      address: isKnown ? host.address : undefined,
       keyIds: isKnown ? host.keys.map((each) => each.id) : [],
       revoked: revocationsOf(metastore)
         .map((each) => each.id)
@@ -228,6 +230,13 @@ export function serveHosts(server: RpcServer, parts: MasterParts, audit: AuditLo
       throw new WeirError("Busy", `${operation}: its master is a member. ${hint}`);
     }
     requireRevocationSpace(metastore, operation);
+    const isJoined = hostOf(metastore, name) !== undefined;
+    for (const { id, certificateName, state, isSuspect } of workersOf(metastore)) {
+      const hasStopped = state === "lost" || (state === "live" && isSuspect === true);
+      if (!isJoined || certificateName !== name || !hasStopped) continue;
+      if ((await unpersistedOn(metastore, id)).soleReplicas > 0) continue;
+      await execute(proposer, { kind: "forgetWorker", worker: id }, operation, signal);
+    }
     await execute(proposer, { kind: "removeHost", name, atMs: Date.now() }, operation, signal);
     return {};
   });

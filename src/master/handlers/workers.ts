@@ -63,7 +63,7 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
   const writebackLeaseMs = writebackLeaseMsOf(workerSuspectMs);
   const grants = new LeaseGrants(parts, writebackLeaseMs);
 
-  server.handle(masterApi.registerWorker, async (request, { signal }) => {
+  server.handle(masterApi.registerWorker, async (request, { signal, principal }) => {
     const { blockSizeBytes: own, secretFingerprints, ...command } = request;
     await leadership.whenLeading(signal);
     if (secretFingerprints?.includes(secretFingerprint(parts.keyring?.current)) === false) {
@@ -84,7 +84,8 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     if (known !== undefined) await requireOnlyProcess(known, request.incarnation, parts, signal);
     await requireOwnAccount(metastore, command);
     const operation = `Cannot register worker "${request.uuid}"`;
-    const register = { kind: "registerWorker", ...command } as const;
+    const certificateName = principal.kind === "certificate" ? principal.name : undefined;
+    const register = { kind: "registerWorker", ...command, certificateName } as const;
     const { worker } = await execute(proposer, register, operation, signal);
     // The ids are reserved only from here on, and a user may have been added since the first check.
     await requireOwnAccount(metastore, command);
@@ -264,9 +265,12 @@ export function serveWorkers(server: RpcServer, parts: MasterParts): void {
     });
   };
 
-  server.handle(masterApi.workers, async ({ consistency }, { signal, principal }) => {
+  server.handle(masterApi.workers, async ({ consistency, ofHost }, { signal, principal }) => {
     await readBarrier(parts, consistency, { signal });
-    return { appliedIndex: metastore.appliedIndex, workers: describe(hasRole(principal, "admin")) };
+    const workers = describe(hasRole(principal, "admin")).filter(
+      ({ id }) => ofHost === undefined || workerOf(metastore, id)?.certificateName === ofHost,
+    );
+    return { appliedIndex: metastore.appliedIndex, workers };
   });
 
   const list = new VersionedList({

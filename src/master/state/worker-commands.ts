@@ -58,6 +58,7 @@ export function registerWorker(
     hasRunAs: runsAs ? [...(otherIds ?? []), runsAs] : otherIds,
     build,
     incarnation: command.incarnation,
+    certificateName: command.certificateName,
   });
   context.notes.events.push({ kind: "workerRegistered", worker: id });
   return { worker: id };

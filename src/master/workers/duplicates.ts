@@ -6,10 +6,18 @@
 import { type Clock, sleepOn } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
+import type { PointReader } from "../metastore/types.ts";
+import { hostOf } from "../state/access/hosts.ts";
 import type { Worker } from "../state/core/model.ts";
 import type { WorkerRegistry } from "./registry.ts";
 
 const pollMs = 50;
+
+interface Parts {
+  readonly registry: WorkerRegistry;
+  readonly clock: Clock;
+  readonly metastore: PointReader;
+}
 
 /**
  * Returns once no other process is running as `known`. A process that has exited has closed its
@@ -19,7 +27,7 @@ const pollMs = 50;
 export async function requireOnlyProcess(
   known: Worker,
   incarnation: string | undefined,
-  { registry, clock }: { readonly registry: WorkerRegistry; readonly clock: Clock },
+  { registry, clock, metastore }: Parts,
   signal: AbortSignal,
 ): Promise<void> {
   const { id, uuid, address, host } = known;
@@ -28,10 +36,15 @@ export async function requireOnlyProcess(
   const heard = new Set<number | undefined>();
   while (registry.mayBeRunning(id) && registry.silentMs(id) <= silentAfterMs) {
     if (heard.add(registry.lastHeardMs(id)).size > 2) {
+      // The copy of a joined host also has the original's name and keys.
+      const remedy =
+        hostOf(metastore, known.certificateName ?? "") === undefined
+          ? 'delete the files "uuid" and "uuid-copy" in each tier directory and in worker.dataDir'
+          : "run weir host stop, empty /etc/weir and /var/lib/weir (or its --dir) and any other tier directories, and run weir join with a token and a new --name";
       throw new WeirError(
         "ConfigInvalid",
         `Cannot register worker "${uuid}": worker ${id} on ${host} (${address}) is running with the same identity, so one's tier directories are a copy of the other's. ` +
-          'Hint: on the copy, delete the files "uuid" and "uuid-copy" in each tier directory and in worker.dataDir',
+          `Hint: on the copy, ${remedy}`,
       );
     }
     await sleepOn(clock, pollMs, signal);

@@ -92,17 +92,26 @@ export const hostMethods = {
     struct({ after: optional(text), caller: optionalCaller }),
     struct({ hosts: list(joinedHost), more: boolean, revision: unsigned() }),
   ),
-  /** Revokes a host's certificates and frees its name. Its master must have left the Raft group. */
+  /**
+   * Revokes a host's certificates and frees its name. Its master must have left the Raft group. Forgets
+   * its worker if that has stopped and no data is lost with it.
+   */
   removeHost: method("removeHost", struct({ name: text, caller: optionalCaller }), nothing),
   /**
    * Returns what a joined host must follow. `files` is absent unless it is newer than `revision`.
-   * `keyIds` are the host's recorded keys. Leader only.
+   * `keyIds` and `address` are those recorded for the host. Leader only.
    */
   pollHost: method(
     "pollHost",
     /** `isSettled`: the host has renewed its certificates as that revision requires. */
     struct({ revision: unsigned(), isSettled: boolean }),
-    struct({ files: optional(sharedFiles), masters, keyIds: list(text), revoked: list(text) }),
+    struct({
+      files: optional(sharedFiles),
+      masters,
+      keyIds: list(text),
+      revoked: list(text),
+      address: appended(text),
+    }),
   ),
   /** Returns this master's shared files to another one, if they are newer. Needs no leader. */
   sharedFiles: method(

@@ -204,6 +204,7 @@ export const leaderCommands = {
     runsAs: appended(struct({ uid: unsigned(), gid: unsigned() })),
     build: appended(build),
     incarnation: appended(text),
+    certificateName: appended(text),
   }),
   /** Records that a worker has been silent for so long that its write-back lease has expired. */
   workerSuspect: { worker: workerId },

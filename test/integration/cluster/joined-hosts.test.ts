@@ -5,9 +5,12 @@ import { readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { createJoinToken } from "../../../src/cli/commands/host/join-token.ts";
 import { connectAs } from "../../../src/cli/host/agent.ts";
+import { updateRecord } from "../../../src/cli/host/layout.ts";
 import { readPidFiles } from "../../../src/lib/os/pid-file.ts";
 import { lockHolder } from "../../../src/lib/os/pid-lock.ts";
 import { signalProcess } from "../../../src/lib/os/process-identity.ts";
+import { readRevokedFile } from "../../../src/security/revocations.ts";
+import { certsLayout } from "../../../src/security/tls/credentials.ts";
 import { certificateId, certificatesIn } from "../../../src/security/tls/certificates.ts";
 import { eventually } from "../../support/eventually.ts";
 import { type Invitation, JoinedHosts } from "../../support/joined-hosts.ts";
@@ -161,8 +164,13 @@ describe("Joined hosts [needs: fuse]", function () {
   it("return to a restored cluster, even those that the backup does not know", async () => {
     const backup = join(hosts.directory, "saved.weirbackup");
     const { token } = await newToken("admin");
+    await hosts.run("old", joinWords("old", "admin", token));
     await hosts.run("m2", `backup create ${backup}`);
+    await hosts.run("m2", "host remove old");
     await hosts.run("a", joinWords("a", "admin", token));
+    const removedId = certificateId(certificatesIn(hosts.files("old").pemOf("admin")!)[0]!);
+    const revoked = certsLayout(hosts.files("m2").layout.certs).revoked;
+    await eventually("the revocation", () => readRevokedFile(revoked).includes(removedId));
     for (const name of ["m2", "m3"]) {
       await local(name, "stop");
       wipe(name);
@@ -175,9 +183,22 @@ describe("Joined hosts [needs: fuse]", function () {
       async () => /^a /m.test(await hosts.run("a", "host ls")),
       60_000,
     );
+    assert.doesNotMatch(await hosts.run("a", "host ls"), /^old /m);
+    assert.ok((await hosts.run("a", "cert revoked")).includes(removedId));
     await hosts.refuse("x", joinWords("x", "admin", token), /the token was revoked/);
     const path = join(hosts.files("w").layout.mountPoint, "rotated");
     await eventually("the mount", async () => (await readFile(path, "utf8")) === "rotated", 60_000);
+  });
+
+  it("are told how to follow a new address, and are then listed with it", async () => {
+    await local("w", "stop");
+    updateRecord(hosts.files("w").layout, { address: "192.0.2.1" });
+    const hint = /no longer has the address 192.0.2.1. Hint: run weir join .* --host/;
+    await hosts.refuse("w", `host start ${hosts.dirOf("w")}`, hint);
+    const words = `join ${invitation.address} --host 127.0.0.2 ${hosts.dirOf("w")}`;
+    await hosts.refuse("w", words, /gateway needs a new certificate for the names 127.0.0.2/);
+    await hosts.run("w", `${words} --token ${(await newToken("gateway")).token}`);
+    assert.match(await hosts.run("m2", "host ls"), /^w +127.0.0.2 /m);
   });
 
   it("are removed only after their worker, and can then join again", async () => {
@@ -214,6 +235,45 @@ describe("A joined host with short-lived certificates", function () {
       await hosts.run("w", `${words} --token ${workerToken}`);
       assert.ok(existsSync(join(hosts.root, "file")));
       assert.equal((await hosts.json<unknown[]>("m", "workers ls")).length, 1);
+    } finally {
+      await hosts.close();
+    }
+  });
+});
+
+describe("A joined worker whose address has changed", function () {
+  this.timeout(300_000);
+
+  it("keeps its host from being removed, until it has stopped and holds no data", async () => {
+    const hosts = new JoinedHosts();
+    try {
+      const create = `cluster create --root ${hosts.root} --set master.workerSuspectMs=5s`;
+      const { address, workerToken } = await hosts.json<Invitation>(
+        "m",
+        `${create} ${hosts.place("m")}`,
+      );
+      await hosts.run(
+        "w",
+        `join ${address} --token ${workerToken} --roles worker ${hosts.place("w")}`,
+      );
+      await hosts.run("w", `join ${address} --host 127.0.0.2 ${hosts.dirOf("w")}`);
+      await eventually("the address", async () =>
+        /^w +127.0.0.2 /m.test(await hosts.run("m", "host ls")),
+      );
+      await hosts.run("m", "fs mkdir /cached");
+      await hosts.run("m", "policy set /cached -w MUST_CACHE -k 1");
+      await hosts.run("m", "fs put package.json /cached/file");
+      await hosts.refuse("m", "host remove w", /its worker 1/);
+      await hosts.run("w", `host stop ${hosts.dirOf("w")}`);
+      const removal = () => hosts.try("m", "host remove w");
+      await eventually(
+        "the refusal",
+        async () => /on no other live worker/.test((await removal()).stderr),
+        60_000,
+      );
+      await hosts.run("m", "fs rm /cached/file");
+      await eventually("the removal", async () => (await removal()).status === 0, 60_000);
+      assert.deepEqual(await hosts.json("m", "workers ls"), []);
     } finally {
       await hosts.close();
     }

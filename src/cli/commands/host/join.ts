@@ -62,9 +62,9 @@ export function registerJoin(program: Command, context: CliContext): void {
     .command("join")
     .description("Join this host to a cluster, and start its processes; safe to repeat")
     .argument("<masters>", "Addresses of masters: HOST[:PORT][,HOST[:PORT]…]")
-    .requiredOption(
+    .option(
       "--roles <roles>",
-      "Some of master, worker, gateway, mount and admin",
+      "Roles to add: master, worker, gateway, mount, admin; required at first",
       parseRoles,
     )
     .option(

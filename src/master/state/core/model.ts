@@ -794,6 +794,8 @@ export const worker = struct({
   build: appended(build),
   /** The random id of the process that last registered. Only that one may act as this worker. */
   incarnation: appended(text),
+  /** The name in the certificate with which it last registered: that of its host, if it has joined. */
+  certificateName: appended(text),
 });
 export type Worker = Infer<typeof worker>;
 

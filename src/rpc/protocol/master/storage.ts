@@ -89,7 +89,8 @@ export const storageMethods = {
   workerChanges: method("workerChanges", struct({ since: optional(listVersion) }), workerChanges),
   workers: method(
     "workers",
-    struct({ consistency }),
+    /** `ofHost` selects the workers of a joined host, by the name in their certificates. */
+    struct({ consistency, ofHost: appended(text) }),
     struct({ appliedIndex, workers: list(workerInfo) }),
   ),
   /** Counts the dirty block files that a worker holds, up to 100,000. */

@@ -170,6 +170,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     host: "host",
     address: "127.0.0.1:1",
     tiers: [],
+    certificateName: "host",
   }),
   workerSuspect: (present) => ({ kind: "workerSuspect", worker: present.id(present.workers()) }),
   workerLost: (present) => ({ kind: "workerLost", worker: present.id(present.workers()) }),

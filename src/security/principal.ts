@@ -74,8 +74,8 @@ export function refusedToken(reason: string): WeirError {
   return new WeirError(
     "Unauthenticated",
     `Cannot authenticate: the token ${reason}. Hint: an admin can issue a new one with ` +
-      "weir token create; put it in WEIR_TOKEN or security.tokenFile. With single sign-on, " +
-      "run weir login",
+      "weir token create; put it in WEIR_TOKEN or security.tokenFile. If it came in a weir.yaml, ask " +
+      "for a new one (weir cert issue client). With single sign-on, run weir login",
   );
 }
 

@@ -97,6 +97,15 @@ async function inspect(endpoint: Endpoint, pin: string): Promise<Discovered> {
     if (clusterName === undefined) {
       throw new WeirError("Unauthenticated", `${operation}: it is not a master`);
     }
+    const [from, to] = [new Date(own.validFrom), new Date(own.validTo)];
+    const now = new Date();
+    if (now < from || now > to) {
+      throw new WeirError(
+        "Unauthenticated",
+        `${operation}: its certificate is valid from ${from.toISOString()} to ${to.toISOString()}, ` +
+          `but this host's clock shows ${now.toISOString()}. Hint: check the clocks of both hosts`,
+      );
+    }
     return { ca: issuer.toString(), clusterName, localAddress: socket.localAddress! };
   } finally {
     socket.destroy();

@@ -3,7 +3,7 @@ import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { systemClock } from "../../lib/clock.ts";
 import { loadConfig } from "../../lib/config/config.ts";
-import { hasCode } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
 import { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
@@ -53,6 +53,7 @@ export async function enroll(
     skipsProbes: true,
   });
   const held = record.roles.find((role) => !roles.includes(role));
+  const keyless = roles.filter((role) => files.pemOf(role) === undefined);
   const ask = async (keys: { isNew: boolean }) => {
     const requests = [];
     for (const role of roles) {
@@ -69,6 +70,16 @@ export async function enroll(
       if (hasCode(error, "Stale")) return ask({ isNew: true });
       throw error;
     });
+  } catch (error) {
+    if (!(error instanceof WeirError)) throw error;
+    if (error.code === "ProtocolError") {
+      const hint = "Hint: give a master's RPC port (19998 by default), not its Raft port";
+      throw new WeirError(error.code, `${error.message}. ${hint}`, { cause: error });
+    }
+    // A key that the cluster may have recorded must stay, to prove that the name is this host's.
+    const isRefused = hasCode(error, "Unauthenticated", "NotPermitted", "AlreadyExists");
+    if (isRefused && error.outcome !== "unknown") for (const role of keyless) files.removeKey(role);
+    throw error;
   } finally {
     connection.close();
     rmSync(caFile, { force: true });

@@ -3,7 +3,7 @@
  * running processes use a new credential for their next connection.
  */
 import { createPrivateKey } from "node:crypto";
-import { chmodSync, existsSync, mkdirSync, readFileSync, statSync } from "node:fs";
+import { chmodSync, existsSync, mkdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { secretLines } from "../../lib/config/cluster-secret.ts";
 import { type Config, loadConfig, type MasterAddress } from "../../lib/config/config.ts";
@@ -73,6 +73,11 @@ export class HostFiles {
     const key = await createKey();
     this.#writePem(role, key);
     return key;
+  }
+
+  /** Deletes the key of a role that the cluster has refused. */
+  removeKey(role: HostRole): void {
+    rmSync(this.#certs.certificate(role), { force: true });
   }
 
   async saveCertificate(role: HostRole, certificate: string): Promise<void> {

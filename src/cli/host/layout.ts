@@ -2,7 +2,8 @@
 import { hash } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import { homedir, hostname } from "node:os";
-import { join, resolve } from "node:path";
+import { dirname, join, resolve } from "node:path";
+import type { Config } from "../../lib/config/config.ts";
 import { type ConfigPlace, existsTrusted, systemDirectory } from "../../lib/config/find-config.ts";
 import { WeirError } from "../../lib/errors.ts";
 import { replaceFile } from "../../lib/os/private-files.ts";
@@ -77,6 +78,15 @@ export interface HostRecord {
 
 export function readRecord({ record }: HostLayout): HostRecord | undefined {
   return existsSync(record) ? (JSON.parse(readFileSync(record, "utf8")) as HostRecord) : undefined;
+}
+
+/** Returns the record of the joined host that a configuration belongs to, if this user can read it. */
+export function recordOfConfig({ security }: Pick<Config, "security">): HostRecord | undefined {
+  try {
+    return readRecord(hostLayoutOf(dirname(security.certsDir)));
+  } catch {
+    return undefined;
+  }
 }
 
 /** @throws WeirError `NotFound` */

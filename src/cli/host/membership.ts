@@ -5,6 +5,7 @@
  * Invariant: a host initializes a cluster only while its record has no cluster id.
  */
 import { initializeCluster } from "../../client/admin/initialize.ts";
+import { askOrigins, restoredAfter } from "../../client/monitoring/outdated-masters.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil, withRetries } from "../../lib/retry/retry.ts";
@@ -26,7 +27,10 @@ export interface Starting {
   readonly onEvent: (line: string) => void;
 }
 
-/** Waits until the host's master is a voter. One that already is needs no other master for that. */
+/**
+ * Waits until the host's master is a voter. One that already is needs no other master for that.
+ * @throws WeirError `WrongCluster` if its data is from before a restore that another master has
+ */
 export async function settleMaster(starting: Starting): Promise<void> {
   const { files, runner, signal } = starting;
   const { layout, config } = files;
@@ -38,9 +42,21 @@ export async function settleMaster(starting: Starting): Promise<void> {
       runner.isReady("master");
       return hasCode(error, "Unavailable", "DeadlineExceeded");
     };
-    const { nodeId } = await withRetries(policies.poll, { retryIf, signal }, () =>
+    const others = config.masters.filter(({ name }) => name !== record.name);
+    // They answer while this host's master starts.
+    const origins = askOrigins(others, connection.credentials);
+    const status = await withRetries(policies.poll, { retryIf, signal }, () =>
       own.call(masterApi.status, { exact: false }, { deadlineMs: 2000, signal }),
     );
+    const { nodeId } = status;
+    const restored = restoredAfter(status, await origins);
+    if (restored !== undefined) {
+      throw new WeirError(
+        "WrongCluster",
+        `Cannot start master "${record.name}": master "${restored.name}" has a restored backup, and this one's data is older. ` +
+          `Hint: empty this master by moving "${config.master.dataDir}" away, and run weir host start again`,
+      );
+    }
     if (record.clusterId === undefined) {
       const { clusterId } = await initializeCluster(config, { timeoutMs: callMs, signal });
       updateRecord(layout, { clusterId, rootOptions: undefined, isVoter: true });

@@ -1,5 +1,5 @@
 /** Starts a joined host's processes, and waits until they serve. */
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { makePrivateDirectory } from "../../lib/os/private-files.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil } from "../../lib/retry/retry.ts";
@@ -15,7 +15,8 @@ const readyTimeoutMs = 120_000;
 
 /**
  * After a failure, a new host is stopped again. Any other keeps running and retrying: it may just be
- * the first to return after an outage, and the cluster may need its master's vote.
+ * the first to return after an outage, and the cluster may need its master's vote. The exception
+ * is a master from before a restore, whose vote could elect the leader of a second cluster.
  * @throws WeirError with the error of the process that has failed
  */
 export async function startHost(starting: Starting): Promise<void> {
@@ -55,7 +56,7 @@ export async function startHost(starting: Starting): Promise<void> {
     updateRecord(layout, { hasStarted: true });
   } catch (error) {
     const hasData = record.roles.includes("master") ? await masterHasData(files) : undefined;
-    if (hasData ?? record.hasStarted) {
+    if ((hasData ?? record.hasStarted) && !hasCode(error, "WrongCluster")) {
       starting.onEvent("The host's processes keep trying, until weir host stop");
     } else await runner.stop();
     await requireUnmoved(files, record);

@@ -6,6 +6,7 @@ import { type ErrorCode, WeirError } from "../../lib/errors.ts";
 import { silentLogger } from "../../lib/logger.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
 import { RpcClient } from "../../rpc/tcp/client.ts";
+import type { ClusterPin } from "../../rpc/tcp/cluster-pin.ts";
 import type { Election } from "../../rpc/protocol/master/cluster.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { askMaster, isDown } from "../../rpc/leader-discovery/ask-master.ts";
@@ -117,7 +118,7 @@ export async function connectLeader(config: Config, deadlineMs = 1000): Promise<
 
 /** Returns one master's status, or undefined if it does not respond. */
 export async function statusOf(
-  address: { host: string; port: number; credentials: Credentials | undefined },
+  address: { host: string; port: number; credentials: Credentials | undefined; pin?: ClusterPin },
   deadlineMs = 1000,
 ): Promise<Infer<typeof masterApi.status.response> | undefined> {
   const client = new RpcClient({ ...address, logger: silentLogger });

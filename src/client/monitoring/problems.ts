@@ -98,12 +98,13 @@ async function explainSilence(masters: MasterConnection, config: Config): Promis
   if (2 * emptyCount >= reports.length) {
     const message = "No leader answers: a majority of the masters has no data";
     const hint =
-      "After a restore, add them with weir cluster add. If they lost their disks, run weir backup restore";
+      "After a restore, add them with weir host start on joined hosts, or else weir cluster add. If they lost their disks, run weir backup restore";
     return [newProblem({ kind: "noQuorum", message, hint }), ...details];
   }
   if (2 * downCount >= reports.length) {
     const message = "No leader answers: a majority of the masters is down";
-    const hint = "Start the missing masters (weir master), or the local cluster (weir start)";
+    const hint =
+      "Start the missing masters: weir host start on joined hosts, or else weir master. For a local cluster, run weir start";
     const noQuorum = newProblem({ kind: "noQuorum", message, hint });
     return downCount === reports.length ? [noQuorum] : [noQuorum, ...details];
   }

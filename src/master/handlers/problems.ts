@@ -200,7 +200,9 @@ function findMissingWorkers({ reader }: ProblemSources): Problem[] {
     );
   if (workers.some(({ state }) => state === "live")) return [...lost, ...suspect];
   const message = "No worker is live, so no file can be read or written";
-  return [newProblem({ kind: "noWorkers", message, hint: "Start one: weir worker" }), ...lost];
+  const hint =
+    "Start one: weir join --roles worker on a new host, weir host start on a joined one, or else weir worker";
+  return [newProblem({ kind: "noWorkers", message, hint }), ...lost];
 }
 
 async function findLostFiles({ reader }: ProblemSources): Promise<Problem[]> {

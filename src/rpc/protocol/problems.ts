@@ -102,8 +102,8 @@ export function deadMaster(master: string, address: string): Problem {
     kind: "deadMaster",
     message: `Master ${master} at ${address} is down: nothing listens there`,
     hint:
-      `Read its log, and start it again: weir master --name ${master}. ` +
-      `If its data is lost, also run: weir cluster replace ${master}`,
+      `Read its log, and run weir host start there. Without a joined host, run weir master --name ${master} ` +
+      `and, if its data is lost, weir cluster replace ${master}`,
   });
 }
 
@@ -113,7 +113,7 @@ export function unresponsiveMaster(master: string, address: string): Problem {
     message: `Master ${master} at ${address} does not respond, but may still be running`,
     hint:
       "Check its machine's load and network before you restart it. " +
-      `If the machine is gone for good, run: weir cluster replace ${master}`,
+      `If the machine is gone for good, run weir host remove ${master} if it had joined, or else: weir cluster replace ${master}`,
   });
 }
 

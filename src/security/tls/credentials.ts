@@ -4,7 +4,7 @@
  */
 import { hkdfSync } from "node:crypto";
 import { accessSync, constants, existsSync, readFileSync, statSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { isDeepStrictEqual } from "node:util";
 import { decodeJwt } from "jose/jwt/decode";
@@ -14,6 +14,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { isPrivate } from "../../lib/os/private-files.ts";
 import { loginFile } from "../login-file.ts";
 import type { CertificateRole, TokenPrincipal } from "../principal.ts";
+import { sharedFilesPath } from "../joining/shared-files.ts";
 import { certificateError, certificatesIn, certificateId } from "./certificates.ts";
 import { type ClusterSecret, readClusterSecrets } from "../../lib/config/cluster-secret.ts";
 import { readRevokedFile, type Revocations, sharedRevocations } from "../revocations.ts";
@@ -285,11 +286,16 @@ function read(path: string): string {
   try {
     return readFileSync(path, "utf8");
   } catch (cause) {
+    const directory = dirname(path);
+    const isAdminOfHost =
+      path === certsLayout(directory).certificate("admin") &&
+      existsSync(sharedFilesPath(directory));
+    const hint = isAdminOfHost
+      ? "run this on a master's host, as the user who joined it, or set WEIR_TOKEN (see weir token create)"
+      : "set WEIR_TOKEN (see weir token create) or security.certsDir (see weir cert issue)";
     throw new WeirError(
       "Unauthenticated",
-      `${toWeirError(cause, `Cannot read the credential "${path}"`).message}. ` +
-        "Hint: set WEIR_TOKEN (see weir token create) or security.certsDir (see weir cert issue), " +
-        "or run weir login",
+      `${toWeirError(cause, `Cannot read the credential "${path}"`).message}. Hint: ${hint}, or run weir login`,
       { cause },
     );
   }

@@ -72,7 +72,9 @@ export function handshakeProblem(socket: net.Socket, error: unknown): string | u
   if (socket.authorizationError === null) return undefined;
   if (code === "CERT_REVOKED") return `its ${message}. Hint: replace it with weir cert issue`;
   if (code === undefined) return `${message}. Hint: check the address and clusterName`;
-  return code === "CERT_HAS_EXPIRED" || code === "CERT_NOT_YET_VALID"
-    ? `its ${message}. Hint: check the clocks, and renew it on that host with weir cert issue`
+  const clocks = `its ${message}. Hint: check the clocks; this host's shows ${new Date().toISOString()}`;
+  if (code === "CERT_NOT_YET_VALID") return clocks;
+  return code === "CERT_HAS_EXPIRED"
+    ? `${clocks}. If that is right, renew the certificate: weir join on a joined host, or else weir cert issue`
     : `its certificate is not trusted (${message}). Hint: set security.caFile to the cluster's current ca.crt`;
 }

@@ -172,7 +172,9 @@ describe("A backup", function () {
     const target = join(base, "occupied");
     await mkdir(target);
     await writeFile(join(target, "journal"), "precious");
-    const args = ["backup", "restore", path, "--data-dir", target];
+    const args = ["backup", "restore", path, "--data-dir", target, "--force"];
+    const unforced = await weir(cluster.configPath, ...args.slice(0, -1), "--name", "master-1");
+    assert.match(unforced.stderr, /the cluster still runs.*--force/);
     const refused = await weir(cluster.configPath, ...args, "--name", "master-1");
     assert.equal(refused.status, 3);
     assert.match(refused.stderr, /it contains "journal", expected an empty directory/);
@@ -208,7 +210,7 @@ describe("A backup", function () {
     }
     const target = join(base, "never");
     const args = ["backup", "restore", damaged, "--name", "master-1", "--data-dir", target];
-    assert.equal((await weir(cluster.configPath, ...args)).status, 65);
+    assert.equal((await weir(cluster.configPath, ...args, "--force")).status, 65);
     assert.deepEqual(
       (await readdir(base)).filter((each) => each.startsWith("never")),
       [],
@@ -218,7 +220,6 @@ describe("A backup", function () {
 
   it("appears in the listing of its directory, marked if it is corrupt", async () => {
     const directory = join(base, "several");
-    await mkdir(directory);
     await weirJson(cluster.configPath, "backup", "create", `${directory}/`);
     await weirJson(cluster.configPath, "backup", "create", join(directory, "b.weirbackup"));
     const cut = join(directory, "c.weirbackup");

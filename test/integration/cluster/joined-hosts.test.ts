@@ -63,6 +63,12 @@ describe("Joined hosts [needs: fuse]", function () {
   it("take a token from the environment or a file, and can add roles", async () => {
     const words = `join ${invitation.address} ${hosts.place("w")}`;
     await hosts.refuse("w", `${words} --roles worker`, /needs a token/);
+    const asMaster = joinWords("w", "master");
+    await hosts.refuse("w", asMaster, /master/);
+    assert.equal(hosts.files("w").pemOf("master"), undefined);
+    const { raftPort } = hosts.files("m1").config.masters[0]!;
+    const toRaft = joinWords("x", "mount").replace(/:\d+/, `:${raftPort}`);
+    await hosts.refuse("x", toRaft, /not its Raft port/);
     const environment = { WEIR_JOIN_TOKEN: invitation.workerToken };
     await hosts.run("w", `${words} --roles worker --set worker.zone=a`, environment);
     const secret = invitation.workerToken.split(".")[2]!;
@@ -141,7 +147,9 @@ describe("Joined hosts [needs: fuse]", function () {
     const settings = join(hosts.directory, "settings.yaml");
     writeFileSync(settings, `${await hosts.run("m3", "cluster configure")}logLevel: warn\n`);
     await hosts.run("m3", `cluster configure ${settings}`);
-    await hosts.refuse("w", "cert rotate-ca", /run this on a master's host/);
+    for (const words of ["cert rotate-ca", "whoami", `cert issue worker --out ${settings}.out`]) {
+      await hosts.refuse("w", words, /run this on a master's host/);
+    }
     for (const what of ["secret", "ca"]) {
       await hosts.run("m2", `cert rotate-${what}`);
       await hosts.run("m3", `cert rotate-${what} --retire`);
@@ -171,12 +179,23 @@ describe("Joined hosts [needs: fuse]", function () {
     const removedId = certificateId(certificatesIn(hosts.files("old").pemOf("admin")!)[0]!);
     const revoked = certsLayout(hosts.files("m2").layout.certs).revoked;
     await eventually("the revocation", () => readRevokedFile(revoked).includes(removedId));
-    for (const name of ["m2", "m3"]) {
-      await local(name, "stop");
-      wipe(name);
-    }
-    assert.match(await hosts.run("m2", `backup restore ${backup} --name m2`), /weir host start/);
+    await hosts.refuse("m2", `backup restore ${backup}`, /the cluster still runs/);
+    for (const name of ["m2", "m3"]) await local(name, "stop");
+    wipe("m2");
+    assert.match(await hosts.run("m2", `backup restore ${backup}`), /weir host start/);
     await local("m2", "start");
+    await hosts.refuse("m3", `host start ${hosts.dirOf("m3")}`, /"m2" has a restored backup/);
+    assert.deepEqual(pidsOf("m3"), []);
+    // After a reboot, systemd starts the master without that check.
+    const rebooted = hosts.try("m3", `host run ${hosts.dirOf("m3")}`);
+    await eventually(
+      "the report of m3",
+      async () => /still in use on m3/.test((await hosts.try("m3", "status")).stdout),
+      60_000,
+    );
+    await local("m3", "stop");
+    await rebooted;
+    wipe("m3");
     await local("m3", "start");
     await eventually(
       "the record of a",

@@ -1,5 +1,6 @@
 /** `weir backup`: backs up a running cluster's metadata and restores it into a new cluster. */
 import { existsSync, statSync } from "node:fs";
+import { mkdir } from "node:fs/promises";
 import { dirname, join, resolve } from "node:path";
 import type { Command } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
@@ -27,6 +28,10 @@ import {
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countText, sheet, table } from "../../format/output.ts";
 import { type Task, withProgress } from "../../progress/progress.ts";
+import { askOrigins } from "../../../client/monitoring/outdated-masters.ts";
+import { syncParents } from "../../../lib/os/file-io.ts";
+import { loadCredentials } from "../../../security/tls/credentials.ts";
+import { recordOfConfig } from "../../host/layout.ts";
 import { viewCluster } from "../../../client/monitoring/cluster-view.ts";
 
 interface CreateOptions extends CommonOptions {
@@ -39,7 +44,8 @@ interface RestoreFlags extends CommonOptions {
   readonly dataDir?: string;
   readonly newSecret?: true;
   readonly keepTokens?: true;
-  readonly name: string;
+  readonly force?: true;
+  readonly name?: string;
 }
 
 export function registerBackup(program: Command, context: CliContext): void {
@@ -70,13 +76,15 @@ export function registerBackup(program: Command, context: CliContext): void {
       const total = async () => (await viewCluster(config)).inodes;
       const task = { label: "Backing up", unit: "inodes", total };
       const { header, end, bytes } = await attempt(["back up to", target], () =>
-        withSourceMaster(config, options.from, (client) =>
-          withProgress(context, options, task, (progress) =>
+        withSourceMaster(config, options.from, async (client) => {
+          const firstCreated = await mkdir(dirname(path), { recursive: true, mode: 0o700 });
+          if (firstCreated !== undefined) await syncParents(dirname(path), firstCreated);
+          return withProgress(context, options, task, (progress) =>
             writeBackup(path, client.stream(masterApi.backup, {}, { signal }), (count) =>
               progress.add(count),
             ),
-          ),
-        ),
+          );
+        }),
       );
       if (options.keep !== undefined)
         await pruneBackups({ path, header, end, bytes }, options.keep);
@@ -138,26 +146,38 @@ export function registerBackup(program: Command, context: CliContext): void {
 
   command(
     "restore <file>",
-    "Restore a backup as the first master of a new cluster; that master must be stopped",
+    "Restore a backup as the first master of a new cluster; all masters must be stopped",
     [
       "restore /backups/weir-20260701T020000Z.weirbackup --name master-1 --data-dir /srv/weir/master",
     ],
   )
-    .requiredOption("-n, --name <name>", "Name of the master in the configuration")
+    .option(
+      "-n, --name <name>",
+      "Name of the master in the configuration (default: the joined host's)",
+    )
     .option("--data-dir <dir>", "New or empty directory (default: the master's data directory)")
     .option(
       "--new-secret",
       "Restore without the old cluster secret; UFS credentials must be set again",
     )
     .option("--keep-tokens", "Keep tokens and S3 keys valid, even those revoked since the backup")
+    .option("--force", "Restore even though the configured masters still have a leader")
     .action(async (file: string, options: RestoreFlags) => {
       const configPath = findConfig(context, options.config);
       const config = readConfig(context, configPath);
-      const { name } = options;
+      const name = options.name ?? recordOfConfig(config)?.name;
+      if (name === undefined) {
+        const names = config.masters.map((master) => master.name).join(", ");
+        throw new WeirError(
+          "InvalidArgument",
+          `Cannot restore: --name is missing. Hint: pass one of ${names}`,
+        );
+      }
       const local = options.dataDir === undefined ? layoutOfConfig(configPath) : undefined;
       const defaultDir =
         local === undefined ? config.master.dataDir : restoredDataDir(local, config, name);
       const dataDir = resolve(context.cwd, options.dataDir ?? defaultDir);
+      if (!options.force) await requireNoLeader(config);
       const path = resolve(context.cwd, file);
       const task = fileTask("Verifying and restoring", path, 2);
       const { backup: source, ...restored } = await withProgress(
@@ -192,6 +212,25 @@ export function registerBackup(program: Command, context: CliContext): void {
         ]).concat(next),
       );
     });
+}
+
+/** @throws WeirError `AlreadyExists` if one of the configured masters leads a cluster */
+async function requireNoLeader(config: Config): Promise<void> {
+  // A master's host may have no admin's credential, and a rescue host may have none at all.
+  const answers = await Promise.allSettled(
+    (["master", "admin"] as const).map(async (role) =>
+      askOrigins(config.masters, loadCredentials(config, role)),
+    ),
+  );
+  const leader = answers
+    .flatMap((each) => (each.status === "fulfilled" ? each.value : []))
+    .find(({ isLeader }) => isLeader);
+  if (leader === undefined) return;
+  throw new WeirError(
+    "AlreadyExists",
+    `Cannot restore: the cluster still runs, and master "${leader.name}" leads it. Two clusters can destroy each other's files. ` +
+      "Hint: stop all masters first (on joined hosts, with weir host stop), or use --force if you will not start the restored one before that",
+  );
 }
 
 function fileTask(label: string, path: string, passes: number): Task {

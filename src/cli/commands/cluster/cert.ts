@@ -4,6 +4,7 @@ import { resolve } from "node:path";
 import { Argument, type Command } from "commander";
 import type { Config } from "../../../lib/config/config.ts";
 import { WeirError } from "../../../lib/errors.ts";
+import { sharedFilesPath } from "../../../security/joining/shared-files.ts";
 import {
   initAuthority,
   issueFiles,
@@ -90,6 +91,11 @@ export function registerCert(program: Command, context: CliContext): void {
         const request = { config, trust: trustOf(config.security), directory: out, user, ttlMs };
         return issueClientConfig(context, options, request);
       }
+      const { certsDir } = config.security;
+      if (existsSync(sharedFilesPath(certsDir)) && !existsSync(certsLayout(certsDir).caKey)) {
+        const hint = "Hint: run this on a master's host";
+        throw new WeirError("NotPermitted", `Cannot issue a certificate here. ${hint}`);
+      }
       const { name, host: hosts, ttl: lifetimeMs } = options;
       const request = { clusterName: config.clusterName, role, name, hosts, lifetimeMs };
       const files = await issueFiles({ caDir: config.security.certsDir, out }, request);
@@ -130,7 +136,7 @@ export function registerCert(program: Command, context: CliContext): void {
         await (options.retire ? publisher.retireAuthority(options) : publisher.addAuthority());
         const next = options.retire
           ? "Earlier join tokens no longer work"
-          : "Next: give users the new ca.crt. Only then run weir cert rotate-ca --retire";
+          : "Next: give each user a new weir.yaml (weir cert issue client), and copy ca.crt to hosts that have not joined.\nOnly then run weir cert rotate-ca --retire";
         const { ca } = certsLayout(security.certsDir);
         report(options, [ca], `${spreadText(await publisher.untilSpread())}\n${next}`);
         return;

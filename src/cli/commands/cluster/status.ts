@@ -3,6 +3,7 @@ import type { Command } from "commander";
 import { clusterOf } from "../../../api/cluster.ts";
 import { pick } from "../../../api/fields.ts";
 import { reportCluster } from "../../../client/monitoring/cluster-report.ts";
+import { checkOutdatedMasters } from "../../../client/monitoring/outdated-masters.ts";
 import { checkHealth } from "../../../client/monitoring/problems.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { mountAt } from "../../../lib/os/mount-table.ts";
@@ -25,6 +26,7 @@ import { bytesText } from "../../../lib/bytes-text.ts";
 import { printResult, countOf, countText, sheet, table } from "../../format/output.ts";
 import { stateOf } from "../../../client/admin/workers.ts";
 import { type Addresses, addressesOf } from "../../endpoints.ts";
+import { recordOfConfig } from "../../host/layout.ts";
 import type { UpgradeStatus } from "../../../rpc/protocol/upgrade.ts";
 import { versionText } from "./upgrade.ts";
 
@@ -34,7 +36,7 @@ interface Status extends ClusterView, Partial<Addresses> {
   /** These do not affect the exit status. */
   readonly warnings: readonly Problem[];
   /** This machine's configured mount point, and whether it is mounted. */
-  readonly mount: { readonly path: string; readonly mounted: boolean };
+  readonly mount: { readonly path: string; readonly mounted: boolean } | undefined;
 }
 
 export function registerStatus(program: Command, context: CliContext): void {
@@ -50,10 +52,15 @@ export function registerStatus(program: Command, context: CliContext): void {
         const report = await reportCluster(masters, config);
         // Without a leader, use a short timeout so that the command reports the current state
         // instead of waiting for an election.
-        const [health, addresses] = await Promise.all([
+        const asked = Promise.all([
           checkHealth(masters, config, report.leader === undefined ? 500 : slowMasterMs),
           addressesOf(masters, config),
         ]);
+        asked.catch(() => undefined);
+        // An outdated leader's hints would undo the restore, so this problem replaces all others.
+        const outdated = await checkOutdatedMasters(masters, config, report);
+        const [health, addresses] =
+          outdated === undefined ? await asked : [{ problems: [outdated], warnings: [] }, {}];
         const path = config.fuse.mountPoint;
         const more = {
           ...health,
@@ -61,8 +68,10 @@ export function registerStatus(program: Command, context: CliContext): void {
           mount: { path, mounted: mountAt(path) !== undefined },
         };
         const hashes = report.masters.map((each) => pick(each, "name", "hashIndex", "stateHash"));
+        const hasMount =
+          more.mount.mounted || (recordOfConfig(config)?.roles.includes("mount") ?? true);
         printResult(outputOf(context, options), { ...clusterOf(report), ...more, hashes }, () =>
-          statusText({ ...report, ...more }),
+          statusText({ ...report, ...more, mount: hasMount ? more.mount : undefined }),
         );
         context.setExitCode(health.problems.length > 0 || report.leader === undefined ? 1 : 0);
       } finally {
@@ -94,7 +103,10 @@ export function statusText(status: Status): string {
     ["replicas", replicasText(status.underReplicatedPaths ?? 0)],
     ["dashboard", status.endpoints?.http],
     ["S3 API", status.endpoints?.s3],
-    ["mount", `${status.mount.path} (${status.mount.mounted ? "mounted" : "not mounted"})`],
+    [
+      "mount",
+      status.mount && `${status.mount.path} (${status.mount.mounted ? "mounted" : "not mounted"})`,
+    ],
   ]);
   const masters = table(
     ["MASTER", "ADDRESS", "ROLE", "TERM", "APPLIED"],

@@ -15,6 +15,8 @@ import { connectAs } from "./agent.ts";
 import type { HostFiles } from "./files.ts";
 import { type HostRecord, requireRecord, updateRecord } from "./layout.ts";
 import type { Runner } from "./supervisor.ts";
+import { askMaster } from "../../rpc/leader-discovery/ask-master.ts";
+import type { MasterAddress } from "../../lib/config/config.ts";
 
 const callMs = 30_000;
 /** Covers the replay of a large journal, and the transfer of a large snapshot. */
@@ -29,7 +31,8 @@ export interface Starting {
 
 /**
  * Waits until the host's master is a voter. One that already is needs no other master for that.
- * @throws WeirError `WrongCluster` if its data is from before a restore that another master has
+ * @throws WeirError `WrongCluster` if its data is from before a restore that another master has, or
+ *   if it was removed
  */
 export async function settleMaster(starting: Starting): Promise<void> {
   const { files, runner, signal } = starting;
@@ -64,10 +67,41 @@ export async function settleMaster(starting: Starting): Promise<void> {
       updateRecord(layout, { isVoter: false });
       await becomeVoter(connection, { record, nodeId }, starting);
       updateRecord(layout, { isVoter: true });
+    } else if (await wasRemoved(connection, others, nodeId)) {
+      throw new WeirError(
+        "WrongCluster",
+        `Cannot start master "${record.name}": it was removed from the cluster. ` +
+          `Hint: to add it again, move "${config.master.dataDir}" away, and run weir join with a master's token`,
+      );
     }
   } finally {
     connection.close();
   }
+}
+
+/**
+ * Returns whether the other masters have removed this node. A removed master starts and says that it
+ * is ready, and exits only when it has heard from them.
+ * @throws WeirError `Unauthenticated` if they refuse this host's certificate
+ */
+async function wasRemoved(
+  connection: MasterConnection,
+  others: readonly MasterAddress[],
+  nodeId: string,
+): Promise<boolean> {
+  const answers = await Promise.all(
+    others.map(({ host, rpcPort }) =>
+      askMaster(connection.at(`${host}:${rpcPort}`)!, masterApi.clusterMembers, {}, 2000),
+    ),
+  );
+  const isAccepted = (answer: unknown) =>
+    !(answer instanceof Error) || hasCode(answer, "NotLeader");
+  const refusal = answers.find((answer) => hasCode(answer, "Unauthenticated"));
+  if (refusal !== undefined && !answers.some(isAccepted)) throw refusal;
+  return answers.some(
+    (answer) =>
+      !(answer instanceof Error) && !answer.members.some((each) => each.nodeId === nodeId),
+  );
 }
 
 /** Returns whether the host's master belongs to a cluster, or undefined if it does not respond. */

@@ -168,7 +168,8 @@ export function requireNoMasterData(dataDir: string): void {
   if (!safeList(dataDir).includes("journal")) return;
   throw new WeirError(
     "AlreadyExists",
-    `Cannot start a new master: "${dataDir}" holds the data of an earlier one. Hint: move it away`,
+    `Cannot start a new master: "${dataDir}" holds the data of an earlier one. ` +
+      "Hint: to keep that cluster, put back your copy of the host's configuration directory and run weir host start. Otherwise move the data away",
   );
 }
 

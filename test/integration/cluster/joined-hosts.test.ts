@@ -132,6 +132,14 @@ describe("Joined hosts [needs: fuse]", function () {
     assert.deepEqual(pidsOf("w"), before);
   });
 
+  it("do not report a removed master as up", async () => {
+    await hosts.refuse("m1", `host start ${hosts.dirOf("m1")}`, /revoked|was removed/);
+    await local("m1", "stop");
+    const { token } = await newToken("master");
+    await hosts.refuse("m1", joinWords("m1", "master", token), /was removed from/);
+    await hosts.run("m2", "host remove m1");
+  });
+
   it("change nothing when the command is repeated, and recover from a killed supervisor", async () => {
     const before = pidsOf("w");
     await hosts.run("w", joinWords("w", "worker"));

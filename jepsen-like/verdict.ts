@@ -61,6 +61,8 @@ export async function wrongWith(
 ): Promise<readonly string[]> {
   const ended = [...cluster.masters, ...cluster.workers].filter(({ running }) => !running);
   if (ended.length > 0) return ended.map(({ name }) => `${name} exited unexpectedly`);
+  // The masters may have been restored, and this connection has cached nothing of theirs.
+  masters.pin.reset();
   return complaintsOf(() => wrongStates(masters, { mayLose }));
 }
 

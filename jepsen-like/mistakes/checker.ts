@@ -50,7 +50,14 @@ class Model {
       for (const path of this.paths()) {
         const write = this.#newest(path, search);
         if (write === undefined || this.#missed.has(write)) continue;
-        if ((sizes[keyOf(write.input)] ?? 0) < write.input.size) this.#missed.set(write, search);
+        if ((sizes[keyOf(write.input)] ?? 0) >= write.input.size) continue;
+        this.#missed.set(write, search);
+        if (search.input.after !== "erasure") continue;
+        // Later appends to that file cannot bring back its start.
+        for (const later of this.#writes.get(path)!) {
+          const isSameFile = later.input.version === write.input.version;
+          if (isSameFile && later.calledNs > write.calledNs) this.#missed.set(later, search);
+        }
       }
     }
   }

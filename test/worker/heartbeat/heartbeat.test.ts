@@ -14,8 +14,10 @@ describe("a worker's heartbeat loop", () => {
       usage: { value: blockStore.usage },
     });
     const registration = { worker: 1 as WorkerId, clusterId: "c", blockSizeBytes: 1, term: 1 };
+    const leader = { address: "m:1", call: () => Promise.reject(new Error("no answer")) };
     const heartbeat = new WorkerHeartbeat({
-      masters: { each: [], call: () => Promise.resolve(registration) },
+      heartbeatMs: 1000,
+      masters: { each: [], members: [], leader, call: () => Promise.resolve(registration) },
       blockStore: scanning,
       identity: { uuid: "u", host: "h", address: "h:1" },
       logger: silentLogger,

@@ -19,8 +19,8 @@ const maxReadBytes = 2 ** 21;
 
 const { client, configPath, directory, mountPoint } = clientStart();
 const settings = { "client.shortCircuit": client === 0 };
-const connectAnew = () => connect({ configFile: configPath, settings, name: `mistakes-${client}` });
-let weir = await connectAnew();
+const newClient = () => connect({ configFile: configPath, settings, name: `mistakes-${client}` });
+let weir = await newClient();
 const [gateway] = connectAll(JSON.parse(readFileSync(accessPath(directory), "utf8")) as Access);
 const readers = new Map<string, { read(): Promise<Uint8Array>; close(): Promise<void> }>();
 const appenders = new Map<string, { readonly file: fs.FileHandle; size: number }>();
@@ -48,7 +48,7 @@ async function perform(call: Call): Promise<Output> {
   if (call.kind === "write") await write(call);
   else if (call.kind === "append") await append(call);
   else if (call.kind === "hold") readers.set(call.path, await hold(call.path, call.via));
-  else if (call.kind === "reconnect") weir = await connectAnew();
+  else if (call.kind === "reconnect") weir = await newClient();
   else await (readers.get(call.path) ?? appenders.get(call.path)?.file)?.close();
   return undefined;
 }

@@ -91,16 +91,16 @@ export async function restoreBackup(operator: Operator): Promise<void> {
   await operator.load.work();
   await operator.restore(backup);
   await operator.checkService();
-  const listKeepers = async () => {
+  const listUnclaimed = async () => {
     const workers = JSON.parse(await operator.weir("workers", "ls", "--json")) as Worker[];
     return workers.filter(({ state, unclaimedBytes }) => state === "live" && unclaimedBytes > 0);
   };
-  const keepers = await listKeepers();
-  assert.equal(keepers.length, operator.workers.length, "a worker reports no unclaimed data");
+  const holders = await listUnclaimed();
+  assert.equal(holders.length, operator.workers.length, "a worker reports no unclaimed data");
   await operator.search();
-  for (const { id } of keepers) await operator.weir("workers", "discard", String(id));
+  for (const { id } of holders) await operator.weir("workers", "discard", String(id));
   await operator.search("discard");
-  const areGone = async () => (await listKeepers()).length === 0;
+  const areGone = async () => (await listUnclaimed()).length === 0;
   await eventually("the workers to report no unclaimed data", areGone, recoveryMs);
 }
 

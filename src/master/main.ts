@@ -1,5 +1,6 @@
 /** Runs one master as a process: `node … main.js --config weir.yaml --name master-1`. */
 import { parseArgs } from "node:util";
+import { requireLatestRestore } from "../client/monitoring/outdated-masters.ts";
 import { createLogger } from "../lib/logger.ts";
 import { retainCompiledCode } from "../lib/os/gc-tuning.ts";
 import { configOfProcess, die, endOnBugs, reportReady, stopOnSignals } from "../lib/os/process.ts";
@@ -29,6 +30,7 @@ async function main(): Promise<void> {
   retainCompiledCode();
   stopOnSignals({ stop: () => master.stop(), monitor, logger, operation });
   void master.failure.then(dieAsMaster);
+  await requireLatestRestore(config, name);
   // A master that is waiting to join a cluster is not ready until it has been added.
   await master.ready;
   reportReady({ port: master.rpcPort, raftPort: master.raftPort, name, metricsUrl: monitor.url });

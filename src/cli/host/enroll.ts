@@ -66,7 +66,7 @@ export async function enroll(
   };
   try {
     return await ask({ isNew: false }).catch((error: unknown) => {
-      // The keys were revoked, but the token is valid: the host joins anew.
+      // The keys were revoked, but the token is valid: the host joins as a new one.
       if (hasCode(error, "Stale")) return ask({ isNew: true });
       throw error;
     });

@@ -5,7 +5,6 @@
  * Invariant: a host initializes a cluster only while its record has no cluster id.
  */
 import { initializeCluster } from "../../client/admin/initialize.ts";
-import { askOrigins, restoredAfter } from "../../client/monitoring/outdated-masters.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil, withRetries } from "../../lib/retry/retry.ts";
@@ -31,8 +30,7 @@ export interface Starting {
 
 /**
  * Waits until the host's master is a voter. One that already is needs no other master for that.
- * @throws WeirError `WrongCluster` if its data is from before a restore that another master has, or
- *   if it was removed
+ * @throws WeirError `WrongCluster` if it was removed, or the error with which it exits
  */
 export async function settleMaster(starting: Starting): Promise<void> {
   const { files, runner, signal } = starting;
@@ -46,18 +44,14 @@ export async function settleMaster(starting: Starting): Promise<void> {
       return hasCode(error, "Unavailable", "DeadlineExceeded");
     };
     const others = config.masters.filter(({ name }) => name !== record.name);
-    // They answer while this host's master starts.
-    const origins = askOrigins(others, connection.credentials);
     const status = await withRetries(policies.poll, { retryIf, signal }, () =>
       own.call(masterApi.status, { exact: false }, { deadlineMs: 2000, signal }),
     );
     const { nodeId } = status;
-    const restored = restoredAfter(status, await origins);
-    if (restored !== undefined) {
-      throw new WeirError(
-        "WrongCluster",
-        `Cannot start master "${record.name}": master "${restored.name}" has a restored backup, and this one's data is older. ` +
-          `Hint: empty this master by moving "${config.master.dataDir}" away, and run weir host start again`,
+    if (nodeId !== "" && record.isVoter === true) {
+      // A master from before a restore answers for a moment, and then exits with the reason.
+      await pollUntil(policies.poll, { signal, timeoutMs: catchUpMs }, () =>
+        runner.isReady("master"),
       );
     }
     if (record.clusterId === undefined) {

@@ -85,7 +85,10 @@ export interface ConfigParts {
   readonly masters: readonly MasterAddress[];
 }
 
-/** Returns the text of weir.yaml, and its meaning. @throws WeirError `ConfigInvalid` */
+/**
+ * Returns the text of weir.yaml, and its meaning.
+ * @throws WeirError `ConfigInvalid`, which does not name weir.yaml, since nobody edits that file
+ */
 export function generateConfig(
   layout: HostLayout,
   { record, settings, local, masters }: ConfigParts,
@@ -131,7 +134,11 @@ export function generateConfig(
     }));
   }
   const text = header + stringify(values);
-  return { text, config: loadConfig({ file: { path: layout.config, text } }) };
+  const sources = {
+    file: { path: layout.config, text },
+    name: "the given or this host's settings",
+  };
+  return { text, config: loadConfig(sources) };
 }
 
 function diskOf({ data }: HostLayout, medium: unknown): string {

@@ -16,7 +16,7 @@ const readyTimeoutMs = 120_000;
 /**
  * After a failure, a new host is stopped again. Any other keeps running and retrying: it may just be
  * the first to return after an outage, and the cluster may need its master's vote. The exception
- * is a master from before a restore, whose vote could elect the leader of a second cluster.
+ * is a master that was removed.
  * @throws WeirError with the error of the process that has failed
  */
 export async function startHost(starting: Starting): Promise<void> {

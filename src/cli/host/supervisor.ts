@@ -83,8 +83,9 @@ export async function supervise(
     clearInterval(rotating);
     const failures: string[] = [];
     for (const { role, child } of children.reverse()) {
-      const wasReady = child.readiness() !== undefined;
-      if (!(await child.stop(stopTimeoutMs(config, role))) && wasReady) {
+      // A master has nothing to save, and one that was just removed is exiting with an error anyway.
+      const mayLoseData = role !== "master" && child.readiness() !== undefined;
+      if (!(await child.stop(stopTimeoutMs(config, role))) && mayLoseData) {
         failures.push(`The ${role} did not stop cleanly. Log: ${child.log}`);
       }
     }

@@ -49,7 +49,7 @@ export function requireMasterData(layout: Layout, config: Config): void {
     "NotFound",
     `Cannot start the cluster in "${layout.home}": the data of all its masters is gone. Put ` +
       `"${layout.state}/master-*" back, or run weir backup restore FILE --name master-1. ` +
-      `To start anew, copy your files from "${layout.root}", which weir destroy deletes`,
+      `To start over, copy your files from "${layout.root}", which weir destroy deletes`,
   );
 }
 

@@ -3,10 +3,11 @@
  * of the two clusters then sees only that the other's masters do not follow it.
  */
 import type { Config } from "../../lib/config/config.ts";
+import { WeirError } from "../../lib/errors.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import { ClusterPin } from "../../rpc/tcp/cluster-pin.ts";
-import type { Credentials } from "../../security/tls/credentials.ts";
+import { type Credentials, loadCredentials } from "../../security/tls/credentials.ts";
 import { listHosts } from "../admin/hosts.ts";
 import { type ClusterView, statusOf } from "./cluster-view.ts";
 
@@ -45,13 +46,31 @@ export async function askOrigins(
  * Returns a master that has the cluster's latest restore, if `master` lacks it. A restore continues
  * above all earlier log indexes, and masters that are added later start from a snapshot beyond it.
  */
-export function restoredAfter(
+function restoredAfter(
   master: Pick<MasterOrigin, "clusterId" | "appliedIndex">,
   others: readonly MasterOrigin[],
 ): MasterOrigin | undefined {
   return others
     .filter((each) => each.clusterId === master.clusterId && each.restoredAt > master.appliedIndex)
     .sort((a, b) => b.restoredAt - a.restoredAt)[0];
+}
+
+/**
+ * Checks a master that has just started. It must exit before it elects a leader with other old ones.
+ * @throws WeirError `WrongCluster` if its data is from before a restore that another master has
+ */
+export async function requireLatestRestore(config: Config, name: string): Promise<void> {
+  if (config.masters.length === 1) return;
+  const origins = await askOrigins(config.masters, loadCredentials(config, "master"));
+  const own = origins.find((each) => each.name === name);
+  const restored = own && restoredAfter(own, origins);
+  if (restored === undefined) return;
+  throw new WeirError(
+    "WrongCluster",
+    `Cannot start master "${name}": master "${restored.name}" has a restored backup, and this one's data is older. ` +
+      `Hint: on a joined host, run weir host stop, move "${config.master.dataDir}" away, and run weir host start. ` +
+      "Elsewhere, move it away, and run weir master and weir cluster add",
+  );
 }
 
 /** Reports outdated masters. It asks nothing of a cluster that is whole and was never restored. */

@@ -627,6 +627,8 @@ export type SecurityConfig = Config["security"];
 export interface ConfigSources {
   /** Text of weir.yaml and its path for messages. */
   readonly file?: { readonly path: string; readonly text: string } | undefined;
+  /** What errors call these sources. The default is the file's path. */
+  readonly name?: string;
   /** The process environment. */
   readonly environment?: Readonly<Record<string, string | undefined>> | undefined;
   /** Flags as `path.of.key` → value. */
@@ -674,7 +676,10 @@ export function loadConfig(sources: ConfigSources): Config {
     return `  "${key}" is ${shownInput(issue)}: ${issue.message}`;
   });
   const source = sources.file === undefined ? "the configuration" : `"${sources.file.path}"`;
-  throw new WeirError("ConfigInvalid", `Cannot use ${source}:\n${lines.join("\n")}`);
+  throw new WeirError(
+    "ConfigInvalid",
+    `Cannot use ${sources.name ?? source}:\n${lines.join("\n")}`,
+  );
 }
 
 /** Formats an invalid value for a message, unless it may be or contain a secret. */

@@ -193,9 +193,16 @@ describe("Joined hosts [needs: fuse]", function () {
     assert.match(await hosts.run("m2", `backup restore ${backup}`), /weir host start/);
     await local("m2", "start");
     await hosts.refuse("m3", `host start ${hosts.dirOf("m3")}`, /"m2" has a restored backup/);
-    assert.deepEqual(pidsOf("m3"), []);
-    // After a reboot, systemd starts the master without that check.
+    await local("m3", "stop");
+    // A master that was already running when the restored one started is reported.
+    await local("m2", "stop");
     const rebooted = hosts.try("m3", `host run ${hosts.dirOf("m3")}`);
+    await eventually(
+      "m3 to run",
+      async () => /^ *m3 .*(follower|candidate)/m.test((await hosts.try("m3", "status")).stdout),
+      60_000,
+    );
+    await local("m2", "start");
     await eventually(
       "the report of m3",
       async () => /still in use on m3/.test((await hosts.try("m3", "status")).stdout),

@@ -323,7 +323,9 @@ export class Transport {
       await new Promise<void>((resolve, reject) => {
         raw.once(credentials === undefined ? "connect" : "secureConnect", resolve);
         raw.once("error", reject);
-        raw.once("close", () => reject(new Error("no answer")));
+        raw.once("close", () =>
+          reject(new Error("no answer. Hint: open that port in the firewalls between the masters")),
+        );
       });
     } catch (cause) {
       raw.destroy();

@@ -407,7 +407,7 @@ async function start(
     relay: new Relay(clock),
     pauses,
     keyring,
-    blockTokens: BlockTokens.of(config, keyring, clock, () => clusterOf(metastore)),
+    blockTokens: BlockTokens.of(config, keyring, clock, () => historyGuard.bookmark),
     tokenKeys: keyring && new TokenKeys(keyring, config.clusterName),
     clock,
     logger,

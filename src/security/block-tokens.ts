@@ -58,6 +58,11 @@ const claimFields = {
   expiresAtMs: unsigned(),
   /** Also allows an explicit load, which evicts other data without passing admission. */
   mayLoad: appended(boolean),
+  /**
+   * The start of the latest leader term that the issuer knew. After a rollback of the masters, it
+   * tells the old owner of a write id from the new one (rpc/protocol/cluster-history.ts).
+   */
+  termStartedMs: appended(unsigned()),
 };
 /** The signature also covers the `Origin`, which the token itself does not carry. */
 const claims = struct({ clusterId: text, restoredAt: unsigned(), claims: struct(claimFields) });
@@ -67,7 +72,7 @@ const claims = struct({ clusterId: text, restoredAt: unsigned(), claims: struct(
  * old one's secret. A client of the old one could otherwise read whatever now has the ids it remembers.
  */
 type Origin = () =>
-  | { readonly clusterId: string; readonly restoredAt?: number | undefined }
+  | { readonly clusterId: string; readonly restoredAt?: number; readonly termStartedMs?: number }
   | undefined;
 
 /** Keeps one read token valid until `expiresAtMs`. See `withExtension`. */
@@ -128,7 +133,7 @@ export function allowsCreate(
   return mode === "create" && grants.some(covers);
 }
 
-type Rights = Pick<BlockToken, "mode" | "owner" | "grants" | "mayLoad">;
+type Rights = Pick<BlockToken, "mode" | "owner" | "grants" | "mayLoad" | "termStartedMs">;
 
 /** Remembers the last signature, because consecutive checks usually concern the same token. */
 function signer(secret: ClusterSecret, purpose: string) {
@@ -183,7 +188,7 @@ export class BlockTokens {
   }
 
   #issue(secret: ClusterSecret, rights: Rights, issuedAtMs?: number): BlockToken {
-    const { mode, owner, grants, mayLoad } = rights;
+    const { mode, owner, grants, mayLoad, termStartedMs = this.#origin()?.termStartedMs } = rights;
     const nowMs = Math.floor(this.#clock.wallMs());
     const expiresAtMs = nowMs + this.lifetimeMs;
     const token = {
@@ -193,6 +198,7 @@ export class BlockTokens {
       issuedAtMs: issuedAtMs ?? nowMs,
       expiresAtMs,
       mayLoad,
+      termStartedMs,
       signature: "",
     };
     token.signature = this.#sign(token, secret);

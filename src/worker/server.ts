@@ -72,7 +72,6 @@ import { Throttles } from "./tasks/throttles.ts";
 import { withRetries } from "../lib/retry/retry.ts";
 import { policies } from "../lib/retry/policies.ts";
 import { FailureLog } from "../lib/retry/failure-log.ts";
-import { type Bookmark, bookmarkOf, hasSameOrigin } from "../rpc/protocol/cluster-history.ts";
 import type { Method } from "../rpc/tcp/method.ts";
 import { serveUnclaimed } from "./unclaimed-data.ts";
 
@@ -182,13 +181,22 @@ export async function startWorker(
   let blockRefusals = 0;
   const workerList = new WorkerList({ call: (...args) => masters.call(...args) });
   const observeCall = metrics && rpcObserver(metrics, () => blockRefusals);
-  let bound: Bookmark | undefined;
-  /** A client with layouts of another history would read the wrong block files directly. */
-  const refusalOf = (seen: Bookmark) => {
-    if (bound === undefined || hasSameOrigin(seen, bound)) return undefined;
-    const reason = "this worker belongs to another cluster than the client, or to another restore";
-    return { error: new WeirError("Unavailable", `Cannot accept calls: ${reason}`) };
-  };
+  const binding = new ClusterBinding({
+    blockStore,
+    latest: () => masters.pin.bookmark,
+    fetchHistory: () => {
+      const limits = {
+        deadlineMs: writeStateDeadlineMs,
+        idempotent: true,
+        signal: stopping.signal,
+      };
+      return masters.call(masterApi.clusterHistory, {}, limits);
+    },
+    findUnclaimed: async (blockFiles) =>
+      (await askLeader(masterApi.findUnclaimed, { blockFiles })).unclaimed,
+    hasTokens: !config.security.insecure,
+    logger,
+  });
   let rpc: RpcServer;
   let ownRunner: OwnRunner | undefined;
   let nats: WorkerNats | undefined;
@@ -204,7 +212,7 @@ export async function startWorker(
       logger,
       credentials,
       ...tokenChecks(() => masters, systemClock),
-      cluster: { announcement: () => undefined, refusalOf: (seen) => refusalOf(seen) },
+      admitBookmark: (seen) => binding.admitClient(seen),
       authorize: own.containerReads ? authorizeContainerReads : authorizeControl,
       onOutcome: (call) => {
         observeCall?.(call);
@@ -228,7 +236,7 @@ export async function startWorker(
     credentials,
   });
   masters.pin.onRestored = onRestored;
-  const tokens = BlockTokens.of(config, keyring, systemClock, () => bound);
+  const tokens = BlockTokens.of(config, keyring, systemClock, () => binding.bookmark);
   const transport = createBlockClient(peers, { clusterName, logger });
   const signed = (each: BlockClient) =>
     tokens ? withOwnTokens(each, tokens, own.blockSizeBytes) : each;
@@ -291,6 +299,7 @@ export async function startWorker(
       audit,
       service,
       tokens,
+      admit: (token) => binding.admitToken(token),
       blockSizeBytes: own.blockSizeBytes,
       clock: systemClock,
       tierPaths: own.tiers.flatMap(({ directories }) =>
@@ -482,19 +491,11 @@ export async function startWorker(
       masters.call(method, request, { deadlineMs: startDeadlineMs, idempotent: true, signal }),
     );
   };
-  const binding = new ClusterBinding({
-    blockStore,
-    findUnclaimed: async (blockFiles) =>
-      (await askLeader(masterApi.findUnclaimed, { blockFiles })).unclaimed,
-    logger,
-  });
   let following: Promise<void> | undefined;
   const begin = async (): Promise<WorkerId> => {
-    const history = await askLeader(masterApi.clusterHistory, {});
-    await binding.bind(history);
-    bound = bookmarkOf(history);
-    rpc.checkBookmarks();
-    following = binding.follow(() => masters.pin.bookmark, stopping.signal);
+    await binding.bind(await askLeader(masterApi.clusterHistory, {}));
+    masters.pin.onAdvance = () => binding.noteAdvance();
+    following = binding.follow(stopping.signal);
     const { worker, blockSizeBytes } = await heartbeat.register();
     if (blockSizeBytes !== undefined && blockSizeBytes !== own.blockSizeBytes) {
       throw new WeirError(

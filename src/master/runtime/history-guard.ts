@@ -42,6 +42,7 @@ export interface HistoryGuardOptions {
 export class HistoryGuard implements ClusterGuard {
   readonly #options: HistoryGuardOptions;
   readonly #refused: LRUCache<string, Refused>;
+  #bookmark: Bookmark | undefined;
 
   constructor(options: HistoryGuardOptions) {
     this.#options = options;
@@ -54,10 +55,18 @@ export class HistoryGuard implements ClusterGuard {
    * new client that reached it first would then be refused by all the others.
    */
   announcement(): Bookmark | undefined {
-    const { metastore, leadership } = this.#options;
-    if (leadership.leaderAddress === undefined && leadership.leaderTerm === undefined) return;
-    const history = historyOf(metastore, metastore.appliedIndex);
-    return history && bookmarkOf(history);
+    const { leaderAddress, leaderTerm } = this.#options.leadership;
+    return leaderAddress === undefined && leaderTerm === undefined ? undefined : this.bookmark;
+  }
+
+  /** The end of this master's history, or undefined before the cluster's first term. */
+  get bookmark(): Bookmark | undefined {
+    const { metastore } = this.#options;
+    if (this.#bookmark?.index !== metastore.appliedIndex) {
+      const history = historyOf(metastore, metastore.appliedIndex);
+      this.#bookmark = history && bookmarkOf(history);
+    }
+    return this.#bookmark;
   }
 
   refusalOf(seen: Bookmark, { role }: Principal, peer: string): Refusal | undefined {

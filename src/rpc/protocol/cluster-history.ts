@@ -83,20 +83,31 @@ export function isRestoredAfter(seen: Bookmark, now: Pick<Bookmark, keyof typeof
   return now.clusterId === seen.clusterId && now.restoredAt > seen.index;
 }
 
+/**
+ * Returns the log index from which on ids are ambiguous, if a process that has seen `index` during the
+ * term that began at `termStartedMs` comes from an abandoned branch. For example, it saw entry 200 in
+ * that term, but in this history a later term already began at entry 101.
+ */
+export function branchPointOf(
+  { terms }: ClusterHistory,
+  { termStartedMs, index }: Pick<Bookmark, "termStartedMs" | "index">,
+): number | undefined {
+  const next = terms.find(({ startedMs }) => startedMs > termStartedMs);
+  return next !== undefined && next.index <= index ? next.index : undefined;
+}
+
 /** Compares a master's history with what a process has seen. */
 export function continuityOf(history: ClusterHistory, seen: Bookmark): Continuity {
   if (history.clusterId !== seen.clusterId) return { kind: "otherCluster" };
   const { terms } = history;
   // The masters forget the oldest terms, and then have nothing to compare.
   const isForgotten = seen.termStartedMs < terms[0]!.startedMs && terms.length >= maxTerms;
-  const next = isForgotten ? undefined : terms.find((t) => t.startedMs > seen.termStartedMs);
-  // The process saw entry 200 in one term, but here a later term already began at entry 101.
-  const reusedFrom = next !== undefined && next.index <= seen.index ? next.index : undefined;
+  const reusedFrom = isForgotten ? undefined : branchPointOf(history, seen);
   if (isRestoredAfter(seen, history)) return { kind: "restored", reusedFrom };
   if (!hasSameOrigin(seen, history) || reusedFrom !== undefined) return { kind: "rolledBack" };
   const isSeen = (t: TermStart) => t.index === seen.termIndex && t.startedMs === seen.termStartedMs;
   if (isForgotten || terms.some(isSeen)) return { kind: "continuous" };
-  return { kind: next === undefined ? "behind" : "rolledBack" };
+  return { kind: seen.termStartedMs >= terms.at(-1)!.startedMs ? "behind" : "rolledBack" };
 }
 
 /** The number of terms that the masters remember. */

@@ -34,7 +34,7 @@ import {
 import { peerId } from "../../security/tls/certificates.ts";
 import type { Credentials } from "../../security/tls/credentials.ts";
 import { connectTo, handshakeProblem } from "../../security/tls/tls.ts";
-import { bookmark } from "../protocol/cluster-history.ts";
+import { type Bookmark, bookmark } from "../protocol/cluster-history.ts";
 import type { ClusterPin } from "./cluster-pin.ts";
 
 const connectTimeoutMs = 3000;
@@ -347,6 +347,9 @@ class Link {
   #nextId = 1;
   #connected = false;
   readonly #hasSentBookmark: boolean;
+  #presented: Bookmark | undefined;
+  /** A master's history cannot change under a connection, but a worker can outlive its masters. */
+  readonly #workerPin: ClusterPin | undefined;
   /** Whether the peer has sent a frame, which proves that it accepted the connection. */
   isAccepted = false;
   #silentProbes = 0;
@@ -418,12 +421,17 @@ class Link {
       },
     });
     this.#hasSentBookmark = pin?.bookmark !== undefined;
-    if (pin?.bookmark !== undefined) {
-      this.#connection.send({ kind: "bookmark", id: 0, body: encodeBody(bookmark, pin.bookmark) });
-    }
+    this.#presentBookmark(pin?.bookmark);
+    this.#workerPin = serverRole === "worker" ? pin : undefined;
     if (token === undefined) return;
     this.#authenticate(token);
     this.#renewFrom(credentials!, token);
+  }
+
+  #presentBookmark(latest: Bookmark | undefined): void {
+    if (latest === undefined || latest === this.#presented) return;
+    this.#presented = latest;
+    this.#connection.send({ kind: "bookmark", id: 0, body: encodeBody(bookmark, latest) });
   }
 
   #present(token: string): Promise<unknown> {
@@ -464,6 +472,7 @@ class Link {
       () => {
         const held = this.#held ?? [];
         this.#held = undefined;
+        this.#presentBookmark(this.#workerPin?.bookmark);
         for (const { id, request } of held) {
           if (!this.#pending.has(id)) continue;
           try {
@@ -500,6 +509,7 @@ class Link {
     const isHeld = this.#held !== undefined && !pending.isFirst;
     this.#pending.set(id, pending);
     try {
+      if (this.#held === undefined) this.#presentBookmark(this.#workerPin?.bookmark);
       if (isHeld) this.#held!.push({ id, request });
       else this.#connection.send({ kind: "request", id, method, deadlineMs, body });
     } catch (error) {

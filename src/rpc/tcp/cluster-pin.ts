@@ -8,7 +8,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { type Bookmark, hasSameOrigin, isRestoredAfter } from "../protocol/cluster-history.ts";
 
 export class ClusterPin {
-  /** Called when the bookmark has advanced, at most about ten times a second for each master. */
+  /** Called when the bookmark has advanced, before the response that depends on it is delivered. */
   onAdvance: ((bookmark: Bookmark) => void) | undefined;
   /**
    * Called whenever a master turns out to be restored from a backup. Everything that the client has

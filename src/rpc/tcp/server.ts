@@ -105,8 +105,6 @@ export interface Refusal {
   readonly announcement?: Bookmark;
 }
 
-/** The least time between two announcements on a connection, within one leader term. */
-const announceEveryMs = 100;
 /** Maximum number of running handlers per connection. Control calls may double it. */
 const maxInFlight = 1024;
 /** A request or response costs at least one unit for each this many bytes. */
@@ -136,8 +134,9 @@ export interface RpcServerOptions {
   readonly verifyToken?: (token: string, signal: AbortSignal) => Promise<Principal>;
   /** Checks a verified token again, before each call and once a second. */
   readonly isRevoked?: (principal: TokenPrincipal) => boolean;
-  /** Without it, bookmarks are ignored. */
   readonly cluster?: ClusterGuard;
+  /** Checks the client's latest bookmark before each call. It may delay the call, or throw. */
+  readonly admitBookmark?: (seen: Bookmark) => Promise<void> | undefined;
   /** Without a scheduler, calls start as they arrive. Streams always do. */
   readonly scheduler?: CallScheduler;
   /** Wraps the handler of each authorized call that is not a stream. */
@@ -228,6 +227,7 @@ export class RpcServer {
     onOutcome,
     scheduler,
     cluster,
+    admitBookmark,
   }: RpcServerOptions) {
     this.#scheduler = scheduler;
     this.#logger = rateLimited(logger);
@@ -269,6 +269,7 @@ export class RpcServer {
       );
       served.onOutcome = onOutcome;
       served.cluster = cluster;
+      served.admitBookmark = admitBookmark;
       this.#connections.add(served);
       // Track only authenticated connections here, because `Listener` already limits the number and
       // lifetime of unauthenticated ones.
@@ -489,11 +490,11 @@ class ServedConnection {
   identity: Principal | WeirError;
   onOutcome: RpcServerOptions["onOutcome"];
   cluster: ClusterGuard | undefined;
+  admitBookmark: RpcServerOptions["admitBookmark"];
   socket!: Socket;
-  /** The bookmark that the client presented, if it had one. */
+  /** The latest bookmark that the client has presented. */
   #seen: Bookmark | undefined;
   #announcedIndex = 0;
-  #announcedAtMs = Number.NEGATIVE_INFINITY;
   readonly #handlers: ReadonlyMap<string, Handler>;
   readonly #logger: Logger;
   readonly #calls = new Map<number, ServedCall>();
@@ -632,7 +633,6 @@ class ServedConnection {
   }
 
   endIfOtherCluster(): void {
-    this.#announcedAtMs = Number.NEGATIVE_INFINITY;
     const error =
       this.identity instanceof WeirError ? undefined : this.checkBookmark(this.identity);
     if (error !== undefined) this.#interrupt(error.message);
@@ -654,12 +654,9 @@ class ServedConnection {
   /** Called before a response, whose ids the client must be able to tie to this history. */
   #announceBookmark(): void {
     if (this.cluster === undefined || this.identity instanceof WeirError) return;
-    const nowMs = performance.now();
-    if (nowMs - this.#announcedAtMs < announceEveryMs) return;
     const current = this.cluster.announcement();
-    if (current === undefined) return;
-    this.#announcedAtMs = nowMs;
-    if (current.index !== this.#announcedIndex) this.#sendBookmark(current);
+    if (current !== undefined && current.index !== this.#announcedIndex)
+      this.#sendBookmark(current);
   }
 
   #sendBookmark(current: Bookmark): void {
@@ -797,7 +794,11 @@ class ServedConnection {
         return;
       }
       call.receivedMs = this.#connection.receivedMs;
-      const response = handler.run(frame.body, call);
+      const response =
+        (this.#seen && this.admitBookmark?.(this.#seen))?.then(() => {
+          call.signal.throwIfAborted();
+          return handler.run(frame.body, call);
+        }) ?? handler.run(frame.body, call);
       if (response instanceof Promise) {
         response.then(
           (value) => this.#respond(call, handler, value),
@@ -840,6 +841,7 @@ class ServedConnection {
     try {
       for await (const item of handler.run(body, call)) {
         if (call.aborted) break;
+        this.#announceBookmark();
         this.#connection.send({ kind: "item", id, body: item });
         call.credit--;
         while (call.credit <= 0 && !call.aborted) {

@@ -46,6 +46,8 @@ const rememberedOpens = 50_000;
 export interface BlockGuardOptions {
   readonly service: BlockService;
   readonly tokens: BlockTokens;
+  /** Checks that a token's ids belong to the masters' history. See `ClusterBinding.admitToken`. */
+  admit(token: BlockToken): Promise<void> | undefined;
   readonly blockSizeBytes: number;
   readonly clock: Pick<Clock, "wallMs">;
   readonly audit?: AuditLog | undefined;
@@ -87,9 +89,10 @@ export class BlockGuard implements BlockService {
   }
 
   async get(request: BlockGet): Promise<Uint8Array | undefined> {
-    const { service, tokens, blockSizeBytes } = this.#options;
+    const { service, blockSizeBytes } = this.#options;
     try {
-      if (!allowsRead(tokens.verify(request.token), request, blockSizeBytes)) throw notCovered();
+      if (!allowsRead(await this.#verify(request.token), request, blockSizeBytes))
+        throw notCovered();
       return await service.get?.(request);
     } catch (error) {
       this.#audit("readBlock", request.blockFile, request.token, error);
@@ -98,10 +101,10 @@ export class BlockGuard implements BlockService {
   }
 
   async readBatch(request: BatchRead, signal: AbortSignal): Promise<BatchContents> {
-    const { service, tokens, blockSizeBytes } = this.#options;
+    const { service, blockSizeBytes } = this.#options;
     let [current] = request.reads;
     try {
-      const token = tokens.verify(request.token);
+      const token = await this.#verify(request.token);
       if (request.keep === "load" && token.mayLoad !== true) throw notCovered();
       for (current of request.reads)
         if (!allowsRead(token, current, blockSizeBytes)) throw notCovered();
@@ -117,9 +120,9 @@ export class BlockGuard implements BlockService {
     signal: AbortSignal,
     demand?: Demand<S>,
   ): AsyncIterable<Uint8Array | S> {
-    const { service, tokens, blockSizeBytes } = this.#options;
+    const { service, blockSizeBytes } = this.#options;
     try {
-      const token = tokens.verify(request.token);
+      const token = await this.#verify(request.token);
       // A user who claimed to be an owner could have sole copies evicted first.
       const mayClaim = token.owner === "" || (request.purpose ?? "probe") === "probe";
       if (!mayClaim || !allowsRead(token, request, blockSizeBytes)) throw notCovered();
@@ -141,10 +144,10 @@ export class BlockGuard implements BlockService {
   }
 
   async putWhole({ files, token: given }: BlockPut): Promise<void> {
-    const { service, tokens, clock } = this.#options;
+    const { service, clock } = this.#options;
     const blockFiles = files.map(({ blockFile }) => blockFile);
     try {
-      const token = tokens.verify(given);
+      const token = await this.#verify(given);
       if (files.length === 0 || !blockFiles.every((each) => allowsCreate(token, each)))
         throw notCovered();
       const names = blockFiles.map(blockFileName);
@@ -161,6 +164,11 @@ export class BlockGuard implements BlockService {
     }
   }
 
+  #verify(given: BlockToken | undefined): BlockToken | Promise<BlockToken> {
+    const token = this.#options.tokens.verify(given);
+    return this.#options.admit(token)?.then(() => token) ?? token;
+  }
+
   #audit(operation: string, { inode }: BlockFileId, token: BlockToken | undefined, error: unknown) {
     const { audit, tokens } = this.#options;
     const details = () => ({
@@ -174,8 +182,8 @@ export class BlockGuard implements BlockService {
     blockFile: BlockFileId,
     { resumeAt, token: given }: { resumeAt: number; token?: BlockToken | undefined },
   ): Promise<BlockFileSink> {
-    const { service, tokens, clock } = this.#options;
-    const token = tokens.verify(given);
+    const { service, clock } = this.#options;
+    const token = await this.#verify(given);
     const grant = token.mode === "read" ? undefined : grantFor(token, blockFile);
     if (grant === undefined || resumeAt < grant.size) throw notCovered();
     const name = blockFileName(blockFile);

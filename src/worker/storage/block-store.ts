@@ -43,6 +43,7 @@ import { Capacity } from "../tiers/capacity.ts";
 import type { TierDirectory } from "../tiers/directory.ts";
 import type { ReadableFile } from "../../lib/os/guarded-file.ts";
 import { limitMemory } from "../tiers/tiers.ts";
+import type { WriteId } from "../../lib/ids.ts";
 
 export interface BlockStoreOptions {
   readonly tiers: readonly Tier[];
@@ -74,6 +75,10 @@ export class BlockStore {
    * use for it, or they would order its deletion again and again.
    */
   readonly unclaimed = new Map<BlockFile, "reported" | "silent">();
+  /** While it is set, new block files wait for it. It never rejects. See `ClusterBinding`. */
+  beforeCreate: Promise<unknown> | undefined;
+  /** The highest write id in each directory at startup. Known before the scan completes. */
+  readonly highestWriteIds = new Map<TierDirectory, WriteId>();
   readonly #options: BlockStoreOptions;
   readonly #dirty = new DirtyBlockFiles();
   /** The clean block files that are tracked. */
@@ -148,7 +153,11 @@ export class BlockStore {
       blockStore.#delete(blockFile);
       return blockFile;
     };
-    const scan = await BlockFileScan.begin({ ...options, found, takeBack });
+    const listed = (directory: TierDirectory, writeId: WriteId) => {
+      const { highestWriteIds } = blockStore;
+      if (writeId > (highestWriteIds.get(directory) ?? 0)) highestWriteIds.set(directory, writeId);
+    };
+    const scan = await BlockFileScan.begin({ ...options, listed, found, takeBack });
     blockStore.#scan = scan;
     const finish = async (): Promise<void> => {
       // If the scan was stopped early, leave `#scan` set, so that `isScanned` remains false.
@@ -393,6 +402,7 @@ export class BlockStore {
   async #afterRemovals<T>(id: BlockFileId, action: () => T | Promise<T>): Promise<T> {
     const key = blockFileName(id);
     await this.lookUp(id);
+    if (this.beforeCreate !== undefined) await this.beforeCreate;
     while (this.#removals.of(key) !== undefined) await this.#removals.of(key);
     return await action();
   }

@@ -12,6 +12,7 @@ import { join } from "node:path";
 import pMap from "p-map";
 import { pageBytes } from "../../blocks/pages.ts";
 import type { BlockFileId } from "../../blocks/types.ts";
+import type { WriteId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -48,12 +49,14 @@ const bulkScanThreshold = 1000;
 /**
  * Matches a block file's data and metadata files. Anything else, except a pack file, is deleted.
  */
-const fileName = /^(\d+\.\d+(?:\.\d+)?)(?:\.meta|(\.unsynced))?$/;
+const fileName = /^(\d+\.(\d+)(?:\.\d+)?)(?:\.meta|(\.unsynced))?$/;
 
 export interface BlockFileScanOptions {
   readonly tiers: readonly Tier[];
   readonly blockSizeBytes: number;
   readonly logger: Logger;
+  /** Called for every block file before `begin` resolves, whether or not it is valid. */
+  readonly listed: (directory: TierDirectory, writeId: WriteId) => void;
   /** Called once per recovered block file, with the time since its last write. */
   readonly found: (blockFile: BlockFile, ageMs: number) => void;
   /** Undoes `found` and returns that block file, if there was one. Only `begin` calls this. */
@@ -172,7 +175,8 @@ export class BlockFileScan {
     const { blockFilesPath } = directory;
     for await (const names of namesIn(directory)) {
       for (const name of names) {
-        const [, key, unsynced] = fileName.exec(name) ?? [];
+        const [, key, writeId, unsynced] = fileName.exec(name) ?? [];
+        if (writeId !== undefined) this.#options.listed(directory, Number(writeId) as WriteId);
         if (isPackName(name)) packNames.push(name);
         else if (key === undefined) {
           await tolerateDiskError(directory, removeFile(directory, join(blockFilesPath, name)));
@@ -220,8 +224,9 @@ export class BlockFileScan {
 
   /** Adds a record to the block store at once if possible, so that its object can be freed. */
   #takePacked(home: Searched, blockFile: BlockFile): void {
-    const { blockSizeBytes, found, takeBack } = this.#options;
+    const { blockSizeBytes, listed, found, takeBack } = this.#options;
     const { id, key } = blockFile;
+    listed(home.directory, id.writeId);
     const isListed = this.#homes.some(({ left }) => left.has(key));
     const twin = takeBack(id);
     if (isListed || twin || isSuspect(blockFile) || isOfOtherSize(blockFile, blockSizeBytes)) {

@@ -10,6 +10,8 @@ import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { weir, weirJson } from "../support/weir-command.ts";
 import { versionEtag } from "../../../src/gateway/s3/objects/record.ts";
+import { workerApi } from "../../../src/rpc/protocol/worker-api.ts";
+import { firstReadOf, openRawBlocks, readText } from "../../support/raw-blocks.ts";
 
 describe("a cluster's identity [needs: fuse]", function () {
   this.timeout(180_000);
@@ -187,7 +189,10 @@ describe("a cluster's identity [needs: fuse]", function () {
     // The copy is from the middle of a term, like a snapshot of the master's volume.
     cluster.masters[0]!.pause();
     await cp(at("master-1"), at("copy"), { recursive: true });
+    const records = ["mem", "ssd"].map((tier) => at("worker-1", tier, "cluster"));
+    const oldRecord = await readFile(at("worker-1/ssd/cluster"));
     cluster.masters[0]!.resume();
+    for (const _ of [1, 2, 3]) await must("fs", "chmod", "644", "/d/before");
     await put("/d/late", "after the copy");
     await eventually("the worker to save its bookmark", async () => {
       const saved = JSON.parse(await readFile(at("worker-1/ssd/cluster"), "utf8")) as {
@@ -200,6 +205,8 @@ describe("a cluster's identity [needs: fuse]", function () {
     await replaceMaster(() => cp(at("copy"), at("master-1"), { recursive: true }));
     await untilStatus(/role worker on .* old copy of their data/);
     await cluster.workers[0]!.kill();
+    // A power loss takes the latest bookmarks with it, because they are saved without fsync.
+    for (const path of records) await writeFile(path, oldRecord);
     cluster.workers[0]!.start();
     assert.equal(await cluster.workers[0]!.gone(), 78);
     assert.match(await cluster.workers[0]!.log(), /dirty block files: cluster history mismatch/);
@@ -233,5 +240,58 @@ describe("a cluster's identity [needs: fuse]", function () {
     assert.equal(await clone.gone(), 78);
     assert.match(await clone.log(), /is running with the same identity/);
     await untilCat("/d/before", "before");
+  });
+});
+
+describe("a worker that has joined rolled-back masters", function () {
+  this.timeout(120_000);
+  let cluster: LocalCluster;
+  const cleanups: (() => unknown)[] = [];
+  const at = (...names: string[]) => join(cluster.directory, ...names);
+
+  after(async () => {
+    for (const cleanup of cleanups) await cleanup();
+    await cluster.close();
+    await rm(cluster.directory, { recursive: true, force: true });
+  });
+
+  it("refuses the ids that a client got on the abandoned branch, and serves older ones", async () => {
+    const directory = await mkdtemp(join(tmpdir(), "weir-rollback-"));
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
+    const [master, worker] = [cluster.masters[0]!, cluster.workers[0]!];
+    for (const name of ["early", "late"]) {
+      await mkdir(at("root", name));
+      await writeFile(at("root", name, "f"), name);
+    }
+    const { config } = cluster;
+    const client = await WeirClient.connect({ config, logger: silentLogger, name: "t" });
+    const raw = await openRawBlocks(config, client.masters.credentials);
+    cleanups.push(
+      () => raw.close(),
+      () => client.close().catch(() => undefined),
+    );
+    const early = await firstReadOf(client, "/early/f");
+    master.pause();
+    await cp(at("master-1"), at("copy"), { recursive: true });
+    master.resume();
+    for (const name of ["x", "y", "z"])
+      await weirJson(cluster.configPath, "fs", "mkdir", `/${name}`);
+    const late = await firstReadOf(client, "/late/f");
+    const [info] = await client.inodes.workers.live();
+    await Promise.all([master.kill(), worker.kill()]);
+    await rm(at("master-1"), { recursive: true });
+    await cp(at("copy"), at("master-1"), { recursive: true });
+    for (const each of [master, worker]) each.start();
+    for (const each of [master, worker]) await each.ready(60_000);
+
+    const fresh = await WeirClient.connect({ config, logger: silentLogger, name: "t" });
+    cleanups.push(() => fresh.close());
+    const [now] = await fresh.inodes.workers.live();
+    assert.equal(now!.id, info!.id);
+    await eventually("a read", async () => (await readText(raw, now!.id, early)) === "early");
+    const refused = { code: "Unavailable", message: /has seen changes/ };
+    await assert.rejects(readText(raw, now!.id, late), refused);
+    const control = client.inodes.workers.connection(now!);
+    await assert.rejects(control.call(workerApi.tiers, {}, { deadlineMs: 10_000 }), refused);
   });
 });

@@ -45,6 +45,7 @@ function setUp({ size = 0 } = {}) {
   const newGuard = (audit?: AuditLog) =>
     new BlockGuard({
       areReserved: async () => (await writeState()).isLeased,
+      admit: () => undefined,
       audit,
       service,
       tokens,

@@ -176,14 +176,17 @@ export class ClusterBinding {
   }
 
   #admit(seen: Pick<Bookmark, "termStartedMs" | "index">): Promise<void> | undefined {
-    const check = (): undefined => {
+    const check = () => {
       if (seen.termStartedMs === this.#knownTermMs) return;
       const isKnown = seen.termStartedMs < this.#knownTermMs;
       if (isKnown && branchPointOf(this.#history!, seen) === undefined) return;
       throw refusal("the client has seen changes that this worker's masters do not have");
     };
     const newestMs = Math.max(seen.termStartedMs, this.#savedTermMs);
-    if (newestMs <= this.#knownTermMs) return check();
+    if (newestMs <= this.#knownTermMs) {
+      check();
+      return undefined;
+    }
     // A fetch that is already in flight may have been answered before that term began.
     return this.#refresh()
       .then(() => (newestMs > this.#knownTermMs ? this.#refresh() : undefined))

@@ -192,7 +192,7 @@ describe("a cluster's identity [needs: fuse]", function () {
     const records = ["mem", "ssd"].map((tier) => at("worker-1", tier, "cluster"));
     const oldRecord = await readFile(at("worker-1/ssd/cluster"));
     cluster.masters[0]!.resume();
-    for (const _ of [1, 2, 3]) await must("fs", "chmod", "644", "/d/before");
+    for (const mode of ["600", "640", "644"]) await must("fs", "chmod", mode, "/d/before");
     await put("/d/late", "after the copy");
     await eventually("the worker to save its bookmark", async () => {
       const saved = JSON.parse(await readFile(at("worker-1/ssd/cluster"), "utf8")) as {

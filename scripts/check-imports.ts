@@ -3,7 +3,7 @@
  * src/ and each cycle in src/ or bench/, and exits with status 1 if there are any.
  */
 import { readdirSync, readFileSync } from "node:fs";
-import { basename, dirname, join } from "node:path";
+import { basename, dirname, join, relative } from "node:path";
 
 /** Folder → the folders and files below src/ that it may import. `main.ts` files are exempt. */
 const mayImport: Readonly<Record<string, readonly string[]>> = {
@@ -61,6 +61,22 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
+/**
+ * The folders of the state machine, from the bottom up. A file may import from its own folder and
+ * from earlier ones. "." holds the machine itself.
+ */
+const stateLayers = [
+  ...["core", "context"],
+  ...["cluster", "mounts", "policies", "extents", "retention", "access", "sessions", "multipart"],
+  ...["writeback", "directory-leases", "namespace", "conflicts", "trash", "content"],
+  ...["lineage", "tree-ops"],
+  ...["namespace", "removal", "multipart", "content", "writeback", "lineage"].map(
+    (name) => `commands/${name}`,
+  ),
+  ...["commands", "."],
+];
+const stateRoot = "master/state";
+
 /** Matches imports as the formatter writes them. */
 const imports = /(?:from |import |import\()"(\.[^"]+\.ts|nats)"/g;
 const loadsSchemas = /^import (?!type )[^;]*\/schemas\//m;
@@ -110,6 +126,13 @@ function whyNot(file: string, imported: string): string | undefined {
   if (imported === "nats") return folder === "blocks" ? undefined : "only src/blocks speaks NATS";
   const allowed = [folder, ...(mayImport[folder] ?? [])];
   const target = join(dirname(file), imported);
+  if ([file, target].every((each) => each.startsWith(`${stateRoot}/`))) {
+    const [from, to] = [file, target].map((each) => relative(stateRoot, dirname(each)) || ".");
+    const unlisted = [from!, to!].find((each) => !stateLayers.includes(each));
+    if (unlisted !== undefined) return `add "${unlisted}" to stateLayers and to the code map`;
+    const isUpward = stateLayers.indexOf(to!) > stateLayers.indexOf(from!);
+    return isUpward ? `"${to!}" is a higher layer of the state machine than "${from!}"` : undefined;
+  }
   if (allowed.some((each) => target === each || target.startsWith(`${each}/`))) return undefined;
   return `it may import only ${allowed.join(", ")}`;
 }

@@ -52,7 +52,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "ignores the no-replace flag of a rename",
-      file: "src/master/state/namespace/commands.ts",
+      file: "src/master/state/commands/namespace/entries.ts",
       find: "if (targetEdge !== undefined && command.noReplace) {",
       replace: "if (targetEdge !== undefined && command.noReplace && exchanges) {",
     },
@@ -62,7 +62,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "mounts a UFS at two paths",
-      file: "src/master/state/mounts/commands.ts",
+      file: "src/master/state/commands/mounts.ts",
       find: "if (overlap === undefined) continue;",
       replace: "if (overlap === undefined || itself === undefined) continue;",
     },
@@ -120,7 +120,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "gives a recomputed output a new version",
-      file: "src/master/state/lineage/attempt-commands.ts",
+      file: "src/master/state/commands/lineage/attempts.ts",
       find: "const version = lineage.committed ? file.version : file.version + 1;",
       replace: "const version = file.version + 1;",
     },
@@ -172,7 +172,7 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "publishes a directory output without its later batches",
-      file: "src/master/state/lineage/stage-commands.ts",
+      file: "src/master/state/commands/lineage/staging.ts",
       find: "entries.slice(known - from)",
       replace: "from > 0 ? [] : entries.slice(known - from)",
     },

@@ -50,7 +50,7 @@ export const patch: readonly Edit[] = [
   ),
   before(
     "the value in new rows",
-    "src/master/state/core/context.ts",
+    "src/master/state/context/context.ts",
     "rdev: attributes.rdev,",
     `birthTime: context.clusterVersion >= ${nextFormat} ? context.wallTime : undefined,\n`,
   ),
@@ -76,7 +76,7 @@ export const patch: readonly Edit[] = [
   ),
   before(
     "the command's handler",
-    "src/master/state/namespace/commands.ts",
+    "src/master/state/commands/namespace/entries.ts",
     "export function setAttributes(",
     `export function setBirthTime(context: Context, command: CommandOf<"setBirthTime">): StatusResult {
       const inode = requireInode(context, command.inode);
@@ -134,7 +134,7 @@ export const patch: readonly Edit[] = [
   // A changed effect
   {
     name: "the effect of chmod",
-    file: "src/master/state/namespace/commands.ts",
+    file: "src/master/state/commands/namespace/entries.ts",
     find: "const modeNow = modeAfter(context, inode, command);",
     replace: `const dropsSticky = context.clusterVersion >= ${nextFormat} && inode.kind === "file";
       const dropped = dropsSticky && command.mode !== undefined ? 0o1000 : 0;

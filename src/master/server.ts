@@ -89,7 +89,7 @@ import { formatVersion } from "../lib/codec/format-version.ts";
 import { checkMasterFormat } from "./stored-format.ts";
 import { serveUpgrade } from "./runtime/upgrade.ts";
 import { HistoryGuard } from "./runtime/history-guard.ts";
-import { latestTermOf } from "./state/history.ts";
+import { latestTermOf } from "./state/cluster/history.ts";
 
 /**
  * At shutdown, how long to wait for the next leader to commit or replace the log entries in flight.

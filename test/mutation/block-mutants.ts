@@ -32,7 +32,7 @@ export const blockMutants: readonly Mutant[] = [
   },
   {
     name: "reclaims block files of a version that is being read",
-    file: "src/master/state/content/block-files.ts",
+    file: "src/master/state/extents/block-files.ts",
     find: "owner !== undefined && isRead(context.state, owner, record)",
     replace: "false",
     suites: [
@@ -80,7 +80,7 @@ export const blockMutants: readonly Mutant[] = [
   },
   {
     name: "forgets the requested replica count when a holder is lost",
-    file: "src/master/state/content/block-files.ts",
+    file: "src/master/state/extents/block-files.ts",
     find: "wanted: wanted ?? before?.wanted,",
     replace: "wanted: wanted,",
     suites: ["test/master/state/content/holders.test.ts"],

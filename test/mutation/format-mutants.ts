@@ -6,7 +6,7 @@ const suites = ["test/compat/effects.test.ts"];
 export const formatMutants: readonly Mutant[] = [
   {
     name: "changes the effect of chmod without a gate on the cluster version",
-    file: "src/master/state/namespace/commands.ts",
+    file: "src/master/state/commands/namespace/entries.ts",
     find: "const modeNow = modeAfter(context, inode, command);",
     replace:
       'const modeNow = modeAfter(context, inode, command) & (inode.kind === "file" ? 0o6777 : 0o7777);',
@@ -14,7 +14,7 @@ export const formatMutants: readonly Mutant[] = [
   },
   {
     name: "stores another field in new inodes without a gate on the cluster version",
-    file: "src/master/state/core/context.ts",
+    file: "src/master/state/context/context.ts",
     find: "rdev: attributes.rdev,",
     replace: "rdev: attributes.rdev, movedIndex: 0,",
     suites,

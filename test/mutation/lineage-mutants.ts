@@ -18,7 +18,7 @@ export const lineageMutants: readonly Mutant[] = [
   },
   {
     name: "deletes a lineage that has dependents",
-    file: "src/master/state/lineage/commands.ts",
+    file: "src/master/state/commands/lineage/jobs.ts",
     find: "requireDispensable(context, command.lineage, lineage);",
     replace: "",
     suites: ["test/master/state/lineage.test.ts"],
@@ -46,7 +46,7 @@ export const lineageMutants: readonly Mutant[] = [
   },
   {
     name: "leaves outdated output in the UFS after recomputation",
-    file: "src/master/state/lineage/attempt-commands.ts",
+    file: "src/master/state/commands/lineage/attempts.ts",
     find: "if (isOutdated)",
     replace: "if (context.index < 0 && isOutdated)",
     suites: ["test/master/state/lineage.test.ts"],

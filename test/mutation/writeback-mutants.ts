@@ -30,7 +30,7 @@ export const writebackMutants: readonly Mutant[] = [
   },
   {
     name: "unloads a name that is waiting for write-back",
-    file: "src/master/state/mounts/load-commands.ts",
+    file: "src/master/state/commands/namespace/load.ts",
     find: "if (isOffLimits(context, at, name) || hasArrival(context, at, name)) return false;",
     replace: "if (isOffLimits(context, at, name)) return false;",
     suites: ["test/master/state/mounts/load.test.ts"],
@@ -94,21 +94,21 @@ export const writebackMutants: readonly Mutant[] = [
   },
   {
     name: "replaces a dirty file with the listed object",
-    file: "src/master/state/mounts/load-commands.ts",
+    file: "src/master/state/commands/namespace/load.ts",
     find: 'if (!isRefreshable(inode) || entry.kind !== "file") return;',
     replace: 'if (inode.source === undefined || entry.kind !== "file") return;',
     suites: ["test/master/state/mounts/load.test.ts"],
   },
   {
     name: "removes a dirty file that a listing lacks",
-    file: "src/master/state/mounts/load-commands.ts",
+    file: "src/master/state/commands/namespace/load.ts",
     find: "if (node.childCount > 0 || survivesUfsRemoval(node, mount, { isReplaced })) return false;",
     replace: "if (node.childCount > 0) return false;",
     suites: ["test/master/state/mounts/load.test.ts"],
   },
   {
     name: "records an upload that is older than the persisted version",
-    file: "src/master/state/writeback/completion.ts",
+    file: "src/master/state/commands/writeback/completion.ts",
     find: "if (written.version < inode.persistedVersion) break;",
     replace: "",
     suites: ["test/master/state/writeback/queue.test.ts"],

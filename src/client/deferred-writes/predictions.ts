@@ -1,6 +1,6 @@
 /**
  * Pure functions that predict how the masters will apply common namespace changes (see
- * master/state/namespace/commands.ts), so that the client need not wait for them. A result of false
+ * master/state/commands/namespace/entries.ts), so that the client need not wait for them. A result of false
  * or undefined is not a denial: it means that the client must ask the masters.
  */
 import { escapePrefix } from "../../lib/escaped-names.ts";

@@ -1,4 +1,4 @@
-/** Joins the parts of a multipart upload into its file. See master/state/multipart/join.ts. */
+/** Joins the parts of a multipart upload into its file. See master/state/commands/multipart/join.ts. */
 import { maxJoinedExtents, type UploadPart } from "../../rpc/protocol/multipart.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { Paths } from "../paths.ts";

@@ -1,6 +1,6 @@
 /**
  * Tracks drafts on the client. A draft is a file that was just created or truncated to zero and is
- * still being written, so its write-back is deferred (see master/state/writeback/drafts.ts).
+ * still being written, so its write-back is deferred (see master/state/content/drafts.ts).
  *
  * A draft is complete once the handle that started it, and all handles opened for writing since,
  * are closed. Older handles are ignored. Otherwise a daemon that keeps its log open would block

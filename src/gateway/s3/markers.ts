@@ -1,6 +1,6 @@
 /**
  * Directory markers: empty objects whose key ends in a slash. The masters record which directories
- * have one; see master/state/namespace/implicit-directories.ts.
+ * have one; see master/state/commands/namespace/implicit-directories.ts.
  */
 import type { WeirClient } from "../../client/client.ts";
 import { undefinedOn } from "../../lib/errors.ts";

@@ -6,7 +6,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
-import { immutableHint, isMarkedImmutable } from "../state/policies/immutable.ts";
+import { immutableHint, isMarkedImmutable } from "../state/context/immutable.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, linksOf, may, mayReach, mountOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";

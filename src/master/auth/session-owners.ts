@@ -7,7 +7,7 @@ import type { CallContext } from "../../rpc/tcp/server.ts";
 import { isAccessKey, type Principal } from "../../security/principal.ts";
 import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import { sessionOf } from "../state/core/queries.ts";
-import { userOwnerPrefix } from "../state/sessions/commands.ts";
+import { userOwnerPrefix } from "../state/commands/sessions.ts";
 
 /**
  * Returns the owner name to record in a session. The name depends only on the user or role, so the

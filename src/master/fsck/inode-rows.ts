@@ -11,9 +11,9 @@ import {
   type MountId,
 } from "../../lib/ids.ts";
 import { hiddenOutputPrefix } from "../../lib/reserved-names.ts";
-import { totalsOf } from "../state/lineage/output-rows.ts";
-import { depthOfName } from "../state/namespace/depths.ts";
-import { decodeExtent } from "../state/content/extent-rows.ts";
+import { totalsOf } from "../state/core/output-rows.ts";
+import { depthOfName } from "../state/context/depths.ts";
+import { decodeExtent } from "../state/extents/extent-rows.ts";
 import {
   clearingOfKey,
   firstIdOf,
@@ -31,7 +31,7 @@ import { UsageRows } from "./usage-rows.ts";
 import { XattrRows } from "./xattr-rows.ts";
 import type { DirectoryTree } from "./directory-tree.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
-import { isInodeUnused } from "../state/content/block-files.ts";
+import { isInodeUnused } from "../state/extents/block-files.ts";
 import { addPartReferences, checkPartLease } from "./multipart-rows.ts";
 import { checkRetainedInode } from "./retention-rows.ts";
 

@@ -17,7 +17,7 @@ import {
   outputUsage,
   outputWork,
   treeTotals,
-} from "../state/lineage/output-rows.ts";
+} from "../state/core/output-rows.ts";
 import { originOf } from "../state/lineage/outputs.ts";
 import { type CheckContext, facts, formatKey, recordOf } from "./check-context.ts";
 

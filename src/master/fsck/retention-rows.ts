@@ -11,8 +11,8 @@ import {
   type UnlinkedUsage,
   unlinkedUsage,
   unlinkedWeightOf,
-} from "../state/quotas/unlinked-usage.ts";
-import { trashedFile, trashRecord } from "../state/trash/items.ts";
+} from "../state/context/unlinked-usage.ts";
+import { trashedFile, trashRecord } from "../state/retention/trash-items.ts";
 
 export function checkRetainedInode(context: CheckContext, inode: Inode): void {
   const { id, link, retained, hiddenPath } = inode;

@@ -7,7 +7,7 @@ import { firstIdOf, inodeAtEnd, sessionCountKey } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
-import { userOwnerPrefix } from "../state/sessions/commands.ts";
+import { userOwnerPrefix } from "../state/commands/sessions.ts";
 
 /** Key prefixes of the tables that hold per-session rows, in the order they are passed to `row`. */
 export const sessionTables = [

@@ -7,8 +7,8 @@ import { type Usage, usageCarryBytes } from "../../rpc/protocol/namespace.ts";
 import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
 import { treeKey } from "../state/core/keys.ts";
 import * as model from "../state/core/model.ts";
-import { bitsOf, countsOf, type PolicyCounts } from "../state/policies/path-policies.ts";
-import { weightOf } from "../state/quotas/usage.ts";
+import { bitsOf, countsOf, type PolicyCounts } from "../state/core/path-policies.ts";
+import { weightOf } from "../state/core/usage.ts";
 import { type CheckContext, facts, recordOf } from "./check-context.ts";
 import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 

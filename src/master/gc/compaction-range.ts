@@ -1,6 +1,6 @@
 /** Selects the ranges of a file that are worth compacting. */
 import type { Extent } from "../../rpc/protocol/namespace.ts";
-import { endOf } from "../state/content/extents.ts";
+import { endOf } from "../state/extents/extents.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { extentsOf } from "../reads/listings.ts";

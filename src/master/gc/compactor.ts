@@ -11,7 +11,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { FailureLog } from "../../lib/retry/failure-log.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { FileLayout } from "../../rpc/protocol/namespace.ts";
-import { replaceLimit } from "../state/content/extent-rows.ts";
+import { replaceLimit } from "../state/extents/extent-rows.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, isOpen } from "../state/core/queries.ts";
 import { nextRange, type Range } from "./compaction-range.ts";

@@ -4,7 +4,7 @@
  * while a client has it open, write-back is reading it or a job needs it.
  */
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { isInodeUnused, isRead } from "../state/content/block-files.ts";
+import { isInodeUnused, isRead } from "../state/extents/block-files.ts";
 import {
   allStagingRange,
   type GarbageId,

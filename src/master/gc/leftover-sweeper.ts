@@ -42,9 +42,9 @@ import {
   ufsOwnerOf,
 } from "../state/core/queries.ts";
 import { logPathsOf } from "../state/lineage/records.ts";
-import { isRefreshable } from "../state/mounts/load-commands.ts";
+import { isRefreshable } from "../state/commands/namespace/load.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
-import { hasPendingWriteback } from "../state/writeback/conditional-writes.ts";
+import { hasPendingWriteback } from "../state/commands/writeback/conditional-writes.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 

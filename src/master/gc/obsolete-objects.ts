@@ -3,8 +3,8 @@
  * tell every worker to evict them. Runs for one leader term.
  */
 import type { HeartbeatReply } from "../../rpc/protocol/tasks.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
-import type { StateEvent } from "../state/core/context.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
+import type { StateEvent } from "../state/context/context.ts";
 
 /** A worker that falls further behind than this sweeps its cache instead. */
 const maxRemembered = 100_000;

@@ -9,7 +9,7 @@ import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import { withTimeout } from "../../lib/abort.ts";
 import { indexOfPosition, type WorkerId } from "../../lib/ids.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 import { blockFileKey, holderIndexKey, inodeKey } from "../state/core/keys.ts";
 import { blockFileUse, isHolder, workerOf } from "../state/core/queries.ts";
 import type { Locations } from "../workers/locations.ts";

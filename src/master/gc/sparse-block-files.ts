@@ -1,8 +1,8 @@
 /** Finds a file's sparse (mostly overwritten) block files and their live extents. */
 import type { InodeId, WriteId } from "../../lib/ids.ts";
 import type { Extent } from "../../rpc/protocol/namespace.ts";
-import { isSourceWrite, moveLimit } from "../state/content/block-file-gc.ts";
-import { endOf } from "../state/content/extents.ts";
+import { isSourceWrite, moveLimit } from "../state/extents/block-file-gc.ts";
+import { endOf } from "../state/extents/extents.ts";
 import type { BlockFile } from "../state/core/model.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";

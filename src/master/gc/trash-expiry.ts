@@ -9,7 +9,7 @@ import {
   trashExpiryRange,
   trashKey,
 } from "../state/core/keys.ts";
-import { trashRecordOf } from "../state/trash/items.ts";
+import { trashRecordOf } from "../state/retention/trash-items.ts";
 
 /** Runs for one leader term. */
 export function startTrashExpiry(context: LeaderContext, clusterTimeMs: () => number): void {

@@ -25,7 +25,7 @@ import {
   lifetimeIn,
   lifetimeOf,
 } from "../state/policies/lifetimes.ts";
-import { bitOf, nearestValue, type Ttl } from "../state/policies/path-policies.ts";
+import { bitOf, nearestValue, type Ttl } from "../state/core/path-policies.ts";
 import { primaryLinkOf, inodeOf, isReachable, treeOf } from "../state/core/queries.ts";
 import { clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
 import type { CachedReplica } from "../replication/cache-plan.ts";

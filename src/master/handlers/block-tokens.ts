@@ -39,7 +39,7 @@ import {
   readBarrier,
 } from "./context.ts";
 import { grantsByToken, grantsOf } from "./read-grants.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 import { ownsSession, isKnownOwner } from "../auth/session-owners.ts";
 import { inodesPerReservation } from "../../rpc/protocol/reserved-inodes.ts";
 

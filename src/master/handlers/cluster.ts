@@ -6,7 +6,7 @@ import { notLeader } from "../../rpc/tcp/wire.ts";
 import { clusterOf, inodeCount } from "../state/core/queries.ts";
 import { confirmedLeader, type MasterParts, type MasterServer } from "./context.ts";
 import { requireSuperuser } from "../auth/read-permissions.ts";
-import { historyOf } from "../state/history.ts";
+import { historyOf } from "../state/cluster/history.ts";
 
 export function serveCluster(server: MasterServer, parts: MasterParts): void {
   const { metastore, config, raft, leadership } = parts;

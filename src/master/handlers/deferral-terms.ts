@@ -6,8 +6,8 @@ import { maxKeyBytes } from "../../lib/s3-limits.ts";
 import type { DeferralTerms } from "../../rpc/protocol/directory-leases.ts";
 import type { Inode } from "../state/core/model.ts";
 import { mountOf } from "../state/core/queries.ts";
-import { Depths, maxDepth } from "../state/namespace/depths.ts";
-import { hasImmutablePaths } from "../state/policies/immutable.ts";
+import { Depths, maxDepth } from "../state/context/depths.ts";
+import { hasImmutablePaths } from "../state/context/immutable.ts";
 import { keyBytesOf } from "../state/writeback/ufs-limits.ts";
 import type { MasterParts } from "./context.ts";
 

@@ -29,7 +29,7 @@ import {
   userRecallOf,
 } from "../state/directory-leases/table.ts";
 import { wideParentOf } from "../state/directory-leases/wide-leases.ts";
-import { isInDataSet } from "../state/mounts/data-sets.ts";
+import { isInDataSet } from "../state/core/data-sets.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { comparedAtMs, listedAtMs } from "../ufs-sync/freshness.ts";
 import { deferralTermsOf } from "./deferral-terms.ts";

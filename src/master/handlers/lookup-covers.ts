@@ -16,7 +16,7 @@ import type { Inode } from "../state/core/model.ts";
 import { inodeOf, lookup, may, statusOf } from "../state/core/queries.ts";
 import { leaseOf } from "../state/directory-leases/table.ts";
 import { wideParentOf } from "../state/directory-leases/wide-leases.ts";
-import { dataSetOf, withDataSet } from "../state/mounts/data-sets.ts";
+import { dataSetOf, withDataSet } from "../state/core/data-sets.ts";
 import type { MasterParts } from "./context.ts";
 import { isAudited, lifetimesOf } from "./directory-leases.ts";
 

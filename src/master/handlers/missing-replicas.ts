@@ -10,7 +10,7 @@ import type { Finding } from "../../rpc/protocol/fsck-items.ts";
 import { hints } from "../fsck/finding.ts";
 import { blockFileOf, liveHoldersOf, pathOf, writerLeaseOf } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 
 /** How long to wait for fresh block reports, which workers send every few seconds. */
 const maxWaitMs = 15_000;

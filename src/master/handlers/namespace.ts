@@ -17,8 +17,8 @@ import {
   type WriteType,
 } from "../../rpc/protocol/namespace.ts";
 import type { CallContext } from "../../rpc/tcp/server.ts";
-import { statusForOpen } from "../state/policies/immutable.ts";
-import { locksOf } from "../state/locks/locks.ts";
+import { statusForOpen } from "../state/context/immutable.ts";
+import { locksOf } from "../state/content/locks.ts";
 import {
   primaryLinkOf,
   dataPoliciesOf,
@@ -47,9 +47,9 @@ import {
   isInDataSet,
   withDataSet,
   withDataSets,
-} from "../state/mounts/data-sets.ts";
-import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
-import { tightestQuotas } from "../state/quotas/quotas.ts";
+} from "../state/core/data-sets.ts";
+import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
+import { tightestQuotas } from "../state/policies/quotas.ts";
 import { treeOpInfoOf } from "../state/tree-ops/info.ts";
 import { surplusReplicas } from "../replication/target-replicas.ts";
 import { isListed, xattrRefusal } from "../state/access/xattr-permissions.ts";
@@ -84,7 +84,7 @@ import {
   requireSuperuser,
 } from "../auth/read-permissions.ts";
 import { nameOfCleanFile } from "../ufs-sync/write-checks.ts";
-import { nearestValue } from "../state/policies/path-policies.ts";
+import { nearestValue } from "../state/core/path-policies.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./block-tokens.ts";
 import { ordinaryUserOf } from "../../security/principal.ts";
@@ -97,7 +97,7 @@ import { withProperties } from "./properties.ts";
 import { writableBucketsOf } from "../state/mounts/buckets.ts";
 import { propertyFault } from "../../lib/object-properties.ts";
 import { asObjects, untilClosed } from "./overwritten-files.ts";
-import { beforeOverwrite, hidesPrevious, previousOf } from "../state/content/previous-content.ts";
+import { beforeOverwrite, hidesPrevious, previousOf } from "../state/extents/previous-content.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { describeCaller } from "../state/access/permissions.ts";
 

@@ -1,6 +1,6 @@
 /** Describes files that are being overwritten to readers of objects (`asObject`). */
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import { beforeOverwrite } from "../state/content/previous-content.ts";
+import { beforeOverwrite } from "../state/extents/previous-content.ts";
 import { inodeOf, statusOf } from "../state/core/queries.ts";
 import type { MasterParts } from "./context.ts";
 import { policies } from "../../lib/retry/policies.ts";

@@ -4,7 +4,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { noPolicy } from "../../rpc/protocol/path-policy.ts";
 import { ttlClockKey } from "../state/core/keys.ts";
 import { type Inode, stateClock } from "../state/core/model.ts";
-import { effectiveOf, ownPolicy } from "../state/policies/path-policies.ts";
+import { effectiveOf, ownPolicy } from "../state/core/path-policies.ts";
 import { clockDriftMs, clockToleranceMs, isClockTrusted } from "../state/policies/ttl.ts";
 import {
   clockOf,

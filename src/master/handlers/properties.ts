@@ -10,7 +10,7 @@ import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { knownProperties } from "../ufs-sync/properties.ts";
 import { type MasterParts, nowMsOf } from "./context.ts";
-import { beforeOverwrite } from "../state/content/previous-content.ts";
+import { beforeOverwrite } from "../state/extents/previous-content.ts";
 
 /**
  * Runs `resolve` and adds the properties of the file that it finds. Starts again if the file is

@@ -15,7 +15,7 @@ import type { Actor, FileStatus } from "../../rpc/protocol/namespace.ts";
 import { requireAccess } from "../auth/read-permissions.ts";
 import type { Inode } from "../state/core/model.ts";
 import { type Found, statusOf } from "../state/core/queries.ts";
-import { withDataSet } from "../state/mounts/data-sets.ts";
+import { withDataSet } from "../state/core/data-sets.ts";
 import { pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import { listedLayouts } from "./block-tokens.ts";
 import { confirmedLeader, isNeverSynced, type MasterParts, type MasterServer } from "./context.ts";

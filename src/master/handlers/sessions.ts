@@ -21,7 +21,7 @@ import {
   directoriesWorthListing,
   pendingAttributesOf,
   unknownNames,
-} from "../state/mounts/preload.ts";
+} from "../state/preload.ts";
 import { primaryLinkOf, sessionOf, writebackOpOf, edgeOf, inodeOf } from "../state/core/queries.ts";
 import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";

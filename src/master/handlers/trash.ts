@@ -7,7 +7,7 @@ import { allAccounts } from "../reads/accounts.ts";
 import { keysOf } from "../reads/listings.ts";
 import { trashKey, trashRange } from "../state/core/keys.ts";
 import { clockOf } from "../state/core/queries.ts";
-import { inodeOfItem, mayUse, trashRecord } from "../state/trash/items.ts";
+import { inodeOfItem, mayUse, trashRecord } from "../state/retention/trash-items.ts";
 import { type MasterParts, type MasterServer, readBarrier } from "./context.ts";
 
 /** A page ends at either limit. */

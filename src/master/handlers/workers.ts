@@ -26,7 +26,7 @@ import { wholeReplicas } from "../replication/target-replicas.ts";
 import type { Heartbeat } from "../workers/registry.ts";
 import { stagingOf } from "../state/writeback/staging.ts";
 import { LeaseGrants } from "../writeback/lease-grant.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 import { hasRole } from "../../security/principal.ts";
 import { workerTimeoutsOf } from "../workers/failure-detector.ts";
 import { RateLimiter } from "../runtime/rate-limit.ts";

@@ -16,7 +16,7 @@ import { requireAccess, requireSuperuser } from "../auth/read-permissions.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
-import { nearestValue } from "../state/policies/path-policies.ts";
+import { nearestValue } from "../state/core/path-policies.ts";
 
 /**
  * A response lists at most `maxPageSize` operations. To fill it, the handler reads `pageLength`

@@ -4,7 +4,7 @@
  * Invariant: each event loop iteration spends at most a few milliseconds refreshing changed jobs.
  */
 import type { InodeId, LineageId, MountId } from "../../lib/ids.ts";
-import type { StateEvent } from "../state/core/context.ts";
+import type { StateEvent } from "../state/context/context.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { TimeSlice } from "../runtime/time-slice.ts";
 import { inodeOf, lineageOf } from "../state/core/queries.ts";

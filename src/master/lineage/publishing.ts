@@ -20,7 +20,7 @@ import { namePages } from "../reads/listings.ts";
 import { inodeKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, lineageOf, pathOf } from "../state/core/queries.ts";
-import { hasRightsOf } from "../state/lineage/output-rights.ts";
+import { hasRightsOf } from "../state/commands/lineage/output-rights.ts";
 import {
   childOf,
   foreignFileReason,
@@ -31,8 +31,8 @@ import {
   outputTreeOf,
   placeOf,
 } from "../state/lineage/outputs.ts";
-import { isMarkedImmutable } from "../state/policies/immutable.ts";
-import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
+import { isMarkedImmutable } from "../state/context/immutable.ts";
+import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { ufsMayHold } from "../state/writeback/queue-rows.ts";
 import { shownPath } from "./attempt-verdict.ts";
 import { type ForeignEntry, reasonToSpare } from "./existing-outputs.ts";

@@ -11,7 +11,7 @@ import { namesBelow } from "./listings.ts";
 import { inodeKey } from "../state/core/keys.ts";
 import { saturatingAdd } from "../state/tree-ops/progress.ts";
 import { inodeOf } from "../state/core/queries.ts";
-import { nearestValue } from "../state/policies/path-policies.ts";
+import { nearestValue } from "../state/core/path-policies.ts";
 
 /**
  * Maximum extents examined per request. The budget is divided evenly among the files, and what one

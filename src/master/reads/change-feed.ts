@@ -21,7 +21,7 @@ import type {
   TopicChanges,
 } from "../../rpc/protocol/master/feed.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Changes } from "../state/core/context.ts";
+import type { Changes } from "../state/context/context.ts";
 import { ChangeRing, ringEntryOf, Selection } from "./change-ring.ts";
 import type { FeedBudget } from "./feed-budget.ts";
 

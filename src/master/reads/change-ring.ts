@@ -11,7 +11,7 @@ import {
   type Topic,
 } from "../../rpc/protocol/master/feed.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Changes } from "../state/core/context.ts";
+import type { Changes } from "../state/context/context.ts";
 import { inodeOf, primaryLinkOf } from "../state/core/queries.ts";
 
 /** Ring capacity in log entries and in change records (up to about 50 bytes each). */

@@ -9,11 +9,11 @@ import {
   type Segment,
   type UfsObject,
 } from "../../rpc/protocol/namespace.ts";
-import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/content/extents.ts";
-import { statusForOpen } from "../state/policies/immutable.ts";
+import { type ByteRange, endOf, wholeBlocks, withSource } from "../state/extents/extents.ts";
+import { statusForOpen } from "../state/context/immutable.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type Inode, type WritebackOp, writebackOp } from "../state/core/model.ts";
-import { nearestValue } from "../state/policies/path-policies.ts";
+import { nearestValue } from "../state/core/path-policies.ts";
 import {
   clusterOf,
   blockFileOf,
@@ -32,7 +32,7 @@ import { extentsOf } from "./listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { CacheLookup } from "../replication/cache-lookup.ts";
 import { withCachedLocations } from "./cached-locations.ts";
-import { beforeOverwrite, previousOf } from "../state/content/previous-content.ts";
+import { beforeOverwrite, previousOf } from "../state/extents/previous-content.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
 

@@ -21,9 +21,9 @@ import {
 } from "../../rpc/protocol/namespace.ts";
 import { maxXattrs } from "../../rpc/inode-rules/xattr.ts";
 import { type PathPolicy, pathPolicy } from "../../rpc/protocol/path-policy.ts";
-import { isInodeUnused, type BlockFileName } from "../state/content/block-files.ts";
-import { soleExtentRows, decodeExtent, extentsFrom } from "../state/content/extent-rows.ts";
-import { endOf } from "../state/content/extents.ts";
+import { isInodeUnused, type BlockFileName } from "../state/extents/block-files.ts";
+import { soleExtentRows, decodeExtent, extentsFrom } from "../state/extents/extent-rows.ts";
+import { endOf } from "../state/extents/extents.ts";
 import {
   allLeasesRange,
   allStagingRange,

@@ -5,7 +5,7 @@
  */
 import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { decode } from "../../lib/codec/schema.ts";
-import type { StateEvent } from "../state/core/context.ts";
+import type { StateEvent } from "../state/context/context.ts";
 import { ufsMoveRange, writebackOpKey } from "../state/core/keys.ts";
 import { storedId, type WritebackOp, writebackOp } from "../state/core/model.ts";
 import { isMove, mountsOf, movesPath } from "../state/core/queries.ts";

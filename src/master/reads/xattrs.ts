@@ -16,7 +16,7 @@ import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, may, xattrOf } from "../state/core/queries.ts";
 import { ufsEtagOf } from "../state/mounts/buckets.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
-import { beforeOverwrite, hidesPrevious } from "../state/content/previous-content.ts";
+import { beforeOverwrite, hidesPrevious } from "../state/extents/previous-content.ts";
 
 /** Listings omit larger values, which bounds the size of a page. */
 const maxListedBytes = 1024;

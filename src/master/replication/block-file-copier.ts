@@ -24,14 +24,14 @@ import {
   workerOf,
   workersOf,
 } from "../state/core/queries.ts";
-import { statusForOpen } from "../state/policies/immutable.ts";
+import { statusForOpen } from "../state/context/immutable.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { CachedObject } from "./cache-lookup.ts";
 import type { CachePlan, Demand, MissingPiece, Shortfall, StoredObject } from "./cache-plan.ts";
 import type { NewTask, Placement } from "../workers/task-dispatcher.ts";
 import { type Part, wholeReplicas } from "./target-replicas.ts";
 import { diskNeed } from "./disk-replicas.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import type { Repetition } from "../runtime/repetition.ts";
 import { waitAtMost } from "../../lib/clock.ts";

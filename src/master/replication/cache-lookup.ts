@@ -13,8 +13,8 @@ import type { Clock } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { CachedData } from "../../rpc/protocol/tasks.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
-import type { ByteRange } from "../state/content/extents.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
+import type { ByteRange } from "../state/extents/extents.ts";
 import { clusterOf, workersOf } from "../state/core/queries.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 

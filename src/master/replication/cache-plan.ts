@@ -8,7 +8,7 @@ import { stripesIn } from "../../blocks/pages.ts";
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { Placement } from "../../rpc/placement.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { ByteRange } from "../state/content/extents.ts";
+import type { ByteRange } from "../state/extents/extents.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, workersOf } from "../state/core/queries.ts";
 import type { CachedObject } from "./cache-lookup.ts";

@@ -34,7 +34,7 @@ import { heldBlockFilesPage } from "../reads/listings.ts";
 import type { Locations } from "../workers/locations.ts";
 import { TimeSlice } from "../runtime/time-slice.ts";
 import type { Heartbeat, WorkerRegistry } from "../workers/registry.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { silentAfterMs } from "../../rpc/protocol/worker-silence.ts";
 

@@ -17,10 +17,10 @@ import { sleepOn } from "../../lib/clock.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { PathPolicy } from "../../rpc/protocol/path-policy.ts";
-import type { StateEvent } from "../state/core/context.ts";
+import type { StateEvent } from "../state/context/context.ts";
 import type { Inode } from "../state/core/model.ts";
-import { isInodeUnused } from "../state/content/block-files.ts";
-import { bitOf } from "../state/policies/path-policies.ts";
+import { isInodeUnused } from "../state/extents/block-files.ts";
+import { bitOf } from "../state/core/path-policies.ts";
 import {
   inodeOf,
   isReachable,

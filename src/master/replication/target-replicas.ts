@@ -9,7 +9,7 @@ import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import type { FileReplicas, Medium, Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { Pin } from "../../rpc/protocol/path-policy.ts";
 import type { Inode } from "../state/core/model.ts";
-import { nearest } from "../state/policies/path-policies.ts";
+import { nearest } from "../state/core/path-policies.ts";
 import {
   clockOf,
   clusterOf,

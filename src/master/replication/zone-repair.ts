@@ -15,7 +15,7 @@ import { type FailureDomains, shareZone, spread } from "../../rpc/failure-domain
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import { heldBlockFilesPage } from "../reads/listings.ts";
 import { repeatWhileLeading } from "../runtime/leader-loop.ts";
-import { type BlockFileName, isInodeUnused } from "../state/content/block-files.ts";
+import { type BlockFileName, isInodeUnused } from "../state/extents/block-files.ts";
 import { blockFileOf, inodeOf, workerOf } from "../state/core/queries.ts";
 import type { BlockFileCopier, CopierOptions, CopyTarget } from "./block-file-copier.ts";
 import { diskNeed, hasDiskTier } from "./disk-replicas.ts";

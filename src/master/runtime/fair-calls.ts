@@ -43,7 +43,7 @@ const controlMethods: ReadonlySet<string> = new Set<keyof typeof masterApi>([
 /** The cost per second of an ordinary user's control calls, above which they are a flood. */
 const controlCostPerSecond = 256;
 
-/** Rows that an ordinary command accesses, as core/row-budget.ts counts them, with a margin. */
+/** Rows that an ordinary command accesses, as context/row-budget.ts counts them, with a margin. */
 const rowsPerUnit = 200;
 /** A path in a batch needs no message, barrier or token of its own. */
 const pathsPerUnit = 2;

@@ -17,7 +17,7 @@ import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/proble
 import type { ClusterGuard, Refusal } from "../../rpc/tcp/server.ts";
 import type { Principal } from "../../security/principal.ts";
 import type { Metastore } from "../metastore/types.ts";
-import { historyOf } from "../state/history.ts";
+import { historyOf } from "../state/cluster/history.ts";
 import type { Leadership } from "./leadership.ts";
 
 /** Refused processes keep retrying, so one that is silent for this long has stopped. */

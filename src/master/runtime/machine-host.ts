@@ -26,7 +26,7 @@ import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { SkippedEntry } from "../backup/skipped-entries.ts";
 import { incompatibility } from "../../lib/codec/format-version.ts";
 import { thisBuild } from "../../lib/package.ts";
-import { UnsupportedVersion } from "../state/cluster-version.ts";
+import { UnsupportedVersion } from "../state/cluster/cluster-version.ts";
 import { clusterOf } from "../state/core/queries.ts";
 
 /** Emitted after each entry is applied. Only command entries have `payload` and `applied`. */

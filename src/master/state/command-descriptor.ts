@@ -7,7 +7,7 @@ import type { Failure } from "../../rpc/protocol/command-result.ts";
 import type { Timestamp } from "../../rpc/protocol/namespace.ts";
 import type { Roles } from "../auth/roles.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Context } from "./core/context.ts";
+import type { Context } from "./context/context.ts";
 import type { Link } from "./core/model.ts";
 import type { Claim } from "./directory-leases/claims.ts";
 import type { RangePlan } from "./ranges.ts";

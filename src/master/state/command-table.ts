@@ -7,47 +7,51 @@ import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import type { Done } from "../../rpc/protocol/command-result.ts";
 import type { Command, CommandOf, ResultOf } from "../../rpc/protocol/commands.ts";
 import { ufsAttempt } from "./writeback/base-versions.ts";
-import { dismissConflicts, ufsConflict } from "./writeback/conflicts.ts";
-import * as content from "./content/commands.ts";
-import { createFile } from "./content/create-file.ts";
+import { dismissConflicts, ufsConflict } from "./conflicts/conflicts.ts";
+import * as content from "./commands/content/writes.ts";
+import { createFile } from "./commands/content/create-file.ts";
 import { releaseInodes, reserveInodes } from "./sessions/reservations.ts";
-import { clearExtentsStep } from "./content/truncation.ts";
-import { compactContent, endCompaction, startCompaction } from "./content/compaction.ts";
-import { endBlockFileGc, moveExtents, startBlockFileGc } from "./content/block-file-gc.ts";
+import { clearExtentsStep } from "./extents/truncation.ts";
+import { compactContent, endCompaction, startCompaction } from "./extents/compaction.ts";
+import { endBlockFileGc, moveExtents, startBlockFileGc } from "./extents/block-file-gc.ts";
 import { lowerHeight } from "./namespace/heights.ts";
-import { publish } from "./namespace/publish.ts";
-import { endDraft } from "./writeback/drafts.ts";
+import { publish } from "./commands/writeback/publish.ts";
+import { endDraft } from "./content/drafts.ts";
 import { fenceLease } from "./content/leases.ts";
-import { endLockWait, lock, unlock } from "./locks/locks.ts";
+import { endLockWait, lock, unlock } from "./content/locks.ts";
 import { dropInputs, expandInputs } from "./lineage/input-commands.ts";
 import { recordHashes } from "./lineage/input-hashes.ts";
-import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./policies/data-policies.ts";
-import * as attempts from "./lineage/attempt-commands.ts";
-import { configureLineage, deleteLineage, recordLineage } from "./lineage/commands.ts";
-import { archiveRun, expireRun, tagRun } from "./lineage/history-commands.ts";
-import { inheritOutputRights } from "./lineage/output-rights.ts";
+import { deleteDataPolicy, runDataPolicy, setDataPolicy } from "./tree-ops/data-policies.ts";
+import * as attempts from "./commands/lineage/attempts.ts";
+import { configureLineage, deleteLineage, recordLineage } from "./commands/lineage/jobs.ts";
+import { archiveRun, expireRun, tagRun } from "./commands/lineage/history.ts";
+import { inheritOutputRights } from "./commands/lineage/output-rights.ts";
 import { stepOutputs } from "./lineage/output-work.ts";
-import { fillOutputs, stageOutputs } from "./lineage/stage-commands.ts";
-import { loadPage, reserveLookupIds } from "./mounts/load-commands.ts";
-import { abortUpload, putPart, reapUpload, startUpload } from "./multipart/commands.ts";
-import { createOrJoin, joinParts } from "./multipart/join.ts";
-import * as mounts from "./mounts/commands.ts";
+import { fillOutputs, stageOutputs } from "./commands/lineage/staging.ts";
+import { loadPage, reserveLookupIds } from "./commands/namespace/load.ts";
+import { abortUpload, putPart, reapUpload, startUpload } from "./commands/multipart/uploads.ts";
+import { createOrJoin, joinParts } from "./commands/multipart/join.ts";
+import * as mounts from "./commands/mounts.ts";
 import { recordDisks } from "./mounts/disks.ts";
 import { expireMount } from "./mounts/sync-interval.ts";
-import { link, rename, setAttributes } from "./namespace/commands.ts";
+import { link, rename, setAttributes } from "./commands/namespace/entries.ts";
 import { markPrefixes } from "./writeback/markers.ts";
-import { putMarker, rmdirAndPrune, unlinkAndPrune } from "./namespace/implicit-directories.ts";
-import { loadAttributes } from "./mounts/pending-attributes.ts";
+import {
+  putMarker,
+  rmdirAndPrune,
+  unlinkAndPrune,
+} from "./commands/namespace/implicit-directories.ts";
+import { loadAttributes } from "./writeback/pending-attributes.ts";
 import { edgeOf, inodeOf, mountOf } from "./core/queries.ts";
-import { reapGarbage, reapRemoved } from "./namespace/reap-commands.ts";
-import { closeSession, openSession, resumeSession, touchSessions } from "./sessions/commands.ts";
-import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./tree-ops/commands.ts";
-import { deleteTree } from "./tree-ops/removal.ts";
-import * as writeback from "./writeback/completion.ts";
-import { clearPathPolicy, setPathPolicy } from "./policies/commands.ts";
-import { expire, setTtlClock } from "./policies/ttl-commands.ts";
+import { reapGarbage, reapRemoved } from "./commands/removal/reap.ts";
+import { closeSession, openSession, resumeSession, touchSessions } from "./commands/sessions.ts";
+import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./commands/tree-ops.ts";
+import { deleteTree } from "./commands/removal/trees.ts";
+import * as writeback from "./commands/writeback/completion.ts";
+import { clearPathPolicy, setPathPolicy } from "./commands/policies.ts";
+import { expire, setTtlClock } from "./commands/ttl.ts";
 import { touchAtimes } from "./namespace/times.ts";
-import * as workers from "./worker-commands.ts";
+import * as workers from "./commands/workers.ts";
 import {
   addLogin,
   addToken,
@@ -57,7 +61,7 @@ import {
   revokeToken,
   updateLogin,
 } from "./access/users.ts";
-import { removeXattr, setXattr } from "./access/xattr-commands.ts";
+import { removeXattr, setXattr } from "./commands/namespace/xattrs.ts";
 import { finishStaging, forgetStaging, startStaging } from "./writeback/staging.ts";
 import { treeClaims } from "./directory-leases/claims.ts";
 import {
@@ -75,7 +79,7 @@ import {
   revokeDirectories,
 } from "./directory-leases/commands.ts";
 import { setProperties } from "./writeback/properties.ts";
-import { unlinkConditionally } from "./writeback/conditional-writes.ts";
+import { unlinkConditionally } from "./commands/writeback/conditional-writes.ts";
 import { type Check, describe, type Descriptor, type UfsChecks } from "./command-descriptor.ts";
 import { admins, readers, type Roles, users, writers } from "../auth/roles.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
@@ -83,12 +87,12 @@ import { accessAclName, defaultAclName } from "../../rpc/inode-rules/acl.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { scan, uploadedBy } from "./ranges.ts";
 import type { Entry, Target } from "./core/targets.ts";
-import { emptyTrash, expireTrash, restoreTrash } from "./trash/commands.ts";
+import { emptyTrash, expireTrash, restoreTrash } from "./commands/trash.ts";
 import * as hosts from "./access/hosts.ts";
 import { addRevocations, reseal } from "./access/revocations.ts";
 import { recordVersions } from "./lineage/input-versions.ts";
-import { raiseClusterVersion } from "./cluster-version.ts";
-import { beginTerm } from "./history.ts";
+import { raiseClusterVersion } from "./cluster/cluster-version.ts";
+import { beginTerm } from "./cluster/history.ts";
 
 type Kind = Command["kind"];
 type Table<Kinds extends Kind> = { readonly [K in Kinds]: Descriptor<CommandOf<K>, ResultOf<K>> };

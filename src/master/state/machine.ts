@@ -9,7 +9,7 @@
  * 3. Cluster time and wall time never decrease.
  * 4. A request that conflicts with another session's directory lease has no effect except to recall
  *    that lease. Its response is not cached, so that it can be proposed again.
- * 5. A client's request that exceeds its row budget is rolled back as a whole (core/row-budget.ts).
+ * 5. A client's request that exceeds its row budget is rolled back as a whole (context/row-budget.ts).
  */
 import { maxCommandsPerEntry, type Position, positionOf } from "../../lib/ids.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
@@ -23,23 +23,23 @@ import {
   Refusal,
   type StateEvent,
   type TransactionalState,
-} from "./core/context.ts";
-import { Depths } from "./namespace/depths.ts";
+} from "./context/context.ts";
+import { Depths } from "./context/depths.ts";
 import { clockKey } from "./core/keys.ts";
-import { overBudget, RowBudget } from "./core/row-budget.ts";
+import { overBudget, RowBudget } from "./context/row-budget.ts";
 import { type StateClock, stateClock } from "./core/model.ts";
 import { clockOf, clusterOf } from "./core/queries.ts";
 import { admit, cacheResponse } from "./sessions/session-table.ts";
-import { requireQuotas } from "./quotas/quotas.ts";
-import { UsageLedger } from "./quotas/usage-ledger.ts";
+import { requireQuotas } from "./policies/quotas.ts";
+import { UsageLedger } from "./context/usage-ledger.ts";
 
-export type { StateEvent, TransactionalState } from "./core/context.ts";
+export type { StateEvent, TransactionalState } from "./context/context.ts";
 import { hiddenReason, isHidden } from "./access/visibility.ts";
 import type { LeaseRecall } from "../../rpc/protocol/directory-leases.ts";
 import { endTreeContention, markContended, mayHaveBans } from "./directory-leases/bans.ts";
 import { recallsFor } from "./directory-leases/claims.ts";
 import { recordRecalls, reviewOwnLeases } from "./directory-leases/commands.ts";
-import { ClaimTracker } from "./directory-leases/conflicts.ts";
+import { ClaimTracker } from "./lease-conflicts.ts";
 import { hasOtherHolders } from "./directory-leases/table.ts";
 import { conflictsOf, recallUsers } from "./directory-leases/user-recalls.ts";
 import { exemptContended, ownWideRecalls } from "./directory-leases/wide-leases.ts";

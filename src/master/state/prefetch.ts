@@ -9,8 +9,8 @@ import type { InodeId } from "../../lib/ids.ts";
 import { maxLoweredDirectories } from "../../rpc/protocol/client-commands.ts";
 import type { Command, EntryPayload } from "../../rpc/protocol/commands.ts";
 import type { PointReader, StateWriter } from "../metastore/types.ts";
-import { clearingStep } from "./content/truncation.ts";
-import { decodeExtent } from "./content/extent-rows.ts";
+import { clearingStep } from "./extents/truncation.ts";
+import { decodeExtent } from "./extents/extent-rows.ts";
 import {
   allLeasesRange,
   baseKey,
@@ -38,11 +38,11 @@ import {
 } from "./core/keys.ts";
 import { clearing, type Link, storedExtent } from "./core/model.ts";
 import { inputGarbage, inputPage } from "./lineage/inputs.ts";
-import { maxLeasesSeen } from "./mounts/commands.ts";
+import { maxLeasesSeen } from "./commands/mounts.ts";
 import { blockFileInodeOf, blockFileOf, edgeOf, inodeOf } from "./core/queries.ts";
-import { blockFilesToReap } from "./namespace/reap-commands.ts";
-import { closeStepLimit } from "./sessions/commands.ts";
-import type { BlockFileName } from "./content/block-files.ts";
+import { blockFilesToReap } from "./commands/removal/reap.ts";
+import { closeStepLimit } from "./commands/sessions.ts";
+import type { BlockFileName } from "./extents/block-files.ts";
 import { maxJoinedExtents, multipartPageSize, uploadPart } from "../../rpc/protocol/multipart.ts";
 import { targetsOf } from "./command-table.ts";
 

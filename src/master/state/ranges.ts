@@ -16,10 +16,10 @@ import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Command, CommandOf, Request } from "../../rpc/protocol/commands.ts";
 import { maxOutputBatch } from "../../rpc/protocol/lineage/job-outputs.ts";
 import type { PointReader, ScanRange } from "../metastore/types.ts";
-import { clearingStep } from "./content/truncation.ts";
-import { rangesOfCompaction } from "./content/compaction.ts";
-import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./content/extent-rows.ts";
-import { validationErrorOf } from "./content/extents.ts";
+import { clearingStep } from "./extents/truncation.ts";
+import { rangesOfCompaction } from "./extents/compaction.ts";
+import { type ContentChange, isClearedAtOnce, rangesOfChange } from "./extents/extent-rows.ts";
+import { validationErrorOf } from "./extents/extents.ts";
 import { holeIn, rangesOfHole } from "./content/holes.ts";
 import {
   allDraftsRange,
@@ -41,8 +41,8 @@ import {
 } from "./core/keys.ts";
 import { clearing, type Inode } from "./core/model.ts";
 import { clusterOf, inodeOf, writebackOpOf } from "./core/queries.ts";
-import { blockFilesToReap } from "./namespace/reap-commands.ts";
-import { closeStepLimit } from "./sessions/commands.ts";
+import { blockFilesToReap } from "./commands/removal/reap.ts";
+import { closeStepLimit } from "./commands/sessions.ts";
 
 /** The ranges that each scanning command needs. */
 export const scan = {

@@ -7,7 +7,7 @@ import type { Actor, DataJob } from "../../rpc/protocol/namespace.ts";
 import type { Inode } from "../state/core/model.ts";
 import { isUnfinished } from "../state/writeback/superseded.ts";
 import { inodeOf, isUncomputed, may } from "../state/core/queries.ts";
-import { isUnpersisted } from "../state/quotas/usage.ts";
+import { isUnpersisted } from "../state/core/usage.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { BulkLoader } from "../replication/bulk-loader.ts";
 import type { CachedReplica } from "../replication/cache-plan.ts";

@@ -1,6 +1,6 @@
 /**
  * Deletes a tree bottom-up when it cannot be detached as a whole. The state machine
- * validates each step (master/state/tree-ops/removal.ts). There is no cursor: a new leader restarts
+ * validates each step (master/state/commands/removal/trees.ts). There is no cursor: a new leader restarts
  * at the root of the remaining tree.
  *
  * Invariants

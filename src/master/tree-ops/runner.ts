@@ -16,13 +16,13 @@ import { toWeirError } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import { maxTreeStep } from "../../rpc/protocol/leader-commands.ts";
-import type { StateEvent } from "../state/core/context.ts";
+import type { StateEvent } from "../state/context/context.ts";
 import {
   fitsMigration,
   isDeferred,
   mayMigrate,
   unlistedMoveOf,
-} from "../state/policies/migrations.ts";
+} from "../state/tree-ops/migrations.ts";
 import type { TreeOp } from "../state/core/model.ts";
 import { inodeOf, treeOpOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";

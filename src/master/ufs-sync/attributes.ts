@@ -11,7 +11,7 @@ import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, inodeOf, mountOf, primaryLinkOf, workersOf } from "../state/core/queries.ts";
-import { hasPendingAttributes } from "../state/mounts/pending-attributes.ts";
+import { hasPendingAttributes } from "../state/writeback/pending-attributes.ts";
 import { requestsOfBatch } from "../workers/task-dispatcher.ts";
 import { type MountQueue, possiblePaths, type Promote, type SyncContext } from "./context.ts";
 import type { ReadRoute, WillRead } from "./first-reads.ts";

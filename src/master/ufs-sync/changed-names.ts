@@ -4,7 +4,7 @@
  * that a busy directory could never be synced.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import type { StateEvent } from "../state/core/context.ts";
+import type { StateEvent } from "../state/context/context.ts";
 import { arrivalKey, tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { edgeOf, inodeOf } from "../state/core/queries.ts";

@@ -8,9 +8,9 @@ import {
   isRefreshable,
   isSameKind,
   survivesUfsRemoval,
-} from "../state/mounts/load-commands.ts";
+} from "../state/commands/namespace/load.ts";
 import { bucketObjectOf } from "../state/mounts/object-stores.ts";
-import { baseRightsOf, showsOtherRights } from "../state/mounts/ufs-rights.ts";
+import { baseRightsOf, showsOtherRights } from "../state/writeback/ufs-rights.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
 import { hasDiverged } from "../state/writeback/hard-links.ts";

@@ -7,7 +7,7 @@
 import type { InodeId } from "../../lib/ids.ts";
 import { abortable } from "../runtime/signals.ts";
 import { inodeOf, primaryLinkOf } from "../state/core/queries.ts";
-import { isInDataSet } from "../state/mounts/data-sets.ts";
+import { isInDataSet } from "../state/core/data-sets.ts";
 import { isUnlisted, isUnloaded, type SyncContext } from "./context.ts";
 import { type ListingFlight, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
 import type { Listing } from "./ufs-lister.ts";

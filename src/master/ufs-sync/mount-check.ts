@@ -16,12 +16,12 @@ import {
   ufsSpecOf,
   ufsSpecOfCommand,
 } from "../state/mounts/layers.ts";
-import { validateSameTime } from "../state/mounts/as-of.ts";
+import { validateSameTime } from "../state/core/as-of.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { LocalDisks } from "../../rpc/protocol/disks.ts";
 import { type Leader, runListing } from "./disk-workers.ts";
 import { failureOf } from "./ufs-lister.ts";
-import { storedRightsOf } from "../state/mounts/ufs-rights.ts";
+import { storedRightsOf } from "../state/writeback/ufs-rights.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
 import { withoutRateLimits } from "../../lib/ufs-rate-limits.ts";
 

@@ -17,7 +17,7 @@ import { namesBelow } from "../reads/listings.ts";
 import { abortable } from "../runtime/signals.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { inodeOf } from "../state/core/queries.ts";
-import { unlistedMoveOf } from "../state/policies/migrations.ts";
+import { unlistedMoveOf } from "../state/tree-ops/migrations.ts";
 import {
   type LoadAttributes,
   loadAttributes,

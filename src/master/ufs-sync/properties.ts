@@ -8,7 +8,7 @@ import { contentTypeOf } from "../../lib/content-types.ts";
 import type { ClientProperties } from "../../lib/object-properties.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { abortable } from "../runtime/signals.ts";
-import { beforeOverwrite } from "../state/content/previous-content.ts";
+import { beforeOverwrite } from "../state/extents/previous-content.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { mountOf, primaryLinkOf } from "../state/core/queries.ts";

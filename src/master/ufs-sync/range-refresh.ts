@@ -17,7 +17,7 @@ import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { namePages } from "../reads/listings.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
-import { isInDataSet } from "../state/mounts/data-sets.ts";
+import { isInDataSet } from "../state/core/data-sets.ts";
 import { hasOldRights, isMoving, type SyncContext } from "./context.ts";
 import { noCounts } from "./flights.ts";
 import { type Demand, type NameRange, type NameRanges, newRange, rangeOf } from "./freshness.ts";

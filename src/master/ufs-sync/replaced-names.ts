@@ -30,10 +30,10 @@ import {
 } from "../state/core/queries.ts";
 import { bucketsOf } from "../state/mounts/buckets.ts";
 import { mayBeSameObject } from "../state/mounts/fingerprints.ts";
-import { isRefreshable } from "../state/mounts/load-commands.ts";
+import { isRefreshable } from "../state/commands/namespace/load.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { baseOf, hasNewStoreTime, sourceNameOf } from "../state/writeback/base-versions.ts";
-import { hasPendingWriteback } from "../state/writeback/conditional-writes.ts";
+import { hasPendingWriteback } from "../state/commands/writeback/conditional-writes.ts";
 import { mayReplaceUnloaded } from "../state/writeback/observed-objects.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
 import { isMoving, type SyncContext } from "./context.ts";

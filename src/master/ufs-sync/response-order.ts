@@ -15,7 +15,7 @@ import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
 import { isObjectStore } from "../state/mounts/object-stores.ts";
-import { showsOtherRights, storedRightsOf } from "../state/mounts/ufs-rights.ts";
+import { showsOtherRights, storedRightsOf } from "../state/writeback/ufs-rights.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import type { Freshness } from "./freshness.ts";
 

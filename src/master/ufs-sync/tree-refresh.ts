@@ -18,11 +18,11 @@ import { directoriesBelow, namesBelow, yieldBeforeListing } from "../reads/listi
 import { baseKey, inodeKey, tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, inodeOf, isInSubtree, mountOf } from "../state/core/queries.ts";
-import { isInDataSet } from "../state/mounts/data-sets.ts";
+import { isInDataSet } from "../state/core/data-sets.ts";
 import { isObjectStore } from "../state/mounts/object-stores.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
-import { showsOtherRights } from "../state/mounts/ufs-rights.ts";
-import { noUsage } from "../state/quotas/usage.ts";
+import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
+import { noUsage } from "../state/core/usage.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import { isFresh, isMoving, type SyncContext } from "./context.ts";
 import { listedAtMs } from "./freshness.ts";

@@ -16,7 +16,7 @@ import { edgeOf, inodeOf, mountOf, mountTargetOf, workersOf } from "../state/cor
 import { disksWith } from "../state/mounts/disks.ts";
 import { bucketObjectOf } from "../state/mounts/object-stores.ts";
 import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
-import { nameOf } from "../state/writeback/conflicts.ts";
+import { nameOf } from "../state/conflicts/conflicts.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { runListing } from "./disk-workers.ts";
 import type { ReadRoute } from "./first-reads.ts";

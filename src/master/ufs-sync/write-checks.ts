@@ -15,7 +15,7 @@ import { descriptorOf } from "../state/command-table.ts";
 import { tombstoneKey } from "../state/core/keys.ts";
 import type { Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, linksOf, mountOf, primaryLinkOf } from "../state/core/queries.ts";
-import { isRefreshable } from "../state/mounts/load-commands.ts";
+import { isRefreshable } from "../state/commands/namespace/load.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { isMoving, type SyncContext } from "./context.ts";

@@ -1,6 +1,6 @@
 /** Tracks the dirty replicas that workers report on failing or hung disks, for re-replication. */
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 
 export class AtRiskReplicas {
   /** Workers whose block report is incomplete because a disk has hung since they started. */

@@ -15,7 +15,7 @@
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
 import { AtRiskReplicas } from "./at-risk-replicas.ts";
 import { LocationIndex } from "./location-index.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 
 const chunkLength = 65_536;
 const none = -1;

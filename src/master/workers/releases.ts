@@ -4,8 +4,8 @@
  * their dirty replicas, and the response carries the same information.
  */
 import type { WorkerId } from "../../lib/ids.ts";
-import type { StateEvent } from "../state/core/context.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { StateEvent } from "../state/context/context.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 
 /**
  * Maximum queued notifications per worker. Further ones are dropped, and the worker catches up when

@@ -13,7 +13,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { StateEvent } from "../state/core/context.ts";
+import type { StateEvent } from "../state/context/context.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, writebackOp } from "../state/core/model.ts";
 import { inodeOf, touchesPath } from "../state/core/queries.ts";

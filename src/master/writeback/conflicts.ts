@@ -5,7 +5,7 @@ import { isExchangePath, isKeptPath } from "../../lib/reserved-names.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { ConflictInfo, ConflictKind, UfsObstacle } from "../../rpc/protocol/conflicts.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
-import { linkAt, NameTracker, nameOf } from "../state/writeback/conflicts.ts";
+import { linkAt, NameTracker, nameOf } from "../state/conflicts/conflicts.ts";
 import { conflictPrefix, treeOpIdsKey } from "../state/core/keys.ts";
 import { conflict, treeOpIds, type WritebackOp } from "../state/core/model.ts";
 import { ancestorsOf, mountOf, nextId, pathOf, treeOpOf } from "../state/core/queries.ts";

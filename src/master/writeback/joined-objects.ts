@@ -12,7 +12,7 @@ import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Layouts } from "../reads/layouts.ts";
 import { type CachePlan, storedObjectOf } from "../replication/cache-plan.ts";
-import type { ByteRange } from "../state/content/extents.ts";
+import type { ByteRange } from "../state/extents/extents.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 

@@ -9,7 +9,7 @@ import { assert } from "../../lib/assert.ts";
 import type { InodeId, LineageId, MountId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, type WritebackOpAction, writebackOp } from "../state/core/model.ts";
-import type { StateEvent } from "../state/core/context.ts";
+import type { StateEvent } from "../state/context/context.ts";
 import { targetPathOf } from "../state/writeback/base-versions.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
 import { fileRemovedBy, inodeOf, mountOf, mountsOf, touchesPath } from "../state/core/queries.ts";

@@ -20,7 +20,7 @@ import type { CommandResult } from "../../rpc/protocol/command-result.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Extent, FileLayout } from "../../rpc/protocol/namespace.ts";
 import { writebackLeaseMsOf, type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
-import { wholeBlocks } from "../state/content/extents.ts";
+import { wholeBlocks } from "../state/extents/extents.ts";
 import { allStagingRange, blockFileKey, blockFileOfKey } from "../state/core/keys.ts";
 import {
   clusterOf,
@@ -32,7 +32,7 @@ import {
 import { isStagingInUse, stagingOf } from "../state/writeback/staging.ts";
 import { repeatWhileLeading, type LeaderContext } from "../runtime/leader-loop.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
-import type { BlockFileName } from "../state/content/block-files.ts";
+import type { BlockFileName } from "../state/extents/block-files.ts";
 import { RangeWalk } from "../reads/tree-walk.ts";
 
 const sweepEveryMs = 500;

@@ -15,7 +15,7 @@ import {
   targetPathOf,
   victimOf,
 } from "../state/writeback/base-versions.ts";
-import { conflictOf, nameOf, siblingPath } from "../state/writeback/conflicts.ts";
+import { conflictOf, nameOf, siblingPath } from "../state/conflicts/conflicts.ts";
 import { currentLinkObjects } from "../state/writeback/hard-links.ts";
 import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { asExecuted, precedes, rightsLimitOf } from "../state/writeback/overtaking.ts";
@@ -28,9 +28,9 @@ import {
   baseRightsOf,
   permittedChange,
   withLaterRestrictions,
-} from "../state/mounts/ufs-rights.ts";
+} from "../state/writeback/ufs-rights.ts";
 import { forOwner, limitedTo, type Rights } from "../../rpc/inode-rules/rights.ts";
-import { previousToUpload } from "../state/content/previous-content.ts";
+import { previousToUpload } from "../state/extents/previous-content.ts";
 import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
 import { knownDirectoryOf } from "../state/writeback/queue.ts";
 
@@ -117,7 +117,7 @@ export async function workOf(
     }
     case "rename": {
       const { from, to, of, replaces, inode } = action;
-      // Only the directory inode has changed (state/lineage/existing-entries.ts).
+      // Only the directory inode has changed (state/commands/lineage/existing-entries.ts).
       if (from === to) return undefined;
       const executed = asExecuted(reader, op);
       if (executed.isOutdated === true) {

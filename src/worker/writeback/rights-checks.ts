@@ -1,6 +1,6 @@
 /**
  * Tells the rights that Weir left on a UFS entry from those set by other programs. A worker only
- * reports a difference; master/state/mounts/ufs-rights.ts decides what follows from it.
+ * reports a difference; master/state/writeback/ufs-rights.ts decides what follows from it.
  */
 import {
   haveSamePermissions,

@@ -8,7 +8,7 @@ import { loadConfig } from "../../../src/lib/config/config.ts";
 import { type ErrorCode, hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { locksOf, maxHeld } from "../../../src/master/state/locks/locks.ts";
+import { locksOf, maxHeld } from "../../../src/master/state/content/locks.ts";
 import { endless } from "../../../src/rpc/inode-rules/locks.ts";
 import { MasterConnection } from "../../../src/rpc/leader-discovery/master-connection.ts";
 import { eventually } from "../../support/eventually.ts";

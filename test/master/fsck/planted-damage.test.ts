@@ -15,12 +15,12 @@ import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { decode, encode, type Schema } from "../../../src/lib/codec/schema.ts";
 import type { Found } from "../../../src/master/fsck/finding.ts";
 import * as keys from "../../../src/master/state/core/keys.ts";
-import { codeReferences } from "../../../src/master/state/job-code.ts";
+import { codeReferences } from "../../../src/master/state/lineage/job-code.ts";
 import * as model from "../../../src/master/state/core/model.ts";
 import { type Acl, accessAclName, encodeAcl } from "../../../src/rpc/inode-rules/acl.ts";
 import type { CheckName } from "../../../src/rpc/protocol/fsck-items.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
-import { noUsage } from "../../../src/master/state/quotas/usage.ts";
+import { noUsage } from "../../../src/master/state/core/usage.ts";
 import { Machine } from "../state/machine-fixture.ts";
 import { checkRows } from "../../support/check-rows.ts";
 

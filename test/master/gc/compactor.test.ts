@@ -5,7 +5,7 @@ import { Compactor } from "../../../src/master/gc/compactor.ts";
 import { firstRange } from "../../../src/master/gc/compaction-range.ts";
 import type { RateLimited } from "../../../src/master/rate-limits/ufs-rate-limits.ts";
 import { Layouts } from "../../../src/master/reads/layouts.ts";
-import { compactionThreshold } from "../../../src/master/state/content/compaction.ts";
+import { compactionThreshold } from "../../../src/master/state/extents/compaction.ts";
 import type { WriteId } from "../../../src/lib/ids.ts";
 import type { Extent } from "../../../src/rpc/protocol/namespace.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";

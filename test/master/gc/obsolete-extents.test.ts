@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { clearObsoleteExtents } from "../../../src/master/gc/obsolete-extents.ts";
-import { clearStepLimit } from "../../../src/master/state/content/extent-rows.ts";
+import { clearStepLimit } from "../../../src/master/state/extents/extent-rows.ts";
 import { multipartPageSize } from "../../../src/rpc/protocol/multipart.ts";
 import { batchesOf } from "../../../src/lib/collections/batches.ts";
 import { checkInvariants } from "../state/invariants.ts";

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { encode } from "../../../src/lib/codec/schema.ts";
 import { WriteSet } from "../../../src/master/metastore/write-set.ts";
-import type { TransactionalState } from "../../../src/master/state/core/context.ts";
+import type { TransactionalState } from "../../../src/master/state/context/context.ts";
 import { count } from "../../../src/master/state/core/model.ts";
 import { MemoryMetastore } from "../../support/fakes/memory-metastore.ts";
 

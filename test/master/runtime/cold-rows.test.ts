@@ -13,7 +13,7 @@ import {
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { encode } from "../../../src/lib/codec/schema.ts";
 import { MachineHost } from "../../../src/master/runtime/machine-host.ts";
-import { clearStepLimit } from "../../../src/master/state/content/extent-rows.ts";
+import { clearStepLimit } from "../../../src/master/state/extents/extent-rows.ts";
 import { clearingOfKey } from "../../../src/master/state/core/keys.ts";
 import { openMetastore } from "../../../src/master/metastore/level-store.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";

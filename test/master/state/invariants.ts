@@ -2,8 +2,8 @@
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId, type WriteId } from "../../../src/lib/ids.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
-import { depthOfName, maxMovedDepth } from "../../../src/master/state/namespace/depths.ts";
-import { decodeExtent } from "../../../src/master/state/content/extent-rows.ts";
+import { depthOfName, maxMovedDepth } from "../../../src/master/state/context/depths.ts";
+import { decodeExtent } from "../../../src/master/state/extents/extent-rows.ts";
 import {
   allExtents,
   clearingKey,
@@ -56,16 +56,16 @@ import {
 } from "../../../src/rpc/inode-rules/acl.ts";
 import { isHeld, firstConflictingLock } from "../../../src/rpc/inode-rules/locks.ts";
 import { uploadPart } from "../../../src/rpc/protocol/multipart.ts";
-import { maxHeld } from "../../../src/master/state/locks/locks.ts";
+import { maxHeld } from "../../../src/master/state/content/locks.ts";
 import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../src/rpc/inode-rules/xattr.ts";
-import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/quotas/usage.ts";
+import { accumulate, noUsage, type Sum, weightOf } from "../../../src/master/state/core/usage.ts";
 import {
   bitsOf,
   countsOf,
   type PolicyCounts,
-} from "../../../src/master/state/policies/path-policies.ts";
+} from "../../../src/master/state/core/path-policies.ts";
 import { pathPolicy } from "../../../src/rpc/protocol/path-policy.ts";
-import { ownPolicy } from "../../../src/master/state/policies/path-policies.ts";
+import { ownPolicy } from "../../../src/master/state/core/path-policies.ts";
 import type { InspectableState } from "./inspectable-state.ts";
 import { checkRows } from "../../support/check-rows.ts";
 import { upload, uploadOf } from "../../../src/master/state/multipart/rows.ts";

@@ -36,7 +36,7 @@ import {
 } from "../../../src/rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../../src/rpc/protocol/leader-commands.ts";
 import type { Actor, Extent, FileStatus } from "../../../src/rpc/protocol/namespace.ts";
-import { UsageLedger } from "../../../src/master/state/quotas/usage-ledger.ts";
+import { UsageLedger } from "../../../src/master/state/context/usage-ledger.ts";
 import { checkInvariants } from "./invariants.ts";
 import { InspectableState } from "./inspectable-state.ts";
 import { formatVersion } from "../../../src/lib/codec/format-version.ts";

@@ -2,22 +2,22 @@ import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { batchesOf } from "../../../src/lib/collections/batches.ts";
 import { isVisible } from "../../../src/master/state/access/visibility.ts";
-import { isInodeUnused } from "../../../src/master/state/content/block-files.ts";
-import { decodeExtent } from "../../../src/master/state/content/extent-rows.ts";
+import { isInodeUnused } from "../../../src/master/state/extents/block-files.ts";
+import { decodeExtent } from "../../../src/master/state/extents/extent-rows.ts";
 import {
   clearingOfKey,
   extentRange,
   writeIdOfBlockFile,
 } from "../../../src/master/state/core/keys.ts";
 import { blockFileOf, blockFileUse } from "../../../src/master/state/core/queries.ts";
-import { joinTimeoutMs } from "../../../src/master/state/multipart/join.ts";
+import { joinTimeoutMs } from "../../../src/master/state/commands/multipart/join.ts";
 import { uploadOf } from "../../../src/master/state/multipart/rows.ts";
 import { maxJoinedExtents, maxPartNumber } from "../../../src/rpc/protocol/multipart.ts";
 import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { checkInvariants } from "./invariants.ts";
 import { blockSizeBytes, commitCommand, Machine } from "./machine-fixture.ts";
 import { appended, Upload } from "./upload-fixture.ts";
-import { compactionThreshold } from "../../../src/master/state/content/compaction.ts";
+import { compactionThreshold } from "../../../src/master/state/extents/compaction.ts";
 
 const ann = { uid: 7, gid: 7, groups: [] };
 const bob = { uid: 1000, gid: 1000, groups: [] };

@@ -3,7 +3,7 @@
  */
 import assert from "node:assert/strict";
 import { type InodeId, rootInodeId, type SessionId, type WorkerId } from "../../../src/lib/ids.ts";
-import { closeStepLimit } from "../../../src/master/state/sessions/commands.ts";
+import { closeStepLimit } from "../../../src/master/state/commands/sessions.ts";
 import type { Command } from "../../../src/rpc/protocol/commands.ts";
 import { endless } from "../../../src/rpc/inode-rules/locks.ts";
 import {

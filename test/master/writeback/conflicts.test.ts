@@ -17,7 +17,7 @@ import { findConflicts } from "../../../src/master/writeback/conflicts.ts";
 import { createContext } from "../../../src/master/ufs-sync/context.ts";
 import { noCounts } from "../../../src/master/ufs-sync/flights.ts";
 import { namesToCheck } from "../../../src/master/ufs-sync/write-checks.ts";
-import { conflictName } from "../../../src/master/state/writeback/conflicts.ts";
+import { conflictName } from "../../../src/master/state/conflicts/conflicts.ts";
 import { conflict } from "../../../src/master/state/core/model.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";

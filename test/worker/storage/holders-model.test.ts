@@ -6,7 +6,7 @@
 import assert from "node:assert/strict";
 import { blockFileName } from "../../../src/blocks/types.ts";
 import { type Random, seededRandom } from "../../../src/lib/clock.ts";
-import { isInodeUnused } from "../../../src/master/state/content/block-files.ts";
+import { isInodeUnused } from "../../../src/master/state/extents/block-files.ts";
 import {
   inodeOf,
   isBlockFileLost,

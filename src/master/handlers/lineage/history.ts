@@ -11,7 +11,7 @@ import type { TimeSlice } from "../../runtime/time-slice.ts";
 import { runHoldRange } from "../../state/core/keys.ts";
 import { storedId } from "../../state/core/model.ts";
 import { lineageOf } from "../../state/core/queries.ts";
-import { codeFilesOf } from "../../state/job-code.ts";
+import { codeFilesOf } from "../../state/lineage/job-code.ts";
 import { Experiments } from "../../state/lineage/experiments.ts";
 import { originOf, versionsOf } from "../../state/lineage/outputs.ts";
 import { replayOf, runByTag } from "../../state/lineage/runs.ts";

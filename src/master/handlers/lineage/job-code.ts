@@ -3,7 +3,7 @@ import { WeirError } from "../../../lib/errors.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../../rpc/tcp/server.ts";
 import { lineageOf } from "../../state/core/queries.ts";
-import { codeFilesOf } from "../../state/job-code.ts";
+import { codeFilesOf } from "../../state/lineage/job-code.ts";
 import { type MasterParts, readBarrier } from "../context.ts";
 
 export function serveJobCode(server: RpcServer, parts: MasterParts): void {

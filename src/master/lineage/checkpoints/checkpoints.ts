@@ -21,7 +21,7 @@ import {
 } from "../../../lineage/graph-algorithms/checkpoint.ts";
 import { recoveryOf, recoveryTimeMs } from "../../../lineage/graph-algorithms/recovery-time.ts";
 import type { RecoveryBound } from "../../../rpc/protocol/namespace.ts";
-import type { StateEvent } from "../../state/core/context.ts";
+import type { StateEvent } from "../../state/context/context.ts";
 import { lineageOfKey, lineageRange } from "../../state/core/keys.ts";
 import type { WritebackOp } from "../../state/core/model.ts";
 import { canBeRecomputed, hasFormer, inodeOf, lineageOf } from "../../state/core/queries.ts";

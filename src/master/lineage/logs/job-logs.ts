@@ -13,7 +13,7 @@ import type { LogPage, OutputStream } from "../../../rpc/protocol/lineage/job-lo
 import type { LineageAttempt } from "../../../rpc/protocol/namespace.ts";
 import { type MountTimers, withMountTimeout } from "../../rate-limits/mount-timeout.ts";
 import type { LeaderContext } from "../../runtime/leader-loop.ts";
-import type { StateEvent } from "../../state/core/context.ts";
+import type { StateEvent } from "../../state/context/context.ts";
 import type { Lineage } from "../../state/core/model.ts";
 import {
   lineageOf,

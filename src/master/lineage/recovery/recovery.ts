@@ -21,7 +21,7 @@ import type { PlanStep } from "../../../lineage/graph-algorithms/plan.ts";
 import { type CommandResult, unwrap } from "../../../rpc/protocol/command-result.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import type { FileLayout } from "../../../rpc/protocol/namespace.ts";
-import type { StateEvent } from "../../state/core/context.ts";
+import type { StateEvent } from "../../state/context/context.ts";
 import type { Lineage } from "../../state/core/model.ts";
 import { inodeOf, lineageOf } from "../../state/core/queries.ts";
 import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";

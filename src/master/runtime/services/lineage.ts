@@ -15,7 +15,7 @@ import { RecoveryService } from "../../lineage/recovery/recovery.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import type { Replicator } from "../../replication/replicator.ts";
 import { acceptsNewReplicas, workersOf } from "../../state/core/queries.ts";
-import { isInDataSet } from "../../state/mounts/data-sets.ts";
+import { isInDataSet } from "../../state/core/data-sets.ts";
 import type { UfsObserver } from "../../ufs-sync/observer.ts";
 import type { WorkerRegistry } from "../../workers/registry.ts";
 import type { WritebackQueue } from "../../writeback/queue.ts";

@@ -8,7 +8,7 @@ import {
 } from "../../../rpc/protocol/hosts.ts";
 import { hostNamePattern } from "../../../security/joining/join-token.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { hostKey, joinTokensKey } from "../core/keys.ts";
 import { addRevocations, revocationsOf } from "./revocations.ts";
 

@@ -20,11 +20,11 @@ import {
   withoutSetId,
 } from "../../../rpc/inode-rules/access.ts";
 import type { Actor, FileKind } from "../../../rpc/protocol/namespace.ts";
-import { type Context, requireMutable, refuse } from "../core/context.ts";
+import { type Context, requireMutable, refuse } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { may } from "../core/queries.ts";
 import { isVisible } from "./visibility.ts";
-import { unremovableReason } from "../retention/frozen.ts";
+import { unremovableReason } from "../context/frozen.ts";
 
 const groupExecute = 0o010;
 

@@ -3,7 +3,7 @@
  * in its marker, so a prefix without one takes them from its parent.
  */
 import { chmodAcl } from "../../../rpc/inode-rules/acl.ts";
-import type { Context } from "../core/context.ts";
+import type { Context } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { aclOf, defaultAclOf } from "../core/queries.ts";
 import { type NewRights, putNewRights, rightsOfNew } from "./xattrs.ts";

@@ -3,7 +3,7 @@ import { decode, encode, type Schema } from "../../../lib/codec/schema.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type Revocation, revocations } from "../../../rpc/protocol/revocations.ts";
 import type { KeyRange, PointReader } from "../../metastore/types.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { allMountsRange, allStagingRange, revocationsKey, userRange } from "../core/keys.ts";
 import { account, type Mount, mount, staging } from "../core/model.ts";
 

@@ -3,7 +3,7 @@ import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { differsBeyondGroups, maxId, type User } from "../../../rpc/protocol/users.ts";
 import { isAccessKeyId, userNameOf } from "../../../security/principal.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { derivedIdKey, userKey } from "../core/keys.ts";
 import { type Account, account, derivedId } from "../core/model.ts";
 import { workersOf } from "../core/queries.ts";

@@ -19,11 +19,11 @@ import {
 } from "../../../rpc/inode-rules/acl.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
 import { maxXattrBytes, maxXattrs, xattrBytesOf } from "../../../rpc/inode-rules/xattr.ts";
-import { type Context, patchInode, Refusal, refuse } from "../core/context.ts";
+import { type Context, patchInode, Refusal, refuse } from "../context/context.ts";
 import { nameOfXattr, xattrKey, xattrRange } from "../core/keys.ts";
 import { accessAclBit, defaultAclBit, type Inode, xattrValue } from "../core/model.ts";
 import { aclOf, defaultAclOf, inodeOf, xattrOf } from "../core/queries.ts";
-import { patchPrevious } from "../content/previous-content.ts";
+import { patchPrevious } from "../extents/previous-content.ts";
 
 /** The inode fields that summarize its extended attributes. */
 export type XattrFields = Pick<Inode, "xattrCount" | "xattrBytes" | "acl">;

@@ -16,12 +16,12 @@
 import { assert } from "../../../lib/assert.ts";
 import type { WriteId } from "../../../lib/ids.ts";
 import type { Extent } from "../../../rpc/protocol/namespace.ts";
-import { startClearing } from "./clearing.ts";
-import { clearExtents } from "./truncation.ts";
-import { compactionAfter, withoutRunning } from "./compaction.ts";
-import { type Context, patchInode, patchInternal, refuse } from "../core/context.ts";
-import { lastHoldersOf } from "./block-files.ts";
-import { blockFileGcAfter } from "./block-file-gc.ts";
+import { startClearing } from "../extents/clearing.ts";
+import { clearExtents } from "../extents/truncation.ts";
+import { compactionAfter, withoutRunning } from "../extents/compaction.ts";
+import { type Context, patchInode, patchInternal, refuse } from "../context/context.ts";
+import { lastHoldersOf } from "../extents/block-files.ts";
+import { blockFileGcAfter } from "../extents/block-file-gc.ts";
 import {
   allExtentRows,
   clearStepLimit,
@@ -32,7 +32,7 @@ import {
   isClearedAtOnce,
   replacedRanges,
   replaceLimit,
-} from "./extent-rows.ts";
+} from "../extents/extent-rows.ts";
 import {
   type ByteRange,
   bytesOf,
@@ -44,10 +44,10 @@ import {
   joined,
   partBefore,
   singleWriteOf,
-} from "./extents.ts";
+} from "../extents/extents.ts";
 import { offsetOfExtent } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
-import { oldObjectOf } from "../writeback/old-objects.ts";
+import { oldObjectOf } from "./old-objects.ts";
 import {
   blockFileOf,
   holesOf,
@@ -56,8 +56,8 @@ import {
   rightsOf,
 } from "../core/queries.ts";
 import { requireStorableSize } from "../writeback/ufs-limits.ts";
-import { beforeOverwrite, patchPrevious, previousOf } from "./previous-content.ts";
-import { requireRoomIfUnlinked } from "../quotas/quotas.ts";
+import { beforeOverwrite, patchPrevious, previousOf } from "../extents/previous-content.ts";
+import { requireRoomIfUnlinked } from "../policies/quotas.ts";
 import { requireNoRetainedGrowth } from "../retention/charges.ts";
 
 /**

@@ -3,23 +3,23 @@
  * overwritten UFS file, however, such ranges are read from the UFS object. The first punch in that
  * kind of file therefore adds explicit extents for the object's data, so that gaps mean holes.
  */
-import { compactionAfter } from "./compaction.ts";
+import { compactionAfter } from "../extents/compaction.ts";
 import { keepForJobs, withFewerHoles, withoutLineage } from "./content.ts";
-import { type Context, patchInode, refuse } from "../core/context.ts";
-import { blockFileGcAfter } from "./block-file-gc.ts";
+import { type Context, patchInode, refuse } from "../context/context.ts";
+import { blockFileGcAfter } from "../extents/block-file-gc.ts";
 import {
   decodeExtent,
   ExtentRows,
   isClearedAtOnce,
   overlapping,
   replaceLimit,
-} from "./extent-rows.ts";
-import { type ByteRange, cut, dataIn, withSource } from "./extents.ts";
+} from "../extents/extent-rows.ts";
+import { type ByteRange, cut, dataIn, withSource } from "../extents/extents.ts";
 import { extentRange } from "../core/keys.ts";
 import type { ScanRange } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
 import { visibleSource } from "../core/queries.ts";
-import { oldObjectOf } from "../writeback/old-objects.ts";
+import { oldObjectOf } from "./old-objects.ts";
 
 /** Maximum number of UFS blocks that one command converts into extents. */
 const maxBlocks = 1000;

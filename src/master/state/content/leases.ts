@@ -10,20 +10,20 @@
  */
 import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { retireBlockFile, retireInode } from "./block-files.ts";
+import { retireBlockFile, retireInode } from "../extents/block-files.ts";
 import {
   type Context,
   requireWritable,
   patchInternal,
   refuse,
   patchInode,
-} from "../core/context.ts";
+} from "../context/context.ts";
 import { leaseKey, recallKey, uploadLeaseKey } from "../core/keys.ts";
 import { type Inode, presence } from "../core/model.ts";
 import { inodeOf, isOpen, blockFileInodeOf } from "../core/queries.ts";
 import { isEntryFull, persistByWriteType } from "../writeback/queue.ts";
-import { nearestValue } from "../policies/path-policies.ts";
-import { patchPrevious, previousOf } from "./previous-content.ts";
+import { nearestValue } from "../core/path-policies.ts";
+import { patchPrevious, previousOf } from "../extents/previous-content.ts";
 import { indexPartLease, requireLeasable } from "../multipart/parts.ts";
 
 /** Rejects the command unless the inode is a regular file. */

@@ -153,7 +153,7 @@ const source = struct({
   lastHolders: appended(list(workerId)),
 });
 
-/** The content that a file had before its unfinished overwrite (content/previous-content.ts). */
+/** The content that a file had before its unfinished overwrite (extents/previous-content.ts). */
 const previousContent = struct({
   version: unsigned(),
   size: unsigned(),
@@ -187,7 +187,7 @@ export const origin = struct({
 });
 export type Origin = Infer<typeof origin>;
 
-/** Describes an inode that is kept outside the namespace (retention/retain.ts). */
+/** Describes an inode that is kept outside the namespace (namespace/retain.ts). */
 const retained = struct({
   /** Log position of the command that retained it. */
   position: unsigned<Position>(),
@@ -417,7 +417,7 @@ export const inode = struct({
   gatheredAtMs: appended(unsigned()),
   /**
    * Mode, owner and mtime have not been fetched from the UFS yet
-   * (master/state/mounts/pending-attributes.ts).
+   * (master/state/writeback/pending-attributes.ts).
    */
   attributesPending: appended(boolean),
   /**
@@ -427,7 +427,7 @@ export const inode = struct({
   listedTime: appended(struct({ listed: timestamp, mtime: timestamp, version: unsigned() })),
   /**
    * Set while a session is creating or overwriting the file. Write-back waits until the session has
-   * finished (master/state/writeback/drafts.ts).
+   * finished (master/state/content/drafts.ts).
    */
   draft: appended(
     struct({
@@ -493,7 +493,7 @@ export const inode = struct({
    * namespace, and the directory that it is meant for.
    */
   unpublished: appended(struct({ session: sessionId, parent: unsigned<InodeId>() })),
-  /** Set if the file was submitted with a conditional write (writeback/conditional-writes.ts). */
+  /** Set if the file was submitted with a conditional write (commands/writeback/conditional-writes.ts). */
   conditional: appended(conditionalOutcome),
   /** Log index at which write-back made the file a conflict copy. A rename clears it. */
   conflictIndex: appended(unsigned()),
@@ -509,7 +509,7 @@ export const inode = struct({
   hiddenPath: appended(name),
   /**
    * The directory acts like an S3 key prefix: deleting its last entry may remove the directory too
-   * (namespace/implicit-directories.ts). False if it has settings that must not be discarded.
+   * (commands/namespace/implicit-directories.ts). False if it has settings that must not be discarded.
    */
   isImplicit: appended(boolean),
   /**
@@ -520,7 +520,7 @@ export const inode = struct({
   hasMarker: appended(boolean),
   /**
    * Except for regular files: the rights that Weir last saw or left on the UFS entry, and the log
-   * index at that time (mounts/ufs-rights.ts). If Weir wrote them to a directory marker, `markerSec`
+   * index at that time (writeback/ufs-rights.ts). If Weir wrote them to a directory marker, `markerSec`
    * is the store's time of that write.
    */
   baseRights: appended(struct({ rights, index: unsigned(), markerSec: appended(unsigned()) })),
@@ -528,7 +528,7 @@ export const inode = struct({
   rightsFromOp: appended(unsigned<WritebackOpId>()),
   /** The last version whose object got default headers, because it had none to inherit. */
   plainVersion: appended(unsigned()),
-  /** For a private directory, files below it with old content to protect (access/exposed-drafts.ts). */
+  /** For a private directory, files below it with old content to protect (writeback/exposed-drafts.ts). */
   overwrites: appended(list(unsigned<InodeId>())),
   /** The multipart upload that this file was created for. Stays set after the upload has ended. */
   upload: appended(unsigned()),
@@ -544,7 +544,7 @@ export const inode = struct({
    * The object follows later renames of the directory `parent`.
    */
   leftAt: appended(struct({ parent: inodeId, path: name })),
-  /** Its `trashedFile` row, while any of its names is in the trash (trash/items.ts). */
+  /** Its `trashedFile` row, while any of its names is in the trash (retention/trash-items.ts). */
   trashedFile: appended(unsigned()),
   /** The directory of its spare link, which `nlink` includes (trash/spare-links.ts). */
   spareIn: appended(inodeId),
@@ -559,7 +559,7 @@ export const inode = struct({
   ),
   /**
    * For an unlinked file or the root of a removed tree, the directories whose quotas last covered
-   * it (quotas/unlinked-usage.ts). A file's list never changes.
+   * it (context/unlinked-usage.ts). A file's list never changes.
    */
   lastQuotas: appended(list(inodeId)),
   /** A rollback has unlinked the file. No user asked for that, so writes to it must fail. */
@@ -756,7 +756,7 @@ export const mount = struct({
   expiredAtMs: appended(unsigned()),
   /** The user for whom the mount was created as a private one. */
   owner: appended(struct({ uid: unsigned(), gid: unsigned() })),
-  /** Set for a data set (mounts/data-sets.ts). */
+  /** Set for a data set (core/data-sets.ts). */
   immutable: appended(boolean),
   /** The parentless directory of the mount's retained inodes, while there are any. */
   kept: appended(inodeId),
@@ -950,7 +950,7 @@ export const writebackOp = struct({
    */
   isOutdated: appended(boolean),
   /**
-   * The namespace changes only if this operation succeeds (writeback/conditional-writes.ts). With
+   * The namespace changes only if this operation succeeds (commands/writeback/conditional-writes.ts). With
    * `isOutdated`, a conflict has moved its directory, and the operation is dropped.
    */
   isConditional: appended(boolean),

@@ -39,7 +39,7 @@ import type { Rights } from "../../../rpc/inode-rules/rights.ts";
 import type { MountTarget } from "../../../rpc/protocol/tasks.ts";
 import { withoutCredentials } from "../../../rpc/protocol/credentials.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { noUsage, weightOf } from "../quotas/usage.ts";
+import { noUsage, weightOf } from "./usage.ts";
 import {
   clockKey,
   clusterKey,
@@ -258,7 +258,7 @@ export function keptUsageOf(reader: PointReader, directory: InodeId): KeptUsage 
   return reader.read(keptUsage, keptUsageKey(directory));
 }
 
-/** Returns the retained inode that `id` is, or is below (retention/retain.ts). */
+/** Returns the retained inode that `id` is, or is below (namespace/retain.ts). */
 export function retainedRootOf(reader: PointReader, id: InodeId): Inode | undefined {
   for (const each of ancestorsOf(reader, id)) {
     const inode = inodeOf(reader, each);

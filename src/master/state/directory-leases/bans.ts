@@ -18,7 +18,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 import { contendedMs } from "../../../rpc/protocol/directory-leases.ts";
 import { inodeId, sessionId } from "../../../rpc/protocol/ids.ts";
 import type { PointReader, StateWriter } from "../../metastore/types.ts";
-import type { Context } from "../core/context.ts";
+import type { Context } from "../context/context.ts";
 import { banBatchKey, bansKey, contentionKey } from "../core/keys.ts";
 import { ancestorsOf } from "../core/queries.ts";
 import type { Claim } from "./claims.ts";

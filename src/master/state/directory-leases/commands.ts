@@ -12,7 +12,7 @@ import {
   type LeaseRelease,
   maxLeaseBatch,
 } from "../../../rpc/protocol/directory-leases.ts";
-import { type Context, requireAtMost } from "../core/context.ts";
+import { type Context, requireAtMost } from "../context/context.ts";
 import { edgeOf } from "../core/queries.ts";
 import { syncIntervalOf } from "../mounts/sync-interval.ts";
 import { markContended } from "./bans.ts";

@@ -6,13 +6,13 @@ import { type LeaseMode, maxLeasesPerSession } from "../../../rpc/protocol/direc
 import { maxNameBytes, uidOf } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
-import type { Context } from "../core/context.ts";
+import type { Context } from "../context/context.ts";
 import { defaultAclBit } from "../core/model.ts";
 import { inodeOf, isReachable, may, mountOf, sessionOf } from "../core/queries.ts";
-import { dataSetOf } from "../mounts/data-sets.ts";
-import { isMarkedImmutable } from "../policies/immutable.ts";
-import { defaultsBelow } from "../policies/path-policies.ts";
-import { tightestQuotas } from "../quotas/quotas.ts";
+import { dataSetOf } from "../core/data-sets.ts";
+import { isMarkedImmutable } from "../context/immutable.ts";
+import { defaultsBelow } from "../core/path-policies.ts";
+import { tightestQuotas } from "../policies/quotas.ts";
 import { keyBytesOf } from "../writeback/ufs-limits.ts";
 import { contendedClasses } from "./bans.ts";
 import {

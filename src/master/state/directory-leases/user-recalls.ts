@@ -11,7 +11,7 @@
 import type { SessionId } from "../../../lib/ids.ts";
 import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
 import type { PointReader, StateWriter } from "../../metastore/types.ts";
-import type { Context } from "../core/context.ts";
+import type { Context } from "../context/context.ts";
 import { userHoldingsKey } from "../core/keys.ts";
 import { type Claim, maxRecallsPerEntry, recallsFor } from "./claims.ts";
 import { holdingsOfUser, isAnswered, sessionsOfUser, userHoldings, userRecallOf } from "./table.ts";

@@ -8,7 +8,7 @@
 import type { InodeId, SessionId } from "../../../lib/ids.ts";
 import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInternal } from "../core/context.ts";
+import { type Context, patchInternal } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
 import { contendedClasses, mayHaveBans } from "./bans.ts";

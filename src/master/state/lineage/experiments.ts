@@ -10,7 +10,7 @@ import { jobVersionsKey } from "../core/keys.ts";
 import type { Lineage } from "../core/model.ts";
 import { lineageOf } from "../core/queries.ts";
 import { producersOf } from "./inputs.ts";
-import { jobVersions } from "./output-rows.ts";
+import { jobVersions } from "../core/output-rows.ts";
 import { originOf } from "./outputs.ts";
 import { isPresent, tagsOf } from "./runs.ts";
 

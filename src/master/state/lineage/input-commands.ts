@@ -19,8 +19,8 @@ import { inputPageFiles, splitGlob } from "../../../rpc/protocol/lineage/inputs.
 import type { Actor, JobOwner, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { accountOf } from "../access/users.ts";
-import { retireInode } from "../content/block-files.ts";
-import { type Context, patchInternal, refuse, requireInode } from "../core/context.ts";
+import { retireInode } from "../extents/block-files.ts";
+import { type Context, patchInternal, refuse, requireInode } from "../context/context.ts";
 import { inputGarbageKey, inputPageKey, lineageKey } from "../core/keys.ts";
 import { type Lineage, lineage as lineageSchema } from "../core/model.ts";
 import { inodeOf, isDeleted, lineageOf, linksOf, may, mayReach } from "../core/queries.ts";

@@ -11,7 +11,7 @@
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { JobOwner, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInternal } from "../core/context.ts";
+import { type Context, patchInternal } from "../context/context.ts";
 import { lineageKey } from "../core/keys.ts";
 import { type Inode, lineage } from "../core/model.ts";
 import { inodeOf, isAsRecorded, lineageOf } from "../core/queries.ts";

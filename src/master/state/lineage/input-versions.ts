@@ -23,7 +23,7 @@ import type { InputFile } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { Caller, LineageInput } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
-import { type Context, patchInternal } from "../core/context.ts";
+import { type Context, patchInternal } from "../context/context.ts";
 import { inputPageKey, lineageKey } from "../core/keys.ts";
 import { type Inode, lineage, type Mount } from "../core/model.ts";
 import {

@@ -10,12 +10,12 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import type { Quota, StagedResult } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { outputChargeKey, outputUsageKey } from "../core/keys.ts";
 import type { Lineage, Link } from "../core/model.ts";
 import { ancestorsOf, inodeOf, lineageOf, pathOf } from "../core/queries.ts";
-import { ownPolicy } from "../policies/path-policies.ts";
-import { type OutputCharge, outputCharge, outputUsage } from "./output-rows.ts";
+import { ownPolicy } from "../core/path-policies.ts";
+import { type OutputCharge, outputCharge, outputUsage } from "../core/output-rows.ts";
 import { occupantOf, outputTreeOf, placeOf } from "./outputs.ts";
 
 /**

@@ -6,12 +6,12 @@ import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { LineageOutput } from "../../../rpc/protocol/namespace.ts";
 import { withoutLineage } from "../content/content.ts";
-import { type Context, patchInode } from "../core/context.ts";
+import { type Context, patchInode } from "../context/context.ts";
 import { outputEntryKey, outputTreeKey, outputWorkKey } from "../core/keys.ts";
 import { inodeOf, isReachable, isRetained } from "../core/queries.ts";
 import { isEntryFull, persistFile, queueCreate } from "../writeback/queue.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
-import { type OutputTree, outputTree, outputWork } from "./output-rows.ts";
+import { type OutputTree, outputTree, outputWork } from "../core/output-rows.ts";
 import { entriesOf, outputTreeOf } from "./outputs.ts";
 
 /** Manifest entries per step. */

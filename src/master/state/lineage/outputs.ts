@@ -14,7 +14,7 @@ import {
   manifestEntry,
   type OutputTree,
   outputTree,
-} from "./output-rows.ts";
+} from "../core/output-rows.ts";
 
 export { isProducedBy } from "../core/queries.ts";
 

@@ -8,11 +8,11 @@
  */
 import type { LineageId, WriteId } from "../../../lib/ids.ts";
 import { type LineageAttempt, ownsJob } from "../../../rpc/protocol/namespace.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { jobNameKey, jobVersionsKey, lineageKey, supersededKey } from "../core/keys.ts";
 import { type Lineage, lineage, presence, storedId } from "../core/model.ts";
 import { lineageOf } from "../core/queries.ts";
-import { type JobVersions, jobVersions } from "./output-rows.ts";
+import { type JobVersions, jobVersions } from "../core/output-rows.ts";
 import { lineageByName, originOf, versionsOf } from "./outputs.ts";
 
 /** Number of attempts retained in a lineage's history. */

@@ -6,7 +6,7 @@
  */
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { LocalDisks } from "../../../rpc/protocol/disks.ts";
-import { type Context, patchMount, refuse } from "../core/context.ts";
+import { type Context, patchMount, refuse } from "../context/context.ts";
 import type { Link, Mount } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "./ufs-paths.ts";

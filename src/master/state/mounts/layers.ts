@@ -9,7 +9,7 @@ import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/names
 import type { Mount } from "../core/model.ts";
 import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
 import { validateRateLimits } from "../../../lib/ufs-rate-limits.ts";
-import { validateAsOf } from "./as-of.ts";
+import { validateAsOf } from "../core/as-of.ts";
 
 /** The UFS settings of a mount. */
 export type UfsSpec = Pick<Mount, "uri" | "readOnly" | "options" | "layers" | "writeLayer">;

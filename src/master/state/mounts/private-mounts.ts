@@ -4,7 +4,7 @@
 import { mayAccess } from "../../../rpc/inode-rules/access.ts";
 import { encodeAcl } from "../../../rpc/inode-rules/acl.ts";
 import { accessAclOf, type Rights } from "../../../rpc/inode-rules/rights.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { mountOf } from "../core/queries.ts";
 

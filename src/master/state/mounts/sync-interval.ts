@@ -11,13 +11,13 @@ import { parseIntervalMs } from "../../../lib/units.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { syncIntervalOption } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchMount, refuse } from "../core/context.ts";
+import { type Context, patchMount, refuse } from "../context/context.ts";
 import { syncIntervalsKey } from "../core/keys.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type Inode, type Mount, presence } from "../core/model.ts";
-import { ownPolicy } from "../policies/path-policies.ts";
+import { ownPolicy } from "../core/path-policies.ts";
 import { ancestorsOf, inodeOf, mountOf, mountsOf } from "../core/queries.ts";
-import { dataSetOf } from "./data-sets.ts";
+import { dataSetOf } from "../core/data-sets.ts";
 
 /** Returns the interval from a mount's options, or undefined if it is missing or invalid. */
 export function syncIntervalOfMount(mount: Pick<Mount, "options">): number | undefined {

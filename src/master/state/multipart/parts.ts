@@ -10,8 +10,8 @@
  */
 import type { WriteId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
-import { bytesOf } from "../content/extents.ts";
-import { type Context, patchInode, refuse } from "../core/context.ts";
+import { bytesOf } from "../extents/extents.ts";
+import { type Context, patchInode, refuse } from "../context/context.ts";
 import { uploadLeaseKey } from "../core/keys.ts";
 import { type Inode, storedId } from "../core/model.ts";
 import { openUploadOf, requireOpen, requireUploadFile } from "./rows.ts";

@@ -13,11 +13,11 @@ import { inodeId } from "../../../rpc/protocol/ids.ts";
 import { uploadSummary } from "../../../rpc/protocol/multipart.ts";
 import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { uploadKey, uploadNameKey, uploadUsageKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
-import { ownPolicy } from "../policies/path-policies.ts";
+import { ownPolicy } from "../core/path-policies.ts";
 
 /** `upload/<id>`. The id is the log position of `startUpload`. */
 export const upload = struct({

@@ -1,6 +1,6 @@
 /** Implements RENAME_EXCHANGE of rename(2): atomically swaps two entries of one mount. */
 import { longestExchangeName } from "../../../lib/reserved-names.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { requireDepthToMove } from "./heights.ts";
 import { exchangeLinks } from "./links.ts";
 import type { Inode, Link } from "../core/model.ts";
@@ -10,7 +10,7 @@ import { requireStorableName } from "../writeback/ufs-limits.ts";
 import { queueExchange, queueRename } from "../writeback/queue.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { preserveRights } from "../writeback/markers.ts";
-import { protectMoved } from "../access/exposed-drafts.ts";
+import { protectMoved } from "../writeback/exposed-drafts.ts";
 
 /** A directory entry with its inode and parent. */
 interface Entry {

@@ -16,8 +16,8 @@ import {
   refuse,
   requireAtMost,
   requireDirectory,
-} from "../core/context.ts";
-import { depthOfName, maxDepth, maxMovedDepth } from "./depths.ts";
+} from "../context/context.ts";
+import { depthOfName, maxDepth, maxMovedDepth } from "../context/depths.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { requireSearch } from "../access/permissions.ts";
 import { primaryLinkOf, inodeOf } from "../core/queries.ts";

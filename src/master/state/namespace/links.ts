@@ -12,7 +12,7 @@ import { directoryTimes } from "./times.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { temporaryPrefix } from "../../../lib/reserved-names.ts";
 import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
-import { retireInode } from "../content/block-files.ts";
+import { retireInode } from "../extents/block-files.ts";
 import {
   type Context,
   deleteInode,
@@ -20,7 +20,7 @@ import {
   patchKnown,
   patchInternal,
   refuse,
-} from "../core/context.ts";
+} from "../context/context.ts";
 import { raiseAncestorHeights } from "./heights.ts";
 import { edgeKey, parentKey } from "../core/keys.ts";
 import { type Edge, edge, type Inode, type Link, type Links, links } from "../core/model.ts";
@@ -32,7 +32,7 @@ import {
   mountOf,
   primaryLinkOf,
 } from "../core/queries.ts";
-import { trackChange } from "../lineage/output-rows.ts";
+import { trackChange } from "../core/output-rows.ts";
 import {
   forgetFailed,
   queueDelete,
@@ -46,9 +46,9 @@ import { releaseName } from "../writeback/base-versions.ts";
 import { countHardLink, failedLinkWrite } from "../writeback/hard-links.ts";
 import { withdrawCreation, withdrawUploads } from "../writeback/merging.ts";
 import { moveLeaseNode } from "../directory-leases/tree.ts";
-import { lastQuotasOf } from "../quotas/quotas.ts";
+import { lastQuotasOf } from "../policies/quotas.ts";
 import { endRetention } from "../retention/charges.ts";
-import { retainBySpareLink } from "../retention/marks.ts";
+import { retainBySpareLink } from "./retention-marks.ts";
 
 /** Maximum number of hard links per inode. */
 export const maxLinks = 1000;

@@ -7,7 +7,7 @@ import { maxAtimes } from "../../../rpc/protocol/client-commands.ts";
 import { isJustAfter, maxTimeGapMs, setsAtime } from "../../../rpc/inode-rules/change-times.ts";
 import { isLater, minus } from "../../../rpc/inode-rules/relatime.ts";
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
-import { type Context, patchInode, refuse, requireAtMost } from "../core/context.ts";
+import { type Context, patchInode, refuse, requireAtMost } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { leaseOf } from "../directory-leases/table.ts";
 import { inodeOf } from "../core/queries.ts";

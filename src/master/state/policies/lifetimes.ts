@@ -10,7 +10,7 @@ import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode } from "../core/model.ts";
-import { ownPolicy, ttlAppliesTo, type Ttl } from "./path-policies.ts";
+import { ownPolicy, ttlAppliesTo, type Ttl } from "../core/path-policies.ts";
 import { primaryLinkOf, inodeOf } from "../core/queries.ts";
 import { hasElapsed } from "./ttl.ts";
 

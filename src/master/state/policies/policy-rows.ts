@@ -1,10 +1,10 @@
 /** Stores path policies. The callers check permissions. */
 import { type PathPolicy, pathPolicy } from "../../../rpc/protocol/path-policy.ts";
-import { type Context, countPolicy, patchInode } from "../core/context.ts";
+import { type Context, countPolicy, patchInode } from "../context/context.ts";
 import { policyRowKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { noteIntervals } from "../mounts/sync-interval.ts";
-import { bitsOf, ownPolicy } from "./path-policies.ts";
+import { bitsOf, ownPolicy } from "../core/path-policies.ts";
 
 /** Replaces an inode's own policy. An empty one deletes its row. */
 export function putPolicy(context: Context, inode: Inode, policy: PathPolicy): void {

@@ -7,11 +7,11 @@
 import type { InodeId } from "../../../lib/ids.ts";
 import { type KeptUsage, keptUsage, wholeUsage } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInode, refuse } from "../core/context.ts";
+import { type Context, patchInode, refuse } from "../context/context.ts";
 import { keptUsageKey } from "../core/keys.ts";
 import type { Inode, Link, Retained } from "../core/model.ts";
 import { ancestorsOf, inodeOf, keptUsageOf, retainedRootOf, treeOf } from "../core/queries.ts";
-import { ownPolicy } from "../policies/path-policies.ts";
+import { ownPolicy } from "../core/path-policies.ts";
 
 type Charge = Retained["charge"];
 

@@ -13,7 +13,7 @@ import {
   maxReservationsPerSession,
   type ReservedId,
 } from "../../../rpc/protocol/reserved-inodes.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { counterKey, reservationKey, sessionKey } from "../core/keys.ts";
 import { reservation, session, storedId } from "../core/model.ts";
 import { isReserved, nextId, reservationOf, sessionOf } from "../core/queries.ts";

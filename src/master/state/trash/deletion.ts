@@ -4,18 +4,18 @@
  */
 import type { TreeOpId } from "../../../lib/ids.ts";
 import { type Actor, uidOf } from "../../../rpc/protocol/namespace.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { inodeOf, isUncomputed, pathOf } from "../core/queries.ts";
-import { beforeOverwrite } from "../content/previous-content.ts";
+import { beforeOverwrite } from "../extents/previous-content.ts";
 import { dropFileLink } from "../namespace/links.ts";
-import { nearestValue, ownPolicy } from "../policies/path-policies.ts";
+import { nearestValue, ownPolicy } from "../core/path-policies.ts";
 import { fullQuotaAbove } from "../retention/charges.ts";
 import { originIn } from "../retention/origin.ts";
-import { otherDiskOf, retain } from "../retention/retain.ts";
+import { otherDiskOf, retain } from "../namespace/retain.ts";
 import { isWritable, ufsMayHold } from "../writeback/queue-rows.ts";
-import { addItem } from "./items.ts";
-import { isBeingOverwritten } from "../retention/marks.ts";
+import { addItem } from "../retention/trash-items.ts";
+import { isBeingOverwritten } from "../namespace/retention-marks.ts";
 import { ensureSpareLink } from "./spare-links.ts";
 
 export function hasTrashPolicies({ usage }: Context): boolean {

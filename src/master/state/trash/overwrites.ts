@@ -1,14 +1,14 @@
 /**
  * Keeps the last complete version of a file that is deleted during an overwrite. The deletion
- * interrupts the overwrite (writeback/old-objects.ts): once the old object is in the `kept`
+ * interrupts the overwrite (content/old-objects.ts): once the old object is in the `kept`
  * directory, a new inode for it takes over the file's items. The writer keeps the original inode.
  */
-import { type Context, patchInode, patchInternal } from "../core/context.ts";
+import { type Context, patchInode, patchInternal } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
 import { forgetFileLink, moveLink } from "../namespace/links.ts";
-import { freeLinkIn } from "../retention/marks.ts";
-import { conflictName, siblingPath } from "../writeback/conflicts.ts";
-import { addItem, lastItemOf, trashRecordOf } from "./items.ts";
+import { freeLinkIn } from "../namespace/retention-marks.ts";
+import { conflictName, siblingPath } from "../conflicts/conflicts.ts";
+import { addItem, lastItemOf, trashRecordOf } from "../retention/trash-items.ts";
 
 /**
  * Frees a retained file's link for its previous version. The new content gets an item of its own,

@@ -6,10 +6,10 @@
  * Invariant: a spare link is the last of several links. Once it is the only one, the file is retained.
  */
 import type { InodeId } from "../../../lib/ids.ts";
-import { type Context, patchInode } from "../core/context.ts";
+import { type Context, patchInode } from "../context/context.ts";
 import { inodeOf } from "../core/queries.ts";
 import { addHardLink } from "../namespace/links.ts";
-import { keptLinkFor } from "../retention/retain.ts";
+import { keptLinkFor } from "../namespace/retain.ts";
 
 /** Gives a spare link to a file that has items in the trash, unless it has one or is retained. */
 export function ensureSpareLink(context: Context, id: InodeId): void {

@@ -11,10 +11,10 @@ import type { InodeId, TreeOpId } from "../../../lib/ids.ts";
 import { type FilesDone, maxFailures } from "../../../rpc/protocol/leader-commands.ts";
 import type { Timestamp, TreeWork } from "../../../rpc/protocol/namespace.ts";
 import { isLater } from "../../../rpc/inode-rules/relatime.ts";
-import { type Context, refuse, allocateId } from "../core/context.ts";
+import { type Context, refuse, allocateId } from "../context/context.ts";
 import { treeDirectoryKey, treeOpIdsKey, treeOpKey } from "../core/keys.ts";
 import { type TreeOp, treeDirectory, treeOp, treeOpIds } from "../core/model.ts";
-import { noteRunEnd } from "../policies/runs.ts";
+import { noteRunEnd } from "./policy-runs.ts";
 import { inodeOf, pathOf, treeOpOf } from "../core/queries.ts";
 
 /** Number of finished operations retained. The oldest are deleted first. */

@@ -21,7 +21,7 @@ import {
 } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { baseKey, conflictKey, tombstoneKey } from "../core/keys.ts";
 import { conflict, type Link, type WritebackOp } from "../core/model.ts";
 import { edgeOf, fileRemovedBy, writebackOpOf, inodeOf } from "../core/queries.ts";

@@ -15,12 +15,12 @@ import type { ObjectVersion } from "../../../rpc/protocol/conflicts.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { baseOf } from "./base-versions.ts";
-import { type Context, patchMount, refuse } from "../core/context.ts";
+import { type Context, patchMount, refuse } from "../context/context.ts";
 import { mayBeSameObject } from "../mounts/fingerprints.ts";
 import { arrivalKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, type Link, storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, linksOf, mountOf } from "../core/queries.ts";
-import { storedRightsOf } from "../mounts/ufs-rights.ts";
+import { storedRightsOf } from "./ufs-rights.ts";
 
 /** Updates a mount's hard link count, unless the mount no longer exists. */
 export function countHardLink(context: Context, mountId: MountId, delta: 1 | -1): void {

@@ -8,7 +8,7 @@ import { withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { isStricterThan } from "../access/prefix-rights.ts";
-import { type Context, patchInode } from "../core/context.ts";
+import { type Context, patchInode } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { isObjectStore, storesRightsInMarkers } from "../mounts/object-stores.ts";

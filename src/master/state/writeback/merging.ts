@@ -11,7 +11,7 @@
  * 5. Below a mergeable mkdir, only creations are queued: any other operation seals it.
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
-import { type Context, patchInode } from "../core/context.ts";
+import { type Context, patchInode } from "../context/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
 import {

@@ -9,14 +9,14 @@ import type { Observation } from "../../../rpc/protocol/conflicts.ts";
 import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { mayTraverse } from "../access/visibility.ts";
-import { type Context, patchInternal, refuse, requireAtMost } from "../core/context.ts";
+import { type Context, patchInternal, refuse, requireAtMost } from "../context/context.ts";
 import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
 import { type Link, storedId, writebackOp } from "../core/model.ts";
 import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts";
 import { addObserved } from "./base-versions.ts";
 import { ufsMayHold } from "./queue-rows.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
-import { superuserOnly } from "../mounts/ufs-rights.ts";
+import { superuserOnly } from "./ufs-rights.ts";
 
 const maxFingerprintLength = 1024;
 

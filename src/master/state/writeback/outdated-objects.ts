@@ -1,9 +1,9 @@
 /**
  * Finds and hides objects with bytes that their file no longer has, and that no queued upload will
- * replace: the file is still open, or is `MUST_CACHE`. access/exposed-drafts.ts decides when.
+ * replace: the file is still open, or is `MUST_CACHE`. writeback/exposed-drafts.ts decides when.
  */
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInternal } from "../core/context.ts";
+import { type Context, patchInternal } from "../context/context.ts";
 import { arrivalKey } from "../core/keys.ts";
 import type { Inode } from "../core/model.ts";
 import { linksOf, persistOpOf, writebackOpOf } from "../core/queries.ts";

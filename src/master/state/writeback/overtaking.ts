@@ -10,7 +10,7 @@ import {
   withoutAcls,
 } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInternal, patchMount } from "../core/context.ts";
+import { type Context, patchInternal, patchMount } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, linksOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";

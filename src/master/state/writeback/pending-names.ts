@@ -7,7 +7,7 @@
  * doubly linked list, so any of them can be removed in constant time.
  */
 import type { MountId, WritebackOpId } from "../../../lib/ids.ts";
-import type { Context } from "../core/context.ts";
+import type { Context } from "../context/context.ts";
 import { arrivalKey, tombstoneKey, writebackOpKey } from "../core/keys.ts";
 import { storedId, type WritebackOp, writebackOp } from "../core/model.ts";
 

@@ -10,7 +10,7 @@
  */
 import { forOwner, limitedTo, type Rights, withMode } from "../../../rpc/inode-rules/rights.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, patchInternal, patchMount } from "../core/context.ts";
+import { type Context, patchInternal, patchMount } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { baseOf, targetNameOf, targetPathOf } from "./base-versions.ts";

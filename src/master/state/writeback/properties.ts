@@ -19,7 +19,7 @@ import {
   refuse,
   requireInode,
   requireWritable,
-} from "../core/context.ts";
+} from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, nextId, statusOf, writebackOpOf } from "../core/queries.ts";
 import { bucketHolding, writableBucketsOf } from "../mounts/buckets.ts";

@@ -1,6 +1,6 @@
 /** Replaces and removes queued write-back operations, and tells which inodes can need any. */
 import type { InodeId, MountId } from "../../../lib/ids.ts";
-import { type Context, patchInternal } from "../core/context.ts";
+import { type Context, patchInternal } from "../context/context.ts";
 import { mountKey, ufsMoveKey, writebackOpKey } from "../core/keys.ts";
 import { type Inode, mount as mountRow, type WritebackOp, writebackOp } from "../core/model.ts";
 import { fileRemovedBy, inodeOf, isMove, mountOf } from "../core/queries.ts";

@@ -17,7 +17,7 @@
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
 import { exchangePath } from "../../../lib/reserved-names.ts";
 import { releaseName } from "./base-versions.ts";
-import { type Context, patchInode, patchInternal, refuse, allocateId } from "../core/context.ts";
+import { type Context, patchInode, patchInternal, refuse, allocateId } from "../context/context.ts";
 import { ufsMoveKey, writebackOpKey } from "../core/keys.ts";
 import {
   type Inode,

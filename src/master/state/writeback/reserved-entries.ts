@@ -7,7 +7,7 @@ import type { InodeId, WritebackOpId } from "../../../lib/ids.ts";
 import { inodeId } from "../../../rpc/protocol/ids.ts";
 import { uploadCompletion } from "../../../rpc/protocol/multipart.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type Context, refuse } from "../core/context.ts";
+import { type Context, refuse } from "../context/context.ts";
 import { conditionalWritesKey } from "../core/keys.ts";
 import type { Link } from "../core/model.ts";
 import { edgeOf } from "../core/queries.ts";

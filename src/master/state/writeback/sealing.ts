@@ -1,5 +1,5 @@
 /** Marks whether later changes may still be merged into a queued operation (see merging.ts). */
-import type { Context } from "../core/context.ts";
+import type { Context } from "../context/context.ts";
 import { writebackOpKey } from "../core/keys.ts";
 import { type WritebackOp, writebackOp } from "../core/model.ts";
 

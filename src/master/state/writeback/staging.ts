@@ -12,8 +12,8 @@
 import { isStagingPath } from "../../../lib/reserved-names.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { type BlockFileName, markStaged } from "../content/block-files.ts";
-import { type Context, requireInode, requireWritableMount, refuse } from "../core/context.ts";
+import { type BlockFileName, markStaged } from "../extents/block-files.ts";
+import { type Context, requireInode, requireWritableMount, refuse } from "../context/context.ts";
 import { stagingKey } from "../core/keys.ts";
 import { type Staging, staging } from "../core/model.ts";
 import {

@@ -2,7 +2,7 @@
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, treeOpOf } from "../core/queries.ts";
-import { beforeOverwrite, previousToUpload } from "../content/previous-content.ts";
+import { beforeOverwrite, previousToUpload } from "../extents/previous-content.ts";
 
 /** Returns the file of an upload, with its previous content if that is what the upload writes. */
 export function fileToUpload(reader: PointReader, op: WritebackOp): Inode | undefined {

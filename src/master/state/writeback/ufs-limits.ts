@@ -17,7 +17,7 @@ import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
 import { markNameBytes, markPrefix } from "../../../lib/reserved-names.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import { refuse } from "../core/context.ts";
+import { refuse } from "../context/context.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { edgeOf, mountOf } from "../core/queries.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";

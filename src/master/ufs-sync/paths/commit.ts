@@ -16,7 +16,7 @@ import type { Actor } from "../../../rpc/protocol/namespace.ts";
 import type { Inode, Mount } from "../../state/core/model.ts";
 import { edgeOf, inodeOf, may } from "../../state/core/queries.ts";
 import { ufsPathOf } from "../../state/mounts/ufs-paths.ts";
-import { showsOtherRights } from "../../state/mounts/ufs-rights.ts";
+import { showsOtherRights } from "../../state/writeback/ufs-rights.ts";
 import { isUnknown, type SyncContext } from "../context.ts";
 import type { WillRead } from "../first-reads.ts";
 

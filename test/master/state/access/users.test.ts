@@ -4,7 +4,7 @@ import {
   maxLoginsPerFlow,
   maxTokensPerUser,
 } from "../../../../src/master/state/access/users.ts";
-import { maxSessionsPerUser } from "../../../../src/master/state/sessions/commands.ts";
+import { maxSessionsPerUser } from "../../../../src/master/state/commands/sessions.ts";
 import { requireOwnAccount } from "../../../../src/master/workers/worker-account.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { Machine, requestOf } from "../machine-fixture.ts";

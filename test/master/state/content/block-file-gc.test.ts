@@ -1,7 +1,7 @@
 /** Tests that garbage collection relocates live extents without overwriting concurrent writes. */
 import assert from "node:assert/strict";
 import { rootInodeId, type WorkerId, type WriteId } from "../../../../src/lib/ids.ts";
-import { moveLimit } from "../../../../src/master/state/content/block-file-gc.ts";
+import { moveLimit } from "../../../../src/master/state/extents/block-file-gc.ts";
 import { blockFileUse } from "../../../../src/master/state/core/queries.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";
 import { Machine } from "../machine-fixture.ts";

@@ -7,8 +7,8 @@ import {
   type WorkerId,
   type WriteId,
 } from "../../../../src/lib/ids.ts";
-import { compactionThreshold } from "../../../../src/master/state/content/compaction.ts";
-import { replaceLimit } from "../../../../src/master/state/content/extent-rows.ts";
+import { compactionThreshold } from "../../../../src/master/state/extents/compaction.ts";
+import { replaceLimit } from "../../../../src/master/state/extents/extent-rows.ts";
 import { compactKey, blockFileKey } from "../../../../src/master/state/core/keys.ts";
 import { blockFileOf, blockFileUse } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";

@@ -7,7 +7,7 @@ import {
   type WorkerId,
 } from "../../../../src/lib/ids.ts";
 
-import { clearStepLimit } from "../../../../src/master/state/content/extent-rows.ts";
+import { clearStepLimit } from "../../../../src/master/state/extents/extent-rows.ts";
 import { clearingOfKey } from "../../../../src/master/state/core/keys.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Extent } from "../../../../src/rpc/protocol/namespace.ts";

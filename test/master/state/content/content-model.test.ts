@@ -10,7 +10,7 @@ import type {
 } from "../../../../src/lib/ids.ts";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
 import { extentsOf } from "../../../../src/master/reads/listings.ts";
-import { clearStepLimit, decodeExtent } from "../../../../src/master/state/content/extent-rows.ts";
+import { clearStepLimit, decodeExtent } from "../../../../src/master/state/extents/extent-rows.ts";
 import { clearingOfKey, extentRange } from "../../../../src/master/state/core/keys.ts";
 import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
 import { blockFileOf, blockFileUse, holesOf } from "../../../../src/master/state/core/queries.ts";

@@ -33,7 +33,7 @@ import {
   requestOf,
   blockSizeBytes,
 } from "../machine-fixture.ts";
-import { withSource } from "../../../../src/master/state/content/extents.ts";
+import { withSource } from "../../../../src/master/state/extents/extents.ts";
 import { isLost } from "../../support/lost-files.ts";
 
 interface Written {

@@ -1,7 +1,7 @@
 /** Generates random client commands for the current state. */
 import type { InodeId, WriteId } from "../../../../src/lib/ids.ts";
 import { firstIdOf, nameOfXattr } from "../../../../src/master/state/core/keys.ts";
-import { locksOf } from "../../../../src/master/state/locks/locks.ts";
+import { locksOf } from "../../../../src/master/state/content/locks.ts";
 import { conflictKey, conflictPrefix } from "../../../../src/master/state/core/keys.ts";
 import * as model from "../../../../src/master/state/core/model.ts";
 import {

@@ -1,7 +1,7 @@
 /** Generates random leader commands for the current state. */
 import type { InodeId, TreeOpId, WriteId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
-import { decodeExtent } from "../../../../src/master/state/content/extent-rows.ts";
+import { decodeExtent } from "../../../../src/master/state/extents/extent-rows.ts";
 import {
   clearingOfKey,
   blockFileOfKey,

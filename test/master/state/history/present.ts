@@ -21,7 +21,10 @@ import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import type { Machine } from "../machine-fixture.ts";
 import { directoryLeases, recallOf } from "../../../../src/master/state/directory-leases/table.ts";
 import type { LeaseRecall } from "../../../../src/rpc/protocol/directory-leases.ts";
-import { type TrashRecord, trashRecord } from "../../../../src/master/state/trash/items.ts";
+import {
+  type TrashRecord,
+  trashRecord,
+} from "../../../../src/master/state/retention/trash-items.ts";
 
 export type CommandOf<K extends Command["kind"]> = Extract<Command, { kind: K }>;
 

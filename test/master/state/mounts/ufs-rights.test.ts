@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "../../../../src/lib/clock.ts";
 import { rootInodeId, type SessionId } from "../../../../src/lib/ids.ts";
-import { beforeOverwrite } from "../../../../src/master/state/content/previous-content.ts";
+import { beforeOverwrite } from "../../../../src/master/state/extents/previous-content.ts";
 import { workOf } from "../../../../src/master/writeback/task-builder.ts";
 import type { UfsEntry } from "../../../../src/rpc/protocol/leader-commands.ts";
 import { checkInvariants } from "../invariants.ts";

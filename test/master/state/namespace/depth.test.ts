@@ -6,7 +6,7 @@ import {
   depthOfName,
   maxDepth,
   maxMovedDepth,
-} from "../../../../src/master/state/namespace/depths.ts";
+} from "../../../../src/master/state/context/depths.ts";
 import { nextId } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { followInMemory } from "../history/another-master.ts";

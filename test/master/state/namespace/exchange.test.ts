@@ -5,7 +5,7 @@ import { isExchangePath } from "../../../../src/lib/reserved-names.ts";
 import { rootInodeId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
 import { inode } from "../../../../src/master/state/core/model.ts";
-import { directoriesToLoad } from "../../../../src/master/state/mounts/preload.ts";
+import { directoriesToLoad } from "../../../../src/master/state/preload.ts";
 import { pathInUfs, pathOf } from "../../../../src/master/state/core/queries.ts";
 import type { Caller } from "../../../../src/rpc/protocol/namespace.ts";
 import { entryOf, Machine, nameOf, pageOf, parentOf, requestOf } from "../machine-fixture.ts";

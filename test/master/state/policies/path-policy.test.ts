@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
-import { effectiveOf } from "../../../../src/master/state/policies/path-policies.ts";
+import { effectiveOf } from "../../../../src/master/state/core/path-policies.ts";
 import { treeOf } from "../../../../src/master/state/core/queries.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import {

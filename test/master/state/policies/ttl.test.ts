@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { type InodeId, rootInodeId } from "../../../../src/lib/ids.ts";
-import { effectiveOf } from "../../../../src/master/state/policies/path-policies.ts";
+import { effectiveOf } from "../../../../src/master/state/core/path-policies.ts";
 import { clockToleranceMs } from "../../../../src/master/state/policies/ttl.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { maxExpired } from "../../../../src/rpc/protocol/leader-commands.ts";

@@ -2,8 +2,8 @@
 import assert from "node:assert/strict";
 import type { InodeId, SessionId } from "../../../../src/lib/ids.ts";
 import { decode } from "../../../../src/lib/codec/schema.ts";
-import { tightestQuotas } from "../../../../src/master/state/quotas/quotas.ts";
-import { trashRecord } from "../../../../src/master/state/trash/items.ts";
+import { tightestQuotas } from "../../../../src/master/state/policies/quotas.ts";
+import { trashRecord } from "../../../../src/master/state/retention/trash-items.ts";
 import { noPolicy, type PathPolicy } from "../../../../src/rpc/protocol/path-policy.ts";
 import { cacheOnly, createCommand, Machine, nameOf, parentOf } from "../machine-fixture.ts";
 import { checkRows } from "../../../support/check-rows.ts";

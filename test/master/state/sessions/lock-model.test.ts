@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import type { Position } from "../../../../src/lib/ids.ts";
-import { locksOf } from "../../../../src/master/state/locks/locks.ts";
+import { locksOf } from "../../../../src/master/state/content/locks.ts";
 import { followsModel } from "../../../support/follows-model.ts";
 import { Driver } from "../history/driver.ts";
 

@@ -7,7 +7,7 @@ import {
   type WritebackOpId,
 } from "../../../../src/lib/ids.ts";
 import type { WritebackOp } from "../../../../src/master/state/core/model.ts";
-import { directoriesToLoad } from "../../../../src/master/state/mounts/preload.ts";
+import { directoriesToLoad } from "../../../../src/master/state/preload.ts";
 import { isSuperseded } from "../../../../src/master/state/writeback/superseded.ts";
 import {
   mountInfoOf,
@@ -22,7 +22,7 @@ import {
 import { ufsPathOf } from "../../../../src/master/state/mounts/ufs-paths.ts";
 import { resolvePath } from "../../../../src/master/state/namespace/path-walk.ts";
 import { blockFilesOf, extentsOf, garbageBefore } from "../../../../src/master/reads/listings.ts";
-import { withSource } from "../../../../src/master/state/content/extents.ts";
+import { withSource } from "../../../../src/master/state/extents/extents.ts";
 import type { Command } from "../../../../src/rpc/protocol/commands.ts";
 import { parseModeChange } from "../../../../src/rpc/inode-rules/mode-change.ts";
 import {

@@ -13,7 +13,7 @@ import { isSuperseded } from "../../../../src/master/state/writeback/superseded.
 import { pathInUfs, pathOf } from "../../../../src/master/state/core/queries.ts";
 import { ufsPathOf } from "../../../../src/master/state/mounts/ufs-paths.ts";
 import { createCommand, entryOf, Machine, pageOf } from "../machine-fixture.ts";
-import { conflictOf } from "../../../../src/master/state/writeback/conflicts.ts";
+import { conflictOf } from "../../../../src/master/state/conflicts/conflicts.ts";
 
 const runs = Number(process.env["WEIR_MODEL_RUNS"] ?? 150);
 

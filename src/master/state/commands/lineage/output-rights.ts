@@ -1,0 +1,161 @@
+/** Copies owners, modes and ACLs from a job's old outputs to the new outputs that replace them. */
+import type { InodeId } from "../../../../lib/ids.ts";
+import { permission } from "../../../../rpc/inode-rules/access.ts";
+import { accessAclName, defaultAclName } from "../../../../rpc/inode-rules/acl.ts";
+import { assuredPermissions, intersectRights } from "../../../../rpc/inode-rules/intersection.ts";
+import { areSameRights, type Rights } from "../../../../rpc/inode-rules/rights.ts";
+import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
+import { maxOutputBatch } from "../../../../rpc/protocol/lineage/job-outputs.ts";
+import type { PointReader } from "../../../metastore/types.ts";
+import { putXattr } from "../../access/xattrs.ts";
+import { type Context, patchInode, refuse, requireAtMost } from "../../context/context.ts";
+import type { Inode, Lineage } from "../../core/model.ts";
+import { inodeOf, lineageOf, may, pathOf, primaryLinkOf, xattrOf } from "../../core/queries.ts";
+import { defaultsBelow } from "../../core/path-policies.ts";
+import { outputModes } from "./hidden-outputs.ts";
+import { callerOf } from "../../lineage/input-commands.ts";
+import { entriesOf, isHiddenOutput } from "../../lineage/outputs.ts";
+import { requireLineage } from "../../lineage/records.ts";
+import { sourceOf } from "../../lineage/runs.ts";
+
+/**
+ * Returns the rights that a new output inherits. A file loses its setuid and setgid bits, as it would
+ * after a write.
+ */
+function inheritedRights(reader: PointReader, { id, kind, mode, uid, gid, acl }: Inode): Rights {
+  const acls =
+    acl === undefined
+      ? undefined
+      : {
+          access: xattrOf(reader, id, accessAclName),
+          defaults: xattrOf(reader, id, defaultAclName),
+        };
+  return { mode: kind === "directory" ? mode : mode & 0o777, uid, gid, acls };
+}
+
+function hasRights(reader: PointReader, node: Inode, rights: Rights): boolean {
+  return node.mode === rights.mode && areSameRights(inheritedRights(reader, node), rights);
+}
+
+/** Returns whether `node` has the rights that it would inherit from `old`. */
+export function hasRightsOf(reader: PointReader, node: Inode, old: Inode): boolean {
+  return hasRights(reader, node, inheritedRights(reader, old));
+}
+
+/** Returns the rights of the earlier run's inode of which an unpublished output is a copy, if any. */
+function originalRightsOf(
+  reader: PointReader,
+  node: Inode,
+  output: number | undefined,
+): Rights | undefined {
+  const record = node.lineageId && lineageOf(reader, node.lineageId);
+  const source = record && sourceOf(reader, record);
+  if (!record || !source) return undefined;
+  const root = node.part?.root ?? node.id;
+  const index =
+    output ??
+    record.staged?.outputs.find((each) => each.output.inode === root)?.index ??
+    record.outputs.findIndex(({ inode }) => inode === root);
+  let found: { readonly inode: InodeId } | undefined = source.outputs[index];
+  const entry = node.part?.index;
+  if (found !== undefined && entry !== undefined)
+    [found] = entriesOf(reader, found, entry, entry + 1);
+  const original = found && inodeOf(reader, found.inode);
+  if (original?.kind === node.kind) return inheritedRights(reader, original);
+  if (record.history!.isRerun === true) return undefined;
+  // The original was deleted during the copy, and may have been private.
+  return { mode: node.mode & 0o700, uid: record.owner.uid, gid: node.gid };
+}
+
+/** Returns whether `node` only holds the place of `heir`, with rights that no user has chosen. */
+function isPlainPlaceholder(node: Inode, heir: Inode, { owner }: Lineage): boolean {
+  return (
+    node.lineageId === heir.lineageId &&
+    node.writeType === "MUST_CACHE" &&
+    node.uid === owner.uid &&
+    node.acl === undefined &&
+    (node.mode & 0o777) === (node.kind === "file" ? outputModes.file : outputModes.directory)
+  );
+}
+
+/** Returns the rights of `heir`, a copy of an inode with the rights `kept`. */
+function rightsOfCopy(
+  reader: PointReader,
+  heir: Inode,
+  kept: Rights,
+  replaced: Inode | undefined,
+): Rights {
+  const record = lineageOf(reader, heir.lineageId!)!;
+  if (replaced === undefined || isPlainPlaceholder(replaced, heir, record)) return kept;
+  const present = inheritedRights(reader, replaced);
+  // An owner can change the mode, and so must be entitled to both the content and the path. The
+  // job's owner always is.
+  const needed = permission.read | (heir.kind === "directory" ? permission.execute : 0);
+  const keepsOwner =
+    present.uid === kept.uid || (assuredPermissions(kept, present.uid) & needed) === needed;
+  return intersectRights(present, kept, keepsOwner ? present.uid : record.owner.uid);
+}
+
+/**
+ * Gives an output the owner, mode and ACLs of the one that it replaces. A copy of an earlier run's
+ * output grants only the access that the original grants too.
+ * @param output The index of the declared output, if the record does not list the inode yet.
+ */
+export function inheritRights(
+  context: Context,
+  id: InodeId,
+  replaced: Inode | undefined,
+  output?: number,
+): void {
+  const { state } = context;
+  const heir = inodeOf(state, id)!;
+  const kept = originalRightsOf(state, heir, output);
+  const rights = kept
+    ? rightsOfCopy(state, heir, kept, replaced)
+    : replaced && inheritedRights(state, replaced);
+  if (rights === undefined || hasRights(state, heir, rights)) return;
+  const { mode, uid, gid, acls } = rights;
+  let node = patchInode(context, id, { mode, uid, gid });
+  for (const [name, acl] of [
+    [accessAclName, acls?.access],
+    [defaultAclName, acls?.defaults],
+  ] as const) {
+    node = patchInode(context, id, putXattr(context, node, name, acl));
+  }
+}
+
+/**
+ * Returns whether a job may replace `old`, which must still be linked. The new output inherits the
+ * owner of `old`, so replacing it amounts to writing it: the job's owner must own it or have write
+ * permission. Neither is needed if a path policy would give any new file there that same owner.
+ */
+export function mayReplace(reader: PointReader, record: Lineage, old: Inode): boolean {
+  return (
+    old.uid === record.owner.uid ||
+    may(reader, callerOf(reader, record), old, permission.write) ||
+    old.uid === defaultsBelow(reader, primaryLinkOf(reader, old.id)!.parent).owner?.uid
+  );
+}
+
+/**
+ * Gives entries of an unpublished output directory the owner, mode and ACLs of the entries that
+ * they will replace. Skips entries that have been removed or published meanwhile.
+ */
+export function inheritOutputRights(
+  context: Context,
+  { lineage, entries }: CommandOf<"inheritOutputRights">,
+): void {
+  const { state } = context;
+  const record = requireLineage(context, lineage);
+  requireAtMost(entries.length, maxOutputBatch, "entries");
+  for (const { inode, replaces } of entries) {
+    const [node, old] = [inodeOf(state, inode), inodeOf(state, replaces)];
+    const path = old && pathOf(state, replaces);
+    if (node?.lineageId !== lineage || old?.kind !== node.kind || path === undefined) continue;
+    if (node.part === undefined || !isHiddenOutput(inodeOf(state, node.part.root))) continue;
+    if (!mayReplace(state, record, old)) {
+      refuse("PermissionDenied", `"${path}" now belongs to another user; move or remove it first`);
+    }
+    inheritRights(context, inode, old);
+  }
+}

@@ -1,0 +1,98 @@
+/** Ends the retention of an inode (retain.ts). The callers check permissions. */
+import type { MountId } from "../../../../lib/ids.ts";
+import { assert } from "../../../../lib/assert.ts";
+import { protectMoved } from "../../writeback/exposed-drafts.ts";
+import {
+  type Context,
+  deleteInode,
+  patchInode,
+  patchMount,
+  refuse,
+  requireDirectory,
+  requireInTree,
+  requireWritableMount,
+} from "../../context/context.ts";
+import type { Inode, Link } from "../../core/model.ts";
+import { inodeOf, mountOf } from "../../core/queries.ts";
+import { requireOneDisk } from "../../mounts/disks.ts";
+import { ufsPathOf } from "../../mounts/ufs-paths.ts";
+import { requireDepthToMove } from "../../namespace/heights.ts";
+import { dropFileLink, forgetDirectory, moveLink, requireFree } from "../../namespace/links.ts";
+import { moveToRemoved } from "./trees.ts";
+import { needsMarker, preserveRights } from "../../writeback/markers.ts";
+import {
+  forgetFailed,
+  persistByWriteType,
+  queue,
+  queueCreate,
+  queueRename,
+} from "../../writeback/queue.ts";
+import { isWritable, ufsMayHold } from "../../writeback/queue-rows.ts";
+
+/**
+ * Moves a retained inode to a free name of its mount. Fails with `AlreadyExists`, `CrossMount` or
+ * `ReadOnly`.
+ */
+export function restoreRetained(context: Context, { id }: Inode, to: Link): void {
+  const { state } = context;
+  const node = inodeOf(state, id)!;
+  const { link: from, retained } = node;
+  assert(from !== undefined && retained !== undefined, `inode ${id} is not retained`);
+  const parent = requireDirectory(context, to.parent);
+  requireInTree(context, parent.id);
+  if (parent.mountId !== node.mountId) refuse("CrossMount", "the target is on another mount");
+  requireWritableMount(context, parent);
+  requireFree(context, parent, to.name);
+  if (retained.isStored) requireOneDisk(context, { from, to });
+  requireDepthToMove(context, node, from, to);
+  protectMoved(context, id, from.parent, to.parent);
+  if (retained.isStored) preserveRights(context, node, parent);
+  if (retained.isStored && ufsMayHold(node)) queueRename(context, node, { from, to });
+  moveLink(context, inodeOf(state, id)!, { from, to, isShown: true });
+  if (!retained.isStored) recreate(context, node, parent);
+  // An upload that has failed still has the hidden path.
+  else if (node.kind === "file" && node.persistence === "none") persistByWriteType(context, id);
+  if (node.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: id });
+  dropIfEmpty(context, node.mountId);
+}
+
+/** Queues the creation of a directory that was retained only in the metastore. */
+function recreate(context: Context, { id, writeType, hasMarker }: Inode, parent: Inode): void {
+  forgetFailed(context, inodeOf(context.state, id)!);
+  const directory = patchInode(context, id, {
+    persistence: "none",
+    persistOp: undefined,
+    baseRights: undefined,
+  });
+  const needed = hasMarker === false && needsMarker(context, directory, parent);
+  const marked = needed ? patchInode(context, id, { hasMarker: true }) : directory;
+  if (writeType !== "MUST_CACHE") queueCreate(context, marked);
+}
+
+/** Deletes a retained inode, also from the UFS. A tree is deleted in the background. */
+export function releaseRetained(context: Context, { id }: Inode): void {
+  const node = inodeOf(context.state, id)!;
+  const { link, retained } = node;
+  assert(link !== undefined && retained !== undefined, `inode ${id} is not retained`);
+  // After a forced unmount, the reaper forgets all that the mount retained.
+  if (mountOf(context.state, node.mountId) === undefined) return;
+  if (node.kind !== "directory") dropFileLink(context, node, link);
+  else if (!retained.isStored) forgetDirectory(context, node, link);
+  else {
+    const hiddenPath = ufsMayHold(node) ? ufsPathOf(context.state, node) : undefined;
+    moveToRemoved(context, patchInode(context, id, { hiddenPath }), link);
+  }
+  dropIfEmpty(context, node.mountId);
+}
+
+export function dropIfEmpty(context: Context, mountId: MountId): void {
+  const kept = inodeOf(context.state, mountOf(context.state, mountId)!.kept!)!;
+  if (kept.childCount > 0) return;
+  forgetFailed(context, kept);
+  if (isWritable(context, mountId)) {
+    const action = { kind: "delete", path: kept.hiddenPath!, of: "emptyDirectory" } as const;
+    queue(context, { mountId, action, directories: [], moves: true });
+  }
+  deleteInode(context, kept.id);
+  patchMount(context, mountId, { kept: undefined });
+}

@@ -1,0 +1,420 @@
+/**
+ * Records the outcome of write-back operations: done, superseded by a newer one, or failed. A
+ * failed operation can later be retried or discarded.
+ *
+ * Invariants
+ * 1. A failed operation stays queued and keeps its tombstone, which hides the name from metadata
+ *    syncs. Thus a deleted file does not reappear when the UFS refuses the delete.
+ * 2. If a file's upload fails, its `persistence` is `none` and the workers keep its dirty replicas.
+ * 3. Only an inode's most recently queued upload determines its `persistence`.
+ * 4. A file's persisted version never decreases.
+ */
+import type { InodeId } from "../../../../lib/ids.ts";
+import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
+import { refusedNameCodes } from "../../../../rpc/protocol/conflicts.ts";
+import {
+  advanceBase,
+  baseOf,
+  releaseName,
+  sourceNameOf,
+  targetNameOf,
+  victimOf,
+} from "../../writeback/base-versions.ts";
+import { afterSkipped } from "../../conflicts/conflicts.ts";
+import { asExecuted } from "../../writeback/overtaking.ts";
+import { guardsObject, hideOldObject } from "../../writeback/private-objects.ts";
+import { putOp, attributesEnded, dequeueOp } from "../../writeback/queue-rows.ts";
+import { markPersisted, moveSource } from "../../content/content.ts";
+import { type Context, patchInode, patchInternal, refuse } from "../../context/context.ts";
+import { isLocalFingerprint, mayBeSameObject } from "../../mounts/fingerprints.ts";
+import type { Inode, Link, WritebackOp } from "../../core/model.ts";
+import { continueRevert, keepRenameTargets, restoreFromUfs } from "../../content/old-objects.ts";
+import { inodeOf, linksOf, mountOf, ufsOwnerOf, writebackOpOf } from "../../core/queries.ts";
+import { ufsPathOf, ufsPathOfLink } from "../../mounts/ufs-paths.ts";
+import { migrationEnded } from "../../tree-ops/progress.ts";
+import {
+  persistByWriteType,
+  persistFile,
+  queueAttributes,
+  queueForgetAside,
+  queueCreate,
+  queueHardLink,
+} from "../../writeback/queue.ts";
+import { isHardLinkWrite, requireDiscardable } from "../../writeback/hard-links.ts";
+import {
+  queueProperties,
+  settleProperties,
+  trackDefaultHeaders,
+} from "../../writeback/properties.ts";
+import { endConditional } from "./conditional-writes.ts";
+import { setBaseRights, forgetChange, restoreRights } from "../../writeback/ufs-rights.ts";
+import { beforeOverwrite, previousToUpload } from "../../extents/previous-content.ts";
+
+function requireOp(context: Context, { op: id }: { readonly op: WritebackOp["id"] }): WritebackOp {
+  return writebackOpOf(context.state, id) ?? refuse("NotFound", `no operation ${id} is queued`);
+}
+
+/**
+ * Removes a finished write-back operation from the queue. If `done.error` is set, the operation was
+ * abandoned. If an upload reports no fingerprint, a newer version made it unnecessary. In all other
+ * cases the operation was executed.
+ */
+export function ufsDone(context: Context, done: CommandOf<"ufsDone">): void {
+  const op = requireOp(context, done);
+  if (done.hadFailed === true && op.failed === undefined)
+    refuse("Stale", `operation ${op.id} was retried or replaced`);
+  if (op.isConditional === true) endConditional(context, op, done, () => finish(context, op, done));
+  else finish(context, asExecuted(context.state, op), done);
+  ufsChanged(context, [op]);
+}
+
+function finish(
+  context: Context,
+  op: WritebackOp,
+  done: Omit<CommandOf<"ufsDone">, "kind" | "op">,
+): void {
+  const base = baseOf(context.state, sourceNameOf(op));
+  const { object, target } = base;
+  if (done.aside === true) predecessorMoved(context, op, done);
+  if (done.error === undefined) advanceBase(context, op, done);
+  const node = op.action.inode && inodeOf(context.state, op.action.inode);
+  if (done.rights !== undefined && node !== undefined && node.kind !== "file") {
+    const { rights, markerSec } = done;
+    setBaseRights(context, node, { link: undefined, rights, markerSec, index: context.index });
+  }
+  dequeueOp(context, op);
+  // The target name may have been removed while the operation ran, as after a failed overwrite. If
+  // so, delete the record of which UFS object to expect under that name.
+  if (op.action.kind === "persist" || op.action.kind === "rename")
+    releaseName(context, targetNameOf(op));
+  settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
+  if (node?.kind === "file") trackDefaultHeaders(context, op, node, base);
+  // Record a conflict for a rename or delete that the worker skipped, but only if Weir expected an
+  // object at the source or target path.
+  if (done.skipped === true && (object ?? target) !== undefined) afterSkipped(context, op);
+  if (done.error !== undefined || op.isConditional === true) return;
+  const isEarly =
+    done.written !== undefined && op.id < (mountOf(context.state, op.mountId)!.closedOp ?? 0);
+  const isLate = op.forVersion !== undefined && op.forVersion !== node?.version;
+  if ((done.fingerprint ?? done.stored) === undefined) hideOldObject(context, op);
+  else if (isEarly || isLate || op.hides === true) restoreRights(context, op);
+}
+
+/** Records that an object was moved aside for a file that the operation does not name (see `heir`). */
+function predecessorMoved(context: Context, op: WritebackOp, done: Outcome): void {
+  const { link, named } = victimOf(op);
+  const { inode } = baseOf(context.state, link);
+  if (named !== undefined || op.isConditional === true || inode === undefined) return;
+  const old = inodeOf(context.state, inode);
+  if (old === undefined || (old.heir ?? old.leftAt) !== undefined)
+    objectRemoved(context, op, inode, done);
+}
+
+export function filesRemoved(context: Context, { files }: CommandOf<"filesRemoved">): void {
+  const ended: WritebackOp[] = [];
+  for (const { op: id, aside, skipped } of files) {
+    const op = writebackOpOf(context.state, id);
+    if (op?.action.kind !== "delete" || op.action.of !== "file" || op.isConditional) continue;
+    ended.push(op);
+    finish(context, op, { fingerprint: undefined, error: undefined, aside, skipped });
+  }
+  if (ended.length === 0) refuse("NotFound", "no removal of these files is queued");
+  ufsChanged(context, ended);
+}
+
+/** Invalidates earlier UFS listings of the directories that these operations changed. */
+function ufsChanged(context: Context, ended: readonly WritebackOp[]): void {
+  const names = ended.flatMap((op) => [sourceNameOf(op), targetNameOf(op)]);
+  context.notes.events.push({ kind: "ufsChanged", names });
+  for (const directory of new Set(ended.flatMap(({ directories }) => directories))) {
+    if (inodeOf(context.state, directory) === undefined) continue;
+    patchInternal(context, directory, { removedIndex: context.index });
+  }
+}
+
+/** Marks an operation as permanently failed. It stays queued until it is retried or discarded. */
+export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): void {
+  const op = requireOp(context, failed);
+  if (op.isConditional === true)
+    refuse("InvalidArgument", "a conditional write cannot stay queued");
+  const { error, attempts, code } = failed;
+  const keepsPlace = guardsObject(context.state, op) || undefined;
+  const sinceMs = context.clusterTimeMs;
+  putOp(context, { ...op, failed: { error, attempts, sinceMs, code, keepsPlace } });
+  attributesEnded(context, op);
+  const inode = persistedBy(context, op);
+  if (inode !== undefined) patchInode(context, inode, { persistence: "none" });
+}
+
+/** If this operation is the latest one queued to write its inode to the UFS, returns that inode. */
+function persistedBy(context: Context, { id, action }: WritebackOp): InodeId | undefined {
+  if (action.kind === "delete") return undefined;
+  return inodeOf(context.state, action.inode)?.persistOp === id ? action.inode : undefined;
+}
+
+function requireFailed(
+  context: Context,
+  command: CommandOf<"retryWriteback"> | CommandOf<"discardWriteback">,
+): WritebackOp {
+  const op = requireOp(context, command);
+  // An update that revokes access is retried indefinitely, and holds up its directory meanwhile.
+  if (op.revokes === true && command.kind === "discardWriteback") return op;
+  if (op.failed === undefined) refuse("InvalidArgument", `operation ${op.id} has not failed`);
+  return op;
+}
+
+/**
+ * Retries a failed write-back operation. A delete, a rename or a chmod that has kept its place runs
+ * again unchanged. Any other is replaced by a new operation built from the inode's current state.
+ */
+export function retryWriteback(context: Context, command: CommandOf<"retryWriteback">): void {
+  const op = requireFailed(context, command);
+  const { action } = op;
+  if (action.kind === "delete" || action.kind === "rename") {
+    putOp(context, { ...op, failed: undefined });
+    return;
+  }
+  const file = inodeOf(context.state, action.inode);
+  if (action.kind === "setAttributes" && op.failed?.keepsPlace === true) {
+    putOp(context, { ...op, failed: undefined });
+    if (file !== undefined && file.attributesOp === undefined)
+      patchInternal(context, file.id, { attributesOp: op.id });
+    return;
+  }
+  const isLatest = persistedBy(context, op) !== undefined;
+  if (isLatest && previousToUpload(file, op) !== undefined) {
+    persistFile(context, {
+      ...beforeOverwrite(file!),
+      draft: undefined,
+      pendingRestore: undefined,
+    });
+    return;
+  }
+  const isAt = (path: string) => (link: Link) => ufsPathOfLink(context.state, link) === path;
+  dequeueOp(context, op);
+  settle(context, op, { fingerprint: undefined, error: op.failed?.error });
+  hideOldObject(context, op);
+  const inode = inodeOf(context.state, action.inode);
+  if (inode === undefined) return;
+  switch (action.kind) {
+    case "persist":
+      if (action.primary) {
+        if (isLatest) persistFile(context, inode);
+        break;
+      }
+      requeueHardLinks(context, inode, isAt(action.path));
+      break;
+    case "mkdir":
+    case "symlink":
+      if (isLatest) queueCreate(context, inode);
+      else if (isHardLinkWrite(op)) requeueHardLinks(context, inode, isAt(action.path));
+      break;
+    case "migrate":
+      // A failed migration is not retried. The data policy that started it records the failure.
+      break;
+    case "setAttributes": {
+      if (action.properties !== undefined) {
+        queueProperties(context, inode);
+        break;
+      }
+      // Retry with the inode's current attributes. The failed operation's own values could undo
+      // later changes that have already reached the UFS.
+      const now = <K extends "mode" | "uid" | "gid" | "mtime" | "hasMarker">(field: K) =>
+        action[field] === undefined ? undefined : inode[field];
+      const attributes = { mode: now("mode"), uid: now("uid"), gid: now("gid") };
+      queueAttributes(context, inode, {
+        ...attributes,
+        mtime: now("mtime"),
+        hasMarker: now("hasMarker"),
+      });
+      break;
+    }
+  }
+}
+
+/**
+ * Queues a hard link to be written to the UFS again. If no link satisfies `matches`, the link has
+ * been renamed, and its new name is unknown, so every link that needs its own upload is queued.
+ */
+function requeueHardLinks(context: Context, inode: Inode, matches: (link: Link) => boolean): void {
+  const links = linksOf(context.state, inode.id);
+  const matching = links.filter(matches);
+  // For a regular file, skip the first hard link: the file's existing UFS object is always moved to
+  // that name, so it needs no upload. A symlink must be written under every name.
+  const all = inode.kind === "symlink" ? links : links.slice(1);
+  for (const link of matching.length > 0 ? matching : all) queueHardLink(context, inode, link);
+}
+
+/**
+ * Discards a failed operation and leaves the UFS unchanged. A rename cannot be dropped, because the
+ * namespace and later operations rely on it. The rename runs again instead, and gets a substitute
+ * target name if the UFS still refuses the original.
+ */
+export function discardWriteback(context: Context, command: CommandOf<"discardWriteback">): void {
+  const op = requireFailed(context, command);
+  const { action, failed } = op;
+  requireDiscardable(context, op);
+  forgetChange(context, op);
+  if (action.kind !== "rename") forgetOp(context, op);
+  else if (refusedNameCodes.some((code) => code === failed?.code)) {
+    putOp(context, { ...op, action: { ...action, maySubstitute: true }, failed: undefined });
+  } else {
+    refuse(
+      "InvalidArgument",
+      "a rename can be discarded only if the UFS rejected the new name; fix the cause, then run weir writeback retry",
+    );
+  }
+}
+
+/** Removes an operation without executing it. */
+export function forgetOp(context: Context, op: WritebackOp): void {
+  if (op.isConditional === true) {
+    endConditional(context, op, { error: "it was discarded" });
+    return;
+  }
+  dequeueOp(context, op);
+  settle(context, op, { fingerprint: undefined, error: op.failed?.error ?? "it was discarded" });
+}
+
+interface Outcome {
+  /** The fingerprint that the worker found on the UFS object before changing it. */
+  readonly actedOn?: string | undefined;
+  readonly fingerprint: string | undefined;
+  readonly error: string | undefined;
+  readonly aside?: boolean | undefined;
+  readonly skipped?: boolean | undefined;
+  readonly lacksTags?: boolean | undefined;
+  readonly written?: { readonly version: number; readonly size: number } | undefined;
+}
+
+/** Updates an inode's persistence state and UFS fingerprint after its write-back operation ends. */
+function settle(context: Context, op: WritebackOp, done: Outcome): void {
+  settleContent(context, op, done);
+  settleProperties(context, op, done);
+  if (op.action.inode !== undefined) continueRevert(context, op.action.inode);
+}
+
+function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
+  const { action } = op;
+  if (action.kind === "migrate") {
+    fileMigrated(context, action, done);
+    return;
+  }
+  if (action.kind === "delete") {
+    if (action.inode !== undefined) objectRemoved(context, op, action.inode, done);
+    return;
+  }
+  const replaced = victimOf(op).named;
+  const hasRun = action.kind === "rename" ? done.skipped !== true : done.fingerprint !== undefined;
+  if (replaced !== undefined && hasRun) objectRemoved(context, op, replaced, done);
+  const inode = inodeOf(context.state, action.inode);
+  if (inode === undefined) return;
+  const { fingerprint } = done;
+  const isWritten = done.error === undefined && fingerprint !== undefined;
+  switch (action.kind) {
+    case "persist": {
+      const { written = action } = done;
+      if (!isWritten) keepRenameTargets(context, op, inode);
+      if (!isWritten || !action.primary) break;
+      // Ignore the completion of an upload that is older than the persisted version. This should
+      // not happen, but recording it would make the file read from an object that lacks the newer
+      // bytes.
+      if (written.version < inode.persistedVersion) break;
+      if (ufsPathOf(context.state, inode) !== undefined)
+        markPersisted(context, inode, written, fingerprint);
+      else moveSource(context, inode, written.size, fingerprint);
+      break;
+    }
+    case "mkdir":
+    case "symlink":
+      if (done.error === undefined && inode.nlink > 0) {
+        patchInode(context, inode.id, { persistence: "persisted" });
+      }
+      break;
+    case "rename":
+    case "setAttributes":
+      if (isWritten && isSameObject(context, op, inode.oldObject?.fingerprint, done)) {
+        patchInternal(context, inode.id, { oldObject: { ...inode.oldObject!, fingerprint } });
+      }
+      // `former` lets jobs read the file's previous version from the UFS. Clear it, because this
+      // operation may have changed that object's fingerprint.
+      if (inode.former !== undefined) patchInode(context, inode.id, { former: undefined });
+      // A rename or a timestamp change can give the same UFS object a new fingerprint. Record the
+      // new fingerprint, so that the next sync does not mistake the difference for an external
+      // change.
+      if (!isSameObject(context, op, inode.source?.fingerprint, done)) return;
+      if (isWritten && inode.source !== undefined) {
+        patchInternal(context, inode.id, { source: { ...inode.source, fingerprint } });
+      }
+      return;
+  }
+  const now = inodeOf(context.state, inode.id)!;
+  if (now.persistOp !== op.id || now.nlink === 0) return;
+  const persistence = now.persistence === "pending" ? "none" : now.persistence;
+  patchInode(context, inode.id, { persistence, persistOp: undefined });
+  if (now.pendingRestore === undefined || now.retained !== undefined) return;
+  restoreFromUfs(context, inode.id, now.pendingRestore);
+  // Do not queue a new upload if the operation was discarded. A forced unmount discards operations
+  // in order to empty the queue.
+  if (done.error === undefined) persistByWriteType(context, inode.id);
+}
+
+/**
+ * Returns whether a rename or attribute update acted on the UFS object that Weir knew, and not on
+ * one that replaced it externally. The fingerprints need not be equal, because on a local UFS they
+ * include timestamps that the operation itself changes.
+ */
+function isSameObject(
+  context: Context,
+  { action, mountId }: WritebackOp,
+  before: string | undefined,
+  { fingerprint: after, actedOn }: Outcome,
+): boolean {
+  if (before === undefined || after === undefined) return false;
+  // On a union mount, a rename may move the object to another layer and change its fingerprint. The
+  // worker verifies the object before renaming it, so no comparison is needed here.
+  if (action.kind === "rename" && mountOf(context.state, mountId)?.layers !== undefined)
+    return true;
+  const hasNewTime = action.kind === "setAttributes" && action.mtime !== undefined;
+  // To set the mtime of a hard-linked local file, the worker copies it, which changes its inode
+  // number. Compare with the fingerprint that the worker saw before the copy.
+  if (
+    hasNewTime &&
+    isLocalFingerprint(actedOn) &&
+    mayBeSameObject(before, actedOn, { hasNewTime: false })
+  )
+    return true;
+  return mayBeSameObject(before, after, { hasNewTime });
+}
+
+/** Records the outcome of a migration, and the object's new fingerprint if it moved. */
+function fileMigrated(
+  context: Context,
+  action: Extract<WritebackOp["action"], { kind: "migrate" }>,
+  { fingerprint, error }: Outcome,
+): void {
+  const inode = inodeOf(context.state, action.inode);
+  const isItsObject = inode?.source !== undefined && inode.persistedVersion === action.version;
+  if (isItsObject && fingerprint !== undefined) {
+    patchInternal(context, inode.id, { source: { ...inode.source, fingerprint } });
+  }
+  const end = error !== undefined ? "failed" : fingerprint === undefined ? "superseded" : "done";
+  migrationEnded(context, action.treeOp, { inode: action.inode, end, error });
+}
+
+/**
+ * Records that the UFS object of an unlinked file was deleted, or was moved to a hidden path where
+ * open handles can read it until the inode is garbage-collected.
+ */
+function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: Outcome): void {
+  const node = inodeOf(context.state, inode);
+  const aside = done.aside === true ? ufsOwnerOf(context.state) : undefined;
+  if (node === undefined) {
+    // The inode no longer exists. An earlier attempt may have moved its UFS object to a hidden
+    // path, where unlinked files stay readable, so queue a delete of that path.
+    if (done.error === undefined) queueForgetAside(context, op.mountId, inode);
+    return;
+  }
+  const removeOp = node.removeOp === op.id ? undefined : node.removeOp;
+  patchInternal(context, inode, { removeOp, leftAt: undefined, aside: aside ?? node.aside });
+}

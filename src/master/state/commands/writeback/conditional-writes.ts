@@ -1,0 +1,233 @@
+/**
+ * Conditional writes reverse the order of write-back: the UFS replaces or deletes the expected
+ * object first, and the command that records its success changes the namespace. The UFS thus
+ * decides every race with an outside writer, and a loser leaves nothing to undo. The write is a
+ * queued operation, so it ends even if its client or the leader dies.
+ *
+ * Invariants
+ * 1. A conditional write is queued only for a name without pending write-back, so the name's base
+ *    version is the file that the client has checked.
+ * 2. The name is reserved until the operation ends (reserved-entries.ts).
+ */
+import type { InodeId } from "../../../../lib/ids.ts";
+import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
+import type { ConditionalOutcome } from "../../../../rpc/protocol/conflicts.ts";
+import type { UploadCompletion } from "../../../../rpc/protocol/multipart.ts";
+import type { PointReader } from "../../../metastore/types.ts";
+import { requireRemovable } from "../../access/permissions.ts";
+import { retireInode } from "../../extents/block-files.ts";
+import { requireNoOtherLease } from "../../content/leases.ts";
+import {
+  type Context,
+  patchInode,
+  patchInternal,
+  refuse,
+  requireInode,
+} from "../../context/context.ts";
+import { arrivalKey, conditionalWritesKey, tombstoneKey } from "../../core/keys.ts";
+import type { Inode, Link, WritebackOp, WritebackOpAction } from "../../core/model.ts";
+import {
+  ancestorsOf,
+  edgeOf,
+  inodeOf,
+  isInSubtree,
+  isPrimaryLink,
+  linksOf,
+  persistOpOf,
+  ufsOwnerOf,
+  isRetained,
+} from "../../core/queries.ts";
+import { promoteHardLink } from "../namespace/load.ts";
+import { ufsPathOfLink } from "../../mounts/ufs-paths.ts";
+import { completeUpload } from "../multipart/uploads.ts";
+import { undoJoin } from "../multipart/join.ts";
+import { requireOutsideUpload } from "../../multipart/parts.ts";
+import { uploadOf } from "../../multipart/rows.ts";
+import { requireExpected, requireWritableDirectory } from "../namespace/entries.ts";
+import { prune, unlinkAndPrune } from "../namespace/implicit-directories.ts";
+import { addLink, forgetFileLink, requireEdge } from "../../namespace/links.ts";
+import { requireRoom } from "../../policies/quotas.ts";
+import { releaseName } from "../../writeback/base-versions.ts";
+import { ensureParents, queue, queueForgetAside } from "../../writeback/queue.ts";
+import { dequeueOp, ufsMayHold } from "../../writeback/queue-rows.ts";
+import {
+  type ConditionalWrite,
+  conditionalWrites,
+  conditionalWritesOf,
+} from "../../writeback/reserved-entries.ts";
+import { trashSecondsOf } from "../../trash/deletion.ts";
+
+/** Maximum conditional writes in flight. Every client command searches their list. */
+const maxWrites = 1024;
+
+interface Change {
+  readonly link: Link;
+  readonly file: Inode;
+  readonly old: Inode | undefined;
+  readonly completes?: UploadCompletion | undefined;
+}
+
+/** Returns whether queued operations will change the UFS object of a name or of its hard links. */
+export function hasPendingWriteback(reader: PointReader, link: Link): boolean {
+  if (reader.get(tombstoneKey(link.parent, link.name)) !== undefined) return true;
+  const edge = edgeOf(reader, link.parent, link.name);
+  if (edge?.kind !== "file") return false;
+  const file = inodeOf(reader, edge.child)!;
+  const upload = persistOpOf(reader, file);
+  return (
+    (upload !== undefined && upload.failed === undefined) ||
+    file.attributesOp !== undefined ||
+    linksOf(reader, file.id).some(
+      ({ parent, name }) => reader.get(arrivalKey(parent, name)) !== undefined,
+    )
+  );
+}
+
+/** Queues the upload of an unnamed file to `link`. The caller has checked the permissions. */
+export function queueConditionalUpload(context: Context, change: Change): void {
+  const { link, file } = change;
+  const { id: inode, version, size } = file;
+  // A retry recognizes its object by bytes and mtime. A bucket gives other writers' objects whole
+  // seconds, so with such an mtime, two creators of an empty lock file could both win.
+  const { sec, nsec } = context.wallTime;
+  patchInode(context, inode, { mtime: { sec, nsec: Math.max(nsec, 1_000_000) } });
+  ensureParents(context, link.parent);
+  const path = requirePath(context, link);
+  begin(context, change, { kind: "persist", path, inode, version, size, primary: true });
+  if (context.usage.hasQuotas) requireQuotas(context, change);
+}
+
+/** Checks the quotas now, because the write cannot be refused once the UFS has performed it. */
+function requireQuotas(context: Context, { link, file, old }: Change): void {
+  const { state } = context;
+  if (old !== undefined && file.size <= old.size) return;
+  for (const directory of ancestorsOf(state, link.parent)) {
+    requireRoom(context, directory, () => {
+      const writes = conditionalWritesOf(state).filter(({ parent }) =>
+        isInSubtree(state, parent, directory),
+      );
+      return {
+        bytes: writes.reduce((sum, { growthBytes }) => sum + growthBytes, 0),
+        files: writes.filter((each) => each.old === undefined).length,
+      };
+    });
+  }
+}
+
+export function unlinkConditionally(
+  context: Context,
+  command: CommandOf<"unlinkConditionally">,
+): ResultOf<"unlinkConditionally"> {
+  const file = requireInode(context, command.inode);
+  if (file.unpublished?.session !== context.session || file.conditional !== undefined) {
+    refuse("LeaseLost", "it is not an unnamed temporary file that this session created");
+  }
+  requireOutsideUpload(context, file);
+  const parent = requireWritableDirectory(context, command.parent);
+  const link = { parent: parent.id, name: command.name };
+  const old = requireInode(context, requireEdge(context, parent, link.name).child);
+  requireRemovable(context, parent, old);
+  if (old.draft !== undefined) refuse("Conflict", `"${link.name}" is being written`);
+  requireExpected(old, command.expected);
+  // A file for the trash must not be deleted first. Its rename still spares any other object.
+  if (old.kind !== "file" || !ufsMayHold(old) || trashSecondsOf(context, old, link) > 0) {
+    setOutcome(context, file.id, "applied");
+    return unlinkAndPrune(context, { kind: "unlink", ...link, held: false, prune: true });
+  }
+  const inode = old.nlink === 1 && old.source !== undefined ? old.id : undefined;
+  const path = requirePath(context, link);
+  begin(context, { link, file, old }, { kind: "delete", path, of: "file", inode });
+  return {};
+}
+
+function requirePath({ state }: Context, link: Link): string {
+  return ufsPathOfLink(state, link) ?? refuse("NotFound", `directory ${link.parent} was removed`);
+}
+
+function begin(context: Context, change: Change, action: WritebackOpAction): void {
+  const { state } = context;
+  const { link, file, old, completes } = change;
+  const { parent, name } = link;
+  if (old !== undefined && old.draft === undefined) requireNoOtherLease(context, old);
+  if ((old?.draft ?? old?.lease) !== undefined) refuse("Conflict", `"${name}" is being written`);
+  if (hasPendingWriteback(state, link))
+    refuse("VersionConflict", `"${name}" is waiting for write-back`);
+  const writes = conditionalWritesOf(state);
+  if (writes.length >= maxWrites) refuse("Locked", "too many conditional writes are in flight");
+  const { mountId } = requireInode(context, parent);
+  const op = queue(context, { mountId, action, directories: [parent], isConditional: true });
+  const growthBytes = action.kind === "persist" ? Math.max(0, file.size - (old?.size ?? 0)) : 0;
+  const write = { op, parent, name, file: file.id, old: old?.id, growthBytes, completes };
+  state.write(conditionalWrites, conditionalWritesKey, [...writes, write]);
+  setOutcome(context, file.id, "pending");
+  context.notes.events.push({ kind: "persistRequested", inode: file.id });
+}
+
+/**
+ * Ends a conditional write. If the UFS has performed it, changes the namespace and then calls
+ * `finish`, which completes the operation like an ordinary one.
+ */
+export function endConditional(
+  context: Context,
+  op: WritebackOp,
+  done: Pick<CommandOf<"ufsDone">, "error" | "skipped" | "aside">,
+  finish?: () => void,
+): void {
+  const { state } = context;
+  const writes = conditionalWritesOf(state);
+  const write = writes.find((each) => each.op === op.id)!;
+  state.write(
+    conditionalWrites,
+    conditionalWritesKey,
+    writes.filter((each) => each !== write),
+  );
+  const isRejected = done.skipped === true || op.isOutdated === true;
+  const outcome = done.error !== undefined ? "failed" : isRejected ? "rejected" : "applied";
+  setOutcome(context, write.file, outcome, done.error);
+  const { parent, name, completes } = write;
+  const upload = completes && uploadOf(state, completes.upload, "superuser");
+  if (outcome === "applied" && upload?.isOpen === true) completeUpload(context, completes!);
+  // A TTL or a recursive removal does not wait for the reservation. The write then counts as a
+  // change made outside Weir.
+  const isReachable = ufsPathOfLink(state, write) !== undefined && !isRetained(state, parent);
+  if (outcome === "applied" && isReachable && edgeOf(state, parent, name)?.child === write.old) {
+    changeEntry(context, op, write);
+    if (done.aside === true && write.old !== undefined) {
+      if (requireInode(context, write.old).nlink === 0)
+        patchInternal(context, write.old, { aside: ufsOwnerOf(state) });
+      else queueForgetAside(context, op.mountId, write.old);
+    }
+    finish?.();
+  } else {
+    dequeueOp(context, op);
+    if (done.aside === true && write.old !== undefined)
+      queueForgetAside(context, op.mountId, write.old);
+  }
+  releaseName(context, write);
+  undoJoin(context, requireInode(context, write.file));
+  retireInode(context, write.file);
+  // After a failure, the UFS may have an object in the directory, or the mount may be going away.
+  if (isReachable && outcome !== "failed") prune(context, parent);
+}
+
+function changeEntry(context: Context, op: WritebackOp, write: ConditionalWrite): void {
+  const link = { parent: write.parent, name: write.name };
+  if (write.old !== undefined) {
+    const old = requireInode(context, write.old);
+    const needsSuccessor = old.nlink > 1 && old.source !== undefined;
+    if (needsSuccessor && isPrimaryLink(context.state, old, link)) promoteHardLink(context, old);
+    forgetFileLink(context, requireInode(context, old.id), link);
+  }
+  if (op.action.kind !== "persist") return;
+  const named = { nlink: 1, unpublished: undefined, ctime: context.wallTime };
+  addLink(context, patchInode(context, write.file, named), link);
+}
+
+function setOutcome(
+  context: Context,
+  file: InodeId,
+  state: ConditionalOutcome["state"],
+  error?: string,
+): void {
+  patchInode(context, file, { conditional: { state, error } });
+}

@@ -1,0 +1,348 @@
+/**
+ * Resolves conflicts between write-back and external changes to a UFS.
+ *
+ * The external version keeps the name. Weir's version is renamed to `NAME.conflict-N`, atomically
+ * in the namespace and in all queued operations, and the operation is retried. The inode does not
+ * change, so open descriptors and other hard links still refer to Weir's version.
+ */
+import type { WritebackOpId, InodeId } from "../../../lib/ids.ts";
+import type { CommandOf } from "../../../rpc/protocol/commands.ts";
+import { type ConflictKind, substitutePrefix } from "../../../rpc/protocol/conflicts.ts";
+import { maxNameBytes } from "../../../rpc/protocol/namespace.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { dropBase, sourceNameOf, targetNameOf, targetPathOf } from "../writeback/base-versions.ts";
+import { type Context, patchInode, refuse } from "../context/context.ts";
+import { conflictKey, conflictPrefix, writebackOpKey } from "../core/keys.ts";
+import { moveLink } from "../namespace/links.ts";
+import {
+  type Conflict,
+  conflict,
+  type Link,
+  type WritebackOp,
+  writebackOp,
+  type Inode,
+} from "../core/model.ts";
+import { enterName, leaveName } from "../writeback/pending-names.ts";
+import {
+  edgeOf,
+  primaryLinkOf,
+  inodeOf,
+  linksOf,
+  mountOf,
+  nextId,
+  writebackOpOf,
+} from "../core/queries.ts";
+import { queueCreate, queuePersist, queueHardLink } from "../writeback/queue.ts";
+import { dequeueOp, putOp } from "../writeback/queue-rows.ts";
+import { fileToUpload, isSuperseded, isUnfinished } from "../writeback/superseded.ts";
+import { mergeOutsideRights } from "../writeback/ufs-rights.ts";
+import { pickRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import { ufsPathOf } from "../mounts/ufs-paths.ts";
+
+/**
+ * A path longer than this may be near the UFS's length limit, so its conflict suffix replaces the
+ * end of the file name instead of being appended.
+ */
+const longPathBytes = 700;
+
+/** The name for a conflict copy of the last component of `path`; `serial` makes it unique. */
+export function conflictName(path: string, serial: number, label = "conflict"): string {
+  // Replace a leading "%", because it may mark the name as an escaped S3 key, and an escaped name
+  // cannot take a suffix.
+  const name = nameOf(path).replace(/^%/, "_");
+  const suffix = `.${label}-${serial}`;
+  const maxBytes = path.length > longPathBytes ? name.length : maxNameBytes;
+  let end = Math.max(1, maxBytes - suffix.length);
+  // Do not cut a UTF-8 sequence.
+  while (end > 0 && (name.charCodeAt(end) & 0xc0) === 0x80) end--;
+  return name.slice(0, end) + suffix;
+}
+
+export function conflictOf(reader: PointReader, { parent, name }: Link): Conflict | undefined {
+  return reader.read(conflict, conflictKey(parent, name));
+}
+
+/** Records a conflict for a directory entry, until it is dismissed or the entry is removed. */
+export function recordConflict(
+  context: Context,
+  { parent, name }: Link,
+  fields: Pick<Conflict, "kind" | "mountId" | "path">,
+): void {
+  const record = { ...fields, parent, name, at: context.wallTime };
+  context.state.write(conflict, conflictKey(parent, name), record);
+}
+
+export function dismissConflicts(context: Context, { ids }: CommandOf<"dismissConflicts">): void {
+  for (const key of ids.map((id) => conflictPrefix + id)) {
+    if (context.state.get(key) !== undefined) context.state.delete(key);
+  }
+}
+
+/** Tracks a path through a sequence of queued operations, following renames of its ancestors. */
+export class NameTracker {
+  /** The current path, or undefined once an ancestor directory has been removed. */
+  path: string | undefined;
+
+  constructor(path: string) {
+    this.path = path;
+  }
+
+  /**
+   * Processes the next queued operation and updates the tracked path. If the operation involves
+   * that path, returns the path as it was before the operation; otherwise undefined.
+   */
+  step({ action }: WritebackOp): string | undefined {
+    const { path } = this;
+    if (path === undefined) return undefined;
+    if (action.kind === "rename") {
+      if (!path.startsWith(`${action.from}/`)) {
+        return isWithin(action.from, path) || isWithin(action.to, path) ? path : undefined;
+      }
+      this.path = action.to + path.slice(action.from.length);
+      return path;
+    }
+    if (action.kind === "delete" && path.startsWith(`${action.path}/`)) {
+      this.path = undefined;
+      return path;
+    }
+    const reads = action.kind === "persist" ? action.reads : undefined;
+    return isWithin(action.path, path) || isWithin(reads ?? "", path) ? path : undefined;
+  }
+}
+
+/** Resolves a conflict that a worker reported. Fails with `Stale` if it is already resolved. */
+export function ufsConflict(context: Context, command: CommandOf<"ufsConflict">): void {
+  const op = writebackOpOf(context.state, command.op);
+  const { reason, path, rights, denied } = command.obstacle;
+  if (reason === "denied") {
+    if (op?.action.kind !== "rename" || op.action.from !== path || denied === undefined)
+      refuse("Stale", `write-back operation ${command.op} does not rename "${path}"`);
+    putOp(context, { ...op, action: { ...op.action, remaining: denied.remaining } });
+    return;
+  }
+  if (op !== undefined && rights !== undefined && takeRights(context, op, rights)) return;
+  if (op === undefined || path === "" || !isWithin(targetPathOf(op), path)) {
+    refuse(
+      "Stale",
+      `the conflict is outdated: write-back operation ${command.op} no longer writes "${path}"`,
+    );
+  }
+  // The name now belongs to a later change, which may be entitled to replace the obstacle.
+  const isUnlinked =
+    op.action.kind === "persist" && !inodeOf(context.state, op.action.inode)?.nlink;
+  if (isUnlinked && isSuperseded(context.state, op)) {
+    refuse("Stale", `the conflict is outdated: the file of operation ${op.id} was removed`);
+  }
+  if (reason !== "baseLost") divertName(context, op, { ...command, path });
+  else salvage(context, op, command);
+}
+
+/** Handles rights that were changed outside Weir. Returns false if the upload `op` conflicts. */
+function takeRights(context: Context, op: WritebackOp, rights: Rights): boolean {
+  const inode = op.action.inode && inodeOf(context.state, op.action.inode);
+  // Without its inode, the operation does nothing when it is retried.
+  if (inode === undefined) return true;
+  const seen = { link: targetNameOf(op), rights: pickRights(rights), index: context.index };
+  if (mergeOutsideRights(context, inode, seen)) return true;
+  if (op.action.kind === "persist") return false;
+  dequeueOp(context, op);
+  return true;
+}
+
+/** Renames an inode that is not in the UFS to `NAME.conflict-N` or `NAME.partial-N`. */
+export function moveAside(context: Context, inode: Inode, kind: "copy" | "interrupted"): void {
+  const from = primaryLinkOf(context.state, inode.id)!;
+  const path = ufsPathOf(context.state, inode)!;
+  let serial: number = context.index;
+  let name: string;
+  do name = conflictName(path, serial++, kind === "copy" ? "conflict" : "partial");
+  while (edgeOf(context.state, from.parent, name) !== undefined);
+  const to = { parent: from.parent, name };
+  recordConflict(context, to, { kind, mountId: inode.mountId, path });
+  moveLink(context, inode, { from, to, isShown: true });
+  if (kind === "copy") markConflict(context, inode.id);
+}
+
+/**
+ * Handles an upload that cannot be completed: it needs unmodified bytes from the file's old UFS
+ * object, which was replaced or deleted outside Weir. Saves what remains as a conflict copy.
+ */
+function salvage(context: Context, op: WritebackOp, command: CommandOf<"ufsConflict">): void {
+  const { action, mountId } = op;
+  const file = fileToUpload(context.state, op);
+  if (action.kind !== "persist" || file?.source === undefined) {
+    refuse(
+      "Stale",
+      `the conflict is outdated: write-back operation ${op.id} no longer needs data from the file's previous UFS object`,
+    );
+  }
+  if (file.form === "source" && !(action.primary && isUnfinished(file))) {
+    // The file was not modified through Weir, so nothing is lost by dropping the upload. The next
+    // UFS listing picks up the external change.
+    dequeueOp(context, op);
+    if (file.persistOp === op.id) {
+      patchInode(context, file.id, { persistence: "persisted", persistOp: undefined });
+    }
+    if (!action.primary) recordSkipped(context, op, "notLinked");
+    return;
+  }
+  putOp(context, { ...op, action: { ...action, salvage: true } });
+  // Zeros may replace the old bytes, so readers from before an append must not continue.
+  patchInode(context, file.id, { appends: undefined });
+  const known = conflictOf(context.state, targetNameOf(op));
+  const isCopy = known?.kind === "copy" || known?.kind === "partialCopy";
+  if (!isCopy) divertName(context, op, { ...command, path: action.path });
+  const link = primaryLinkOf(context.state, file.id);
+  const path = isCopy ? known.path : action.path;
+  if (link !== undefined) recordConflict(context, link, { kind: "partialCopy", mountId, path });
+}
+
+/**
+ * Renames `path` (the target of `op`, or an ancestor) to a name such as `NAME.conflict-N`, in the
+ * namespace and in all queued operations. The leader has already searched the queue up to id
+ * `scannedUpTo` and passes the matches in `affected`, so only newer operations are searched here.
+ */
+function divertName(
+  context: Context,
+  op: WritebackOp,
+  scan: Pick<CommandOf<"ufsConflict">, "obstacle" | "affected" | "scannedUpTo"> & {
+    readonly path: string;
+  },
+): void {
+  const { state } = context;
+  const { mountId } = op;
+  const ids = new Set([...scan.affected, op.id]);
+  for (let id = scan.scannedUpTo + 1; id < nextId(state, "WritebackOp"); id++)
+    ids.add(id as WritebackOpId);
+  const tracker = new NameTracker(scan.path);
+  const uses = [...ids]
+    .sort((a, b) => a - b)
+    .flatMap((id) => {
+      const each = state.read(writebackOp, writebackOpKey(mountId, id));
+      const path = each && tracker.step(each);
+      return path === undefined ? [] : [{ id, path }];
+    });
+  const from = tracker.path === undefined ? undefined : linkAt(state, op, tracker.path);
+  const isRefused = scan.obstacle.reason === "refused";
+  let serial: number = op.id;
+  let name: string;
+  do name = isRefused ? `${substitutePrefix}${serial++}` : conflictName(scan.path, serial++);
+  while (name === nameOf(scan.path) || (from && edgeOf(state, from.parent, name)) !== undefined);
+
+  if (scan.path === targetPathOf(op)) dropBase(context, targetNameOf(op));
+  for (const { id, path } of uses) {
+    const each = state.read(writebackOp, writebackOpKey(mountId, id))!;
+    substitute(context, each.isConditional ? { ...each, isOutdated: true } : each, { path, name });
+    const { action } = each;
+    if (action.kind === "persist" && isWithin(action.path, path))
+      markConflict(context, action.inode);
+  }
+  const kept = keptDirectoryOf(state, mountId);
+  if (kept?.hiddenPath === scan.path)
+    patchInode(context, kept.id, { hiddenPath: name, baseRights: undefined });
+  const edge = from && edgeOf(state, from.parent, from.name);
+  const ours = edge && inodeOf(state, edge.child);
+  if (from === undefined || ours?.mountId !== mountId) return;
+  const to = { parent: from.parent, name };
+  moveLink(context, ours, { from, to, isShown: true });
+  recordConflict(context, to, { kind: isRefused ? "refused" : "copy", mountId, path: scan.path });
+  markConflict(context, ours.id);
+}
+
+/** Lets a writer that waits for write-back notice that its data has not reached its name. */
+function markConflict(context: Context, id: InodeId): void {
+  const file = inodeOf(context.state, id);
+  if (file?.kind === "file") patchInode(context, id, { conflictIndex: context.index });
+}
+
+/**
+ * Rewrites the paths in a queued operation as if the entry at `path` had been renamed to `name`.
+ */
+function substitute(
+  context: Context,
+  op: WritebackOp,
+  { path, name }: { path: string; name: string },
+): void {
+  const instead = (each: string) =>
+    isWithin(each, path) ? siblingPath(path, name) + each.slice(path.length) : each;
+  const { action } = op;
+  let changed = op;
+  const paths = {
+    tombstone: action.kind === "rename" ? action.from : action.path,
+    arrival: targetPathOf(op),
+  };
+  for (const role of ["tombstone", "arrival"] as const) {
+    if (op[role] === undefined || paths[role] !== path) continue;
+    leaveName(context, op, role);
+    const named = { [role]: { ...op[role], name }, [`${role}Chain`]: undefined };
+    changed = enterName(context, { ...changed, ...named }, role);
+  }
+  if (action.kind === "rename") {
+    putOp(context, {
+      ...changed,
+      action: { ...action, from: instead(action.from), to: instead(action.to) },
+    });
+    return;
+  }
+  const reads = action.kind === "persist" ? { reads: action.reads && instead(action.reads) } : {};
+  putOp(context, { ...changed, action: { ...action, ...reads, path: instead(action.path) } });
+}
+
+/** Records a conflict for a delete or rename that was skipped after an external change. */
+export function afterSkipped(context: Context, op: WritebackOp): void {
+  const { action } = op;
+  if (action.kind === "delete" && op.isObserved !== true) recordSkipped(context, op, "notDeleted");
+  if (action.kind !== "rename") return;
+  recordSkipped(context, op, "notRenamed");
+  // The UFS rename was skipped, so upload Weir's version to the target path instead. A file with
+  // unpersisted changes needs no extra upload, because its next upload writes to the target path
+  // anyway.
+  const moved = inodeOf(context.state, action.inode);
+  if (moved?.kind === "symlink") {
+    queueCreate(context, moved);
+    for (const link of linksOf(context.state, moved.id).slice(1))
+      queueHardLink(context, moved, link);
+  } else if (moved?.kind === "file" && moved.persistedVersion === moved.version) {
+    queuePersist(context, moved);
+  }
+}
+
+function recordSkipped(context: Context, op: WritebackOp, kind: ConflictKind): void {
+  const { action, mountId } = op;
+  const path = action.kind === "rename" ? action.from : action.path;
+  recordConflict(context, sourceNameOf(op), { kind, mountId, path });
+}
+
+/**
+ * Resolves a mount-relative path to its parent inode and name. Returns undefined if the parent
+ * directory does not exist.
+ */
+export function linkAt(
+  reader: PointReader,
+  { mountId }: Pick<WritebackOp, "mountId">,
+  path: string,
+): Link | undefined {
+  const names = path.split("/").slice(0, -1);
+  const kept = keptDirectoryOf(reader, mountId);
+  const isKept = kept !== undefined && kept.hiddenPath === names[0];
+  let parent = isKept ? kept.id : mountOf(reader, mountId)?.root;
+  for (const name of names.slice(isKept ? 1 : 0)) parent &&= edgeOf(reader, parent, name)?.child;
+  return parent === undefined ? undefined : { parent, name: nameOf(path) };
+}
+
+function keptDirectoryOf(reader: PointReader, mountId: WritebackOp["mountId"]): Inode | undefined {
+  const kept = mountOf(reader, mountId)?.kept;
+  return kept && inodeOf(reader, kept);
+}
+
+export function nameOf(path: string): string {
+  return path.slice(path.lastIndexOf("/") + 1);
+}
+
+export function siblingPath(path: string, name: string): string {
+  return path.slice(0, path.lastIndexOf("/") + 1) + name;
+}
+
+function isWithin(path: string, other: string): boolean {
+  return path === other || path.startsWith(`${other}/`);
+}

@@ -1,0 +1,178 @@
+/**
+ * Tracks drafts: files that a client has created or truncated to zero and is still writing. This
+ * keeps half-written content from replacing good data in the UFS. The write lease cannot serve this
+ * purpose, because it also ends on every flush, when the writer is idle, and when another client
+ * asks for it.
+ *
+ * A draft of a new file (`new`) endangers nothing in the UFS, and ends at the first flush with
+ * data. An `overwrite` ends only when the client sends `endDraft` or its session ends.
+ *
+ * Invariants
+ * 1. The row `draft/<session>/<inode>` exists if and only if that session owns the inode's draft.
+ * 2. Neither an unfinished overwrite nor an empty draft is ever written to the UFS.
+ */
+import type { InodeId } from "../../../lib/ids.ts";
+import type { CommandOf, StatusResult } from "../../../rpc/protocol/commands.ts";
+import { retireInode } from "../extents/block-files.ts";
+import { type Context, refuse, requireInode, patchInode } from "../context/context.ts";
+import { draftKey, writebackOpKey } from "../core/keys.ts";
+import { endLease, refuseRolledBack } from "./leases.ts";
+import { type Inode, presence, writebackOp } from "../core/model.ts";
+import { conflictOf } from "../conflicts/conflicts.ts";
+import { objectToRestore, oldObjectOf, restoreFromUfs } from "./old-objects.ts";
+import { inodeOf, persistOpOf, primaryLinkOf, statusOf, rightsOf } from "../core/queries.ts";
+import { persistByWriteType } from "../writeback/queue.ts";
+import { ufsMayHold } from "../writeback/queue-rows.ts";
+import { type PreviousContent, removeDraft } from "../extents/previous-content.ts";
+import { plainXattrNames } from "../access/xattrs.ts";
+
+type EndDraft = CommandOf<"endDraft">;
+
+/** Describes the content of a file that is about to be emptied, unless that is unfinished too. */
+export function contentToKeep(context: Context, file: Inode): PreviousContent | undefined {
+  if ((file.draft ?? file.pendingRestore) !== undefined) return undefined;
+  const { version, size, mtime, form, source, extentCount } = file;
+  const { generation = 0, tailFrom } = file.cleared ?? {};
+  // An empty file that replaces nothing is a placeholder, such as mktemp(1) creates.
+  const isPlaceholder = size === 0 && objectToRestore(context, file) === undefined;
+  return {
+    version,
+    size,
+    mtime,
+    form,
+    source,
+    generation,
+    extentCount,
+    tailFrom,
+    rights: rightsOf(context.state, file),
+    isWrittenBack:
+      file.writeType !== "MUST_CACHE" && file.lineageId === undefined && !isPlaceholder,
+    isReadable: true,
+    flushedAt: undefined,
+    xattrNames: plainXattrNames(context, file),
+  };
+}
+
+/** Refuses, with `Stale`, an overwrite that would collide with the rollback of an earlier one. */
+export function requireOverwritable(
+  { state }: Context,
+  file: Inode,
+  { movedIndex = Infinity }: CommandOf<"truncate">,
+): void {
+  // If this overwrite failed too, its rollback could not bring the later writes back. A live
+  // draft gets no such protection: it may never end, and concurrent overwrites must succeed.
+  if (file.size > 0 && file.pendingRestore?.hasLaterWrites === true) {
+    const hint = "wait for its write-back (`weir writeback ls`), or remove the file";
+    refuse("Stale", `a failed overwrite awaits its rollback; ${hint}`);
+  }
+  if ((file.movedIndex ?? 0) <= movedIndex) return;
+  const link = primaryLinkOf(state, file.id);
+  const isPartial = link !== undefined && conflictOf(state, link)?.kind === "interrupted";
+  if (isPartial || file.isRolledBack === true) refuseRolledBack();
+}
+
+/**
+ * Marks a file that was just created or emptied as a draft (still being written) of this session,
+ * replacing any other session's mark.
+ */
+export function beginDraft(context: Context, id: InodeId, replaced?: PreviousContent): Inode {
+  const { state, session } = context;
+  const file = inodeOf(state, id)!;
+  if (session === 0) return file;
+  const earlier = file.draft;
+  if (earlier !== undefined) state.delete(draftKey(earlier.session, id));
+  state.put(draftKey(session, id), presence);
+  const kind = ufsMayHold(file) ? "overwrite" : "new";
+  const isShared = earlier !== undefined && (earlier.isShared || earlier.session !== session);
+  const previous = earlier?.previous ?? replaced;
+  return patchInode(context, id, {
+    draft: { session, kind, version: file.version, isShared, previous },
+  });
+}
+
+/**
+ * Updates a file's draft (unfinished write) after a commit, given the file from before it.
+ * `release` means that the commit also ends the write lease.
+ */
+export function noteCommit(context: Context, before: Inode, release: boolean): void {
+  const { id, draft, size, version, pendingRestore } = inodeOf(context.state, before.id)!;
+  if (pendingRestore && version !== before.version) {
+    patchInode(context, id, {
+      pendingRestore: { ...pendingRestore, keepsBytes: true, hasLaterWrites: true },
+    });
+  }
+  if (draft === undefined) return;
+  if (draft.kind === "new" && release && size > 0) removeDraft(context, id);
+  else if (draft.session !== context.session && !draft.isShared) {
+    patchInode(context, id, { draft: { ...draft, isShared: true } });
+  }
+}
+
+/**
+ * Ends a file's draft (unfinished write) and returns the file's status. Changes nothing if the
+ * draft began after `version` or belongs to another session.
+ */
+export function endDraft(context: Context, { inode, version, outcome }: EndDraft): StatusResult {
+  const { draft } = requireInode(context, inode);
+  if (draft?.session === context.session && draft.version <= version) {
+    settleDraft(context, inode, outcome);
+  }
+  return { status: statusOf(inodeOf(context.state, inode)!) };
+}
+
+/** Ends a file's draft (unfinished write) as interrupted, because its writer is gone. */
+export function abandonDraft(context: Context, id: InodeId): void {
+  settleDraft(context, id, "interrupted");
+}
+
+function settleDraft(context: Context, id: InodeId, outcome: EndDraft["outcome"]): void {
+  const file = inodeOf(context.state, id)!;
+  const { session, kind, isShared, previous } = file.draft!;
+  const hasFailed = outcome !== "complete" && kind === "overwrite";
+  if (hasFailed && file.writeType !== "MUST_CACHE") {
+    if (file.lease?.session === session) endLease(context, id);
+    // Revert to the content in the UFS. Save the partial data under another name, unless the writer
+    // itself reported the failure and no other session wrote to the file.
+    restoreFromUfs(context, id, {
+      keepsBytes: outcome === "interrupted" || isShared,
+      hasLaterWrites: isShared,
+      previous,
+    });
+  }
+  const { lease } = removeDraft(context, id);
+  // Queue the write-back now, except for a new file that still has a write lease. Such a file is
+  // queued when the lease ends.
+  if (kind === "overwrite" || lease === undefined) persistByWriteType(context, id);
+  retireInode(context, id);
+}
+
+/**
+ * Prepares to rename `source` over `target`, so that the target path in the UFS always has either
+ * the old or the new content. Returns true if the source is still being written. The target's
+ * object then stays in place until the finished source overwrites it.
+ */
+export function prepareReplacement(context: Context, source: Inode, target: Inode): boolean {
+  if (source.kind !== "file" || target.kind !== "file" || !ufsMayHold(target)) return false;
+  if (source.writeType === "MUST_CACHE") return false;
+  const { id, draft, version } = source;
+  if (draft?.kind === "new") {
+    if (!ufsMayHold(source) && source.nlink === 1 && target.nlink === 1) {
+      patchInode(context, id, {
+        draft: { ...draft, kind: "overwrite", previous: undefined },
+        oldObject: oldObjectOf(context, target),
+        hasOtherObjects: true,
+      });
+      return true;
+    }
+    if (source.size > 0) removeDraft(context, id);
+  }
+  persistByWriteType(context, id);
+  const op = persistOpOf(context.state, inodeOf(context.state, id)!);
+  if (op?.action.kind === "persist" && op.action.version === version) {
+    context.state.write(writebackOp, writebackOpKey(op.mountId, op.id), {
+      ...op,
+      precedesReplacement: true,
+    });
+  }
+  return false;
+}

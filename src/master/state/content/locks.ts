@@ -1,0 +1,396 @@
+/**
+ * Cluster-wide file locks. `lock/<inode>` stores the held locks and the waiters. Locks are
+ * replicated, so clients need not reclaim them after a leader change.
+ *
+ * Invariants
+ * 1. `locker/<session>/<inode>` exists exactly while the session holds or awaits a lock there, so
+ *    that a session's locks can be found and released when it ends.
+ * 2. Every waiter is blocked by a held lock or by the `maxHeld` limit. The command that unblocks
+ *    waiters also grants their locks, in arrival order.
+ * 3. A session's `waits` lists all its byte-range waits, for deadlock detection.
+ */
+import type { InodeId, SessionId } from "../../../lib/ids.ts";
+import { permission } from "../../../rpc/inode-rules/access.ts";
+import type { Failure } from "../../../rpc/protocol/command-result.ts";
+import type { CommandOf, ResultOf } from "../../../rpc/protocol/commands.ts";
+import {
+  type FileLock,
+  conflictsWithLock,
+  isSameOwner,
+  isWhole,
+  firstConflictingLock,
+  partsWithin,
+  withLock,
+  withoutRange,
+} from "../../../rpc/inode-rules/locks.ts";
+import type { PointReader } from "../../metastore/types.ts";
+import { type Context, refuse, requireAtMost, requireInode } from "../context/context.ts";
+import { lockerKey, lockKey, sessionKey } from "../core/keys.ts";
+import { requireFile } from "./leases.ts";
+import {
+  type Inode,
+  type Locks,
+  locks,
+  presence,
+  session as sessionRecord,
+} from "../core/model.ts";
+import { may, sessionOf, statusOf } from "../core/queries.ts";
+
+/** Maximum held locks per file. It is limited because every lock and unlock scans them all. */
+export const maxHeld = 1024;
+const maxWaiting = 1024;
+const longestOwner = 64;
+/** Maximum number of owners visited by deadlock detection. */
+const maxOwnersVisited = 100;
+
+const none: Locks = { held: [], waiting: [] };
+
+export function locksOf(reader: PointReader, inode: InodeId): Locks {
+  return reader.read(locks, lockKey(inode)) ?? none;
+}
+
+/**
+ * Acquires a lock and returns the file status. If the request is queued instead, the result's `id`
+ * identifies the queued request.
+ */
+export function lock(context: Context, command: CommandOf<"lock">): ResultOf<"lock"> | Failure {
+  const { inode, family, owner, from, to, isExclusive, process } = command;
+  const own = { session: context.session, family, owner, from, to, isExclusive, process };
+  const node = requireInode(context, inode);
+  requireLockable(context, node, own);
+  const { held: before, waiting } = locksOf(context.state, inode);
+  // flock(2) releases the existing lock before converting it, even if the conversion fails.
+  const held = family === "flock" ? withoutRange(own, before) : before;
+  const obstacle = firstConflictingLock(own, held);
+  const status = statusOf(node);
+  if (obstacle === undefined) {
+    const after = withLock(own, held);
+    if (!fitsLimit(after, held))
+      refuse(
+        "TooManyLocks",
+        `the file has ${held.length} locks, and this request would exceed the limit`,
+      );
+    settle(context, inode, { held: after, waiting }, partsWithin(own, before));
+    return { status };
+  }
+  if (!command.waits) {
+    if (held.length < before.length) {
+      settle(context, inode, { held, waiting }, partsWithin(own, before));
+    }
+    return { ok: false, code: "Locked", detail: `session ${obstacle.session} has a lock on it` };
+  }
+  if (waiting.length >= maxWaiting) {
+    refuse("TooManyLocks", `${waiting.length} lock requests are already waiting`);
+  }
+  if (family === "fcntl" && wouldDeadlock(context.state, own, held)) {
+    refuse(
+      "Deadlock",
+      `session ${obstacle.session} has a lock on it, and waiting would cause a deadlock`,
+    );
+  }
+  const { position } = context;
+  const after = { held, waiting: [...waiting, { position, lock: own }] };
+  if (held.length < before.length) settle(context, inode, after, partsWithin(own, before));
+  else put(context, inode, after);
+  return { wait: position, status };
+}
+
+/** Returns whether replacing `before` with `after` respects the per-file lock limit. */
+function fitsLimit(after: readonly FileLock[], before: readonly FileLock[]): boolean {
+  return after.length <= Math.max(maxHeld, before.length);
+}
+
+function requireLockable(
+  context: Context,
+  inode: Inode,
+  { owner, from, to }: Pick<FileLock, "owner" | "from" | "to">,
+): void {
+  requireFile(inode);
+  if (context.session === 0) refuse("InvalidArgument", "a lock needs a session");
+  requireAtMost(owner.length, longestOwner, "bytes of lock owner id");
+  if (from >= to) refuse("InvalidArgument", `the range from ${from} to ${to} is empty`);
+  const { caller, state } = context;
+  const mayOpen =
+    caller === "superuser" ||
+    caller.uid === inode.uid ||
+    may(state, caller, inode, permission.read) ||
+    may(state, caller, inode, permission.write);
+  if (!mayOpen) refuse("PermissionDenied", `user ${caller.uid} may neither read nor write it`);
+}
+
+/**
+ * Searches the wait-for graph breadth-first for a cycle through the owner of `requested`. As in
+ * Linux, an owner counts as waiting if any of its threads is waiting.
+ */
+function wouldDeadlock(
+  state: PointReader,
+  requested: FileLock,
+  held: readonly FileLock[],
+): boolean {
+  const owners = new Map<string, FileLock>();
+  const visited = new Set<FileLock>();
+  const files = new Map<InodeId, WaitsOfFile>();
+  const sessions = new Map<SessionId, ReadonlyMap<string, ReadonlySet<InodeId>>>();
+  const visit = (each: FileLock) => {
+    visited.add(each);
+    const name = nameOfOwner(each);
+    if (!owners.has(name)) owners.set(name, each);
+  };
+  for (const each of held) if (conflictsWithLock(each, requested)) visit(each);
+  let asked = 0;
+  // The loop also visits owners that are added during iteration.
+  for (const [name, { session, owner }] of owners) {
+    if (asked++ === maxOwnersVisited) break;
+    const waits = sessions.get(session) ?? waitsOfSession(state, session);
+    sessions.set(session, waits);
+    for (const inode of waits.get(owner) ?? []) {
+      const there = files.get(inode) ?? waitsOf(locksOf(state, inode));
+      files.set(inode, there);
+      const awaited = there.byOwner.get(name) ?? [];
+      for (const each of there.held) {
+        if (visited.has(each) || !awaited.some((own) => conflictsWithLock(each, own))) continue;
+        if (isSameOwner(each, requested)) return true;
+        visit(each);
+      }
+    }
+  }
+  return false;
+}
+
+/** Returns the files that each lock owner of a session is waiting for. */
+function waitsOfSession(
+  state: PointReader,
+  session: SessionId,
+): ReadonlyMap<string, ReadonlySet<InodeId>> {
+  const owners = new Map<string, Set<InodeId>>();
+  for (const { owner, inode } of sessionOf(state, session)?.waits ?? []) {
+    const known = owners.get(owner);
+    if (known === undefined) owners.set(owner, new Set([inode]));
+    else known.add(inode);
+  }
+  return owners;
+}
+
+interface WaitsOfFile {
+  readonly held: readonly FileLock[];
+  readonly byOwner: ReadonlyMap<string, readonly FileLock[]>;
+}
+
+function waitsOf({ held, waiting }: Locks): WaitsOfFile {
+  return { held, byOwner: byOwner(waiting.map((each) => each.lock)) };
+}
+
+function byOwner(locks: readonly FileLock[]): Map<string, readonly FileLock[]> {
+  const owners = new Map<string, FileLock[]>();
+  for (const each of locks) {
+    const name = nameOfOwner(each);
+    const known = owners.get(name);
+    if (known === undefined) owners.set(name, [each]);
+    else known.push(each);
+  }
+  return owners;
+}
+
+/**
+ * Unlocks a range. Unlocking the whole file also cancels the owner's waits on it. Fails with
+ * `TooManyLocks` if splitting a lock would exceed the limit.
+ */
+export function unlock(context: Context, command: CommandOf<"unlock">): void {
+  const { inode, family, owner, from, to } = command;
+  const own = { session: context.session, family, owner, from, to };
+  const { held, waiting } = locksOf(context.state, inode);
+  const isOver = isWhole(command) ? waiting.filter((each) => isSameOwner(each.lock, own)) : [];
+  const left = withoutRange(own, held);
+  if (!fitsLimit(left, held))
+    refuse(
+      "TooManyLocks",
+      `the file has ${held.length} locks, and this request would exceed the limit`,
+    );
+  for (const { position } of isOver) context.notes.changes.endedWait(position, context.session);
+  const after = { held: left, waiting: waiting.filter((each) => !isOver.includes(each)) };
+  settle(context, inode, after, partsWithin(own, held));
+}
+
+/** Cancels a queued lock request. */
+export function endLockWait(
+  context: Context,
+  command: CommandOf<"endLockWait">,
+): ResultOf<"endLockWait"> {
+  const { inode, wait } = command;
+  const { held, waiting } = locksOf(context.state, inode);
+  const left = waiting.filter(
+    ({ position, lock: awaited }) => position !== wait || awaited.session !== context.session,
+  );
+  if (left.length === waiting.length) return { hasEnded: true };
+  put(context, inode, { held, waiting: left });
+  return { hasEnded: false };
+}
+
+/** Removes all of a session's locks and waits on an inode. */
+export function endLocksOf(context: Context, session: SessionId, inode: InodeId): void {
+  const { held, waiting } = locksOf(context.state, inode);
+  const after = {
+    held: held.filter((each) => each.session !== session),
+    waiting: waiting.filter((each) => each.lock.session !== session),
+  };
+  const freed = held.filter((each) => each.session === session);
+  settle(context, inode, after, freed);
+}
+
+/** Drops the locks of a deleted inode and wakes its waiters. */
+export function forgetLocks(context: Context, inode: InodeId): void {
+  for (const { position, lock: awaited } of locksOf(context.state, inode).waiting) {
+    context.notes.changes.endedWait(position, awaited.session);
+  }
+  put(context, inode, none);
+}
+
+/**
+ * Grants locks to unblocked waiters and stores the result. `freed` lists the released or downgraded
+ * locks; only waiters that conflicted with them need a full check.
+ */
+function settle(
+  context: Context,
+  inode: InodeId,
+  requested: Locks,
+  freed: readonly FileLock[],
+): void {
+  const held = new HeldLocks(requested.held);
+  const free = [...freed];
+  let { waiting } = requested;
+  // If the file was near its lock limit, recheck every waiter, because some may have been blocked
+  // by the limit and not by a conflicting lock.
+  let isFull = isNearlyFull(locksOf(context.state, inode).held.length);
+  // Repeat, because granting a downgrade to a shared lock may unblock earlier waiters.
+  for (let [from, end] = [0, -1]; end !== free.length; ) {
+    [from, end] = [Math.max(end, 0), free.length];
+    isFull ||= isNearlyFull(held.size);
+    waiting = waiting.filter(({ position, lock: own }) => {
+      if (!isFull && !conflictsWithFreed(own, free, from)) return true;
+      const had = held.isBlocked(own) ? undefined : held.add(own);
+      if (had === undefined) return true;
+      free.push(...had);
+      context.notes.changes.endedWait(position, own.session);
+      return false;
+    });
+  }
+  put(context, inode, { held: held.all, waiting });
+}
+
+/**
+ * Returns whether granting one more lock could exceed the per-file limit. A grant that splits an
+ * existing lock adds two entries.
+ */
+function isNearlyFull(held: number): boolean {
+  return held >= maxHeld - 1;
+}
+
+/** Returns whether `own` conflicts with any of the released locks in `freed.slice(from)`. */
+function conflictsWithFreed(own: FileLock, freed: readonly FileLock[], from: number): boolean {
+  for (let i = from; i < freed.length; i++) if (conflictsWithLock(freed[i]!, own)) return true;
+  return false;
+}
+
+/** A file's held locks, indexed for granting many waiters at once. */
+class HeldLocks {
+  readonly #all: Set<FileLock>;
+  readonly #exclusive: Set<FileLock>;
+  readonly #byOwner: Map<string, readonly FileLock[]>;
+
+  constructor(held: readonly FileLock[]) {
+    this.#all = new Set(held);
+    this.#exclusive = new Set(held.filter((each) => each.isExclusive));
+    this.#byOwner = byOwner(held);
+  }
+
+  get size(): number {
+    return this.#all.size;
+  }
+
+  get all(): readonly FileLock[] {
+    return [...this.#all];
+  }
+
+  /** Returns whether any held lock conflicts with `lock`. */
+  isBlocked(lock: FileLock): boolean {
+    for (const each of lock.isExclusive ? this.#all : this.#exclusive) {
+      if (conflictsWithLock(each, lock)) return true;
+    }
+    return false;
+  }
+
+  /** Adds a lock. Returns the owner's replaced locks, or undefined if the limit is reached. */
+  add(lock: FileLock): readonly FileLock[] | undefined {
+    const name = nameOfOwner(lock);
+    const own = this.#byOwner.get(name) ?? [];
+    const after = withLock(lock, own);
+    const size = this.#all.size + after.length - own.length;
+    if (size > Math.max(maxHeld, this.#all.size)) return undefined;
+    const stay = new Set(after);
+    for (const each of own) {
+      if (stay.has(each)) continue;
+      this.#all.delete(each);
+      this.#exclusive.delete(each);
+    }
+    for (const each of after) {
+      this.#all.add(each);
+      if (each.isExclusive) this.#exclusive.add(each);
+    }
+    this.#byOwner.set(name, after);
+    return partsWithin(lock, own);
+  }
+}
+
+function nameOfOwner({ session, family, owner }: FileLock): string {
+  return `${session} ${family} ${owner}`;
+}
+
+function put(context: Context, inode: InodeId, after: Locks): void {
+  const { state } = context;
+  const before = locksOf(state, inode);
+  const [had, has] = [sessionsIn(before), sessionsIn(after)];
+  for (const session of had) if (!has.has(session)) state.delete(lockerKey(session, inode));
+  for (const session of has) if (!had.has(session)) state.put(lockerKey(session, inode), presence);
+  noteWaits(context, inode, before, after);
+  if (after.held.length + after.waiting.length > 0) state.write(locks, lockKey(inode), after);
+  else if (before !== none) state.delete(lockKey(inode));
+}
+
+function sessionsIn({ held, waiting }: Locks): ReadonlySet<SessionId> {
+  return new Set([...held, ...waiting.map((each) => each.lock)].map(({ session }) => session));
+}
+
+/** Updates each session's list of blocked fcntl(2) lock requests, which deadlock detection uses. */
+function noteWaits({ state }: Context, inode: InodeId, before: Locks, after: Locks): void {
+  const ended = waitsMissingFrom(after, before);
+  const begun = waitsMissingFrom(before, after);
+  for (const session of new Set([...ended.keys(), ...begun.keys()])) {
+    const known = sessionOf(state, session);
+    if (known === undefined) continue;
+    const over = [...(ended.get(session) ?? [])];
+    const waits = (known.waits ?? []).filter((each) => {
+      const place = each.inode === inode ? over.indexOf(each.owner) : -1;
+      if (place >= 0) over.splice(place, 1);
+      return place < 0;
+    });
+    for (const owner of begun.get(session) ?? []) waits.push({ owner, inode });
+    const left = waits.length === 0 ? undefined : waits;
+    state.write(sessionRecord, sessionKey(session), { ...known, waits: left });
+  }
+}
+
+/**
+ * Returns the owners of the blocked fcntl(2) lock requests that are in `one` but not in `other`,
+ * grouped by session.
+ */
+function waitsMissingFrom(other: Locks, one: Locks): ReadonlyMap<SessionId, readonly string[]> {
+  const known = new Set(other.waiting.map(({ position }) => position));
+  const owners = new Map<SessionId, string[]>();
+  for (const { position, lock: awaited } of one.waiting) {
+    if (awaited.family !== "fcntl" || known.has(position)) continue;
+    const there = owners.get(awaited.session);
+    if (there === undefined) owners.set(awaited.session, [awaited.owner]);
+    else there.push(awaited.owner);
+  }
+  return owners;
+}

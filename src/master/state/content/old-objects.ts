@@ -1,0 +1,235 @@
+/** Remembers the UFS object of a file truncated to zero, and restores it if the overwrite fails. */
+import type { WriteId } from "../../../lib/ids.ts";
+import { baseOf, targetNameOf, patchBase } from "../writeback/base-versions.ts";
+import { startClearing } from "../extents/clearing.ts";
+import { withoutRunning } from "../extents/compaction.ts";
+import { moveAside } from "../conflicts/conflicts.ts";
+import { isHidden } from "../writeback/outdated-objects.ts";
+import { putOp } from "../writeback/queue-rows.ts";
+import { type Context, createInode, patchInode, patchInternal } from "../context/context.ts";
+import { arrivalKey, tombstoneKey } from "../core/keys.ts";
+import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
+import type { Inode, Link, WritebackOp } from "../core/model.ts";
+import { inodeOf, linksOf, writebackOpOf, rightsOf } from "../core/queries.ts";
+import { ufsPathOf } from "../mounts/ufs-paths.ts";
+import { persistFile, queueHardLink } from "../writeback/queue.ts";
+import { withoutHeaders } from "../writeback/properties.ts";
+import { areSameRights, forOwner, type Rights } from "../../../rpc/inode-rules/rights.ts";
+import {
+  adoptRights,
+  cancelQueuedRights,
+  queueRights,
+  rightsOfOldObject,
+  superuserOnly,
+} from "../writeback/ufs-rights.ts";
+import { copyXattrs } from "../access/xattrs.ts";
+import { ownPolicy } from "../core/path-policies.ts";
+import { putPolicy } from "../policies/policy-rows.ts";
+import { chargedBytes } from "../retention/charges.ts";
+import { isArriving, markRetained } from "../namespace/retention-marks.ts";
+import { passOnItems } from "../retention/trash-items.ts";
+import { setPartialAside } from "../trash/overwrites.ts";
+
+/** Returns the object that the UFS is known to hold for a file. */
+export function oldObjectOf({ state }: Context, file: Inode): Inode["oldObject"] {
+  const { id: inode, source, mtime, oldObject } = file;
+  if (source === undefined) return oldObject;
+  const { fingerprint, size } = source;
+  return { fingerprint, size, mtime, inode, rights: rightsOf(state, file) };
+}
+
+/**
+ * Returns the UFS object to restore after a failed overwrite. If the file has no object of its own
+ * but was renamed over another file, returns the object of that replaced file.
+ */
+export function objectToRestore(context: Context, file: Inode): Inode["oldObject"] {
+  const { state } = context;
+  const [link] = linksOf(state, file.id);
+  if (link === undefined || ufsPathOf(state, file) === undefined) return undefined;
+  if (file.oldObject !== undefined) return file.oldObject;
+  const object = objectStayingAt(context, link);
+  if (object?.inode !== file.id) return object;
+  // A partly changed file still exposes its object, so the file's current rights apply to it.
+  const rights = rightsOf(state, file);
+  return { ...object, rights: isHidden(state, file) ? forOwner(rights) : rights };
+}
+
+function objectStayingAt({ state }: Context, link: Link): Inode["oldObject"] {
+  const isLeaving = state.get(tombstoneKey(link.parent, link.name)) !== undefined;
+  const { object, inode, rights = superuserOnly } = baseOf(state, link);
+  if (isLeaving || object === undefined) return undefined;
+  return { fingerprint: object.fingerprint, size: object.size, mtime: object.mtime, inode, rights };
+}
+
+/**
+ * Called when a queued upload is dropped because its file was truncated to zero. Renames queued
+ * after that upload would now replace their targets with the file's old UFS object. Marks those
+ * renames as outdated, so that the targets stay intact until the new content is uploaded.
+ */
+export function keepRenameTargets(context: Context, upload: WritebackOp, file: Inode): void {
+  // Skip failed uploads, because the renames queued after them may already have run.
+  if (file.oldObject === undefined || file.nlink !== 1 || upload.failed !== undefined) return;
+  for (const id of upload.replacements ?? []) {
+    const rename = writebackOpOf(context.state, id);
+    if (rename === undefined) continue;
+    putOp(context, { ...rename, isOutdated: true });
+    patchInternal(context, file.id, { oldObject: objectStayingAt(context, targetNameOf(rename)) });
+  }
+}
+
+/**
+ * Reverts a file to its content in the UFS. A queued upload of an earlier version may still change
+ * that content, so the restore waits until the upload has ended or is dropped.
+ */
+export function restoreFromUfs(
+  context: Context,
+  id: Inode["id"],
+  options: NonNullable<Inode["pendingRestore"]>,
+): void {
+  const file = patchInode(context, id, { pendingRestore: undefined });
+  if (ufsPathOf(context.state, file) === undefined) return;
+  const upload = file.persistOp && writebackOpOf(context.state, file.persistOp);
+  if (upload !== undefined) {
+    patchInode(context, id, { pendingRestore: options });
+    context.notes.events.push({ kind: "persistRequested", inode: id });
+    context.notes.events.push({ kind: "restoreWaits", mount: file.mountId, op: upload.id });
+    return;
+  }
+  // The move into the trash may change the object's fingerprint, and reports that to this inode.
+  if (isArriving(context, file)) {
+    patchInode(context, id, { pendingRestore: options });
+    return;
+  }
+  const now = patchInode(context, id, { oldObject: objectToRestore(context, file) });
+  // There is no UFS object to restore, so the file keeps its name and partial content.
+  if (now.oldObject === undefined) return;
+  const keepsBytes = (options.keepsBytes && now.size > 0) || now.lease !== undefined;
+  const rights = rightsOfOldObject(context.state, now);
+  // Whoever has the inode open or linked may have no right to the old content.
+  const isAlike = now.oldObject.inode === id && areSameRights(rights, rightsOf(context.state, now));
+  if (isAlike && !keepsBytes && file.retained === undefined) restoreInPlace(context, now);
+  else restoreAsNewInode(context, now, rights, { ...options, keepsBytes });
+}
+
+/** Reverts a file in the trash if that is due, and no queued operation precedes it any more. */
+export function continueRevert(context: Context, id: Inode["id"]): void {
+  const file = inodeOf(context.state, id);
+  if (file?.retained === undefined || file.pendingRestore === undefined) return;
+  restoreFromUfs(context, id, file.pendingRestore);
+  persistFile(context, inodeOf(context.state, id)!);
+}
+
+/** Discards the file's unpersisted content and points it back to its old object in the UFS. */
+function restoreInPlace(context: Context, file: Inode): void {
+  patchInode(context, file.id, {
+    ...oldContent(context, file, file.version + 1),
+    cleared: file.extentCount > 0 ? startClearing(context, file, 0) : file.cleared,
+    compaction: withoutRunning(file.compaction),
+    extentCount: 0,
+    holes: undefined,
+    persistOp: undefined,
+    former: undefined,
+    oldObject: undefined,
+    ctime: context.wallTime,
+  });
+  cancelQueuedRights(context, file);
+  // The object may lack rights that were left to the next upload (private-objects.ts).
+  const wanted = rightsOf(context.state, file);
+  const { rights = wanted } = baseOf(context.state, linksOf(context.state, file.id)[0]!);
+  if (file.attributesOp !== undefined || !areSameRights(rights, wanted))
+    queueRights(context, file.id);
+  writeMissingLinks(context, file.id);
+}
+
+/**
+ * Restores the old UFS object as a new inode. With `keepsBytes`, the partial content becomes
+ * `NAME.partial-N`. It keeps the original inode, because block files are keyed by inode id.
+ */
+function restoreAsNewInode(
+  context: Context,
+  file: Inode,
+  rights: Rights,
+  { keepsBytes, previous, xattrNames }: NonNullable<Inode["pendingRestore"]>,
+): void {
+  const { state } = context;
+  const { id, kind, mountId, writeType, retained, spareIn } = file;
+  const [link, ...others] = linksOf(state, id) as [Link, ...Link[]];
+  const isOwn = file.oldObject!.inode === id;
+  // Links to a file that took over another file's name are no links to that other file.
+  const hardLinks = isOwn ? others : [];
+  for (const each of hardLinks) removeLink(context, file, each, inodeOf(state, id)!.nlink - 1);
+  cancelQueuedRights(context, file);
+  patchInode(context, id, {
+    mode: file.mode & 0o1777,
+    persistence: "none",
+    persistedVersion: 0,
+    persistOp: undefined,
+    former: undefined,
+    oldObject: undefined,
+  });
+  if (retained !== undefined) setPartialAside(context, inodeOf(state, id)!);
+  else if (keepsBytes) moveAside(context, inodeOf(state, id)!, "interrupted");
+  else forgetFileLink(context, patchInode(context, id, { isRolledBack: true }), link);
+
+  const restored = createInode(
+    context,
+    { kind, ...superuserOnly, mountId },
+    { ...oldContent(context, file, 1), writeType, link, nlink: 1 + hardLinks.length },
+  );
+  adoptRights(context, restored.id, rights);
+  addEdge(context, restored, link);
+  for (const each of hardLinks) {
+    if (each.parent === spareIn) patchInode(context, restored.id, { spareIn });
+    addLink(context, restored, each);
+  }
+  if (isOwn) {
+    copyXattrs(context, previous?.xattrNames ?? xattrNames ?? [], { from: id, to: restored.id });
+    // Without its own TTL or trash policy, the file could be deleted early or for good.
+    const policy = ownPolicy(state, file);
+    if (policy !== undefined) putPolicy(context, restored, policy);
+  }
+  if (isOwn || retained !== undefined) passOnItems(context, file, restored.id);
+  if (retained !== undefined) {
+    const bytes = chargedBytes(state, retained.charge.directories, restored.size);
+    const charge = { ...retained.charge, bytes };
+    markRetained(context, restored.id, { ...retained, charge, isFrozen: true });
+  }
+  for (const each of [link, ...hardLinks]) {
+    if (baseOf(state, each).inode === file.oldObject!.inode)
+      patchBase(context, each, { inode: restored.id });
+  }
+  writeMissingLinks(context, restored.id);
+  const stored = baseOf(state, link).rights;
+  const isStored =
+    stored === undefined
+      ? !isOwn || file.attributesOp === undefined
+      : areSameRights(stored, rights);
+  // An object that never had an inode has only stand-in rights.
+  if (!isStored && file.oldObject!.inode !== undefined) queueRights(context, restored.id);
+}
+
+function oldContent(context: Context, file: Inode, version: number): Partial<Inode> {
+  const { fingerprint, size, mtime } = file.oldObject!;
+  return {
+    form: "source",
+    source: { writeId: context.position as number as WriteId, fingerprint, size },
+    size,
+    mtime,
+    version,
+    persistedVersion: version,
+    properties: withoutHeaders(file),
+    persistence: "persisted",
+  };
+}
+
+/**
+ * Queues writes for hard links that were created during the overwrite, and for those whose queued
+ * write the restore supersedes.
+ */
+function writeMissingLinks(context: Context, id: Inode["id"]): void {
+  for (const link of linksOf(context.state, id).slice(1)) {
+    const isQueued = context.state.get(arrivalKey(link.parent, link.name)) !== undefined;
+    if (!isQueued && baseOf(context.state, link).object !== undefined) continue;
+    queueHardLink(context, inodeOf(context.state, id)!, link);
+  }
+}

@@ -75,7 +75,7 @@ import type { Monitor } from "../metrics/monitor.ts";
 import { rpcObserver } from "../metrics/requests.ts";
 import { monitorMaster } from "./monitoring/metrics.ts";
 import { serveDirectoryLeases } from "./handlers/directory-leases.ts";
-import { Layouts } from "./reads/layouts.ts";
+import { LayoutBuilder } from "./reads/layouts.ts";
 import { LeaderLink } from "./runtime/leader-link.ts";
 import { FreshnessCopy } from "./ufs-sync/freshness-copy.ts";
 import { serveFeed } from "./handlers/feed.ts";
@@ -361,7 +361,7 @@ async function start(
   opened.push({ close: async () => pauses.close() });
   const leaderLink = new LeaderLink(leadership, credentials);
   opened.push({ close: async () => leaderLink.close() });
-  const layouts = new Layouts({
+  const layouts = new LayoutBuilder({
     reader: metastore,
     locations,
     pendingRenames: (file) => moves.renamesOf(file.mountId),

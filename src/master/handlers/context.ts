@@ -28,7 +28,7 @@ import { abortable } from "../runtime/signals.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { TokenKeys } from "../auth/token-keys.ts";
 import type { BlockTokens } from "../../security/block-tokens.ts";
-import type { Layouts } from "../reads/layouts.ts";
+import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { FreshnessCopy } from "../ufs-sync/freshness-copy.ts";
 import type { Keyring } from "../../security/keyring.ts";
 import type { HistoryGuard } from "../runtime/history-guard.ts";
@@ -95,7 +95,7 @@ export interface MasterParts {
   /** What this master uses for reads in place of the leader-only services. */
   readonly follower: {
     readonly freshness: FreshnessCopy;
-    layouts(): Promise<Layouts>;
+    layouts(): Promise<LayoutBuilder>;
   };
 }
 
@@ -260,7 +260,7 @@ export async function layoutsOf(
   parts: MasterParts,
   consistency: Consistency,
   signal: AbortSignal,
-): Promise<Layouts> {
+): Promise<LayoutBuilder> {
   if (parts.leading() === undefined && consistency !== "stale") return parts.follower.layouts();
   return (await parts.leader(signal)).layouts;
 }

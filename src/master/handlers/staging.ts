@@ -8,7 +8,7 @@ import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
-import type { Layouts } from "../reads/layouts.ts";
+import type { LayoutBuilder } from "../reads/layouts.ts";
 import { blockFileOf, inodeOf, liveHoldersOf, blockFileInodeOf } from "../state/core/queries.ts";
 import { confirmedLeader, type MasterParts } from "./context.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
@@ -61,7 +61,7 @@ export function serveStaging(server: RpcServer, parts: MasterParts): void {
  * Returns the first few block files of a file that only workers store.
  * @throws WeirError `Stale` if any of the file's data is lost, which makes spilling the rest useless
  */
-export async function nextUnstaged(layouts: Layouts, inode: InodeId): Promise<WriteId[]> {
+export async function nextUnstaged(layouts: LayoutBuilder, inode: InodeId): Promise<WriteId[]> {
   const found = new Set<WriteId>();
   for await (const layout of layouts.pages(inode)) {
     if (layouts.isLost(layout)) {

@@ -3,7 +3,7 @@ import { undefinedOn } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import type { JobStatus } from "../../rpc/protocol/lineage/status.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Layouts } from "../reads/layouts.ts";
+import type { LayoutBuilder } from "../reads/layouts.ts";
 import { lineageOfKey, lineageRange } from "../state/core/keys.ts";
 import type { Lineage } from "../state/core/model.ts";
 import { inodeOf, lineageOf, nextId, isDeleted } from "../state/core/queries.ts";
@@ -16,7 +16,7 @@ import type { InputVersions } from "./inputs/versions.ts";
 
 export interface Inspection {
   readonly reader: StateReader;
-  readonly layouts: Layouts;
+  readonly layouts: LayoutBuilder;
   readonly recovery: RecoveryService;
   readonly versions: InputVersions;
   /** Yields to the event loop if this request has run for too long. Throws if it was cancelled. */

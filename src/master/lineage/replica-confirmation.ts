@@ -11,7 +11,7 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { layoutPageExtents } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Layouts } from "../reads/layouts.ts";
+import type { LayoutBuilder } from "../reads/layouts.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { Locations } from "../workers/locations.ts";
 import type { WorkerRegistry } from "../workers/registry.ts";
@@ -31,7 +31,7 @@ interface Sources {
 /** Returns a function that waits until a file's unpersisted data is reported or known as lost. */
 export function replicaConfirmation(
   { metastore, locations, registry, clock, config }: Sources,
-  layouts: Layouts,
+  layouts: LayoutBuilder,
   signal: AbortSignal,
 ): (inode: InodeId) => Promise<void> {
   const startMs = clock.monotonicMs();

@@ -6,7 +6,7 @@ import { cachedBytesIn, cachedByWorker } from "../../rpc/protocol/cached-bytes.t
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { CacheState, FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { PointReader, StateReader } from "../metastore/types.ts";
-import type { Layouts } from "./layouts.ts";
+import type { LayoutBuilder } from "./layouts.ts";
 import { namesBelow } from "./listings.ts";
 import { inodeKey } from "../state/core/keys.ts";
 import { saturatingAdd } from "../state/tree-ops/progress.ts";
@@ -25,7 +25,7 @@ const namesPerPage = 500;
  */
 export async function cacheStatesOf(
   reader: PointReader,
-  layouts: Layouts,
+  layouts: LayoutBuilder,
   inodes: readonly InodeId[],
 ): Promise<CacheState[]> {
   const found: { inode: InodeId; pinned: boolean; layout: FileLayout | undefined }[] = [];
@@ -56,7 +56,7 @@ export async function cacheStatesOf(
  */
 export async function cacheUsageOf(
   reader: StateReader,
-  layouts: Layouts,
+  layouts: LayoutBuilder,
   { directory, after }: Infer<typeof masterApi.cacheUsage.request>,
 ): Promise<Infer<typeof masterApi.cacheUsage.response>> {
   const page = await namesBelow(reader, directory, namesPerPage, after);

@@ -39,7 +39,7 @@ import { pagesOf } from "../../lib/collections/pages.ts";
 /** Minimum extents per page when a read is retried because the file changed meanwhile. */
 const minPageExtents = 500;
 
-export class Layouts {
+export class LayoutBuilder {
   readonly #reader: StateReader;
   readonly #locations: Locations;
   readonly #pendingRenames: (inode: Inode) => readonly WritebackOp[];

@@ -17,12 +17,12 @@ import { maxBulkFileBytes, maxBulkLoadFiles } from "../../rpc/protocol/bulk-read
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Layouts } from "../reads/layouts.ts";
+import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Inode } from "../state/core/model.ts";
 import { clusterOf, inodeOf, may, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import type { LoadAttributes, ShareLoad } from "../ufs-sync/attributes.ts";
-import type { GroupCommit } from "../ufs-sync/group-commit.ts";
+import type { LookupBatcher } from "../ufs-sync/lookup-batcher.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { allOf, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";
@@ -37,7 +37,7 @@ const refreshTimeoutMs = 2000;
 
 export interface BulkLoaderOptions extends Caches, MountTimers {
   readonly reader: StateReader;
-  readonly layouts: Pick<Layouts, "objectOf">;
+  readonly layouts: Pick<LayoutBuilder, "objectOf">;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
   readonly propose: Propose;
   readonly loadAttributes: LoadAttributes;
@@ -197,7 +197,7 @@ export class BulkLoader {
     inodes: readonly InodeId[],
     worker: WorkerId,
     { caller, signal, maxFileBytes, isPrefetch }: BulkLoad,
-    group?: GroupCommit,
+    group?: LookupBatcher,
   ): Promise<Inode[]> {
     const isPromotion = group !== undefined;
     const { reader, layouts, dispatcher, propose, loadAttributes } = this.#options;

@@ -3,7 +3,7 @@ import { LeaseRecalls } from "../directory-leases/recalls.ts";
 import { ObsoleteObjects } from "../gc/obsolete-objects.ts";
 import type { StateReader } from "../metastore/types.ts";
 import type { UfsRateLimits } from "../rate-limits/ufs-rate-limits.ts";
-import type { Layouts } from "../reads/layouts.ts";
+import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { Caches } from "../replication/cached-replicas.ts";
 import { Releases } from "../workers/releases.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
@@ -27,7 +27,7 @@ export interface LeaderServices
   readonly leaderTerm: LeaderTerm;
   readonly dispatcher: TaskDispatcher;
   readonly rateLimits: UfsRateLimits;
-  readonly layouts: Layouts;
+  readonly layouts: LayoutBuilder;
   readonly caches: Caches;
   readonly leases: LeaseRecalls;
   readonly releases: Releases;

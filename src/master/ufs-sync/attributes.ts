@@ -123,7 +123,7 @@ function enqueue(
   return sync.flights.share("attributes", inode, () => {
     const promote = sync.promotions.get(inode);
     sync.promotions.delete(inode);
-    if (promote !== undefined) return { ended: promote(inode, sync.groupCommit) };
+    if (promote !== undefined) return { ended: promote(inode, sync.batcher) };
     const { mountId, kind, size } = inodeOf(sync.reader, inode)!;
     const mayRead = reads?.has(inode) === true && kind === "file" && size > 0;
     const route = mayRead
@@ -185,7 +185,7 @@ async function fetchBatch(
   const onRefused = (path: string) => {
     for (const { inode, paths } of asked) if (paths.includes(path)) refused.add(inode.id);
   };
-  const entries = await sync.groupCommit.join(
+  const entries = await sync.batcher.join(
     lister.statPaths(mount, wanted, operation, signal, routes.size > 1 ? onRefused : undefined),
   );
   const found = new Map(entries.map((entry) => [entry.name, entry]));

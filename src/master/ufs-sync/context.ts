@@ -12,7 +12,7 @@ import { ChangedNames } from "./changed-names.ts";
 import { FirstReads, type ReadRoute } from "./first-reads.ts";
 import { Flights, type SyncCounts } from "./flights.ts";
 import { Freshness, isFreshSince } from "./freshness.ts";
-import { GroupCommit } from "./group-commit.ts";
+import { LookupBatcher } from "./lookup-batcher.ts";
 import { ListSlots } from "./paths/list-slots.ts";
 import { LookupHistory } from "./lookup-history.ts";
 import { Reconciler } from "./reconciler.ts";
@@ -61,21 +61,21 @@ export interface MountQueue {
 }
 
 /** Gets a file's attributes from its bulk load. The request joins `group`, like any lookup. */
-export type Promote = (inode: InodeId, group: GroupCommit) => Promise<void>;
+export type Promote = (inode: InodeId, group: LookupBatcher) => Promise<void>;
 
 export type SyncContext = Readonly<ReturnType<typeof createContext>>;
 
 export function createContext(options: SyncOptions) {
   const { reader } = options;
   const waits = new WaitPolicy(options);
-  const groupCommit = new GroupCommit(options.clock);
-  const propose: SyncOptions["propose"] = (...args) => groupCommit.timed(options.propose(...args));
+  const batcher = new LookupBatcher(options.clock);
+  const propose: SyncOptions["propose"] = (...args) => batcher.timed(options.propose(...args));
   const freshness = new Freshness(options.clusterTimeMs);
   const shared = {
     ...options,
     waits,
     firstReads: new FirstReads(options),
-    groupCommit,
+    batcher,
     propose,
     flights: new Flights(),
     freshness,

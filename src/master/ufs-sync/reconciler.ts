@@ -40,7 +40,7 @@ import type { ChangedNames } from "./changed-names.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
 import { type FirstReads, isBucket, type WillRead } from "./first-reads.ts";
-import type { GroupCommit } from "./group-commit.ts";
+import type { LookupBatcher } from "./lookup-batcher.ts";
 import type { Freshness } from "./freshness.ts";
 import type { Fact, ResponseOrder } from "./response-order.ts";
 import { type Listing, type ListRequest, pageLength, type UfsLister } from "./ufs-lister.ts";
@@ -90,7 +90,7 @@ interface ReconcilerOptions {
   readonly order: ResponseOrder;
   readonly flights: Flights;
   readonly firstReads: FirstReads;
-  readonly groupCommit: GroupCommit;
+  readonly batcher: LookupBatcher;
   readonly propose: Propose;
   readonly leaderTerm: { readonly signal: AbortSignal };
   readonly clock: Clock;
@@ -342,13 +342,13 @@ export class Reconciler {
     request: ListRequest,
     signal: AbortSignal,
   ): Promise<Listing | undefined> {
-    const { reader, lister, firstReads, groupCommit } = this.#options;
+    const { reader, lister, firstReads, batcher } = this.#options;
     const mount = mountOf(reader, inodeOf(reader, directory)!.mountId);
     // A missing name needs no id, and must be reported even if the journal is full.
     const id = isBucket(mount) ? await firstReads.takeId().catch(() => undefined) : undefined;
     const route = id && firstReads.routeOf(mount, id, first!.willRead);
     const lookup = lister.list(directory, { ...request, ...route }, signal);
-    const listing = await groupCommit.join(lookup, (found) => found?.entries.length === 1);
+    const listing = await batcher.join(lookup, (found) => found?.entries.length === 1);
     return listing && { ...listing, reservedId: id };
   }
 

@@ -7,7 +7,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { layoutPageExtents } from "../../rpc/protocol/namespace.ts";
 import { inodeOf } from "../state/core/queries.ts";
 import type { StateReader } from "../metastore/types.ts";
-import type { Layouts } from "../reads/layouts.ts";
+import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 /** Objects above this size are not prefetched, because they would evict too much cached data. */
@@ -19,7 +19,7 @@ export async function prefetchBase(
     reader,
     layouts,
     dispatcher,
-  }: { reader: StateReader; layouts: Layouts; dispatcher: TaskDispatcher },
+  }: { reader: StateReader; layouts: LayoutBuilder; dispatcher: TaskDispatcher },
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<void> {

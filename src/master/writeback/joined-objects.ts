@@ -10,7 +10,7 @@ import { timeoutSignal } from "../../lib/clock.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../metastore/types.ts";
-import type { Layouts } from "../reads/layouts.ts";
+import type { LayoutBuilder } from "../reads/layouts.ts";
 import { type CachePlan, storedObjectOf } from "../replication/cache-plan.ts";
 import type { ByteRange } from "../state/extents/extents.ts";
 import { inodeOf } from "../state/core/queries.ts";
@@ -26,7 +26,7 @@ const taskTimeoutMs = 120_000;
 
 export interface JoinedObjectsOptions {
   readonly reader: PointReader;
-  readonly layouts: Pick<Layouts, "objectOf">;
+  readonly layouts: Pick<LayoutBuilder, "objectOf">;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
   readonly plan: () => CachePlan;
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { BlockFileCollector } from "../../../src/master/gc/block-file-gc.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import type { Task, TaskResult } from "../../../src/rpc/protocol/tasks.ts";
 import { blockSizeBytes } from "../state/machine-fixture.ts";
 import { OverwrittenFile } from "../state/overwritten-file.ts";
@@ -37,7 +37,12 @@ describe("BlockFileCollector", () => {
     );
     const { machine, locations, propose, dispatcher, leaderTerm, clock } = fixture;
     const reader = machine.state;
-    const layouts = new Layouts({ reader, locations, pendingRenames: () => [], silentMs: () => 0 });
+    const layouts = new LayoutBuilder({
+      reader,
+      locations,
+      pendingRenames: () => [],
+      silentMs: () => 0,
+    });
     file = new OverwrittenFile(machine, "/a", able.slice(1));
     new BlockFileCollector({
       reader,

@@ -4,7 +4,7 @@ import { silentLogger } from "../../../src/lib/logger.ts";
 import { Compactor } from "../../../src/master/gc/compactor.ts";
 import { firstRange } from "../../../src/master/gc/compaction-range.ts";
 import type { RateLimited } from "../../../src/master/rate-limits/ufs-rate-limits.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { compactionThreshold } from "../../../src/master/state/extents/compaction.ts";
 import type { WriteId } from "../../../src/lib/ids.ts";
 import type { Extent } from "../../../src/rpc/protocol/namespace.ts";
@@ -43,7 +43,7 @@ describe("Compactor", function () {
 
   function start(limits: RateLimited = {}): void {
     const { machine, locations } = fixture;
-    const layouts = new Layouts({
+    const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
       pendingRenames: () => [],

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { rootInodeId } from "../../../src/lib/ids.ts";
 import { nextUnstaged } from "../../../src/master/handlers/staging.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { maxJoinedExtents } from "../../../src/rpc/protocol/multipart.ts";
 import { layoutPageExtents } from "../../../src/rpc/protocol/namespace.ts";
@@ -23,7 +23,7 @@ describe("nextUnstaged", () => {
     machine.allDone([commit, last], session);
     upload.startJoin();
     for (const part of [...parts, last]) machine.done(upload.joinStep([part]), session);
-    const layouts = new Layouts({
+    const layouts = new LayoutBuilder({
       reader: machine.state,
       locations: new Locations(),
       pendingRenames: () => [],

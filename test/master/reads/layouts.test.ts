@@ -1,21 +1,21 @@
 import assert from "node:assert/strict";
 import { hasCode } from "../../../src/lib/errors.ts";
 import { rootInodeId } from "../../../src/lib/ids.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
 import type { FileLayout, Segment } from "../../../src/rpc/protocol/namespace.ts";
 import { commitCommand, entryOf, extentsOver, pageOf } from "../state/machine-fixture.ts";
 import { LeaderFixture, obey, ObservedMachine } from "../support/leader-fixture.ts";
 
-describe("Layouts", () => {
+describe("LayoutBuilder", () => {
   let fixture: LeaderFixture;
-  let layouts: Layouts;
+  let layouts: LayoutBuilder;
   let renames: WritebackOp[];
 
   function start(machine = ObservedMachine.start()) {
     fixture = new LeaderFixture(machine);
     renames = [];
-    layouts = new Layouts({
+    layouts = new LayoutBuilder({
       reader: machine.state,
       locations: fixture.locations,
       pendingRenames: () => renames,

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { InodeId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { HolderCheck } from "../../../src/master/replication/holder-check.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import type { Heartbeat } from "../../../src/master/workers/registry.ts";
 import { blockFileOf } from "../../../src/master/state/core/queries.ts";
 import { commitCommand, extentsOver } from "../state/machine-fixture.ts";
@@ -93,7 +93,7 @@ describe("HolderCheck", () => {
   const write = (path: string, size = 150, at = [worker]): Copy =>
     fixture.machine.write(path, size, { holders: at, session, writeType: "MUST_CACHE" });
   const layouts = () =>
-    new Layouts({
+    new LayoutBuilder({
       reader: fixture.machine.state,
       locations: fixture.locations,
       pendingRenames: () => [],

@@ -5,7 +5,7 @@ import { dropReplicas } from "../../../src/master/replication/cached-replicas.ts
 import { storedObjectOf } from "../../../src/master/replication/cache-plan.ts";
 import { stuckCopies } from "../../../src/master/problems/stuck-work.ts";
 import { Replicator } from "../../../src/master/replication/replicator.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { pinOf } from "../../../src/master/replication/target-replicas.ts";
 import { blockFileOf, acceptsNewReplicas } from "../../../src/master/state/core/queries.ts";
 import type { Medium } from "../../../src/rpc/protocol/namespace.ts";
@@ -676,7 +676,7 @@ describe("replication policies", () => {
 
   it("tell readers in the layout whether to cache", async () => {
     const { machine, locations, registry } = fixture;
-    const layouts = new Layouts({
+    const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
       pendingRenames: () => [],

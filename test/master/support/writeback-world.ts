@@ -11,7 +11,7 @@ import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { type InodeId, rootInodeId, type WorkerId } from "../../../src/lib/ids.ts";
 import { fencedOps } from "../../../src/master/writeback/fence.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { CachedObject } from "../../../src/master/replication/cache-lookup.ts";
 import { Locations } from "../../../src/master/workers/locations.ts";
 import { PendingMoves } from "../../../src/master/reads/pending-moves.ts";
@@ -76,7 +76,7 @@ class Leader {
   readonly #controller = new AbortController();
   readonly registry: WorkerRegistry;
   readonly dispatcher: TaskDispatcher;
-  readonly layouts: Layouts;
+  readonly layouts: LayoutBuilder;
   readonly queue: WritebackQueue;
   readonly term: number;
 
@@ -90,7 +90,7 @@ class Leader {
     this.registry = registry;
     const isLive = (worker: WorkerId) => workerOf(machine.state, worker)?.state === "live";
     this.dispatcher = new TaskDispatcher({ clock, registry, isLive, leaderTerm });
-    this.layouts = new Layouts({
+    this.layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
       pendingRenames: (file) => moves.renamesOf(file.mountId),

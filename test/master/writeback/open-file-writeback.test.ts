@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { SessionId, WorkerId } from "../../../src/lib/ids.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { intervalMs, persistOpenFiles } from "../../../src/master/writeback/open-file-writeback.ts";
 import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import { commitCommand, createCommand, extentsOver } from "../state/machine-fixture.ts";
@@ -42,7 +42,7 @@ describe("files kept open for writing", () => {
       return obey(task);
     });
     const pendingRenames = () => [];
-    const layouts = new Layouts({ reader, locations, pendingRenames, silentMs: () => 0 });
+    const layouts = new LayoutBuilder({ reader, locations, pendingRenames, silentMs: () => 0 });
     const queue = new WritebackQueue({
       resync: () => undefined,
       reader,

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import type { InodeId, WritebackOpId, WorkerId } from "../../../src/lib/ids.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import { WritebackPacer } from "../../../src/master/writeback/pacer.ts";
 import { WritebackQueue } from "../../../src/master/writeback/queue.ts";
 import type { WritebackOp } from "../../../src/master/state/core/model.ts";
@@ -33,7 +33,7 @@ describe("WritebackQueue", () => {
 
   function makeQueue(pacer?: WritebackPacer) {
     const { machine, dispatcher, propose, clock, leaderTerm, locations, registry } = fixture;
-    const layouts = new Layouts({
+    const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
       pendingRenames: () => [],

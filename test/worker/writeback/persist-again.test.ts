@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { type InodeId, rootInodeId, type WritebackOpId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
-import { Layouts } from "../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../src/master/reads/layouts.ts";
 import type { FileLayout } from "../../../src/rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../../src/rpc/protocol/tasks.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -49,7 +49,7 @@ describe("a persist that completed but was never reported", () => {
     const { fingerprint } = (await ufs.stat("f"))!;
     machine.done(pageOf(mounted.status!.inode, [entryOf("f", { size: 250, fingerprint })]));
     const { id: inode } = machine.at("/m/f");
-    const layouts = new Layouts({
+    const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
       pendingRenames: () => [],

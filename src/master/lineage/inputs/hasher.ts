@@ -11,7 +11,7 @@ import type { InodeId, WorkerId } from "../../../lib/ids.ts";
 import { cachedByWorker } from "../../../rpc/protocol/cached-bytes.ts";
 import { inputPageFiles } from "../../../rpc/protocol/lineage/inputs.ts";
 import { type FileLayout, layoutPageExtents } from "../../../rpc/protocol/namespace.ts";
-import type { Layouts } from "../../reads/layouts.ts";
+import type { LayoutBuilder } from "../../reads/layouts.ts";
 import type { LeaderContext } from "../../runtime/leader-loop.ts";
 import type { Inode } from "../../state/core/model.ts";
 import { inodeOf } from "../../state/core/queries.ts";
@@ -23,7 +23,7 @@ const batchBytes = 256 * 2 ** 20;
 const tasksAtOnce = 4;
 
 export interface InputHasherOptions extends LeaderContext {
-  readonly layouts: Pick<Layouts, "layoutOf" | "verified" | "isLost">;
+  readonly layouts: Pick<LayoutBuilder, "layoutOf" | "verified" | "isLost">;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
   /** Returns the live workers that respond. */
   readonly workers: () => readonly WorkerId[];

@@ -16,7 +16,7 @@ import { withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import type { BucketVersion, PinnedObject } from "../../../rpc/protocol/lineage/bucket-versions.ts";
 import { inputPageFiles, maxInputFiles } from "../../../rpc/protocol/lineage/inputs.ts";
 import type { UfsObject } from "../../../rpc/protocol/namespace.ts";
-import type { Layouts } from "../../reads/layouts.ts";
+import type { LayoutBuilder } from "../../reads/layouts.ts";
 import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loop.ts";
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import type { Inode } from "../../state/core/model.ts";
@@ -46,7 +46,7 @@ const maxRetries = 5;
 const maxLookupAgeMs = 12 * 3_600_000;
 
 export interface InputVersionsOptions extends LeaderContext {
-  readonly layouts: Pick<Layouts, "objectOf">;
+  readonly layouts: Pick<LayoutBuilder, "objectOf">;
   readonly dispatcher: Pick<TaskDispatcher, "run">;
   readonly clusterTimeMs: () => number;
   /** Returns the live workers that respond. */

@@ -7,7 +7,7 @@ import { rateLimitsOf } from "../../../lib/ufs-rate-limits.ts";
 import type { RecallTimers } from "../../directory-leases/recall-timers.ts";
 import type { StateReader } from "../../metastore/types.ts";
 import { UfsRateLimits } from "../../rate-limits/ufs-rate-limits.ts";
-import { Layouts } from "../../reads/layouts.ts";
+import { LayoutBuilder } from "../../reads/layouts.ts";
 import type { PendingMoves } from "../../reads/pending-moves.ts";
 import { CacheLookup } from "../../replication/cache-lookup.ts";
 import { type CachedReplica, CachePlan } from "../../replication/cache-plan.ts";
@@ -81,7 +81,7 @@ export function serviceContext(options: LeaderServicesOptions) {
     clusterTimeMs: () => leadership.clusterTimeMs(),
     ...workerTimeoutsOf(config.master),
   };
-  const layouts = new Layouts({
+  const layouts = new LayoutBuilder({
     ...shared,
     pendingRenames: (file) => moves.renamesOf(file.mountId),
     silentMs: (worker) => registry.silentMs(worker),

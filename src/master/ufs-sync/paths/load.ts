@@ -181,7 +181,7 @@ class Round {
       }),
     );
     const ended = Promise.allSettled(tasks);
-    await (isList ? ended : sync.groupCommit.join(ended));
+    await (isList ? ended : sync.batcher.join(ended));
     await commitTrees(sync, trees, seen);
   }
 

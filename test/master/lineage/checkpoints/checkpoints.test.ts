@@ -8,7 +8,7 @@ import { proposePublishing } from "../../../../src/master/lineage/publishing.ts"
 import { lineageOf } from "../../../../src/master/state/core/queries.ts";
 import { entriesOf, stagedOutputOf } from "../../../../src/master/state/lineage/outputs.ts";
 import { isStillRead } from "../../../../src/master/writeback/task-builder.ts";
-import { Layouts } from "../../../../src/master/reads/layouts.ts";
+import { LayoutBuilder } from "../../../../src/master/reads/layouts.ts";
 import type { WritebackOp } from "../../../../src/master/state/core/model.ts";
 import type { StateReader } from "../../../../src/master/metastore/types.ts";
 import type { Job } from "../../../../src/rpc/protocol/namespace.ts";
@@ -336,7 +336,7 @@ describe("checkpoints", () => {
     const replacing = machine.pending()[0]!;
     assert.equal(checkpoints.isAwaited(replacing), true);
     const reader = machine.state;
-    const layouts = new Layouts({
+    const layouts = new LayoutBuilder({
       reader,
       locations,
       pendingRenames: () => [],
@@ -509,7 +509,7 @@ describe("checkpoints", () => {
     machine.done({ kind: "truncate", inode, size: 50 }, machine.openSession());
     machine.done({ kind: "persist", inode });
     assert.equal(checkpoints.isAwaited(machine.pending().at(-1)!), true);
-    const layouts = new Layouts({
+    const layouts = new LayoutBuilder({
       reader: machine.state,
       locations,
       pendingRenames: () => [],

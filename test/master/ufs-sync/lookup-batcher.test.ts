@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
-import { GroupCommit } from "../../../src/master/ufs-sync/group-commit.ts";
+import { LookupBatcher } from "../../../src/master/ufs-sync/lookup-batcher.ts";
 import { ManualClock } from "../../support/manual-clock.ts";
 
 /** Starts lookups that take `tookMs`. `finish` ends some, and returns how many have been released. */
 function start(count: number, tookMs = 30) {
   const clock = new ManualClock();
-  const group = new GroupCommit(clock);
+  const group = new LookupBatcher(clock);
   const ends: (() => void)[] = [];
   let released = 0;
   for (let i = 0; i < count; i++)
@@ -20,7 +20,7 @@ function start(count: number, tookMs = 30) {
   return { clock, group, finish };
 }
 
-describe("GroupCommit", () => {
+describe("LookupBatcher", () => {
   it("releases half of a crowd at a time, and a lone lookup after it at once", async () => {
     const { group, finish } = start(64);
     assert.deepEqual([await finish(31), await finish(1), await finish(32)], [0, 32, 64]);

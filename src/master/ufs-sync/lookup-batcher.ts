@@ -22,7 +22,7 @@ const slowCommitShare = 0.5;
 const maxDurationMs = 200;
 const peakHalfLifeMs = 2000;
 
-export class GroupCommit {
+export class LookupBatcher {
   readonly #clock: Clock;
   readonly #held: (() => void)[] = [];
   #inFlight = 0;

@@ -125,7 +125,7 @@ export class Workers {
    * Refreshes the worker list and pings the given workers. Those that do not respond are marked as
    * recently failed, so that others are preferred.
    */
-  async examine(ids: readonly WorkerId[]): Promise<void> {
+  async distrustUnresponsive(ids: readonly WorkerId[]): Promise<void> {
     await this.refresh().catch(() => undefined);
     await Promise.all(
       ids.map(async (id) => {

@@ -33,7 +33,7 @@ interface SmallWriteOptions {
   readonly blocks: Pick<BlockClient, "putWhole">;
   readonly reservations: Pick<Reservations, "token">;
   readonly sharing: Pick<ColocatedWorkers, "prove">;
-  readonly workers: Pick<Workers, "examine">;
+  readonly workers: Pick<Workers, "distrustUnresponsive">;
   readonly config: Pick<Config["client"], "writeReplicas" | "strictWriteReplicas" | "placement">;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -116,7 +116,8 @@ export class SmallWrites {
     } catch (error) {
       logger.debug({ worker, error: String(error) }, "small write failed; using streams");
       this.#pausedWorkers.set(worker, clock.monotonicMs() + pauseMs);
-      if (hasCode(error, "Unavailable", "DeadlineExceeded")) await workers.examine([worker]);
+      if (hasCode(error, "Unavailable", "DeadlineExceeded"))
+        await workers.distrustUnresponsive([worker]);
     }
     this.#queues.delete(worker);
     for (const each of queue) each.done(false);

@@ -35,7 +35,7 @@ export function makeFileHost(
     diskError: unknown,
     isUnnamed: boolean,
   ): Promise<number> => {
-    const status = await inodes.freshStatus(inode);
+    const status = await inodes.fetchStatus(inode);
     if (isMemoryOnly(status)) throw diskError;
     if (isUnnamed && status.nlink === 0) {
       const stage = () => inodes.read(masterApi.stageUnnamed, { inode });
@@ -75,8 +75,9 @@ export function makeFileHost(
     },
     writes: writeTargets(parts),
     defaultWriteType: writeType,
-    freshStatus: (inode) => inodes.freshStatus(inode),
-    currentStatus: (inode) => inodes.currentStatus(inode),
+    fetchStatus: (inode) => inodes.fetchStatus(inode),
+    leasedOrFetchedStatus: async (inode) =>
+      inodes.leases?.status(inode) ?? inodes.fetchStatus(inode),
     // Fetch the file's layout with the client's own credentials. That needs read permission, which
     // the user who calls fsync may lack.
     syncDirtyData: (inode, { isUnnamed }) =>
@@ -123,7 +124,7 @@ function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets 
       await shared.writeBudget.refresh();
       return chooseChain(candidates, { ...request, placement, turn: turn++ });
     },
-    examine: (chain) => workers.examine(chain),
+    distrustUnresponsive: (chain) => workers.distrustUnresponsive(chain),
     avoid: (failed) => {
       for (const each of failed) if (!workers.distrusts(each)) workers.distrust(each);
     },
@@ -154,7 +155,7 @@ function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets 
       return untilStaged({ inode, size }, stage, { clock, timeoutMs: operationTimeoutMs, outages });
     },
     blockSizeBytes: (inode) => inodes.layouts.blockSizeBytes(inode),
-    getStatus: (inode) => inodes.freshStatus(inode),
+    fetchStatus: (inode) => inodes.fetchStatus(inode),
     recoverIfLost: async (inode) => {
       await masters.call(
         masterApi.recover,

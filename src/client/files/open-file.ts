@@ -37,12 +37,12 @@ export interface FileHost {
   readonly writes: WriteTargets;
   readonly defaultWriteType: WriteType;
   /** Fetches the status from the masters, bypassing the cache. */
-  freshStatus(inode: InodeId): Promise<FileStatus>;
+  fetchStatus(inode: InodeId): Promise<FileStatus>;
   /**
-   * Like `freshStatus`, but uses the cached status if a directory lease guarantees that the content
+   * Like `fetchStatus`, but uses the cached status if a directory lease guarantees that the content
    * is unchanged. Its `persistence` field may then be outdated.
    */
-  currentStatus(inode: InodeId): Promise<FileStatus>;
+  leasedOrFetchedStatus(inode: InodeId): Promise<FileStatus>;
   truncate(inode: InodeId, size: number, holder: object, opened: FileStatus): Promise<FileStatus>;
   /** Waits until the UFS has this version or a later one. See `untilPersisted`. */
   waitPersisted(inode: InodeId, version: number, conflictIndex?: number): Promise<void>;
@@ -413,7 +413,7 @@ export class OpenFile implements FileHandle {
   }
 
   async #latest(): Promise<FileStatus> {
-    const fresh = await this.#host.freshStatus(this.#file.inode).catch(undefinedOn("NotFound"));
+    const fresh = await this.#host.fetchStatus(this.#file.inode).catch(undefinedOn("NotFound"));
     // If the masters no longer have the file, fall back to the status that this handle last saw.
     return fresh ?? this.#reader.status;
   }
@@ -486,7 +486,7 @@ export class OpenFile implements FileHandle {
   /** At end of file, checks whether other clients have appended. */
   async #followAtEnd(offset: number): Promise<void> {
     if (offset < this.#reader.status.size) return;
-    const fresh = await this.#host.currentStatus(this.#file.inode);
+    const fresh = await this.#host.leasedOrFetchedStatus(this.#file.inode);
     if (fresh.version > this.#reader.status.version) this.#reader.adopt(fresh);
   }
 

@@ -41,8 +41,8 @@ export class OpenFiles {
     this.#inodes = inodes;
     this.#files = files;
     this.#spent = spent;
-    const freshStatus = (inode: InodeId) => inodes.freshStatus(inode);
-    this.#held = new HeldVersions({ session, clock, logger, files, freshStatus });
+    const fetchStatus = (inode: InodeId) => inodes.fetchStatus(inode);
+    this.#held = new HeldVersions({ session, clock, logger, files, fetchStatus });
     this.#host = makeFileHost(
       { options, shared, inodes },
       {
@@ -195,7 +195,7 @@ export class OpenFiles {
   ): Promise<FileStatus> {
     // Check this caller's permission, since an existing writer may belong to another user.
     // Requesting write access also revalidates the file against the UFS.
-    this.#requireCurrentName(await this.#inodes.freshStatus(inode, permission.write), missedMove);
+    this.#requireCurrentName(await this.#inodes.fetchStatus(inode, permission.write), missedMove);
     return this.#truncate(inode, size, { lease: false });
   }
 
@@ -285,7 +285,7 @@ export class OpenFiles {
     // a read-only mount.
     const asks = isSuperuser && (needed & permission.write) === 0 ? undefined : needed;
     if (hasOwnWrites) {
-      const fresh = await this.#inodes.freshStatus(inode, asks);
+      const fresh = await this.#inodes.fetchStatus(inode, asks);
       const own = writer.pendingStatus();
       // Prefer the masters' status if it is newer. The local writer may not know yet that its lease
       // was revoked and that another client has changed the file.
@@ -297,14 +297,14 @@ export class OpenFiles {
       const leased = await leases.open(inode, this.#inodes.layouts);
       if (leased !== undefined) return leased;
     }
-    if (!options.read || options.truncate === true) return this.#inodes.freshStatus(inode, asks);
+    if (!options.read || options.truncate === true) return this.#inodes.fetchStatus(inode, asks);
     try {
       return await this.#locate(inode, asks);
     } catch (error) {
       if (!options.write || !hasCode(error, "Lost")) throw error;
       // A file whose data is lost may still be opened for writing, unless it is a job's output: a
       // write would prevent recomputing it.
-      const status = await this.#inodes.freshStatus(inode, asks);
+      const status = await this.#inodes.fetchStatus(inode, asks);
       if (status.lineageId !== undefined) throw error;
       return status;
     }
@@ -317,7 +317,7 @@ export class OpenFiles {
   async #locate(inode: InodeId, access: number | undefined): Promise<FileStatus> {
     const reads = access === undefined || (access & permission.read) !== 0;
     if (!reads || this.#isLocated(inode)) {
-      const status = await this.#inodes.freshStatus(inode, access);
+      const status = await this.#inodes.fetchStatus(inode, access);
       // A job's output is empty until the job has run, and only a layout request waits for that.
       const mayBeMissing = status.lineageId !== undefined && status.size === 0;
       if (!reads || !mayBeMissing) return status;
@@ -327,19 +327,19 @@ export class OpenFiles {
     }
     // A layout request checks only read permission; other permissions need a separate call.
     const asksMore = access !== undefined && access !== permission.read;
-    const checked = asksMore ? await this.#inodes.freshStatus(inode, access) : undefined;
+    const checked = asksMore ? await this.#inodes.fetchStatus(inode, access) : undefined;
     const { status } = await this.#inodes.layouts.fetch(inode, 0, { opening: !asksMore });
     return checked ? { ...status, movedIndex: checked.movedIndex } : status;
   }
 
   #isLocated(inode: InodeId): boolean {
-    const cached = this.#inodes.cachedStatus(inode);
+    const cached = this.#cache.status(inode);
     return cached !== undefined && this.#inodes.layouts.cached(cached, 0) !== undefined;
   }
 
   #truncate(inode: InodeId, size: number, options: TruncateOptions): Promise<FileStatus> {
     return this.#pinned(inode, async (file) => {
-      const known = await this.#inodes.knownStatus(inode);
+      const known = await this.#inodes.committedStatus(inode);
       // Always go through the writer, which serializes size changes and commits.
       const writer = (file.writer ??= new InodeWriter(this.#host.writes, known));
       await writer.truncate(size, options);

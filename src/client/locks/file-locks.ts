@@ -200,13 +200,13 @@ export class FileLocks {
       try {
         const { requestedAtMs } = cache.mark();
         const request = { inode, lock, wait };
-        const looking = this.#metadata.read(masterApi.testLock, request).catch((error: unknown) => {
+        const testing = this.#metadata.read(masterApi.testLock, request).catch((error: unknown) => {
           // Keep waiting through a master outage, because the lock request stays queued.
           if (!hasCode(error, "Unavailable", "DeadlineExceeded", "NotLeader", "Busy")) throw error;
           return undefined;
         });
         const interrupted = signal === undefined ? [] : [woken.then(() => undefined)];
-        const found = await Promise.race([looking, ...interrupted]);
+        const found = await Promise.race([testing, ...interrupted]);
         if (isInterrupted()) return await this.#interrupted(inode, lock, wait);
         if (found?.isHeld === true) {
           const { status, appliedIndex: index } = found;

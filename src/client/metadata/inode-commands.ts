@@ -357,7 +357,7 @@ export abstract class InodeCommands extends InodeMetadata {
   async #wereTooHigh(places: readonly PathPlace[]): Promise<boolean> {
     const lowered = places.map(async ({ parent, name }) => {
       const { inode } = await this.lookup(parent, name);
-      return this.#lowerHeights(await this.freshStatus(inode));
+      return this.#lowerHeights(await this.fetchStatus(inode));
     });
     return (await Promise.all(lowered)).includes(true);
   }

@@ -6,6 +6,13 @@
  * 1. A cached name is returned only if the user may search its directory. The check is needed
  *    because all users share the cache.
  * 2. A lookup never returns a directory or symbolic link by a name that another client has removed.
+ *
+ * There are three ways to ask for an inode's status:
+ *
+ *   method            source                                  this client's uncommitted writes
+ *   getStatus         the cache; the masters after a miss     included
+ *   committedStatus   the same                                left out
+ *   fetchStatus       always the masters, so it is current    left out
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
@@ -89,7 +96,7 @@ export abstract class InodeMetadata {
       known === "absent" || (known !== undefined && this.#isCurrent(parent, name, known));
     if (isUsable && (isAllowed || (await this.#maySearch(parent)))) {
       if (known === "absent") throw noSuchName(parent, name);
-      const cached = this.#recentStatus(known);
+      const cached = this.#cachedUnlessRefreshIsDue(known);
       // A link count of 0 means that the file was deleted, so ignore the cached name even if its
       // invalidation has not arrived yet.
       if (cached !== undefined && cached.nlink > 0) return this.overlaid(cached);
@@ -120,7 +127,7 @@ export abstract class InodeMetadata {
     const inode = cache.lookedUpName(parent, name)?.inode;
     if (inode === undefined || !this.#isKnownSearchable(parent)) return undefined;
     if (cache.listings.covered(inode)?.state === "lagging") return undefined;
-    const status = this.cachedStatus(inode);
+    const status = this.cache.status(inode);
     return status?.nlink === 0 ? undefined : status;
   }
 
@@ -150,7 +157,7 @@ export abstract class InodeMetadata {
   /** Returns whether a cached name has a lease, or needs none. */
   #isCurrent(parent: InodeId, name: string, inode: InodeId): boolean {
     if (this.leases?.paths.covers(parent, name, inode) === true) return true;
-    const status = this.cachedStatus(inode);
+    const status = this.cache.status(inode);
     if (status === undefined || needsNameLease(status)) return false;
     return this.leases?.paths.predatesLease(parent, name, status) !== true;
   }
@@ -184,40 +191,34 @@ export abstract class InodeMetadata {
     return status !== undefined && this.#mayPass(status);
   }
 
+  /** Returns the status that a program sees. It may come from the cache, and so be slightly old. */
   async getStatus(inode: InodeId): Promise<FileStatus> {
-    return this.overlaid(await this.knownStatus(inode));
+    return this.overlaid(await this.committedStatus(inode));
   }
 
-  /** Returns the committed status, without this client's pending writes. */
-  async knownStatus(inode: InodeId): Promise<FileStatus> {
-    const cached = this.#recentStatus(inode);
+  /** Like `getStatus`, but without this client's uncommitted writes and access times. */
+  async committedStatus(inode: InodeId): Promise<FileStatus> {
+    const cached = this.#cachedUnlessRefreshIsDue(inode);
     if (cached !== undefined) return cached;
     const running = this.#fetching.get(inode);
     if (running === undefined) {
-      const request = this.freshStatus(inode).finally(() => this.#fetching.delete(inode));
+      const request = this.fetchStatus(inode).finally(() => this.#fetching.delete(inode));
       this.#fetching.set(inode, request);
       return request;
     }
-    // All readers miss a common ancestor at once. The earlier request may predate a change that this
-    // caller knows of, so its result counts only if the cache has accepted it.
+    // Many readers miss a common ancestor at once, so they share a request. But request A may have
+    // been answered before a change that caller B has already heard of, and B must not get the older
+    // status. The cache rejects a response that predates a known change, so B waits for A, reads the
+    // cache, and sends its own request only if the status is still missing.
     await running.catch((error: unknown) => {
       if (hasCode(error, "Unavailable", "DeadlineExceeded")) throw error;
     });
-    return this.cachedStatus(inode) ?? this.freshStatus(inode);
+    return this.cache.status(inode) ?? this.fetchStatus(inode);
   }
 
-  /** Like `knownStatus`, but only from the cache. */
-  cachedStatus(inode: InodeId): FileStatus | undefined {
-    return this.cache.status(inode);
-  }
-
-  #recentStatus(inode: InodeId): FileStatus | undefined {
-    return this.leases?.shouldRefresh(inode) === true ? undefined : this.cachedStatus(inode);
-  }
-
-  /** Returns an up-to-date status: cached if a directory lease covers it, else from the masters. */
-  async currentStatus(inode: InodeId): Promise<FileStatus> {
-    return this.leases?.status(inode) ?? this.freshStatus(inode);
+  /** Returns the cached status, unless `DirectoryLeases.shouldRefresh` wants it fetched again. */
+  #cachedUnlessRefreshIsDue(inode: InodeId): FileStatus | undefined {
+    return this.leases?.shouldRefresh(inode) === true ? undefined : this.cache.status(inode);
   }
 
   /** Evicts an inode that the masters reported missing, so its names are looked up again. */
@@ -226,7 +227,7 @@ export abstract class InodeMetadata {
   }
 
   /** Fetches the status from the masters. The caller must have the permission bits `access`. */
-  async freshStatus(inode: InodeId, access?: number): Promise<FileStatus> {
+  async fetchStatus(inode: InodeId, access?: number): Promise<FileStatus> {
     const { requestedAtMs } = this.cache.mark();
     const request = { inode, consistency: "linearizable", access } as const;
     // Before a write, the leader checks the file against the UFS.
@@ -249,7 +250,7 @@ export abstract class InodeMetadata {
     after?: string,
     namesOnly = true,
   ): AsyncGenerator<DirectoryEntry> {
-    const listed = this.cachedStatus(directory);
+    const listed = this.cache.status(directory);
     if (listed !== undefined) this.wasRead(listed);
     yield* this.entries(directory, after, namesOnly);
   }
@@ -267,7 +268,7 @@ export abstract class InodeMetadata {
       if (value === true) return;
       if (done === true) break;
       const isNamed = this.leases!.table.remainingMs(directory) > 0;
-      const present = isNamed ? this.cachedStatus(value.inode) : undefined;
+      const present = isNamed ? this.cache.status(value.inode) : undefined;
       after = value.name;
       const status = this.overlaid(present ?? value.status);
       yield { name: after, status, isDated: present === undefined };
@@ -322,7 +323,7 @@ export abstract class InodeMetadata {
     const { atime } = this.options.config.client;
     if (atime !== "relatime") return;
     // A handle's status dates from its open, so prefer the cached one.
-    this.shared.atimes.read(this.cachedStatus(status.inode) ?? status);
+    this.shared.atimes.read(this.cache.status(status.inode) ?? status);
   }
 
   keepUnchanged(status: FileStatus, wantedMs: number): number {
@@ -398,7 +399,7 @@ export abstract class InodeMetadata {
 
   /** Returns whether the client can confirm the caller's search permission by itself. */
   async #maySearch(directory: InodeId): Promise<boolean> {
-    return this.identity !== "unknown" && this.#mayPass(await this.knownStatus(directory));
+    return this.identity !== "unknown" && this.#mayPass(await this.committedStatus(directory));
   }
 
   #mayPass(status: FileStatus): boolean {

@@ -27,7 +27,7 @@ export interface HeldVersionsOptions {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly files: ReadonlyMap<InodeId, SharedFile>;
-  freshStatus(inode: InodeId): Promise<FileStatus>;
+  fetchStatus(inode: InodeId): Promise<FileStatus>;
 }
 
 export class HeldVersions {
@@ -82,7 +82,7 @@ export class HeldVersions {
       this.changed(file);
       return;
     }
-    const status = await this.#options.freshStatus(file.inode).catch(undefinedOn("NotFound"));
+    const status = await this.#options.fetchStatus(file.inode).catch(undefinedOn("NotFound"));
     if (status === undefined) return;
     const read = file.versionsRead(status.version);
     for (const version of read) {

@@ -289,7 +289,7 @@ export class LocalStorage {
     entry.isOpening = false;
     if (entry.local === undefined) void this.#release(entry);
     this.#evict();
-    this.#lookForIdleLater();
+    this.#scheduleIdleCheck();
     return entry.local;
   }
 
@@ -360,7 +360,7 @@ export class LocalStorage {
     return entry;
   }
 
-  #lookForIdleLater(): void {
+  #scheduleIdleCheck(): void {
     if (this.#closed || this.#entries.size === 0) return;
     this.#stopLooking ??= this.#clock.after(idleCheckMs, () => {
       this.#stopLooking = undefined;
@@ -370,7 +370,7 @@ export class LocalStorage {
       }
       const workers = new Set([...this.#entries.values()].map(({ shared }) => shared));
       for (const shared of workers) void this.#yieldIfFull(shared);
-      this.#lookForIdleLater();
+      this.#scheduleIdleCheck();
     });
   }
 

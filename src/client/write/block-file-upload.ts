@@ -409,7 +409,7 @@ export class BlockFileUpload {
           this.#seal();
           return;
         }
-        const { persistence } = await this.#targets.getStatus(this.#inode);
+        const { persistence } = await this.#targets.fetchStatus(this.#inode);
         if (persistence !== "persisted") throw error;
       }
     }
@@ -520,7 +520,7 @@ export class BlockFileUpload {
     } catch (error) {
       // An aborted call reports only `Cancelled`, so check the signal to tell whether it timed out.
       const isLate = abort.signal.aborted;
-      await this.#targets.examine(chain);
+      await this.#targets.distrustUnresponsive(chain);
       // Avoid the chain's first worker even if it passed the RPC probe: it may be cut off from
       // NATS.
       if (isLate || isSilence(error) || error instanceof NeverReached)
@@ -564,7 +564,7 @@ export class BlockFileUpload {
     if (old === undefined && !this.#isWriteIdSpent && failure.code !== "Unauthenticated") return;
     if (old !== undefined) {
       this.#hasUnsyncedSealed ||= old.unsynced;
-      await this.#targets.examine(old.chain);
+      await this.#targets.distrustUnresponsive(old.chain);
       // After a timeout, avoid the chain's first worker even if it passed the health probe, because
       // the probe does not detect a hung disk.
       if (failure.code === "DeadlineExceeded") this.#targets.avoid(old.chain.slice(0, 1));

@@ -433,7 +433,7 @@ export class InodeWriter {
       if (changed === undefined) return;
       if (!this.dirty) this.#mtime = undefined;
       const { status, ...at } = changed;
-      const fresh = status ?? (await this.#targets.getStatus(this.#inode));
+      const fresh = status ?? (await this.#targets.fetchStatus(this.#inode));
       // If we did not hold the lease, other clients may have written before this command, so check
       // again whether the file's existing data is on disk.
       if (!wasHeld) this.#checkBaseSynced(fresh);
@@ -657,7 +657,7 @@ export class InodeWriter {
       assert(!isTrimmed, "the write log drops uncommitted bytes");
       this.#upload.published(target);
       if (this.#upload.unpublishedBytes === 0) this.#targets.budget.release(this);
-      const fresh = status ?? (await this.#targets.getStatus(this.#inode));
+      const fresh = status ?? (await this.#targets.fetchStatus(this.#inode));
       const { version } = this.#status;
       this.#status = fresh;
       this.draft.update(fresh);

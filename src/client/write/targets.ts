@@ -32,7 +32,7 @@ export interface WriteTargets {
   /**
    * Pings the workers involved in a failed write, so that unresponsive ones are avoided next time.
    */
-  examine(chain: readonly WorkerId[]): Promise<void>;
+  distrustUnresponsive(chain: readonly WorkerId[]): Promise<void>;
   /** Makes new writes prefer other workers for a while, after these failed during a write. */
   avoid(workers: readonly WorkerId[]): void;
   /** Returns whether a healthy worker exists outside `chain`. */
@@ -56,7 +56,8 @@ export interface WriteTargets {
   /** Spills the lease's sealed block file of `size` bytes to the UFS. @throws as `untilStaged` */
   stageSealed(inode: InodeId, size: number): Promise<void>;
   blockSizeBytes(inode: InodeId): Promise<number>;
-  getStatus(inode: InodeId): Promise<FileStatus>;
+  /** Fetches the status from the masters, bypassing the cache. */
+  fetchStatus(inode: InodeId): Promise<FileStatus>;
   /**
    * Recomputes the file if it is lost. @throws WeirError `Lost`, `JobFailed`, `DeadlineExceeded`
    */

@@ -70,7 +70,7 @@ describe("an open file", () => {
     const host = {
       reads: {},
       writes: { synced: lru<InodeId, number>(100) },
-      freshStatus: async () => status,
+      fetchStatus: async () => status,
       syncDirtyData: async () => {
         synced.push(status.version);
         return status.version;

@@ -17,7 +17,7 @@ describe("refreshing an open file that has changed", () => {
       logger: silentLogger,
       files: new Map([[file.inode, file]]),
       session: { mutate: () => assert.fail("nothing is to be held") },
-      freshStatus: () => Promise.reject(new WeirError("Unavailable", `Cannot look ${++looks}`)),
+      fetchStatus: () => Promise.reject(new WeirError("Unavailable", `Cannot look ${++looks}`)),
     });
     const pass = async (seconds: number) => {
       for (let i = 0; i < seconds; i++) {

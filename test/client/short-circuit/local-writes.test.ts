@@ -203,7 +203,7 @@ describe("a short-circuit write", () => {
           putWhole: async (worker, { files }) => void messages.push([worker, files.length]),
         },
         reservations: { token: async () => undefined },
-        workers: { examine: async (ids) => void examined.push(...ids) },
+        workers: { distrustUnresponsive: async (ids) => void examined.push(...ids) },
         config: { writeReplicas: 2, strictWriteReplicas: false, placement: "local" },
         sharing,
         clock,

@@ -108,7 +108,7 @@ class FakeFile {
         this.chains.push(wanted);
         return this.workers.slice(0, wanted);
       },
-      examine: async () => {
+      distrustUnresponsive: async () => {
         this.workers = this.workers.filter((each) => !this.refused.has(each));
       },
       avoid: (failed) => {
@@ -125,7 +125,7 @@ class FakeFile {
         return { space: this.persists >= 0 ? "coming" : "none", reason: "nothing can be spilled" };
       },
       blockSizeBytes: async () => blockSizeBytes,
-      getStatus: async () => this.status,
+      fetchStatus: async () => this.status,
       recoverIfLost: async () => {
         this.commands.push("recoverIfLost");
       },
@@ -450,11 +450,14 @@ describe("the writer of a file", () => {
     it(`resends to a healthy worker whose streams fail (strict: ${isStrict})`, async () => {
       Object.assign(file, { isStrict, healthy: [1, 2] });
       file.blocks.unreliable.add(2 as WorkerId);
-      const examine = async () => {
+      const distrustUnresponsive = async () => {
         if (file.chains.length === 3) file.blocks.unreliable.clear();
       };
       const operationTimeoutMs = 20_000;
-      writer = new InodeWriter({ ...file.targets, examine, operationTimeoutMs }, file.status);
+      writer = new InodeWriter(
+        { ...file.targets, distrustUnresponsive, operationTimeoutMs },
+        file.status,
+      );
       await writer.write(0, Buffer.from("x"));
       await writer.flush({ release: true, sync: false });
       assert.deepEqual([file.content().toString(), file.chains], ["x", [2, 2, 2, 2]]);

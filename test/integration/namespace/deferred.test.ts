@@ -156,7 +156,7 @@ describe("deferred changes", function () {
     const isQueued = async (inode: InodeId, mode: number) => {
       await lease(top);
       await files.setAttributes(inode, { mode });
-      return (await client.inodes.freshStatus(inode)).mode !== mode;
+      return (await client.inodes.fetchStatus(inode)).mode !== mode;
     };
     await (await files.create(top, "cached", { ...owner, writeType: "MUST_CACHE" })).close();
     const { inode } = await files.lookup(top, "cached");

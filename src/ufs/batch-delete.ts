@@ -65,7 +65,7 @@ export async function deleteResultOf(
   try {
     return await removal;
   } catch (thrown) {
-    return { aside: false, error: toWeirError(thrown, operation) };
+    return { movedToUnlinkedPath: false, error: toWeirError(thrown, operation) };
   }
 }
 

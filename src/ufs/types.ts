@@ -255,7 +255,7 @@ export type Removal =
        * test, because writing the same bytes again can give the same fingerprint.
        */
       readonly isExpectedTime?: TimeTest | undefined;
-      readonly aside?: RetainOptions | undefined;
+      readonly unlinked?: RetainOptions | undefined;
     }
   | { readonly of: "emptyDirectory" };
 
@@ -274,7 +274,7 @@ export interface DirectoryToRemove {
 /** The result of deleting one file. */
 export interface FileDeleteResult {
   /** Whether the file is now retained at the requested hidden path. */
-  readonly aside: boolean;
+  readonly movedToUnlinkedPath: boolean;
   /** The file was not deleted because its fingerprint differs. */
   readonly isChanged?: true;
   /** The error that prevented the delete. */
@@ -312,7 +312,7 @@ export interface Move {
    */
   readonly replacedProperties?: PortableProperties | undefined;
   /** Where to retain the file that the rename replaces. */
-  readonly aside?: RetainOptions | undefined;
+  readonly unlinked?: RetainOptions | undefined;
   /**
    * Lets a directory rename go on without the files that the UFS refuses to copy, such as archived
    * objects. They stay in place with their directories. It may throw to end the rename.
@@ -368,7 +368,7 @@ export interface WriteOptions extends Conditional {
    * Pauses the write timeout until `waiting` settles. Used for waits that the UFS did not cause,
    * such as waiting for upload memory, and for long requests that have their own timeout.
    */
-  readonly aside?: (<T>(waiting: Promise<T>) => Promise<T>) | undefined;
+  readonly untimed?: (<T>(waiting: Promise<T>) => Promise<T>) | undefined;
 }
 
 /** A small file for `createFiles`. */
@@ -578,7 +578,11 @@ export interface UnderFileSystem {
    * Renames a file or directory tree, replacing a file at the target. Succeeds if the source is
    * missing and the target exists. Returns whether the replaced file was retained.
    */
-  rename(from: string, to: string, options: Move & OperationControl): Promise<{ aside: boolean }>;
+  rename(
+    from: string,
+    to: string,
+    options: Move & OperationControl,
+  ): Promise<{ movedToUnlinkedPath: boolean }>;
   mkdir(path: string, attributes?: DirectoryAttributes, control?: MkdirOptions): Promise<void>;
   symlink(path: string, target: string, control?: LinkOptions): Promise<void>;
   /** Sets attributes. Returns the new fingerprint, or undefined if attributes do not affect it. */

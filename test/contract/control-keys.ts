@@ -50,7 +50,7 @@ export function describeControlKeys(open: () => Promise<Store>, listable = contr
         const files = (await list("d", 99)).map((each) => ({ ...each, path: `d/${each.name}` }));
         assert.deepEqual(
           await ufs.deleteFiles(files, {}),
-          names.map(() => ({ aside: false })),
+          names.map(() => ({ movedToUnlinkedPath: false })),
         );
         assert.deepEqual(await list("", 9), []);
       });

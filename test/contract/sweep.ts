@@ -49,7 +49,7 @@ export function describeSweepContract(open: () => Promise<UnderFileSystem>): voi
     const [staged, probe] = ["cluster", probeOwner].map((id) => stagingPath(randomUUID(), id));
     const unlinked = unlinkedPath(7 as InodeId, "cluster");
     for (const path of [staged!, probe!, "f"]) await put(ufs, path, "x");
-    await ufs.delete("f", { of: "file", aside: { path: unlinked, must: true } });
+    await ufs.delete("f", { of: "file", unlinked: { path: unlinked, must: true } });
     for (const path of [staged!, unlinked]) {
       const { parent, name } = splitPath(path);
       assert.deepEqual(await sweep(parent), [name]);

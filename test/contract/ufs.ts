@@ -455,12 +455,12 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     for (const name of ["0", "2", "2 \u{1f5ff}", "z"]) await put(ufs, `d/${bytes(name)}`, "other");
     const unknown = { path: "d/unknown" };
     await put(ufs, unknown.path, "1");
-    const aside = { path: unlinkedPath(9 as InodeId, "cluster"), must: true };
-    const read = { ...(await known("d/read")), aside };
+    const unlinked = { path: unlinkedPath(9 as InodeId, "cluster"), must: true };
+    const read = { ...(await known("d/read")), unlinked };
     const wanted = [changed, read, { path: "d/e" }, { path: "d/missing" }, { path: "d/../f" }];
     const ends = await ufs.deleteFiles([...wanted, unknown, ...files], {});
     assert.deepEqual(
-      ends.map(({ aside, error }) => error?.code ?? aside),
+      ends.map(({ movedToUnlinkedPath, error }) => error?.code ?? movedToUnlinkedPath),
       [false, true, false, false, "InvalidArgument", ...[unknown, ...files].map(() => false)],
     );
     const left = ["0", "2", "2 \u{1f5ff}", "changed", "z"].map(bytes);
@@ -471,37 +471,41 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
     assert.deepEqual(await listAll(ufs, "d/e", 100).catch(() => []), []);
     assert.equal((await readWhole(ufs, changed.path)).toString(), "from outside");
     const { fingerprint } = read;
-    assert.equal((await readWhole(ufs, aside.path, { fingerprint })).toString(), "d/read");
-    assert.deepEqual(await ufs.deleteFiles([read], {}), [{ aside: true }], "it was done before");
+    assert.equal((await readWhole(ufs, unlinked.path, { fingerprint })).toString(), "d/read");
+    assert.deepEqual(
+      await ufs.deleteFiles([read], {}),
+      [{ movedToUnlinkedPath: true }],
+      "it was done before",
+    );
   });
 
   it("retains a removed object if required, hidden but readable by fingerprint until deleted [slow]", async () => {
-    const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
+    const unlinked = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
     const fingerprint = await put(ufs, "d/f", "still read");
     for (let attempt = 0; attempt < 2; attempt++) {
-      const removal = { of: "file" as const, fingerprint, aside };
-      assert.deepEqual(await ufs.delete("d/f", removal), { aside: true });
+      const removal = { of: "file" as const, fingerprint, unlinked };
+      assert.deepEqual(await ufs.delete("d/f", removal), { movedToUnlinkedPath: true });
       assert.equal(await ufs.stat("d/f"), undefined);
-      const bytesAside = await readWhole(ufs, aside.path, { fingerprint });
-      assert.equal(bytesAside.toString(), "still read");
+      const unlinkedBytes = await readWhole(ufs, unlinked.path, { fingerprint });
+      assert.equal(unlinkedBytes.toString(), "still read");
     }
     assert.deepEqual(
       namesOf(await listAll(ufs, "", 9)).filter((name) => name !== "d"),
       [],
     );
-    await ufs.delete(aside.path, { of: "file" });
-    await assert.rejects(readWhole(ufs, aside.path, { fingerprint }), rejectsWith("NotFound"));
+    await ufs.delete(unlinked.path, { of: "file" });
+    await assert.rejects(readWhole(ufs, unlinked.path, { fingerprint }), rejectsWith("NotFound"));
   });
 
   it("retains the object that a rename replaces if required, and the target always exists", async () => {
-    const aside = { path: unlinkedPath(8 as InodeId, "cluster"), must: true };
+    const unlinked = { path: unlinkedPath(8 as InodeId, "cluster"), must: true };
     const old = await put(ufs, "to", "replaced");
     const fingerprint = await put(ufs, "from", "content");
-    const how = { of: "file" as const, aside };
-    assert.deepEqual(await ufs.rename("from", "to", how), { aside: true });
-    assert.deepEqual(await ufs.rename("from", "to", how), { aside: true });
+    const how = { of: "file" as const, unlinked };
+    assert.deepEqual(await ufs.rename("from", "to", how), { movedToUnlinkedPath: true });
+    assert.deepEqual(await ufs.rename("from", "to", how), { movedToUnlinkedPath: true });
     assert.equal((await readWhole(ufs, "to", { fingerprint })).toString(), "content");
-    const kept = await readWhole(ufs, aside.path, { fingerprint: old });
+    const kept = await readWhole(ufs, unlinked.path, { fingerprint: old });
     assert.equal(kept.toString(), "replaced");
   });
 

@@ -10,8 +10,8 @@ describe("deleteConcurrently", () => {
   async function queueLengths(serviceMs: (served: number) => number): Promise<number[]> {
     const clock = new ManualClock();
     const queue: (() => void)[] = [];
-    const files = Array.from({ length: 100 }, (_, i) => ({ aside: i % 3 === 0 }));
-    const remove = (file: { aside: boolean }) =>
+    const files = Array.from({ length: 100 }, (_, i) => ({ movedToUnlinkedPath: i % 3 === 0 }));
+    const remove = (file: { movedToUnlinkedPath: boolean }) =>
       new Promise<typeof file>((resolve) => queue.push(() => resolve(file)));
     const batches = [1, 2, 3, 4].map(() => deleteConcurrently(files, {}, remove, clock));
     const lengths: number[] = [];

@@ -178,8 +178,8 @@ function nearest({ centres }: Layout, from: Point, direction: Point): number | u
   let best: { id?: number; cost: number } = { cost: Infinity };
   for (const [id, { x, y }] of centres) {
     const ahead = (x - from.x) * direction.x + (y - from.y) * direction.y;
-    const aside = Math.abs((x - from.x) * direction.y + (y - from.y) * direction.x);
-    const cost = ahead + 2 * aside;
+    const sideways = Math.abs((x - from.x) * direction.y + (y - from.y) * direction.x);
+    const cost = ahead + 2 * sideways;
     if (id > 0 && ahead > 0 && cost < best.cost) best = { id, cost };
   }
   return best.id;

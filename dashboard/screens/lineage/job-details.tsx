@@ -63,7 +63,8 @@ export function JobDetails({
             ))}
             {rest.diverged && (
               <Notice tone="warn" title="A rerun gave a different result">
-                The result is kept aside, and the lost outputs stay unreadable until you accept it.
+                The result is kept for review, and the lost outputs stay unreadable until you accept
+                it.
               </Notice>
             )}
             <pre>{(shell ? argv : argv.map(quoted)).join(" ")}</pre>

@@ -83,7 +83,7 @@ export class KernelServer implements DeviceListener {
   /** Requests still executing, including those already answered because of a signal. */
   readonly #inFlight = new Map<number, InFlight>();
   readonly #mark: (unique: number) => void;
-  /** During a restart, the requests set aside for the new process to serve, encoded in base64. */
+  /** During a restart, the requests parked for the new process to serve, encoded in base64. */
   #parked: string[] | undefined;
 
   constructor(options: KernelServerOptions) {

@@ -151,7 +151,7 @@ async function deleteKey(
     } catch (error) {
       // Check the preconditions against the version that the UFS turned out to hold.
       if (isFirst && hasCode(error, "Conflict")) continue;
-      // Write-back has moved Weir's file aside, and the observed object is not loaded yet.
+      // Write-back has made Weir's file a conflict copy, and the observed object is not loaded yet.
       if (observed?.unloaded !== undefined && hasCode(error, "NotFound")) continue;
       // The key is gone, or something that is not an object is in its place.
       if (hasCode(error, "NotFound", "NotDirectory", "IsDirectory", "NotEmpty")) return false;

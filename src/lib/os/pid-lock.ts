@@ -51,19 +51,19 @@ export function lockHolder(path: string): ProcessIdentity | undefined {
 
 /** Removes a stale lock, but restores it if another process acquired it in the meantime. */
 function discardStale(path: string, draft: string): void {
-  const aside = `${draft}.stale`;
+  const stale = `${draft}.stale`;
   try {
-    renameSync(path, aside);
+    renameSync(path, stale);
   } catch {
     return;
   }
-  if (lockHolder(aside) !== undefined) {
+  if (lockHolder(stale) !== undefined) {
     try {
-      linkSync(aside, path);
+      linkSync(stale, path);
     } catch {
       // The lock cannot be restored, because yet another process has taken it. `takeLock` reports
       // that process when it retries.
     }
   }
-  rmSync(aside, { force: true });
+  rmSync(stale, { force: true });
 }

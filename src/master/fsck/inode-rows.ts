@@ -597,7 +597,7 @@ export class InodeRows {
       this.#report(
         "writeback",
         subject,
-        "is linked, but its UFS object is set aside",
+        "is linked, but its UFS object is at an unlinked path",
         "the object at the file's path",
       );
     }

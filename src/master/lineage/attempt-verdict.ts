@@ -152,5 +152,5 @@ export function failureOf(id: LineageId, record: Lineage, quotation = ""): strin
   if (record.isSuperseded === true) {
     return `${result}. Hint: the job has a newer version; to use it, run weir repro`;
   }
-  return `${result}. The new result was kept aside. Hint: to use it, run weir lineage accept ${id}`;
+  return `${result}. The new result was kept for review. Hint: to use it, run weir lineage accept ${id}`;
 }

@@ -292,14 +292,18 @@ export class WritebackAttempts {
     }
     try {
       const ops = files.map(({ op }) => op);
-      const { errors, aside, skipped } = await deleteFileBatch(ops, mount, this.#options);
+      const { errors, movedToUnlinkedPath, skipped } = await deleteFileBatch(
+        ops,
+        mount,
+        this.#options,
+      );
       this.#setReachable(first!.op, true);
       const gone = files.filter(({ op }) => !errors.has(op.id));
       await this.#untilCommit(files);
       for (const batch of batchesOf(gone, resultsPerEntry)) {
         const removed = batch.map(({ op: { id } }) => ({
           op: id,
-          aside: aside.has(id),
+          movedToUnlinkedPath: movedToUnlinkedPath.has(id),
           skipped: skipped.has(id),
         }));
         await this.#propose(batch, [{ kind: "filesRemoved", files: removed }]);

@@ -11,7 +11,7 @@ import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 
 interface FilesRemoved {
   /** Operations whose files were moved to a hidden path for clients that still have them open. */
-  readonly aside: ReadonlySet<WritebackOpId>;
+  readonly movedToUnlinkedPath: ReadonlySet<WritebackOpId>;
   /** Operations whose files were not deleted because they were changed outside Weir. */
   readonly skipped: ReadonlySet<WritebackOpId>;
   /** Errors of the deletions that failed. */
@@ -43,9 +43,13 @@ export async function deleteFileBatch(
   );
   if (result.kind !== "ufsDone")
     throw failureOf(result, `Cannot delete "${files[0]!.path}" and others`);
-  const { aside = [], failed = [], skipped = [] } = result.files ?? {};
+  const { movedToUnlinkedPath = [], failed = [], skipped = [] } = result.files ?? {};
   const errors = failed.map(({ op, code, message }) => {
     return [op, new WeirError(knownCode(code), message)] as const;
   });
-  return { aside: new Set(aside), skipped: new Set(skipped), errors: new Map(errors) };
+  return {
+    movedToUnlinkedPath: new Set(movedToUnlinkedPath),
+    skipped: new Set(skipped),
+    errors: new Map(errors),
+  };
 }

@@ -21,7 +21,7 @@ import type { Inode, WritebackOp } from "../state/core/model.ts";
 import { asExecuted, precedes, rightsLimitOf } from "../state/writeback/overtaking.ts";
 import { takesLaterVersion } from "../state/writeback/superseded.ts";
 import { clusterOf, inodeOf, writebackOpOf, rightsOf } from "../state/core/queries.ts";
-import { asidePathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
+import { unlinkedPathOf, ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { unwrittenProperties } from "../state/writeback/properties.ts";
 import {
@@ -99,7 +99,7 @@ export async function workOf(
           salvage: action.salvage,
           properties: unwrittenProperties(file),
           isConditional: op.isConditional,
-          retainAt: retainedInputOf(context, op) ?? predecessorAsideOf(context, op)?.path,
+          retainAt: retainedInputOf(context, op) ?? unlinkedPredecessorOf(context, op)?.path,
           ...(action.primary && replicasOf(reader, file)),
           ...resumptionOf(reader, op, layout, base),
         },
@@ -121,8 +121,8 @@ export async function workOf(
       if (from === to) return undefined;
       const executed = asExecuted(reader, op);
       if (executed.isOutdated === true) {
-        const aside = predecessorAsideOf(context, executed);
-        return anywhere({ kind: "delete", of: "file", path: from, base, aside });
+        const unlinked = unlinkedPredecessorOf(context, executed);
+        return anywhere({ kind: "delete", of: "file", path: from, base, unlinked });
       }
       const replaced = replaces === undefined ? undefined : inodeOf(reader, replaces);
       const fingerprint = inodeOf(reader, inode)?.source?.fingerprint;
@@ -131,7 +131,7 @@ export async function workOf(
         from,
         to,
         of,
-        aside: asideOf(context, replaced) ?? predecessorAsideOf(context, op),
+        unlinked: unlinkedTargetOf(context, replaced) ?? unlinkedPredecessorOf(context, op),
         fingerprint,
         base,
         ...knownDirectoryOf(reader, inodeOf(reader, inode), from),
@@ -301,12 +301,16 @@ export function objectOf(context: TaskContext, op: WritebackOp): Omit<DeleteFile
   const path = targetPathOf(op);
   const file = inode === undefined ? undefined : inodeOf(context.reader, inode);
   const base = isUnlinkedPath(path) ? undefined : baseOf(context.reader, sourceNameOf(op));
-  return { path, base, aside: asideOf(context, file) ?? predecessorAsideOf(context, op) };
+  return {
+    path,
+    base,
+    unlinked: unlinkedTargetOf(context, file) ?? unlinkedPredecessorOf(context, op),
+  };
 }
 
 /** Whether a client or a job still needs the file that an operation deletes. */
 export function isStillRead(context: TaskContext, op: WritebackOp): boolean {
-  return op.action.kind === "delete" && objectOf(context, op).aside?.must === true;
+  return op.action.kind === "delete" && objectOf(context, op).unlinked?.must === true;
 }
 
 /** Returns the file version that was uploaded, if the file changed after the upload was queued. */
@@ -356,13 +360,14 @@ export function done(
   { id, failed }: WritebackOp,
   result: Partial<Omit<Extract<Command, { kind: "ufsDone" }>, "kind">>,
 ): Command {
-  const { fingerprint, aside, error, written, stored, skipped, rights, lacksTags } = result;
+  const { fingerprint, movedToUnlinkedPath, error, written, stored, skipped, rights, lacksTags } =
+    result;
   return {
     kind: "ufsDone",
     op: id,
     fingerprint,
     error,
-    aside,
+    movedToUnlinkedPath,
     written,
     stored,
     skipped,
@@ -382,24 +387,24 @@ function anywhere(action: UfsAction): WritebackWork {
  * set if a client has it open or a job needs it. Without `must`, the file is moved only if the UFS
  * can do so cheaply.
  */
-function asideOf(
+function unlinkedTargetOf(
   { reader, isNeeded }: TaskContext,
   file: Inode | undefined,
 ): { path: string; must: boolean } | undefined {
   if (file === undefined) return undefined;
   const isRead = file.readers !== undefined && isNeeded(file.id);
-  return { path: asidePathOf(reader, file.id), must: file.holds > 0 || isRead };
+  return { path: unlinkedPathOf(reader, file.id), must: file.holds > 0 || isRead };
 }
 
-/** Like `asideOf`, if the operation destroys the object of a file that an upload replaces. */
-function predecessorAsideOf(context: TaskContext, op: WritebackOp) {
+/** Like `unlinkedTargetOf`, for the object of a file that an upload has replaced or will replace. */
+function unlinkedPredecessorOf(context: TaskContext, op: WritebackOp) {
   const { link, named } = victimOf(op);
   const inode = named ?? baseOf(context.reader, link).inode;
   const old = inode && inodeOf(context.reader, inode);
   if (old === undefined || (named ?? old.heir ?? old.leftAt) === undefined) return undefined;
   if (op.isConditional === true) return undefined;
-  const aside = asideOf(context, old)!;
-  return aside.must ? aside : undefined;
+  const unlinked = unlinkedTargetOf(context, old)!;
+  return unlinked.must ? unlinked : undefined;
 }
 
 /** Returns where a conditional upload must keep the file that it replaces, if a job needs it. */
@@ -408,7 +413,7 @@ function retainedInputOf({ reader, isNeeded }: TaskContext, op: WritebackOp): st
   const id = conditionalWritesOf(reader).find((write) => write.op === op.id)?.old;
   const old = id && inodeOf(reader, id);
   if (old?.readers === undefined || old.source === undefined || old.nlink > 1) return undefined;
-  return isNeeded(old.id) ? asidePathOf(reader, old.id) : undefined;
+  return isNeeded(old.id) ? unlinkedPathOf(reader, old.id) : undefined;
 }
 
 /** Workers that have bytes of the file, in the layout's order of preference. */

@@ -310,7 +310,7 @@ export const leaderCommands = {
      * The removed or replaced object was moved to a hidden UFS path instead of being deleted,
      * because clients may still be reading it.
      */
-    aside: appended(boolean),
+    movedToUnlinkedPath: appended(boolean),
     /** The version and size that were persisted, if newer than the queued version. */
     written: appended(struct({ version: unsigned(), size: unsigned() })),
     /**
@@ -358,7 +358,11 @@ export const leaderCommands = {
   /** Batched `ufsDone` for file removals. Ignores operations that are no longer queued. */
   filesRemoved: {
     files: list(
-      struct({ op: unsigned<WritebackOpId>(), aside: boolean, skipped: appended(boolean) }),
+      struct({
+        op: unsigned<WritebackOpId>(),
+        movedToUnlinkedPath: boolean,
+        skipped: appended(boolean),
+      }),
     ),
   },
   /** Marks a write-back operation as failed because the UFS rejects it permanently. */

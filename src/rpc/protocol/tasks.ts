@@ -81,7 +81,7 @@ export type MountTarget = Infer<typeof mountTarget>;
 export const unmountedId = 0 as MountId;
 
 /** A hidden UFS path to which a deleted file's object is moved while clients may still read it. */
-const aside = struct({
+const unlinkedTarget = struct({
   path: name,
   /** If false, move the object only if that is as cheap as deleting it. */
   must: boolean,
@@ -147,21 +147,21 @@ export const ufsAction = union({
     path: name,
     of: word("file", "emptyDirectory"),
     base: appended(baseVersion),
-    aside: appended(aside),
+    unlinked: appended(unlinkedTarget),
     /** Keep the directory if it has a marker, which another program must have written. */
     keepsMarker: appended(boolean),
     /** For a directory: one that has replaced it is left alone. */
     directory: appended(knownDirectory),
   },
   /**
-   * Moves an object or tree. Succeeds if already moved. With `aside`, an existing target is moved
-   * to that hidden path instead of being overwritten.
+   * Moves an object or tree. Succeeds if already moved. With `unlinked`, an existing target is
+   * moved to that hidden path instead of being overwritten.
    */
   rename: {
     from: name,
     to: name,
     of: appended(word("file", "directory")),
-    aside: appended(aside),
+    unlinked: appended(unlinkedTarget),
     /** The file's fingerprint before the move. */
     fingerprint: appended(text),
     base: appended(baseVersion),
@@ -228,7 +228,7 @@ export const ufsAction = union({
         op: unsigned<WritebackOpId>(),
         path: name,
         base: optional(baseVersion),
-        aside: optional(aside),
+        unlinked: optional(unlinkedTarget),
       }),
     ),
   },
@@ -547,11 +547,11 @@ export const taskResult = union({
      * The removed or replaced object was moved to a hidden UFS path instead of being deleted,
      * because clients may still be reading it.
      */
-    aside: appended(boolean),
+    movedToUnlinkedPath: appended(boolean),
     /** Per-operation outcomes of `deleteFiles`. Files not listed here were deleted. */
     files: appended(
       struct({
-        aside: list(unsigned<WritebackOpId>()),
+        movedToUnlinkedPath: list(unsigned<WritebackOpId>()),
         failed: list(struct({ op: unsigned<WritebackOpId>(), code: text, message: text })),
         skipped: appended(list(unsigned<WritebackOpId>())),
       }),

@@ -28,7 +28,7 @@ export async function removeFiles(
   control: OperationControl,
   validate: (path: string) => string,
 ): Promise<readonly FileDeleteResult[]> {
-  const retained = files.find(({ aside }) => aside !== undefined)?.aside;
+  const retained = files.find(({ unlinked }) => unlinked !== undefined)?.unlinked;
   const unlinkedDir = retained && splitPath(retained.path).parent;
   const results =
     unlinkedDir !== undefined &&
@@ -92,14 +92,17 @@ async function removeAll(
   const results: FileDeleteResult[] = [];
   for (const file of files) {
     const error = errors.get(file);
-    const retained = file.aside && unlinkedDir?.child(splitPath(file.aside.path).name);
+    const retained = file.unlinked && unlinkedDir?.child(splitPath(file.unlinked.path).name);
     // Look for the file in the hidden directory even if this call did not move it there. An earlier
     // attempt, whose response was lost, may have done so.
-    const aside =
+    const movedToUnlinkedPath =
       retained !== undefined &&
       ((error === undefined && moved.has(file.path)) || (await lstatIfAny(retained)) !== undefined);
-    if (error === "changed") results.push({ aside, isChanged: true });
-    else results.push(error === undefined ? { aside } : { aside: false, error });
+    if (error === "changed") results.push({ movedToUnlinkedPath, isChanged: true });
+    else
+      results.push(
+        error === undefined ? { movedToUnlinkedPath } : { movedToUnlinkedPath: false, error },
+      );
   }
   return results;
 }
@@ -110,12 +113,12 @@ async function removeAll(
  */
 async function removeOne(
   anchor: Anchor,
-  { path, fingerprint, aside }: FileToRemove,
+  { path, fingerprint, unlinked }: FileToRemove,
   { validate, unlinkedDir, control, isDirect }: RemovalContext,
   moved: Set<string>,
 ): Promise<WeirError | "changed" | undefined> {
   const { name } = splitPath(path);
-  const retained = aside && unlinkedDir?.child(splitPath(aside.path).name);
+  const retained = unlinked && unlinkedDir?.child(splitPath(unlinked.path).name);
   let isKept = false;
   const keep =
     retained && (async (put: PutAway) => (isKept = await tryIfPermitted(() => put(retained))));

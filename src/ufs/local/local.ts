@@ -287,7 +287,7 @@ export class LocalFileSystem implements UnderFileSystem {
     const changes = this.#directories.changes(operation);
     if (options.of === "file") return removeFile(changes, path, options);
     await removeEmpty(changes, path, options);
-    return { aside: false };
+    return { movedToUnlinkedPath: false };
   }
 
   deleteFiles(
@@ -306,7 +306,7 @@ export class LocalFileSystem implements UnderFileSystem {
     from: string,
     to: string,
     options: Move & OperationControl,
-  ): Promise<{ aside: boolean }> {
+  ): Promise<{ movedToUnlinkedPath: boolean }> {
     const operation = cannotRename(this, from, to);
     const source = this.#target(from, operation);
     const target = this.#target(to, operation);
@@ -315,9 +315,9 @@ export class LocalFileSystem implements UnderFileSystem {
       this.#directories.requireVisible(path, operation, { isMoved: true });
     }
     const changes = this.#directories.changes(operation);
-    const { aside } = options;
+    const { unlinked } = options;
     const done = async () => ({
-      aside: aside !== undefined && (await isPresent(changes, aside.path)),
+      movedToUnlinkedPath: unlinked !== undefined && (await isPresent(changes, unlinked.path)),
     });
     const present = await this.stat(from);
     if (present === undefined) {
@@ -336,9 +336,9 @@ export class LocalFileSystem implements UnderFileSystem {
             await requireExpectedEntry(targetAnchor, target.name, options.expected, operation);
           };
           requirePermit(options, operation);
-          if (aside !== undefined) {
+          if (unlinked !== undefined) {
             await check();
-            await retainRenameTarget(changes, targetAnchor.child(target.name), aside.path);
+            await retainRenameTarget(changes, targetAnchor.child(target.name), unlinked.path);
           }
           // Weir may keep the file's previous version under a hidden name. Move the previous
           // version first: a retry that finds the file already renamed would skip this step.

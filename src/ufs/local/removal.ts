@@ -49,8 +49,8 @@ export async function removeFile(
   options: FileRemoval,
 ): Promise<FileDeleteResult> {
   const { parent, name } = splitPath(path);
-  const { aside, fingerprint } = options;
-  const keep = aside && ((put: PutAway) => putAside(changes, aside.path, put));
+  const { unlinked, fingerprint } = options;
+  const keep = unlinked && ((put: PutAway) => moveToUnlinkedPath(changes, unlinked.path, put));
   let changed: Pick<FileDeleteResult, "isChanged"> = {};
   await ignoreMissingPath(async () => {
     await changes.changing(parent, async (anchor) => {
@@ -59,7 +59,10 @@ export async function removeFile(
       else if (fingerprint !== undefined) changed = { isChanged: true };
     });
   });
-  return { aside: aside !== undefined && (await isPresent(changes, aside.path)), ...changed };
+  return {
+    movedToUnlinkedPath: unlinked !== undefined && (await isPresent(changes, unlinked.path)),
+    ...changed,
+  };
 }
 
 /** Moves a file to a host path. */
@@ -107,8 +110,8 @@ export async function unlinkOrRetain(
     if (isRemoved) await step();
   };
   const put = (target: Buffer) => take(() => rename(host, target));
-  const isAside = keep !== undefined && stat.isFile() && (await keep(put));
-  if (!isAside) await take(() => unlink(host));
+  const isMoved = keep !== undefined && stat.isFile() && (await keep(put));
+  if (!isMoved) await take(() => unlink(host));
   return isRemoved;
 }
 
@@ -124,7 +127,9 @@ export async function retainRenameTarget(
   const stat = await lstatIfAny(host);
   if (stat?.isFile() !== true) return;
   // EEXIST means that an earlier attempt created the link.
-  await putAside(changes, retainedPath, (target) => ignoring(link(host, target), "EEXIST"));
+  await moveToUnlinkedPath(changes, retainedPath, (target) =>
+    ignoring(link(host, target), "EEXIST"),
+  );
 }
 
 export async function isPresent(changes: LocalChanges, path: string): Promise<boolean> {
@@ -134,7 +139,11 @@ export async function isPresent(changes: LocalChanges, path: string): Promise<bo
 }
 
 /** Keeps a deleted file at a hidden path for open handles. Returns false if not permitted. */
-async function putAside(changes: LocalChanges, path: string, put: PutAway): Promise<boolean> {
+async function moveToUnlinkedPath(
+  changes: LocalChanges,
+  path: string,
+  put: PutAway,
+): Promise<boolean> {
   const { parent, name } = splitPath(path);
   return tryIfPermitted(async () => {
     await createUnlinkedDirectory(changes, parent);

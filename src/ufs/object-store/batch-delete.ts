@@ -26,7 +26,7 @@ export interface ObjectToRemove {
   readonly fingerprint: string | undefined;
   /** See `Removal`. */
   readonly isExpectedTime?: TimeTest | undefined;
-  readonly aside: { readonly key: string; readonly must: boolean } | undefined;
+  readonly unlinked: { readonly key: string; readonly must: boolean } | undefined;
   /** Prefix of error messages about this object. */
   readonly operation: string;
 }
@@ -38,7 +38,9 @@ export async function removeObjects(
   control: OperationControl,
   operation: string,
 ): Promise<readonly FileDeleteResult[]> {
-  const plain = store.hasBatchDelete ? objects.filter(({ aside }) => aside?.must !== true) : [];
+  const plain = store.hasBatchDelete
+    ? objects.filter(({ unlinked }) => unlinked?.must !== true)
+    : [];
   const removed = await removeListed(store, plain, control, operation);
   const others = objects.filter((object) => !removed.has(object));
   const results = await deleteConcurrently(others, control, (object) => {
@@ -46,7 +48,9 @@ export async function removeObjects(
     return deleteResultOf(removal, object.operation);
   });
   let index = 0;
-  return objects.map((object) => (removed.has(object) ? { aside: false } : results[index++]!));
+  return objects.map((object) =>
+    removed.has(object) ? { movedToUnlinkedPath: false } : results[index++]!,
+  );
 }
 
 /**
@@ -65,7 +69,10 @@ async function removeListed(
   const removed = new Set<ObjectToRemove>();
   // For a single object, listings are no cheaper than HEAD requests.
   if (objects.length < 2) return removed;
-  const hiddenKeysOf = ({ key, aside }: ObjectToRemove) => [noteKey(store.root, key), aside?.key];
+  const hiddenKeysOf = ({ key, unlinked }: ObjectToRemove) => [
+    noteKey(store.root, key),
+    unlinked?.key,
+  ];
   const find = (keys: readonly (string | undefined)[]) =>
     findKeys(
       store,

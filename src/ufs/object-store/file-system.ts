@@ -342,11 +342,11 @@ export class ObjectFileSystem implements UnderFileSystem {
     const operation = cannot(this, "delete", path);
     const { key } = await this.#locateForDelete(path, operation);
     if (options.of === "file") {
-      const aside = await this.#asideOf(options.aside, operation);
-      return removeObject(this.#store, key, { ...options, aside }, operation);
+      const unlinked = await this.#unlinkedKeyOf(options.unlinked, operation);
+      return removeObject(this.#store, key, { ...options, unlinked }, operation);
     }
     await removeEmpty(this.#store, key, options, operation);
-    return { aside: false };
+    return { movedToUnlinkedPath: false };
   }
 
   async deleteFiles(
@@ -366,7 +366,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     const results = await removeObjects(this.#store, objects, control, operation);
     let index = 0;
     return found.map((each) =>
-      each instanceof WeirError ? { aside: false, error: each } : results[index++]!,
+      each instanceof WeirError ? { movedToUnlinkedPath: false, error: each } : results[index++]!,
     );
   }
 
@@ -389,7 +389,7 @@ export class ObjectFileSystem implements UnderFileSystem {
     path,
     fingerprint,
     isExpectedTime,
-    aside,
+    unlinked,
   }: FileToRemove): Promise<ObjectToRemove> {
     const operation = cannot(this, "delete", path);
     const { key } = await this.#locateForDelete(path, operation);
@@ -397,7 +397,7 @@ export class ObjectFileSystem implements UnderFileSystem {
       key,
       fingerprint,
       isExpectedTime,
-      aside: await this.#asideOf(aside, operation),
+      unlinked: await this.#unlinkedKeyOf(unlinked, operation),
       operation,
     };
   }
@@ -410,38 +410,40 @@ export class ObjectFileSystem implements UnderFileSystem {
     return isUnlinkedPath(path) ? this.#locate(path, operation) : this.#target(path, operation);
   }
 
-  async #asideOf(aside: RetainOptions | undefined, operation: string) {
-    return aside && { key: (await this.#locate(aside.path, operation)).key, must: aside.must };
+  async #unlinkedKeyOf(unlinked: RetainOptions | undefined, operation: string) {
+    return (
+      unlinked && { key: (await this.#locate(unlinked.path, operation)).key, must: unlinked.must }
+    );
   }
 
   async rename(
     from: string,
     to: string,
     options: Move & OperationControl,
-  ): Promise<{ aside: boolean }> {
+  ): Promise<{ movedToUnlinkedPath: boolean }> {
     const operation = cannotRename(this, from, to);
     const { key: source } = await this.#target(from, operation);
     const { key: target } = await this.#target(to, operation);
     requireTargetOutsideSource(from, to, operation);
-    if (from === to) return { aside: false };
+    if (from === to) return { movedToUnlinkedPath: false };
     if (options.of === "file" && options.expected === null)
       await this.#requireNoDirectory(target, operation);
-    const aside =
-      options.aside?.must === true
-        ? (await this.#locate(options.aside.path, operation)).key
+    const unlinked =
+      options.unlinked?.must === true
+        ? (await this.#locate(options.unlinked.path, operation)).key
         : undefined;
     const moved =
       options.of === "file"
-        ? await renameObject(this.#store, { source, target, aside }, options, operation)
+        ? await renameObject(this.#store, { source, target, unlinked }, options, operation)
         : {
-            aside: false,
+            movedToUnlinkedPath: false,
             wasThere: await renameBelow(this.#store, { source, target }, options, operation),
           };
     // A missing source is fine only if an earlier attempt completed the rename.
     if (!moved.wasThere && (await this.stat(to)) === undefined) {
       throw new WeirError("NotFound", `${operation}: there is no ${quoteUfsPath(from)}`);
     }
-    return { aside: moved.aside };
+    return { movedToUnlinkedPath: moved.movedToUnlinkedPath };
   }
 
   async mkdir(

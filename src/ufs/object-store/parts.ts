@@ -42,13 +42,13 @@ export async function digestOf(algorithm: string, part: Buffer): Promise<Buffer>
 
 /** Pauses the write timeout until `waiting` settles. */
 export function untimed<T>(
-  { aside }: Pick<WriteOptions, "aside">,
+  { untimed }: Pick<WriteOptions, "untimed">,
   waiting: Promise<T>,
 ): Promise<T> {
-  return aside?.(waiting) ?? waiting;
+  return untimed?.(waiting) ?? waiting;
 }
 
-export interface PartOptions extends Pick<WriteOptions, "size" | "signal" | "aside" | "pace"> {
+export interface PartOptions extends Pick<WriteOptions, "size" | "signal" | "untimed" | "pace"> {
   /** Memory budget shared with other uploads. */
   readonly memory: UploadMemory;
   /** Prefix of error messages. */

@@ -26,7 +26,7 @@ interface FileRemoval extends OperationControl {
   readonly fingerprint?: string | undefined;
   /** See `Removal`. */
   readonly isExpectedTime?: TimeTest | undefined;
-  readonly aside?: { readonly key: string; readonly must: boolean } | undefined;
+  readonly unlinked?: { readonly key: string; readonly must: boolean } | undefined;
 }
 
 /**
@@ -43,8 +43,8 @@ export async function removeObject(
   /** Current fingerprint of the object to delete. */
   let print = fingerprint;
   let needsNote = false;
-  const aside = what.aside?.key;
-  const keeps = what.aside?.must === true && aside !== undefined;
+  const unlinked = what.unlinked?.key;
+  const keeps = what.unlinked?.must === true && unlinked !== undefined;
   if (keeps || fingerprint !== undefined) {
     const head = await store.head(key, operation);
     const isOther =
@@ -55,15 +55,17 @@ export async function removeObject(
         (await isKnownAs(store, { key, head }, fingerprint, operation))
       );
     if (head === undefined || isOther) {
-      const end = { aside: keeps && (await store.head(aside, operation)) !== undefined };
+      const end = {
+        movedToUnlinkedPath: keeps && (await store.head(unlinked, operation)) !== undefined,
+      };
       return isOther ? { ...end, isChanged: true } : end;
     }
     if (keeps) {
-      await retainHiddenCopy(store, { key, head }, aside, what, operation);
+      await retainHiddenCopy(store, { key, head }, unlinked, what, operation);
       // Check again: the object may have changed during the copy, and some servers ignore If-Match.
       const now = await store.head(key, operation);
       if (now !== undefined && objectFingerprint(now) !== objectFingerprint(head))
-        return { aside: true, isChanged: true };
+        return { movedToUnlinkedPath: true, isChanged: true };
     }
     if (fingerprint !== undefined) print = objectFingerprint(head);
     needsNote = print !== fingerprint || !hasTime(head, what.isExpectedTime);
@@ -76,9 +78,9 @@ export async function removeObject(
   // Delete a copy before its note, without which a retry would take it for another program's object.
   if (needsNote) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.
-  const others = [replacedKey(key), noteKey(store.root, key), keeps ? undefined : aside];
+  const others = [replacedKey(key), noteKey(store.root, key), keeps ? undefined : unlinked];
   await Promise.all((needsNote ? others : [key, ...others]).map(async (each) => remove(each)));
-  return { aside: keeps };
+  return { movedToUnlinkedPath: keeps };
 }
 
 /** Deletes an object if it is still as it was seen. Some servers ignore conditions on deletes. */

@@ -56,15 +56,15 @@ interface RenameKeys {
 }
 
 /**
- * Renames an object. If `aside` is given, the object that the rename replaces is kept at that
+ * Renames an object. If `unlinked` is given, the object that the rename replaces is kept at that
  * hidden key. In the result, `wasThere` says whether the source existed.
  */
 export async function renameObject(
   store: ObjectStore,
-  { source, target, aside }: RenameKeys & { readonly aside: string | undefined },
+  { source, target, unlinked }: RenameKeys & { readonly unlinked: string | undefined },
   control: Move & OperationControl,
   operation: string,
-): Promise<{ aside: boolean; wasThere: boolean }> {
+): Promise<{ movedToUnlinkedPath: boolean; wasThere: boolean }> {
   const { head: seen, expected } = control;
   // Nobody can ask for an earlier version or fingerprint, so no hidden object has to move along.
   const movesAlone =
@@ -80,7 +80,7 @@ export async function renameObject(
   requireExpected(control.source, head && objectFingerprint(head), operation);
   requireExpected(expected, present && objectFingerprint(present), operation);
   const isRetained = async () =>
-    aside !== undefined && (await store.head(aside, operation)) !== undefined;
+    unlinked !== undefined && (await store.head(unlinked, operation)) !== undefined;
   const retainedAt = replacedKey(target);
   if (retained !== undefined && retainedAt !== undefined) {
     if (skipsTarget && (await store.head(target, operation))) throw conflictError(operation);
@@ -89,11 +89,11 @@ export async function renameObject(
     await store.delete(replaced!, operation);
   }
   if (head !== undefined) {
-    // An interrupted attempt may already have saved the original target at `aside` and overwritten
-    // the target. Saving the target again would then destroy the original.
+    // An interrupted attempt may already have saved the original target at `unlinked` and
+    // overwritten the target. Saving the target again would then destroy the original.
     const mayBeCopy = present?.ContentLength === head.ContentLength;
-    if (aside !== undefined && present !== undefined && !(mayBeCopy && (await isRetained()))) {
-      await retainHiddenCopy(store, { key: target, head: present }, aside, control, operation);
+    if (unlinked !== undefined && present !== undefined && !(mayBeCopy && (await isRetained()))) {
+      await retainHiddenCopy(store, { key: target, head: present }, unlinked, control, operation);
     }
     const original = { key: source, head };
     const noted = movesAlone ? emptyNote : await readNote(store, original, operation);
@@ -130,7 +130,7 @@ export async function renameObject(
     await removeUnchanged(store, original, removal, operation);
     if (!isEmptyNote(noted)) await store.delete(noteKey(store.root, source)!, operation);
   }
-  return { aside: await isRetained(), wasThere: head !== undefined };
+  return { movedToUnlinkedPath: await isRetained(), wasThere: head !== undefined };
 }
 
 /** Moves all objects under a directory key. Returns false if there are none. */

@@ -48,7 +48,7 @@ export interface CopyOptions extends Conditional {
 
 export interface PutOptions
   extends CopyOptions,
-    Pick<WriteOptions, "size" | "aside" | "contentId"> {
+    Pick<WriteOptions, "size" | "untimed" | "contentId"> {
   readonly properties: ObjectProperties;
 }
 

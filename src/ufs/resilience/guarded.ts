@@ -266,9 +266,9 @@ export class GuardedUfs implements UnderFileSystem {
     this.#calls++;
     try {
       const ufs = await raced(this.#opened(), controller.signal);
-      const aside = <T>(waiting: Promise<T>) => watch.aside(waiting);
+      const untimed = <T>(waiting: Promise<T>) => watch.untimed(waiting);
       const chunks = watch.over(source, this.#onWritten);
-      const written = ufs.write(path, chunks, { ...options, signal, aside });
+      const written = ufs.write(path, chunks, { ...options, signal, untimed });
       reportIfStillRunning(options, written, controller.signal);
       // If the caller cancels, still wait for the write, so that it can clean up before we reject.
       const fingerprint = await raced(written, controller.signal);
@@ -353,7 +353,11 @@ export class GuardedUfs implements UnderFileSystem {
     );
   }
 
-  rename(from: string, to: string, options: Move & OperationControl): Promise<{ aside: boolean }> {
+  rename(
+    from: string,
+    to: string,
+    options: Move & OperationControl,
+  ): Promise<{ movedToUnlinkedPath: boolean }> {
     const operation = cannotRename(this, from, to);
     return this.#longChange(operation, options, (ufs, signal) =>
       ufs.rename(from, to, { ...options, signal }),
@@ -747,7 +751,7 @@ class WriteTimeout {
     }
   }
 
-  async aside<T>(waiting: Promise<T>): Promise<T> {
+  async untimed<T>(waiting: Promise<T>): Promise<T> {
     this.#cancel();
     try {
       return await waiting;

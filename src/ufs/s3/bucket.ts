@@ -247,7 +247,7 @@ export class Bucket extends ObjectStore {
     options: PutOptions,
     operation: string,
   ): Promise<string> {
-    const { size, properties, signal, permit, aside, pace, contentId } = options;
+    const { size, properties, signal, permit, untimed, pace, contentId } = options;
     const [sdk, client, bucket] = [this.#sdk, this.#client, this.#name];
     const look = () => this.#checkedEtag(key, { signal }, operation);
     const check = async () => {
@@ -267,7 +267,7 @@ export class Bucket extends ObjectStore {
       size,
       signal,
       permit,
-      aside,
+      untimed,
       pace,
       look,
       operation,

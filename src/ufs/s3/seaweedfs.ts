@@ -118,7 +118,7 @@ export class SeaweedAwareBucket extends Bucket {
 
   protected override async waitForName(
     key: string,
-    control: OperationControl & Pick<WriteOptions, "aside">,
+    control: OperationControl & Pick<WriteOptions, "untimed">,
     operation: string,
   ) {
     if (!this.#isSeaweed || key.endsWith("/")) return;

@@ -278,7 +278,7 @@ export class UnionFileSystem implements UnderFileSystem {
       for (const { ufs } of this.#layers.all) {
         if (!ufs.readOnly) await ufs.delete(path, { of: "file", ...controlOf(options) });
       }
-      return { aside: false };
+      return { movedToUnlinkedPath: false };
     }
     this.#requireTarget(path, operation);
     const found = await this.#layers.find(path, operation);
@@ -287,9 +287,9 @@ export class UnionFileSystem implements UnderFileSystem {
     // then stopped. Finish deleting it from the other layers.
     if (found === undefined)
       await this.#layers.dropHidden(path, "emptyDirectory", controlOf(options));
-    if (found?.stat.kind !== "directory") return { aside: false };
+    if (found?.stat.kind !== "directory") return { movedToUnlinkedPath: false };
     await this.#deleteEmpty(path, options);
-    return { aside: false };
+    return { movedToUnlinkedPath: false };
   }
 
   deleteFiles(
@@ -303,7 +303,7 @@ export class UnionFileSystem implements UnderFileSystem {
     from: string,
     to: string,
     options: Move & OperationControl,
-  ): Promise<{ aside: boolean }> {
+  ): Promise<{ movedToUnlinkedPath: boolean }> {
     const operation = cannotRename(this, from, to);
     this.#requireTarget(from, operation);
     this.#requireTarget(to, operation);
@@ -314,7 +314,7 @@ export class UnionFileSystem implements UnderFileSystem {
       await this.#layers.makeParents(to, controlOf(options));
       if (found.stat.kind !== "directory") return await this.#moveFile(found, from, to, options);
       await this.#moveTree(found, from, to, options);
-      return { aside: false };
+      return { movedToUnlinkedPath: false };
     }
     if ((await this.#layers.find(to, operation)) === undefined) {
       throw new WeirError("NotFound", `${operation}: there is no ${quoteUfsPath(from)}`);
@@ -323,7 +323,7 @@ export class UnionFileSystem implements UnderFileSystem {
     const moved = await this.#layers.write.ufs
       .rename(from, to, options)
       .catch(ignoreCodes("NotFound"));
-    if (moved === undefined) return { aside: false };
+    if (moved === undefined) return { movedToUnlinkedPath: false };
     await this.#endMove(from, to, options);
     return moved;
   }
@@ -449,22 +449,22 @@ export class UnionFileSystem implements UnderFileSystem {
     shownNow: VisibleEntry | undefined,
     options: FileRemoval,
   ): Promise<FileDeleteResult> {
-    const { fingerprint, aside } = options;
+    const { fingerprint, unlinked } = options;
     const control = controlOf(options);
     const layers = this.#layers;
     let found = shownNow;
-    if (found?.stat.kind === "directory") return { aside: false };
+    if (found?.stat.kind === "directory") return { movedToUnlinkedPath: false };
     if (found === undefined) {
       await this.#deleteMasked(path, options);
-      return { aside: await this.#isRetained(aside?.path) };
+      return { movedToUnlinkedPath: await this.#isRetained(unlinked?.path) };
     }
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
       if (!isKnown || (await isRewritten(found, path, options.isExpectedTime)))
-        return { aside: false, isChanged: true };
+        return { movedToUnlinkedPath: false, isChanged: true };
     }
-    if (aside?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
+    if (unlinked?.must === true && found.layer.ufs.readOnly && found.stat.kind === "file") {
       // Clients that have the file open need a hidden copy of it, which a read-only layer cannot
       // store. Copy the file to the write layer first.
       await layers.copyUp(path, found, control);
@@ -492,19 +492,19 @@ export class UnionFileSystem implements UnderFileSystem {
       await layers.addWhiteout(path, control);
     }
     // Delete from the lowest priority up, so that no shadowed file becomes visible.
-    let isAside = false;
+    let movedToUnlinkedPath = false;
     for (const layer of [...layers.all].reverse()) {
       if (layer.ufs.readOnly) continue;
       const isShown = layer === found.layer;
       const masked =
         !isShown && stays.includes(layer) ? await layers.statIn(layer, path) : undefined;
       if (masked !== undefined && isNewer(masked, visible)) continue;
-      const removal = isShown ? { aside, fingerprint: found.stat.fingerprint } : {};
+      const removal = isShown ? { unlinked, fingerprint: found.stat.fingerprint } : {};
       const done = await layer.ufs.delete(path, { of: "file", ...removal, ...control });
-      isAside ||= done.aside;
+      movedToUnlinkedPath ||= done.movedToUnlinkedPath;
       await dropProvenance(layer.ufs, path, control);
     }
-    return { aside: isAside };
+    return { movedToUnlinkedPath };
   }
 
   /**
@@ -551,7 +551,7 @@ export class UnionFileSystem implements UnderFileSystem {
     from: string,
     to: string,
     options: Move & OperationControl,
-  ): Promise<{ aside: boolean }> {
+  ): Promise<{ movedToUnlinkedPath: boolean }> {
     const layers = this.#layers;
     const { write } = layers;
     const control = controlOf(options);

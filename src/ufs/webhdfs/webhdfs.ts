@@ -227,7 +227,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
       const present = await this.#hdfs.status(place, operation);
       requireExpected(options.expected, fingerprintIfAny(present), operation);
       if (present?.type === "FILE" && options.retainAt !== undefined) {
-        await this.#putAside(place, options.retainAt, options, operation);
+        await this.#moveToUnlinkedPath(place, options.retainAt, options, operation);
       } else if (present !== undefined && fingerprintOf(present) === keeps) {
         requirePermit(options, operation);
         // A rename keeps the times, and a sweep would take the file for an old one.
@@ -269,21 +269,24 @@ class WebHdfsFileSystem implements UnderFileSystem {
     const present = await this.#hdfs.status(place, operation);
     const isDirectory = present?.type === "DIRECTORY";
     if (options.of !== "file") {
-      if (!isDirectory) return { aside: false };
+      if (!isDirectory) return { movedToUnlinkedPath: false };
       requirePermit(options, operation);
       await this.#removeEmpty(place, options, operation);
-      return { aside: false };
+      return { movedToUnlinkedPath: false };
     }
     const isOther =
       options.fingerprint !== undefined && options.fingerprint !== fingerprintIfAny(present);
     if (present !== undefined && !isDirectory && !isOther) {
       requirePermit(options, operation);
       await this.#hdfs.remove(replacedPath(place), operation);
-      const { aside } = options;
-      if (aside === undefined || !(await this.#putAside(place, aside.path, options, operation)))
+      const { unlinked } = options;
+      if (
+        unlinked === undefined ||
+        !(await this.#moveToUnlinkedPath(place, unlinked.path, options, operation))
+      )
         await this.#hdfs.remove(place, operation);
     }
-    const end = await this.#asideOf(options.aside?.path, operation);
+    const end = await this.#removalResultOf(options.unlinked?.path, operation);
     return present !== undefined && isOther ? { ...end, isChanged: true } : end;
   }
 
@@ -298,11 +301,11 @@ class WebHdfsFileSystem implements UnderFileSystem {
     from: string,
     to: string,
     options: Move & OperationControl,
-  ): Promise<{ aside: boolean }> {
+  ): Promise<{ movedToUnlinkedPath: boolean }> {
     const operation = cannotRename(this, from, to);
     const [source, target] = [this.#targetOf(from, operation), this.#targetOf(to, operation)];
     requireTargetOutsideSource(from, to, operation);
-    if (from === to) return { aside: false };
+    if (from === to) return { movedToUnlinkedPath: false };
     const [moved, present] = await Promise.all([
       this.#hdfs.status(source, operation),
       this.#hdfs.status(target, operation),
@@ -311,14 +314,14 @@ class WebHdfsFileSystem implements UnderFileSystem {
     if (options.of === "file")
       requireExpected(options.expected, fingerprintIfAny(present), operation);
     if (moved === undefined) {
-      if (present !== undefined) return this.#asideOf(options.aside?.path, operation);
+      if (present !== undefined) return this.#removalResultOf(options.unlinked?.path, operation);
       throw new WeirError("NotFound", `${operation}: there is no ${quoteUfsPath(from)}`);
     }
     await this.#requirePrivateAbove(to, operation);
     requirePermit(options, operation);
     if (present === undefined) await this.#hdfs.makeDirectory(parentOf(target) || "/", operation);
-    if (present?.type === "FILE" && options.aside !== undefined) {
-      await this.#putAside(target, options.aside.path, options, operation);
+    if (present?.type === "FILE" && options.unlinked !== undefined) {
+      await this.#moveToUnlinkedPath(target, options.unlinked.path, options, operation);
     }
     if (moved.type === "FILE") {
       // Move the hidden copy of the file's previous version first. Once the file itself is renamed,
@@ -329,7 +332,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
     }
     requirePermit(options, operation);
     await this.#hdfs.rename(source, target, operation);
-    return this.#asideOf(options.aside?.path, operation);
+    return this.#removalResultOf(options.unlinked?.path, operation);
   }
 
   async mkdir(
@@ -471,7 +474,7 @@ class WebHdfsFileSystem implements UnderFileSystem {
   }
 
   /** Moves a file to a hidden path. Returns false, and leaves it, if others could read it there. */
-  async #putAside(
+  async #moveToUnlinkedPath(
     place: string,
     retainedPath: string,
     control: OperationControl,
@@ -516,10 +519,15 @@ class WebHdfsFileSystem implements UnderFileSystem {
     return owner;
   }
 
-  async #asideOf(path: string | undefined, operation: string): Promise<{ aside: boolean }> {
-    if (path === undefined) return { aside: false };
+  async #removalResultOf(
+    path: string | undefined,
+    operation: string,
+  ): Promise<{ movedToUnlinkedPath: boolean }> {
+    if (path === undefined) return { movedToUnlinkedPath: false };
     const status = this.#hdfs.status(this.#hdfsPathOf(path, operation), operation);
-    return { aside: (await status.catch(ignoreCodes("PermissionDenied"))) !== undefined };
+    return {
+      movedToUnlinkedPath: (await status.catch(ignoreCodes("PermissionDenied"))) !== undefined,
+    };
   }
 
   /** Deletes the directory if it contains only Weir's hidden files. */

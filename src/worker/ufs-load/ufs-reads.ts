@@ -103,10 +103,11 @@ export class UfsReads {
       yield* readAt(source.path);
     } catch (thrown) {
       if (isRefusal(thrown)) this.#refusals.set(object, { ufs, error: thrown as WeirError });
-      const aside = unlinkedPath(inode, this.#options.clusterId());
-      if (got > 0 || source.path === aside || !hasCode(thrown, "NotFound", "Stale")) throw thrown;
+      const unlinked = unlinkedPath(inode, this.#options.clusterId());
+      if (got > 0 || source.path === unlinked || !hasCode(thrown, "NotFound", "Stale"))
+        throw thrown;
       try {
-        yield* readAt(aside);
+        yield* readAt(unlinked);
       } catch (other) {
         // If there is no hidden copy either, report the original error.
         throw got === 0 && (hasCode(other, "NotFound", "Stale") || isRefusal(other))

@@ -109,7 +109,7 @@ export class WritebackExecutor {
           const refused = await this.#checks.refusedPath(action.to);
           if (refused !== undefined) return { obstacle: { reason: "refused", path: refused } };
         }
-        // Moving the directory aside in Weir would separate it from the files that have arrived.
+        // A conflict name for the directory would separate it from the files that have arrived.
         if (action.kind === "rename" && action.remaining !== undefined) throw thrown;
         const path = await this.#blockedPath(action, thrown);
         if (path === undefined) throw thrown;
@@ -241,7 +241,7 @@ export class WritebackExecutor {
   async #withRetained({ retainAt }: ActionOf<"persist">, outcome: Outcome): Promise<Outcome> {
     if (retainAt === undefined) return outcome;
     if (outcome.obstacle === undefined)
-      return { ...outcome, aside: (await this.#ufs.stat(retainAt)) !== undefined };
+      return { ...outcome, movedToUnlinkedPath: (await this.#ufs.stat(retainAt)) !== undefined };
     await this.#ufs.delete(retainAt, { of: "file", ...this.#attempt });
     return outcome;
   }
@@ -396,15 +396,15 @@ export class WritebackExecutor {
     if (base === undefined) return undefined;
     const known = base.object?.fingerprint;
     if ((base.target ?? base.observed) === undefined && base.uploads.length === 0)
-      return known ?? { aside: false };
+      return known ?? { movedToUnlinkedPath: false };
     const seen = await this.#checks.examineSource(path, base);
-    if (seen === undefined) return known ?? { aside: false };
+    if (seen === undefined) return known ?? { movedToUnlinkedPath: false };
     if (await this.#checks.isOurs(seen, base)) return seen.fingerprint;
-    return known ?? { aside: false, isChanged: true };
+    return known ?? { movedToUnlinkedPath: false, isChanged: true };
   }
 
   async #delete(action: ActionOf<"delete">): Promise<Outcome> {
-    const { path, of, base, aside, keepsMarker, directory } = action;
+    const { path, of, base, unlinked, keepsMarker, directory } = action;
     if (of !== "file") {
       if (isReplaced(directory, directory && (await this.#ufs.stat(path)))) return skipped;
       if (keepsMarker === true && (await this.#checks.hasMarker(path))) return skipped;
@@ -421,21 +421,21 @@ export class WritebackExecutor {
         : await this.#ufs.delete(path, {
             of,
             fingerprint,
-            aside,
+            unlinked,
             isExpectedTime: timeTestOf(base),
             ...this.#attempt,
           });
-    return { aside: end.aside, ...(end.isChanged && skipped) };
+    return { movedToUnlinkedPath: end.movedToUnlinkedPath, ...(end.isChanged && skipped) };
   }
 
   async #deleteFiles({ files }: ActionOf<"deleteFiles">): Promise<Outcome> {
     const ends = new Map<number, FileDeleteResult>();
     const batch: (FileToRemove & { readonly op: number })[] = [];
-    for (const { op, path, base, aside } of files) {
+    for (const { op, path, base, unlinked } of files) {
       const fingerprint = await this.#deletable(path, base);
       assertConditional(base, fingerprint);
       if (typeof fingerprint === "object") ends.set(op, fingerprint);
-      else batch.push({ op, path, fingerprint, aside, isExpectedTime: timeTestOf(base) });
+      else batch.push({ op, path, fingerprint, unlinked, isExpectedTime: timeTestOf(base) });
     }
     const done = await this.#ufs.deleteFiles(batch, this.#attempt);
     for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
@@ -444,15 +444,17 @@ export class WritebackExecutor {
       const { error } = ends.get(op)!;
       return error === undefined ? [] : [{ op, code: error.code, message: error.message }];
     });
-    const aside = ops.filter((op) => ends.get(op)!.aside);
-    return { files: { aside, failed, skipped: ops.filter((op) => ends.get(op)!.isChanged) } };
+    const movedToUnlinkedPath = ops.filter((op) => ends.get(op)!.movedToUnlinkedPath);
+    return {
+      files: { movedToUnlinkedPath, failed, skipped: ops.filter((op) => ends.get(op)!.isChanged) },
+    };
   }
 
   async #renameFile(action: ActionOf<"rename">, actsFirst: boolean): Promise<Outcome> {
-    const { from, to, aside, base, targetBase } = action;
+    const { from, to, unlinked, base, targetBase } = action;
     const [ufs, checks] = [this.#ufs, this.#checks];
     const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
-    const options = { of: "file", aside, replacedProperties, ...this.#attempt } as const;
+    const options = { of: "file", unlinked, replacedProperties, ...this.#attempt } as const;
     const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
     const source = await checks.examineSource(from, base, actsFirst ? "toChange" : undefined);
     if (source !== undefined && (await isOurs(source))) {
@@ -483,7 +485,10 @@ export class WritebackExecutor {
     const done =
       source === undefined
         ? await ufs.rename(from, to, { ...options, source: null })
-        : { aside: aside !== undefined && (await ufs.stat(aside.path)) !== undefined };
+        : {
+            movedToUnlinkedPath:
+              unlinked !== undefined && (await ufs.stat(unlinked.path)) !== undefined,
+          };
     return { ...done, ...(await this.#afterRename(action, withExpectedTimes(target, base))) };
   }
 

@@ -142,8 +142,10 @@ describe("An HDFS directory as UFS [needs: maven]", function () {
       await assert.rejects(mounted.rename("f", `${kept}/1`, { of: "file" }), {
         code: "PermissionDenied",
       });
-      const aside = { path: `${unlinkedDirectory}/1`, must: true };
-      assert.deepEqual(await mounted.delete("f", { of: "file", aside }), { aside: false });
+      const unlinked = { path: `${unlinkedDirectory}/1`, must: true };
+      assert.deepEqual(await mounted.delete("f", { of: "file", unlinked }), {
+        movedToUnlinkedPath: false,
+      });
       assert.equal(await mounted.stat("f"), undefined);
       await assert.rejects(put(mounted, stagingPath(randomUUID(), "cluster"), "secret"), {
         code: "PermissionDenied",

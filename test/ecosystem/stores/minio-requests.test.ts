@@ -162,7 +162,7 @@ describe("Requests of write-back to MinIO", function () {
       files.push({
         op: op as WritebackOpId,
         path,
-        aside: undefined,
+        unlinked: undefined,
         base: baseOf((await perform(upload(path))).stored),
       });
     }

@@ -131,17 +131,17 @@ describe("Jobs with directory outputs", function () {
       assert.equal(await read("/behind"), "found\n");
     });
 
-    it("keep a differing directory aside until it is accepted", async () => {
+    it("keep a differing directory for review until it is accepted", async () => {
       const before = await namesIn("/random");
-      const message = new RegExp(`kept aside.*weir lineage accept ${random}`);
+      const message = new RegExp(`kept for review.*weir lineage accept ${random}`);
       await assert.rejects(read(`/random/${before[1]}`), { code: "JobFailed", message });
       // A checkpoint of the lost file can never finish, and must not block the new result.
       await client.replicas.persist(`/random/${before[1]}`, { wait: false });
       assert.deepEqual(await namesIn("/random"), before);
       assert.equal(await read("/random/fixed"), "same\n");
-      const [, aside] = await all(client.lineages.manifest(random, { diverged: true }));
+      const [, diverged] = await all(client.lineages.manifest(random, { diverged: true }));
       await client.lineages.accept(random);
-      assert.equal(await read(aside!.path), "data\n");
+      assert.equal(await read(diverged!.path), "data\n");
       assert.equal(await client.exists(`/random/${before[1]}`), false);
       await assert.rejects(client.lineages.accept(random), { code: "InvalidArgument" });
       const graph = await client.lineages.graph("/random");

@@ -89,7 +89,7 @@ describe("jobs of ordinary users [needs: root]", () => {
     await record(ann, "/dated-copy", copy, "/dated/now");
     await cluster.replaceWorkers();
     await assert.rejects(text(bob.readFile("/dated/now")), /the job's owner can publish it/);
-    await assert.rejects(ann.lineages.recover("/dated"), /kept aside/);
+    await assert.rejects(ann.lineages.recover("/dated"), /kept for review/);
     const { epoch, outputs } = (await ann.lineages.get(lineage)).diverged!;
     const options = { deadlineMs: 30_000, idempotent: true };
     const page = { lineage, root: outputs[0]!.output.inode, from: 0 };
@@ -100,12 +100,12 @@ describe("jobs of ordinary users [needs: root]", () => {
       hidden,
     );
     const { files } = await ann.masters.call(masterApi.lineageManifest, page, options);
-    const readAside = async (by: WeirClient) =>
+    const readDiverged = async (by: WeirClient) =>
       text(bytesOf(await by.inodes.open(files[0]!.inode, { read: true, write: false }), {}));
-    await assert.rejects(readAside(bob), { code: /NotFound|PermissionDenied/ });
-    const aside = await readAside(ann);
+    await assert.rejects(readDiverged(bob), { code: /NotFound|PermissionDenied/ });
+    const diverged = await readDiverged(ann);
     await ann.lineages.accept(lineage);
-    assert.equal(await text(bob.readFile("/dated/now")), aside);
+    assert.equal(await text(bob.readFile("/dated/now")), diverged);
   });
 
   it("get their owner's groups, except root's", async () => {

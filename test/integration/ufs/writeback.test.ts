@@ -156,8 +156,8 @@ describe("Write-back with a crash at any step", function () {
       hasModes: true,
     });
     await eventually("what was unlinked to go", async () => {
-      const aside = await readdir(join(root, unlinkedDirectory)).catch(() => []);
-      return aside.length === 0;
+      const unlinked = await readdir(join(root, unlinkedDirectory)).catch(() => []);
+      return unlinked.length === 0;
     });
   });
 

@@ -122,7 +122,7 @@ class World {
   readonly #readyAt = new Map<LineageId, number>();
   readonly #deleted = new Set<LineageId>();
   /** Outputs that were deleted, and whose objects are still there. */
-  readonly #asideUntil = new Map<LineageId, number>();
+  readonly #graceUntil = new Map<LineageId, number>();
   #waiting: readonly SimulatedJob[] = [];
   #recorded = 0;
   #storing: { readonly id: LineageId; leftBytes: number } | undefined;
@@ -216,7 +216,7 @@ class World {
       const readers = this.#traits.jobs.filter((each) => each.parents.includes(id));
       if (!readers.every((each) => this.#madeAt.has(each.id))) continue;
       this.#deleted.add(id);
-      if (!this.#unstored.has(id)) this.#asideUntil.set(id, this.#figures.seconds + graceSeconds);
+      if (!this.#unstored.has(id)) this.#graceUntil.set(id, this.#figures.seconds + graceSeconds);
       const deleted = { id, parents, durationMs, bytes: 0, isStorable: false };
       if (readers.length > 0) this.#unstored.set(id, { ...deleted, readers: readers.length });
       else this.#unstored.delete(id);
@@ -267,10 +267,10 @@ class World {
   /** Measures each output's recovery separately, as if a reader were waiting for it. */
   #loseAll(): void {
     const { slots } = this.#traits;
-    const isAside = (id: LineageId) => (this.#asideUntil.get(id) ?? 0) > this.#figures.seconds;
+    const isInGrace = (id: LineageId) => (this.#graceUntil.get(id) ?? 0) > this.#figures.seconds;
     for (const { id, bytes } of this.#unstored.values()) {
       if (bytes === 0) continue;
-      const recovery = recoveryOf(this.#unstored, id, isAside);
+      const recovery = recoveryOf(this.#unstored, id, isInGrace);
       const tookMs = scheduledMs(recovery, slots);
       assert(
         tookMs <= recoveryTimeMs(recovery, slots),

@@ -154,7 +154,7 @@ describe("LeftoverSweeper", function () {
     ];
     for (const path of unlinked) {
       await put(mounted, "g", "x");
-      await mounted.delete("g", { of: "file", aside: { path, must: true } });
+      await mounted.delete("g", { of: "file", unlinked: { path, must: true } });
     }
     assert.deepEqual(await sweep(), [...objects.slice(0, 2), ...unlinked.slice(0, 2)].sort());
   });

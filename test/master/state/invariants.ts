@@ -113,7 +113,8 @@ function checkWriteback(
   ops: ReadonlyMap<number, model.WritebackOp>,
 ): void {
   for (const inode of inodes) {
-    if (inode.aside !== undefined) assert.equal(inode.nlink, 0, "a file with a name lies aside");
+    if (inode.aside !== undefined)
+      assert.equal(inode.nlink, 0, "a file with a name has an unlinked object");
     if (inode.removeOp !== undefined) {
       assert.equal(inode.nlink, 0, "the object of a file with a name is removed");
       const action = ops.get(inode.removeOp)?.action;

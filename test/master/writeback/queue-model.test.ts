@@ -451,15 +451,15 @@ async function check(
     const inOrder = (tree: Map<string, string>) => [...tree].sort(([a], [b]) => (a < b ? -1 : 1));
     assert.deepEqual(inOrder(stored), inOrder(shown));
     if (!isUnion && !isBucket && refused === undefined) needReadable(world, client.read);
-    // Objects that were moved aside belong to files that stay readable until reaped.
+    // Objects that were moved to unlinked paths belong to files that stay readable until reaped.
     const session = world.session;
     world.machine.done({ kind: "closeSession", session });
     reapGarbage(world);
     await world.settle();
-    const aside = world.layers
+    const unlinked = world.layers
       .flatMap((ufs) => [...storedTree(ufs, true).keys()])
       .filter((path) => path.startsWith(`${unlinkedDirectory}/`));
-    assert.deepEqual(aside, [], "objects of files that are gone lie aside for ever");
+    assert.deepEqual(unlinked, [], "objects of files that are gone stay for ever");
     assert.deepEqual(world.machine.state.entries("conflict/"), [], "a conflict with itself");
     needNoStrayBases(world);
     checkInvariants(world.machine.state);
@@ -584,8 +584,8 @@ function needReadable(world: World, read: ReadonlySet<InodeId>): void {
   for (const [key] of machine.state.entries(retainedRange(session).from)) {
     const inode = machine.inode(inodeAtEnd(key));
     if (!read.has(inode.id) || inode.form !== "source") continue;
-    const aside = ufs.nodes.get(unlinkedPath(inode.id, "cluster"))?.content.toString();
-    assert.equal(aside, world.contentOf(inode.id), "an open file is lost");
+    const unlinked = ufs.nodes.get(unlinkedPath(inode.id, "cluster"))?.content.toString();
+    assert.equal(unlinked, world.contentOf(inode.id), "an open file is lost");
   }
 }
 

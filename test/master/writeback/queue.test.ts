@@ -226,7 +226,7 @@ describe("WritebackQueue", () => {
       if (task.action.kind !== "deleteFiles") return obey(task);
       const { op } = task.action.files.find(({ path }) => path === "b")!;
       const failed = [{ op, code: "PermissionDenied", message: "it is locked" }];
-      return { ...(obey(task) as UfsDone), files: { aside: [], failed } };
+      return { ...(obey(task) as UfsDone), files: { movedToUnlinkedPath: [], failed } };
     });
     startQueue();
     const session = machine.openSession();

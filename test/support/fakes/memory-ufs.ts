@@ -139,17 +139,17 @@ export class MemoryUfs implements UnderFileSystem {
       const stat = this.nodes.get(path)?.stat;
       if (stat === undefined || (stat.kind === "directory") === (what.of === "file")) return;
       if (what.of === "file") {
-        const { fingerprint, aside } = what;
+        const { fingerprint, unlinked } = what;
         if (fingerprint !== undefined && fingerprint !== stat.fingerprint)
           return { isChanged: true } as const;
-        this.#keep(path, aside);
+        this.#keep(path, unlinked);
       }
       const below = this.#below(path);
       if (!below.every(isHidden)) return;
       for (const each of [...below, replacedPath(path), path]) this.nodes.delete(each);
       return undefined;
     });
-    return { aside: what.of === "file" && this.#lies(what.aside), ...changed };
+    return { movedToUnlinkedPath: what.of === "file" && this.#lies(what.unlinked), ...changed };
   }
 
   deleteFiles(
@@ -164,7 +164,7 @@ export class MemoryUfs implements UnderFileSystem {
     from: string,
     to: string,
     how: Move & OperationControl,
-  ): Promise<{ aside: boolean }> {
+  ): Promise<{ movedToUnlinkedPath: boolean }> {
     componentsOf(from, "Cannot rename");
     componentsOf(to, "Cannot rename");
     if (to.startsWith(`${from}/`)) throw this.#error("InvalidArgument", "rename", from);
@@ -178,7 +178,7 @@ export class MemoryUfs implements UnderFileSystem {
         throw this.#error("NotFound", "rename", from);
       }
       this.#makeParents(to);
-      this.#keep(to, how.aside);
+      this.#keep(to, how.unlinked);
       if (!this.#below(to).every(isHidden)) throw this.#error("NotEmpty", "rename", from);
       for (const each of [from, ...this.#below(from)]) {
         this.#move(each, to + each.slice(from.length));
@@ -186,7 +186,7 @@ export class MemoryUfs implements UnderFileSystem {
       this.nodes.delete(replacedPath(to));
       this.#move(replacedPath(from), replacedPath(to));
     });
-    return { aside: this.#lies(how.aside) };
+    return { movedToUnlinkedPath: this.#lies(how.unlinked) };
   }
 
   async mkdir(
@@ -303,14 +303,14 @@ export class MemoryUfs implements UnderFileSystem {
     return [...this.nodes.keys()].filter((each) => each.startsWith(`${path}/`));
   }
 
-  #keep(path: string, aside: RetainOptions | undefined): void {
+  #keep(path: string, unlinked: RetainOptions | undefined): void {
     const node = this.nodes.get(path);
-    if (aside === undefined || node?.stat.kind !== "file") return;
-    this.nodes.set(aside.path, node);
+    if (unlinked === undefined || node?.stat.kind !== "file") return;
+    this.nodes.set(unlinked.path, node);
   }
 
-  #lies(aside: RetainOptions | undefined): boolean {
-    return aside !== undefined && this.nodes.has(aside.path);
+  #lies(unlinked: RetainOptions | undefined): boolean {
+    return unlinked !== undefined && this.nodes.has(unlinked.path);
   }
 
   #error(code: ConstructorParameters<typeof WeirError>[0], verb: string, path: string): WeirError {

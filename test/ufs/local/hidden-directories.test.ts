@@ -25,7 +25,7 @@ describe("A hidden directory that a recursive chmod has opened to a group", () =
 });
 
 describe("A hidden directory that a user has put in a local UFS [needs: root]", () => {
-  const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: false };
+  const unlinked = { path: unlinkedPath(7 as InodeId, "cluster"), must: false };
   const plantings: Record<string, (path: string) => Promise<void>> = {
     "of that user": (path) => mkdir(path, 0o700).then(() => chown(path, 21_002, 21_002)),
     // Whoever may write to the root can rename such a directory.
@@ -48,10 +48,14 @@ describe("A hidden directory that a user has put in a local UFS [needs: root]", 
       withPlanted(unlinkedDirectory, async (ufs) => {
         const other = { path: unlinkedPath(8 as InodeId, "cluster"), must: false };
         for (const name of ["a", "b", "c", "d"]) await put(ufs, name, "private");
-        await ufs.delete("a", { of: "file", aside: other });
-        await ufs.rename("b", "c", { of: "file", aside: other });
-        assert.deepEqual(await ufs.delete("c", { of: "file", aside }), { aside: false });
-        assert.deepEqual(await ufs.deleteFiles([{ path: "d", aside }], {}), [{ aside: false }]);
+        await ufs.delete("a", { of: "file", unlinked: other });
+        await ufs.rename("b", "c", { of: "file", unlinked: other });
+        assert.deepEqual(await ufs.delete("c", { of: "file", unlinked }), {
+          movedToUnlinkedPath: false,
+        });
+        assert.deepEqual(await ufs.deleteFiles([{ path: "d", unlinked }], {}), [
+          { movedToUnlinkedPath: false },
+        ]);
         assert.deepEqual((await ufs.list("", { limit: 9 })).entries, []);
       }));
 

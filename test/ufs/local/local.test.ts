@@ -394,15 +394,15 @@ describe("a local directory as UFS", () => {
     assert.equal(ended.status, 0, ended.stderr);
   });
 
-  it("rechecks its permit just before moving a file aside", async () => {
+  it("rechecks its permit just before moving a file to its unlinked path", async () => {
     const ufs = await openAt(await freshDirectory());
     await put(ufs, "f", "somebody's new file");
     let asked = 0;
     const permit = () => {
       if (++asked > 1) throw new WeirError("Cancelled", "Cannot go on: time is up");
     };
-    const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: false };
-    for (const how of [{ aside }, {}]) {
+    const unlinked = { path: unlinkedPath(7 as InodeId, "cluster"), must: false };
+    for (const how of [{ unlinked }, {}]) {
       asked = 0;
       const removed = ufs.delete("f", { of: "file", permit, ...how });
       await assert.rejects(removed, (e) => hasCode(e, "Cancelled"));

@@ -333,8 +333,8 @@ describe("a guarded UFS", () => {
         go = resolve;
       });
       const store = {
-        write: async (_: string, __: unknown, { aside }: WriteOptions) => {
-          await aside!(waiting);
+        write: async (_: string, __: unknown, { untimed }: WriteOptions) => {
+          await untimed!(waiting);
           return "written";
         },
         close: () => Promise.resolve(),
@@ -352,8 +352,8 @@ describe("a guarded UFS", () => {
 
     it("fails a waiting write when other calls find the UFS unavailable", async () => {
       const away = () => Promise.reject(new WeirError("Unavailable", "Cannot reach the store"));
-      const write = (_: string, __: unknown, { aside }: WriteOptions) =>
-        aside!(new Promise<never>(() => undefined));
+      const write = (_: string, __: unknown, { untimed }: WriteOptions) =>
+        untimed!(new Promise<never>(() => undefined));
       const ufs = { write, stat: away } as unknown as UnderFileSystem;
       const open = () => Promise.resolve(ufs);
       const of = new GuardedUfs({ uri: "s3://b", readOnly: false, open, clock, limits });
@@ -423,7 +423,7 @@ describe("a guarded UFS", () => {
       await turn();
       clock.advance(limits.watchMs);
       await turn();
-      answers.get("delete")!({ aside: false });
+      answers.get("delete")!({ movedToUnlinkedPath: false });
       await removing;
       answers.get("list")!({});
       await turn();

@@ -48,9 +48,9 @@ describe("hidden objects in a bucket [needs: s3]", function () {
     for (const path of [`${kept}/1`, stagingPath(randomUUID(), "c"), log])
       await assertEncrypted(path, await put(ufs, path, content));
     const fingerprint = await put(ufs, "open", content);
-    const aside = { path: unlinkedPath(9 as InodeId, "c"), must: true };
-    await ufs.delete("open", { of: "file", aside });
-    await assertEncrypted(aside.path, fingerprint);
+    const unlinked = { path: unlinkedPath(9 as InodeId, "c"), must: true };
+    await ufs.delete("open", { of: "file", unlinked });
+    await assertEncrypted(unlinked.path, fingerprint);
   });
 
   it("keep their content and fingerprints through renames and attribute changes", async () => {
@@ -91,7 +91,7 @@ describe("hidden objects in a bucket [needs: s3]", function () {
   it("are copied outside the timeout of the write that replaces them", async () => {
     const expected = await put(ufs, "replaced", content);
     let pauses = 0;
-    const aside = <T>(waiting: Promise<T>) => {
+    const untimed = <T>(waiting: Promise<T>) => {
       pauses++;
       return waiting.finally(() => pauses--);
     };
@@ -99,7 +99,7 @@ describe("hidden objects in a bucket [needs: s3]", function () {
     const writer = await openUfs({ ...target, hiddenKey });
     const retainAt = unlinkedPath(10 as InodeId, "c");
     await writer
-      .write("replaced", Readable.from([]), { size: 0, expected, retainAt, aside })
+      .write("replaced", Readable.from([]), { size: 0, expected, retainAt, untimed })
       .finally(() => writer.close());
     await assertEncrypted(retainAt, expected);
   });

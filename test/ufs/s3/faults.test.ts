@@ -208,9 +208,9 @@ describe("a bucket with server or network faults [needs: s3]", function () {
     assert.equal(await old(second), "2nd text");
 
     const removed = await put(ufs, "i", "removed");
-    const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
-    await ufs.delete("i", { of: "file", aside });
-    const kept = await readWhole(ufs, aside.path, { fingerprint: removed });
+    const unlinked = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
+    await ufs.delete("i", { of: "file", unlinked });
+    const kept = await readWhole(ufs, unlinked.path, { fingerprint: removed });
     assert.equal(kept.toString(), "removed");
   });
 

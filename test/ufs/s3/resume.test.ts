@@ -236,7 +236,7 @@ describe("an interrupted multipart upload [needs: s3]", function () {
     assert.deepEqual(await keys(), ["f", "g"]);
   });
 
-  it("does not copy the replaced object aside again", async () => {
+  it("does not copy the replaced object to its hidden key again", async () => {
     const keeps = await write(ufs);
     await interrupt((signal) => write(ufs, { signal, keeps, contentId: "v2" }));
     await write(other, { keeps, contentId: "v2" });

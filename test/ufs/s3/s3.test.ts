@@ -349,7 +349,7 @@ describe("a bucket as UFS [needs: s3]", function () {
 
   describe("an object whose copy has another etag", () => {
     const size = 17 * mebibyte;
-    const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
+    const unlinked = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
     let ufs: UnderFileSystem;
     let top: string;
     let fingerprint: string;
@@ -424,9 +424,9 @@ describe("a bucket as UFS [needs: s3]", function () {
       assert.deepEqual(await allKeys(), []);
     });
 
-    it("stays readable after being moved aside", async () => {
-      await ufs.delete("d/a", { of: "file", fingerprint, aside });
-      assert.equal(await firstByte(aside.path), 1);
+    it("stays readable after being moved to its unlinked path", async () => {
+      await ufs.delete("d/a", { of: "file", fingerprint, unlinked });
+      assert.equal(await firstByte(unlinked.path), 1);
     });
 
     it("is kept for a write that reads it, after a rename", async () => {
@@ -445,9 +445,12 @@ describe("a bucket as UFS [needs: s3]", function () {
       const permit = () => {
         if (++steps === 3) throw new WeirError("Cancelled", "Cannot go on");
       };
-      await assert.rejects(ufs.rename("d/a", "b", { of: "file", aside, permit }), /Cannot go on/);
-      await ufs.rename("d/a", "b", { of: "file", aside });
-      assert.equal(await firstByte(aside.path, replaced), "r".charCodeAt(0));
+      await assert.rejects(
+        ufs.rename("d/a", "b", { of: "file", unlinked, permit }),
+        /Cannot go on/,
+      );
+      await ufs.rename("d/a", "b", { of: "file", unlinked });
+      assert.equal(await firstByte(unlinked.path, replaced), "r".charCodeAt(0));
       assert.equal(await firstByte("b"), 1);
     });
 

@@ -62,7 +62,7 @@ class SlowBucket {
       check: async () => undefined,
       look: async () => undefined,
       memory: this.memory,
-      aside: undefined,
+      untimed: undefined,
     };
     return upload(of as unknown as Upload, source());
   }

@@ -10,7 +10,7 @@ const files = {
   cold: ["cold", "all", "lower", "d/lower", "d/sub/cold"],
   archive: ["archive", "all", "lower", "d/lower", "emptied/gone"],
 };
-const aside = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
+const unlinked = { path: unlinkedPath(7 as InodeId, "cluster"), must: true };
 const between = exchangePath("d", 5 as WritebackOpId);
 
 /** Fingerprints of files before the change, by their paths. */
@@ -38,7 +38,7 @@ for (const path of ["hot", "cold", "archive", "lower", "all"]) {
   changes[`a removal of "${path}"`] = (ufs, known) =>
     ufs.delete(path, { of: "file", fingerprint: known.get(path) });
   changes[`a removal of "${path}", which is open`] = (ufs, known) =>
-    ufs.delete(path, { of: "file", fingerprint: known.get(path), aside });
+    ufs.delete(path, { of: "file", fingerprint: known.get(path), unlinked });
   changes[`a move of "${path}" over a file`] = (ufs) => ufs.rename(path, "d/lower", { of: "file" });
 }
 for (const keep of [false, true]) {
@@ -84,8 +84,8 @@ async function shownBy({ ufs, hot, cold }: WatchedUnion, known: Known) {
   return {
     listed: await linesOf(ufs, known, ""),
     between: (await ufs.stat(between)) && (await linesOf(ufs, known, between)),
-    aside: await Promise.all(
-      [hot, cold].map(async (layer) => (await layer.stat(aside.path))?.size),
+    unlinked: await Promise.all(
+      [hot, cold].map(async (layer) => (await layer.stat(unlinked.path))?.size),
     ),
   };
 }

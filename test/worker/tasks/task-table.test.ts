@@ -105,7 +105,7 @@ describe("a worker's task table", () => {
 
   it("starts a batch delete after earlier attempts on its files, and reports all still running", async () => {
     const files = [8, 7].map((op) => {
-      return { op: op as WritebackOpId, path: String(op), base: undefined, aside: undefined };
+      return { op: op as WritebackOpId, path: String(op), base: undefined, unlinked: undefined };
     });
     take(1, [deletion(1), { ...deletion(2, 8), action: { kind: "deleteFiles", files } } as Task]);
     await turn();

@@ -46,7 +46,7 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     const files = entries.map(({ name, fingerprint, size, mtime, writtenSec }, op) => {
       const object = { fingerprint, size, mtime, writtenSec };
       const base = { object, target: undefined, uploads: [] };
-      return { op: op as WritebackOpId, path: `listed/${name}`, base, aside: undefined };
+      return { op: op as WritebackOpId, path: `listed/${name}`, base, unlinked: undefined };
     });
     const executor = new WritebackExecutor(withoutAttributes, {} as FileSources, { signal: never });
     await executor.perform({ kind: "deleteFiles", files });
@@ -67,7 +67,13 @@ describe("The delete of an object that a request found [needs: s3]", () => {
     const uploads = [{ ...(await write("unowned", 1)), uid: 21_002 }];
     const base = { object: undefined, target: undefined, uploads };
     const executor = new WritebackExecutor(withoutAttributes, {} as FileSources, { signal: never });
-    await executor.perform({ kind: "delete", of: "file", path: "unowned", base, aside: undefined });
+    await executor.perform({
+      kind: "delete",
+      of: "file",
+      path: "unowned",
+      base,
+      unlinked: undefined,
+    });
     assert.equal(await ufs.stat("unowned"), undefined);
   });
 
@@ -101,7 +107,7 @@ describe("The delete of an object that a request found [needs: s3]", () => {
       return {
         move: () => executor.perform({ kind: "migrate", ...move, fingerprint: object.fingerprint }),
         remove: () =>
-          executor.perform({ kind: "delete", of: "file", path, base, aside: undefined }),
+          executor.perform({ kind: "delete", of: "file", path, base, unlinked: undefined }),
       };
     }
 
@@ -206,7 +212,7 @@ describe("The delete of an object that a request found [needs: s3]", () => {
             uploads: [],
             ...baseAfter(found, ours),
           };
-          files.push({ op: op as WritebackOpId, path, base, aside: undefined });
+          files.push({ op: op as WritebackOpId, path, base, unlinked: undefined });
         }
         const executor = new WritebackExecutor(ufs, {} as FileSources, { signal: never });
         if (kind === "deleteFiles") await executor.perform({ kind, files });

@@ -150,7 +150,11 @@ function takeRights(context: Context, op: WritebackOp, rights: Rights): boolean 
 }
 
 /** Renames an inode that is not in the UFS to `NAME.conflict-N` or `NAME.partial-N`. */
-export function moveAside(context: Context, inode: Inode, kind: "copy" | "interrupted"): void {
+export function renameAfterConflict(
+  context: Context,
+  inode: Inode,
+  kind: "copy" | "interrupted",
+): void {
   const from = primaryLinkOf(context.state, inode.id)!;
   const path = ufsPathOf(context.state, inode)!;
   let serial: number = context.index;

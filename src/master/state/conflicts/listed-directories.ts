@@ -6,7 +6,7 @@ import { areSameRights } from "../../../rpc/inode-rules/rights.ts";
 import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { type Context, refuse } from "../context/context.ts";
 import type { Inode } from "../core/model.ts";
-import { moveAside } from "./conflicts.ts";
+import { renameAfterConflict } from "./conflicts.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { wouldTakePrefix } from "../mounts/object-stores.ts";
 import {
@@ -39,7 +39,7 @@ export function admitDirectory(
   // Otherwise the queued mkdir will either find its own result or conflict.
   if (ufsMayHold(directory)) return isAlike;
   if (!isAlike && directory.childCount > 0) {
-    moveAside(context, directory, "copy");
+    renameAfterConflict(context, directory, "copy");
     return false;
   }
   adoptRights(context, directory.id, rights);
@@ -52,7 +52,7 @@ function admitPrefix(context: Context, directory: Inode, { uid }: UfsEntry): boo
   if (directory.mountPoint || directory.persistence === "persisted") return true;
   if (directory.uid === uid || !wouldTakePrefix(context.state, directory)) return true;
   // A queued mkdir will either find its own result or conflict.
-  if (!ufsMayHold(directory)) moveAside(context, directory, "copy");
+  if (!ufsMayHold(directory)) renameAfterConflict(context, directory, "copy");
   return false;
 }
 

@@ -3,7 +3,7 @@ import type { WriteId } from "../../../lib/ids.ts";
 import { baseOf, targetNameOf, patchBase } from "../writeback/base-versions.ts";
 import { startClearing } from "../extents/clearing.ts";
 import { withoutRunning } from "../extents/compaction.ts";
-import { moveAside } from "../conflicts/conflicts.ts";
+import { renameAfterConflict } from "../conflicts/conflicts.ts";
 import { isHidden } from "../writeback/outdated-objects.ts";
 import { putOp } from "../writeback/queue-rows.ts";
 import { type Context, createInode, patchInode, patchInternal } from "../context/context.ts";
@@ -28,7 +28,7 @@ import { putPolicy } from "../policies/policy-rows.ts";
 import { chargedBytes } from "../retention/charges.ts";
 import { isArriving, markRetained } from "../namespace/retention-marks.ts";
 import { passOnItems } from "../retention/trash-items.ts";
-import { setPartialAside } from "../trash/overwrites.ts";
+import { trashPartialSeparately } from "../trash/overwrites.ts";
 
 /** Returns the object that the UFS is known to hold for a file. */
 export function oldObjectOf({ state }: Context, file: Inode): Inode["oldObject"] {
@@ -167,8 +167,8 @@ function restoreAsNewInode(
     former: undefined,
     oldObject: undefined,
   });
-  if (retained !== undefined) setPartialAside(context, inodeOf(state, id)!);
-  else if (keepsBytes) moveAside(context, inodeOf(state, id)!, "interrupted");
+  if (retained !== undefined) trashPartialSeparately(context, inodeOf(state, id)!);
+  else if (keepsBytes) renameAfterConflict(context, inodeOf(state, id)!, "interrupted");
   else forgetFileLink(context, patchInode(context, id, { isRolledBack: true }), link);
 
   const restored = createInode(

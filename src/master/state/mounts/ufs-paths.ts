@@ -36,6 +36,6 @@ export function ufsPathOf(reader: PointReader, inode: Inode): string | undefined
 }
 
 /** Returns the hidden path at which the UFS keeps a file that is unlinked but still needed. */
-export function asidePathOf(reader: PointReader, inode: InodeId): string {
+export function unlinkedPathOf(reader: PointReader, inode: InodeId): string {
   return unlinkedPath(inode, ufsOwnerOf(reader));
 }

@@ -14,7 +14,7 @@ import { addItem, lastItemOf, trashRecordOf } from "../retention/trash-items.ts"
  * Frees a retained file's link for its previous version. The new content gets an item of its own,
  * because it may be complete: a mount learns of a close only after close(2) has returned.
  */
-export function setPartialAside(context: Context, file: Inode): void {
+export function trashPartialSeparately(context: Context, file: Inode): void {
   const { state } = context;
   const { id, size } = file;
   const [from, item] = [file.link!, lastItemOf(state, file)];

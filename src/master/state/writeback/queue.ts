@@ -51,7 +51,7 @@ import {
   primaryLinkOf,
   rightsOf,
 } from "../core/queries.ts";
-import { asidePathOf, ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
+import { unlinkedPathOf, ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
 import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
@@ -169,11 +169,11 @@ function isOnlyName(context: Context, inode: Inode, { parent, name }: Link): boo
 }
 
 /** Queues the deletion of the hidden UFS object that kept an unlinked file readable while open. */
-export function queueForgetAside(context: Context, mountId: MountId, inode: InodeId): void {
+export function queueUnlinkedDelete(context: Context, mountId: MountId, inode: InodeId): void {
   if (!isWritable(context, mountId)) return;
   queue(context, {
     mountId,
-    action: { kind: "delete", path: asidePathOf(context.state, inode), of: "file" },
+    action: { kind: "delete", path: unlinkedPathOf(context.state, inode), of: "file" },
     directories: [],
   });
 }

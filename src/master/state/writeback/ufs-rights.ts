@@ -226,9 +226,9 @@ export function mergeOutsideRights(context: Context, inode: Inode, seen: Sightin
   }
   const hasUnpersisted = () => context.usage.totalOf(inode).unpersistedInodes > 0;
   if (isReplacement(base, theirs) && hasUnpersisted()) {
-    // A mount's root cannot be moved aside.
+    // A mount's root cannot become a conflict copy.
     if (inode.mountPoint) refuse("Unavailable", replacedRootReason);
-    // The mkdir conflicts, which moves the directory aside in all queued operations too.
+    // The mkdir conflicts, which gives the directory a conflict name in all queued operations too.
     if (inode.persistOp === undefined) queueCreate(context, inode);
     if (inodeOf(state, id)!.persistOp !== undefined) return false;
   }

@@ -240,7 +240,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       op,
       fingerprint: present.once(5) ? undefined : present.one(["print", "hot:print", "cold:print"]),
       error: present.once(6) ? "no" : undefined,
-      ...(present.once(5) ? { aside: true } : {}),
+      ...(present.once(5) ? { movedToUnlinkedPath: true } : {}),
       ...(written !== undefined && present.once(3) ? { written } : {}),
     };
   },
@@ -249,7 +249,10 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       return action.kind === "delete" && action.of === "file";
     });
     const ops = [...present.some(removals, 4).map(({ id }) => id), present.writebackEntry(false)];
-    return { kind: "filesRemoved", files: ops.map((op) => ({ op, aside: present.once(3) })) };
+    return {
+      kind: "filesRemoved",
+      files: ops.map((op) => ({ op, movedToUnlinkedPath: present.once(3) })),
+    };
   },
   recordDisks: (present) => {
     const mounts = present.records("mount/", model.mount);

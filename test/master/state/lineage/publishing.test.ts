@@ -271,7 +271,7 @@ describe("publishing a job's outputs", () => {
     assert.deepEqual([...acl!], [...denying(8)]);
   });
 
-  it("keeps a mode that is changed while a differing result is kept aside", async () => {
+  it("keeps a mode that is changed while a differing result is kept for review", async () => {
     assert.match(await jobs.run(first, ["a"]), /^Corrupt/);
     chmod("/out/a", 0o600);
     assert.equal(await jobs.accept(first), "ok");
@@ -399,9 +399,9 @@ describe("publishing a job's outputs", () => {
     await jobs.run(id, ["old"]);
     const old = machine.at("/own/old").id;
     assert.match(await jobs.run(id, ["new"]), /^Corrupt/);
-    const [aside] = outputFilesOf(machine.state, [jobs.get(id).diverged!.outputs[0]!.output]);
-    assert(!isHidden(machine.state, user, aside!.inode));
-    assert(isHidden(machine.state, { ...user, uid: 8 }, aside!.inode));
+    const [diverged] = outputFilesOf(machine.state, [jobs.get(id).diverged!.outputs[0]!.output]);
+    assert(!isHidden(machine.state, user, diverged!.inode));
+    assert(isHidden(machine.state, { ...user, uid: 8 }, diverged!.inode));
     assert.deepEqual(names("/own"), ["old"]);
     assert.equal(await jobs.accept(id), "ok");
     assert.equal(machine.at("/own/new").persistence, "pending");

@@ -53,7 +53,7 @@ class Model {
     } else if (this.#ever.length > 0) {
       const ops = step.places.map((place) => this.#ever[place % this.#ever.length]!);
       const ended = ops.filter((op) => this.#queued.get(op) === "removal");
-      const files = ops.map((op) => ({ op, aside: false }));
+      const files = ops.map((op) => ({ op, movedToUnlinkedPath: false }));
       const answer = driver.answer({ kind: "filesRemoved", files });
       assert.equal(answer, ended.length > 0 ? "done" : "NotFound");
       for (const op of ended) this.#queued.delete(op);

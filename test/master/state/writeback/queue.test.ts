@@ -977,7 +977,7 @@ describe("an operation rejected by the UFS", () => {
 });
 
 describe("an unlinked file's UFS object", () => {
-  it("is moved aside while held and deleted when the file is reaped", () => {
+  it("is moved to its unlinked path while held and deleted when the file is reaped", () => {
     const machine = Machine.make();
     machine.done(pageOf(rootInodeId, [entryOf("x")]));
     const inode = machine.at("/x").id;
@@ -991,7 +991,7 @@ describe("an unlinked file's UFS object", () => {
       op: removal.id,
       fingerprint: undefined,
       error: undefined,
-      aside: true,
+      movedToUnlinkedPath: true,
     });
     assert.equal(machine.inode(inode).aside, "cluster");
     machine.done({ kind: "release", inode }, session);
@@ -1011,7 +1011,7 @@ describe("an unlinked file's UFS object", () => {
     const garbage = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys: garbage });
     const done = { kind: "ufsDone" as const, op: rename.id, fingerprint: undefined };
-    machine.done({ ...done, error: undefined, aside: true });
+    machine.done({ ...done, error: undefined, movedToUnlinkedPath: true });
     assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(replaced)}.cluster`]);
   });
 
@@ -1023,7 +1023,7 @@ describe("an unlinked file's UFS object", () => {
     const [removal] = machine.pending();
     const garbage = machine.state.entries("garbage/").map(([key]) => key);
     machine.done({ kind: "reapGarbage", keys: garbage });
-    // The retry is not asked to move the object aside, and finds nothing to remove.
+    // The retry is not asked to move the object to its unlinked path, and finds nothing to remove.
     machine.ufsDone(removal!.id);
     assert.deepEqual(writeback(machine), [`delete .weir-tmp-unlinked/${String(inode)}.cluster`]);
     machine.settle();

@@ -113,7 +113,7 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
     else if (known.kind === undefined) storeFile(context, command, lineage, output);
     return { ...(staged ?? known), size, hash, ...(known.existing && { existing: undefined }) };
   });
-  if (differing.length > 0) return keepAside(context, command, lineage, { results, differing });
+  if (differing.length > 0) return keepDiverged(context, command, lineage, { results, differing });
   requireUnchanged(context, command);
   const tag = lineage.committed ? undefined : lineage.history?.tagsReplaced;
   const keeps = command.keeps === true || tag !== undefined;
@@ -188,7 +188,7 @@ function finish(
  * stored all the differing outputs, they are kept hidden for the user to accept, in place of any
  * kept from an earlier rerun.
  */
-function keepAside(
+function keepDiverged(
   context: Context,
   { lineage: id, epoch, durationMs }: Commit,
   lineage: Lineage,

@@ -158,7 +158,7 @@ function remove(context: Context, old: Inode, link: Link): void {
   if (old.kind !== "directory") dropFileLink(context, old, link);
   else if (old.childCount === 0) dropDirectory(context, old, link);
   else {
-    if (ufsMayHold(old)) moveAsideInUfs(context, old, link);
+    if (ufsMayHold(old)) hideReplacedDirectory(context, old, link);
     moveToRemoved(context, old, link);
   }
 }
@@ -167,7 +167,7 @@ function remove(context: Context, old: Inode, link: Link): void {
  * Queues a UFS rename of a replaced output directory to a hidden name in its disk's root. That
  * path stays valid until the tree is deleted, even if its former ancestors are renamed.
  */
-function moveAsideInUfs(context: Context, old: Inode, link: Link): void {
+function hideReplacedDirectory(context: Context, old: Inode, link: Link): void {
   // Make the directory private first, because after the move the permissions of its former
   // ancestors no longer protect it.
   queueAttributes(context, old, { mode: 0o700, uid: undefined, gid: undefined, mtime: undefined });

@@ -40,7 +40,7 @@ import { type Inode, type Link, removedInodeId } from "../../core/model.ts";
 import { edgeOf, inodeOf, isInSubtree, ufsOwnerOf, mountOf } from "../../core/queries.ts";
 import { ufsPathOfLink } from "../../mounts/ufs-paths.ts";
 import { moveToRemoved } from "./trees.ts";
-import { queue, queueForgetAside } from "../../writeback/queue.ts";
+import { queue, queueUnlinkedDelete } from "../../writeback/queue.ts";
 import { isWritable } from "../../writeback/queue-rows.ts";
 import { dropXattrs } from "../../access/xattrs.ts";
 
@@ -111,7 +111,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
     if (inode.compaction?.isWanted === true) context.state.delete(compactKey(inode.id));
     if (inode.blockFileGc?.isWanted === true) context.state.delete(sparseKey(inode.id));
     if (inode.aside !== undefined && inode.aside === ufsOwnerOf(context.state))
-      queueForgetAside(context, inode.mountId, inode.id);
+      queueUnlinkedDelete(context, inode.mountId, inode.id);
     forgetLocks(context, inode.id);
     if (inode.readers === undefined) deleteInode(context, inode.id);
     else hollowOut(context, inode);

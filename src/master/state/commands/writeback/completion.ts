@@ -36,7 +36,7 @@ import {
   persistByWriteType,
   persistFile,
   queueAttributes,
-  queueForgetAside,
+  queueUnlinkedDelete,
   queueCreate,
   queueHardLink,
 } from "../../writeback/queue.ts";
@@ -75,7 +75,7 @@ function finish(
 ): void {
   const base = baseOf(context.state, sourceNameOf(op));
   const { object, target } = base;
-  if (done.aside === true) predecessorMoved(context, op, done);
+  if (done.movedToUnlinkedPath === true) predecessorMoved(context, op, done);
   if (done.error === undefined) advanceBase(context, op, done);
   const node = op.action.inode && inodeOf(context.state, op.action.inode);
   if (done.rights !== undefined && node !== undefined && node.kind !== "file") {
@@ -100,7 +100,7 @@ function finish(
   else if (isEarly || isLate || op.hides === true) restoreRights(context, op);
 }
 
-/** Records that an object was moved aside for a file that the operation does not name (see `heir`). */
+/** Records the unlinked object of a file that the operation does not name (see `heir`). */
 function predecessorMoved(context: Context, op: WritebackOp, done: Outcome): void {
   const { link, named } = victimOf(op);
   const { inode } = baseOf(context.state, link);
@@ -112,11 +112,11 @@ function predecessorMoved(context: Context, op: WritebackOp, done: Outcome): voi
 
 export function filesRemoved(context: Context, { files }: CommandOf<"filesRemoved">): void {
   const ended: WritebackOp[] = [];
-  for (const { op: id, aside, skipped } of files) {
+  for (const { op: id, movedToUnlinkedPath, skipped } of files) {
     const op = writebackOpOf(context.state, id);
     if (op?.action.kind !== "delete" || op.action.of !== "file" || op.isConditional) continue;
     ended.push(op);
-    finish(context, op, { fingerprint: undefined, error: undefined, aside, skipped });
+    finish(context, op, { fingerprint: undefined, error: undefined, movedToUnlinkedPath, skipped });
   }
   if (ended.length === 0) refuse("NotFound", "no removal of these files is queued");
   ufsChanged(context, ended);
@@ -281,7 +281,7 @@ interface Outcome {
   readonly actedOn?: string | undefined;
   readonly fingerprint: string | undefined;
   readonly error: string | undefined;
-  readonly aside?: boolean | undefined;
+  readonly movedToUnlinkedPath?: boolean | undefined;
   readonly skipped?: boolean | undefined;
   readonly lacksTags?: boolean | undefined;
   readonly written?: { readonly version: number; readonly size: number } | undefined;
@@ -408,13 +408,13 @@ function fileMigrated(
  */
 function objectRemoved(context: Context, op: WritebackOp, inode: InodeId, done: Outcome): void {
   const node = inodeOf(context.state, inode);
-  const aside = done.aside === true ? ufsOwnerOf(context.state) : undefined;
+  const unlinkedBy = done.movedToUnlinkedPath === true ? ufsOwnerOf(context.state) : undefined;
   if (node === undefined) {
     // The inode no longer exists. An earlier attempt may have moved its UFS object to a hidden
     // path, where unlinked files stay readable, so queue a delete of that path.
-    if (done.error === undefined) queueForgetAside(context, op.mountId, inode);
+    if (done.error === undefined) queueUnlinkedDelete(context, op.mountId, inode);
     return;
   }
   const removeOp = node.removeOp === op.id ? undefined : node.removeOp;
-  patchInternal(context, inode, { removeOp, leftAt: undefined, aside: aside ?? node.aside });
+  patchInternal(context, inode, { removeOp, leftAt: undefined, aside: unlinkedBy ?? node.aside });
 }

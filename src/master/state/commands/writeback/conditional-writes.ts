@@ -48,7 +48,7 @@ import { prune, unlinkAndPrune } from "../namespace/implicit-directories.ts";
 import { addLink, forgetFileLink, requireEdge } from "../../namespace/links.ts";
 import { requireRoom } from "../../policies/quotas.ts";
 import { releaseName } from "../../writeback/base-versions.ts";
-import { ensureParents, queue, queueForgetAside } from "../../writeback/queue.ts";
+import { ensureParents, queue, queueUnlinkedDelete } from "../../writeback/queue.ts";
 import { dequeueOp, ufsMayHold } from "../../writeback/queue-rows.ts";
 import {
   type ConditionalWrite,
@@ -170,7 +170,7 @@ function begin(context: Context, change: Change, action: WritebackOpAction): voi
 export function endConditional(
   context: Context,
   op: WritebackOp,
-  done: Pick<CommandOf<"ufsDone">, "error" | "skipped" | "aside">,
+  done: Pick<CommandOf<"ufsDone">, "error" | "skipped" | "movedToUnlinkedPath">,
   finish?: () => void,
 ): void {
   const { state } = context;
@@ -192,16 +192,16 @@ export function endConditional(
   const isReachable = ufsPathOfLink(state, write) !== undefined && !isRetained(state, parent);
   if (outcome === "applied" && isReachable && edgeOf(state, parent, name)?.child === write.old) {
     changeEntry(context, op, write);
-    if (done.aside === true && write.old !== undefined) {
+    if (done.movedToUnlinkedPath === true && write.old !== undefined) {
       if (requireInode(context, write.old).nlink === 0)
         patchInternal(context, write.old, { aside: ufsOwnerOf(state) });
-      else queueForgetAside(context, op.mountId, write.old);
+      else queueUnlinkedDelete(context, op.mountId, write.old);
     }
     finish?.();
   } else {
     dequeueOp(context, op);
-    if (done.aside === true && write.old !== undefined)
-      queueForgetAside(context, op.mountId, write.old);
+    if (done.movedToUnlinkedPath === true && write.old !== undefined)
+      queueUnlinkedDelete(context, op.mountId, write.old);
   }
   releaseName(context, write);
   undoJoin(context, requireInode(context, write.file));

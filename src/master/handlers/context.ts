@@ -212,7 +212,7 @@ export function isNeverSynced({ metastore, config }: MasterParts): boolean {
  * Syncs a directory, or one entry, with the UFS if its sync interval has elapsed. The wait is
  * bounded. Only the leader can sync, so followers throw `NotLeader` if it has not done so.
  */
-export async function freshen(
+export async function revalidate(
   parts: MasterParts,
   directory: InodeId,
   name: string | undefined,
@@ -223,7 +223,7 @@ export async function freshen(
   const sinceMs = syncNeededSinceMs(parts, directory, name);
   if (sinceMs === undefined) return;
   const maxAgeMs = parts.leadership.clusterTimeMs() - sinceMs;
-  await waitForUfs(signal, observer.freshen(directory, { name, maxAgeMs }, signal));
+  await waitForUfs(signal, observer.revalidate(directory, { name, maxAgeMs }, signal));
 }
 
 /** Returns true if a directory, or its entry `name`, needs no UFS sync, which is the common case. */

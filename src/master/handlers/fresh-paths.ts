@@ -3,7 +3,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { edgeOf, inodeOf, mountOf, type UnloadedName } from "../state/core/queries.ts";
 import { isObjectStore } from "../state/mounts/object-stores.ts";
 import { type PathOptions, pathSteps } from "../state/namespace/path-walk.ts";
-import { freshen, freshSinceOf, isFresh, type MasterParts, nowMsOf } from "./context.ts";
+import { revalidate, freshSinceOf, isFresh, type MasterParts, nowMsOf } from "./context.ts";
 
 /** With `..` or symbolic links, one path can lead through thousands of names. */
 const maxConcurrentNames = 32;
@@ -12,8 +12,8 @@ const maxNamesPerLookup = 16;
 /** With a shorter sync interval, a name may expire again before its own lookup arrives. */
 const minIntervalMs = 1000;
 
-/** Syncs each component of a path whose sync interval has elapsed. Throws as `freshen`. */
-export async function freshenAlong(
+/** Syncs each component of a path whose sync interval has elapsed. Throws as `revalidate`. */
+export async function revalidatePath(
   parts: MasterParts,
   path: string,
   options: PathOptions,
@@ -26,7 +26,7 @@ export async function freshenAlong(
     for (const { directory, name } of pathSteps(parts.metastore, path, options)) {
       if (isFresh(parts, directory, name) || tried.has(`${directory}/${name}`)) continue;
       tried.add(`${directory}/${name}`);
-      if (syncs.push(freshen(parts, directory, name, signal)) === maxConcurrentNames) break;
+      if (syncs.push(revalidate(parts, directory, name, signal)) === maxConcurrentNames) break;
     }
     if (syncs.length === 0) return;
     await Promise.all(syncs);
@@ -34,10 +34,10 @@ export async function freshenAlong(
 }
 
 /**
- * Like `freshen`, for a caller that looks up one component at a time. In a bucket, also syncs the
+ * Like `revalidate`, for a caller that looks up one component at a time. In a bucket, also syncs the
  * names that have been used below this one, as far as there are only a few.
  */
-export async function freshenLookup(
+export async function revalidateWithLikelyNext(
   parts: MasterParts,
   directory: InodeId,
   name: string,
@@ -48,7 +48,7 @@ export async function freshenLookup(
     const next = likelyNextSteps(parts, step);
     steps.push(...next.slice(0, maxNamesPerLookup - steps.length));
   }
-  await Promise.all(steps.map((step) => freshen(parts, step.directory, step.name, signal)));
+  await Promise.all(steps.map((step) => revalidate(parts, step.directory, step.name, signal)));
 }
 
 function likelyNextSteps(parts: MasterParts, step: UnloadedName): UnloadedName[] {

@@ -63,7 +63,7 @@ import {
 import { isOutdatedDigest, readableXattrs, withUfsEtag, withXattr } from "../reads/xattrs.ts";
 import {
   existingInode,
-  freshen,
+  revalidate,
   freshSinceOf,
   isFresh,
   isFreshAtLeader,
@@ -90,7 +90,7 @@ import { listedLayouts, visibleLayout, withLayout, withReadTokens } from "./bloc
 import { ordinaryUserOf } from "../../security/principal.ts";
 import { isHidden, mayTraverse } from "../state/access/visibility.ts";
 import { acquireForListing, listedLease } from "./directory-leases.ts";
-import { freshenAlong, freshenLookup } from "./fresh-paths.ts";
+import { revalidatePath, revalidateWithLikelyNext } from "./fresh-paths.ts";
 import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
 import { lookupCoverOf } from "./lookup-covers.ts";
 import { withProperties } from "./properties.ts";
@@ -131,7 +131,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const found = withBarriers(parts, { consistency, holder, target: parent, isCold }, call, () =>
       consistency === "stale" || isFresh(parts, parent, name)
         ? read()
-        : freshenLookup(parts, parent, name, call.signal).then(read),
+        : revalidateWithLikelyNext(parts, parent, name, call.signal).then(read),
     );
     if (request.withLayout === true) return withLayout(parts, found, request, call);
     if (request.withCover === undefined) return found;
@@ -176,7 +176,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
         () =>
           isNeverSynced(parts) || consistency === "stale"
             ? read()
-            : freshenAlong(parts, path, options, call.signal).then(read),
+            : revalidatePath(parts, path, options, call.signal).then(read),
       );
     const resolveObject = async () => {
       const first = await resolveNow();
@@ -207,7 +207,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       if (isNeverSynced(parts) || consistency === "stale") return read();
       const link = primaryLinkOf(metastore, inode);
       if (link === undefined || isFresh(parts, link.parent, link.name)) return read();
-      return freshen(parts, link.parent, link.name, call.signal).then(read);
+      return revalidate(parts, link.parent, link.name, call.signal).then(read);
     });
   });
 
@@ -285,7 +285,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     // Only the first page of a listing can trigger a UFS sync.
     const isFirstPage = after === undefined || request.isFirstPage === true;
     if (isFirstPage && consistency !== "stale" && !isNeverSynced(parts)) {
-      await freshen(parts, directory, undefined, signal);
+      await revalidate(parts, directory, undefined, signal);
     }
     const limit = Math.min(Math.max(request.limit, 1), maxPageSize);
     for (let leaseId: Position | undefined; ; ) {

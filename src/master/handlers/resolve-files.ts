@@ -19,7 +19,7 @@ import { withDataSet } from "../state/core/data-sets.ts";
 import { pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import { listedLayouts } from "./block-tokens.ts";
 import { confirmedLeader, isNeverSynced, type MasterParts, type MasterServer } from "./context.ts";
-import { freshenAlong } from "./fresh-paths.ts";
+import { revalidatePath } from "./fresh-paths.ts";
 import { leaseBarrier } from "./lease-barrier.ts";
 import { lookupCoverOf } from "./lookup-covers.ts";
 import { checkLength, checkTrailingSlash, missing, whenLoaded } from "./namespace.ts";
@@ -68,7 +68,7 @@ export function serveResolveFiles(server: MasterServer, parts: MasterParts): voi
         const directories = () =>
           Array.from(pathSteps(metastore, path, options), ({ directory }) => directory);
         await leaseBarrier(parts, read, directories, call);
-        if (!isNeverSynced(parts)) await freshenAlong(parts, path, options, signal);
+        if (!isNeverSynced(parts)) await revalidatePath(parts, path, options, signal);
         const find = () => resolvePath(metastore, path, options);
         const respond = (found: Found) => {
           const status = readable(parts, found, { path, caller });

@@ -320,7 +320,7 @@ async function loadForCommands(
   }
   const unknown = commands.flatMap((command) => unknownNames(metastore, command));
   const areLacking = await Promise.all(
-    unknown.map(({ directory, name }) => observer.lacks(directory, name, signal)),
+    unknown.map(({ directory, name }) => observer.confirmAbsent(directory, name, signal)),
   );
   const absent = unknown.filter((_, place) => areLacking[place]);
   for (let round = 0; round < loadRounds; round++) {

@@ -64,7 +64,7 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     // age.
     const since = Math.max(requested, 0);
     const waitMs = Math.min(request.waitMs, maxWaitMs);
-    const synced = await observer.sync(directory, { since, waitMs }, signal);
+    const synced = await observer.syncWithin(directory, { since, waitMs }, signal);
     return { since, done: synced.isDone, ...synced.counts };
   });
 

@@ -70,7 +70,7 @@ async function checkLink(
   if (name === anyName) {
     if (observer.isUnlisted(parent) && directory.childCount === 0) return "uncached";
     if (!directory.loaded || directory.childCount > pageLength) return "unbounded";
-    await observer.syncNow(parent, signal);
+    await observer.syncDirectory(parent, signal);
     return "checked";
   }
   const index = appliedIndex();
@@ -86,6 +86,6 @@ async function checkLink(
       ? directory.mountPoint || directory.hasMarker !== undefined
       : observer.isCached(parent, name);
   if (!isCached) return "uncached";
-  const end = await observer.recheck({ parent, name }, sinceMs, signal);
+  const end = await observer.syncNameAndRights({ parent, name }, sinceMs, signal);
   return end === "unsure" || isBusy() ? "deferred" : "checked";
 }

@@ -53,7 +53,7 @@ function startListing(sync: SyncContext, directory: InodeId, fetched?: Fetched):
     return flight.isWhole;
   };
   const run = { directory, startedAtMs, counts, addsOnly, after: begun?.upTo, onPage };
-  const list = () => sync.reconciler.list(run, sync.leaderTerm.signal, fetched?.page);
+  const list = () => sync.reconciler.syncDirectory(run, sync.leaderTerm.signal, fetched?.page);
   // An earlier page of a single range could undo this listing.
   const pages = sync.flights.ends("page", directory);
   const ended = (pages.length === 0 ? list() : Promise.all(pages).then(list)).then((end) => {
@@ -115,7 +115,7 @@ export async function listSince(
     const end = await flight.ended;
     if (end === "gone") {
       const link = primaryLinkOf(reader, directory);
-      if (link !== undefined) await sync.reconciler.lookUp(link, {}, leaderTerm.signal);
+      if (link !== undefined) await sync.reconciler.syncName(link, {}, leaderTerm.signal);
     }
     if (flight.startedAtMs >= since && end !== "partial") return flight.counts;
   }

@@ -58,7 +58,7 @@ export async function loadName(
   const running = sync.flights.ends("name", nameKey(link));
   if (running.length > 0 && (isUnknown(sync, directory, name) || mayHide()))
     await abortable(Promise.all(running), signal, stoppedWaiting);
-  if (mayHide()) await sync.reconciler.lookUp(link, { hint: "known", addsOnly: true }, signal);
+  if (mayHide()) await sync.reconciler.syncName(link, { hint: "known", addsOnly: true }, signal);
   if (!isUnknown(sync, directory, name)) return;
   // Only a listing tells reliably under which name an unusual key is shown.
   const isUnusual = mayListOutOfOrder(name) && isUnlisted(sync, directory);
@@ -76,7 +76,7 @@ export async function loadName(
     const expected = expectsFile(willRead) ? "likelyFile" : sync.history.hintFor(inode);
     const hint = isAncestor ? "unknown" : expected;
     const first = { willRead: isAncestor ? noRead : willRead };
-    const end = await sync.reconciler.lookUp(link, { hint, withSelf, first }, signal);
+    const end = await sync.reconciler.syncName(link, { hint, withSelf, first }, signal);
     if (end === "unsure") continue;
     sync.history.record(inode, name);
     if (!isUnlisted(sync, directory) && !edgeOf(sync.reader, directory, name))
@@ -85,8 +85,8 @@ export async function loadName(
   }
 }
 
-/** Implements `UfsObserver.lacks`. */
-export async function lacks(
+/** Implements `UfsObserver.confirmAbsent`. */
+export async function confirmAbsent(
   sync: SyncContext,
   directory: InodeId,
   name: string,
@@ -101,12 +101,13 @@ export async function lacks(
   sync.creations.set(directory, creations);
   if (creations > maxCreations) joinListing(sync, directory, true);
   return (
-    (await sync.reconciler.lookUp({ parent: directory, name }, {}, signal)) === "known" && isOpen()
+    (await sync.reconciler.syncName({ parent: directory, name }, {}, signal)) === "known" &&
+    isOpen()
   );
 }
 
 /** Compares a known name with the UFS, unless that has happened since cluster time `since`. */
-export async function freshenName(
+export async function revalidateName(
   sync: SyncContext,
   ranges: RangeRefresh,
   link: Link,
@@ -135,7 +136,7 @@ export async function freshenName(
 async function lookUpKnown(sync: SyncContext, ranges: RangeRefresh, link: Link, since: number) {
   const { parent, name } = link;
   const lookUp = (withSelf: boolean) =>
-    sync.reconciler.lookUp(link, { hint: "known", withSelf }, sync.leaderTerm.signal);
+    sync.reconciler.syncName(link, { hint: "known", withSelf }, sync.leaderTerm.signal);
   const above = lookupsOfRights(sync, ranges, inodeOf(sync.reader, parent)!, since);
   if (above.length > 0) await Promise.all([lookUp(false), ...above]);
   if (!isFresh(sync, parent, name, since)) await lookUp(hasOldRights(sync, parent, since));

@@ -42,7 +42,7 @@ import { nameKey, noCounts, type SyncCounts } from "./flights.ts";
 import type { Freshness } from "./freshness.ts";
 import { ListingPrefetch, type PrefetchBudget } from "./listing-prefetch.ts";
 import { forgetPages, joinListing, listSince, loadFirstPage, nextPage } from "./listings.ts";
-import { freshenName, lacks, loadName, type NameOptions } from "./lookups.ts";
+import { revalidateName, confirmAbsent, loadName, type NameOptions } from "./lookups.ts";
 import { loadPaths, type LoadPathsOptions, type PathToLoad } from "./paths/load.ts";
 import { type Expiry, loadProperties } from "./properties.ts";
 import { RangeRefresh, type Use } from "./range-refresh.ts";
@@ -142,7 +142,7 @@ export class UfsObserver {
   }
 
   /**
-   * Resolves when it is known whether the name exists. `freshen` keeps that knowledge current. A
+   * Resolves when it is known whether the name exists. `revalidate` keeps that knowledge current. A
    * lookup also refreshes the directory's rights if they were last seen before `sinceMs`.
    * @throws WeirError as `load`
    */
@@ -164,8 +164,8 @@ export class UfsObserver {
    * metastore, and may need a full listing.
    * @throws WeirError as `load`
    */
-  lacks(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {
-    return lacks(this.#sync, directory, name, signal);
+  confirmAbsent(directory: InodeId, name: string, signal: AbortSignal): Promise<boolean> {
+    return confirmAbsent(this.#sync, directory, name, signal);
   }
 
   readonly loadAttributes: LoadAttributes = (inodes, signal) =>
@@ -190,7 +190,7 @@ export class UfsObserver {
    * `maxAgeMs`. Waits at most `syncWaitMs`, after which the refresh continues in the background.
    * @throws WeirError as `load`, only with `isStrict`, which waits however long the refresh takes
    */
-  async freshen(
+  async revalidate(
     directory: InodeId,
     request: {
       readonly name?: string | undefined;
@@ -215,7 +215,7 @@ export class UfsObserver {
       if (tree !== undefined) await tree;
       if (isFresh(sync, directory, name, sinceMs)) return;
       if (name === undefined) await listSince(sync, directory, sinceMs);
-      else await freshenName(sync, this.#ranges, { parent: directory, name }, sinceMs);
+      else await revalidateName(sync, this.#ranges, { parent: directory, name }, sinceMs);
     };
     if (isStrict) return abortable(refresh(), signal, stoppedWaiting);
     const hasProgress = () => sync.flights.get("listing", directory)?.upTo !== undefined;
@@ -240,7 +240,7 @@ export class UfsObserver {
    * most `waitMs`, then returns the sync's statistics so far and whether it has finished.
    * @throws WeirError as `load`
    */
-  async sync(
+  async syncWithin(
     directory: InodeId,
     { since, waitMs }: { readonly since: number; readonly waitMs: number },
     signal: AbortSignal,
@@ -255,7 +255,7 @@ export class UfsObserver {
   }
 
   /** Syncs the directory with the UFS, however long that takes. @throws WeirError as `load` */
-  syncNow(directory: InodeId, signal: AbortSignal): Promise<SyncCounts> {
+  syncDirectory(directory: InodeId, signal: AbortSignal): Promise<SyncCounts> {
     const run = listSince(this.#sync, directory, this.#sync.clusterTimeMs());
     return abortable(run, signal, stoppedWaiting);
   }
@@ -266,7 +266,7 @@ export class UfsObserver {
    */
   async syncName(directory: InodeId, name: string, signal: AbortSignal): Promise<SyncCounts> {
     const counts = noCounts();
-    await this.#sync.reconciler.lookUp({ parent: directory, name }, { counts }, signal);
+    await this.#sync.reconciler.syncName({ parent: directory, name }, { counts }, signal);
     return counts;
   }
 
@@ -274,9 +274,13 @@ export class UfsObserver {
    * Looks up a name, and its directory's rights unless they were seen after cluster time `sinceMs`.
    * @throws WeirError as `load`
    */
-  recheck({ parent, name }: Link, sinceMs: number, signal: AbortSignal): Promise<NameEnd> {
+  syncNameAndRights(
+    { parent, name }: Link,
+    sinceMs: number,
+    signal: AbortSignal,
+  ): Promise<NameEnd> {
     const withSelf = hasOldRights(this.#sync, parent, sinceMs + 1);
-    return this.#sync.reconciler.lookUp({ parent, name }, { hint: "unknown", withSelf }, signal);
+    return this.#sync.reconciler.syncName({ parent, name }, { hint: "unknown", withSelf }, signal);
   }
 
   /** Returns the names to `check` before the commands are proposed. */

@@ -203,7 +203,7 @@ export class RangeRefresh {
     const request = { limit, digest: isUntouched ? confirmed.digest : "" };
     let page;
     try {
-      page = await reconciler.listRange(run, request, this.#sync.leaderTerm.signal);
+      page = await reconciler.syncRange(run, request, this.#sync.leaderTerm.signal);
     } finally {
       this.#sync.order.end(run);
     }

@@ -121,7 +121,7 @@ export class Reconciler {
    * Syncs a directory. `fetched` replaces the first request.
    * @throws WeirError the UFS's error; `Stale` after too many retries; the reason of `signal`
    */
-  async list(run: SyncRun, signal: AbortSignal, fetched?: Listing): Promise<SyncEnd> {
+  async syncDirectory(run: SyncRun, signal: AbortSignal, fetched?: Listing): Promise<SyncEnd> {
     const { reader, freshness, flights, lister, order } = this.#options;
     const { directory, startedAtMs } = run;
     if (this.#isFinal(directory)) return "whole";
@@ -165,7 +165,7 @@ export class Reconciler {
    * its directory is gone or being moved. The caller must end the run in `ResponseOrder`.
    * @throws WeirError the UFS's error; the reason of `signal`
    */
-  async listRange(
+  async syncRange(
     run: SyncRun,
     page: Pick<ListRequest, "limit" | "digest">,
     signal: AbortSignal,
@@ -192,7 +192,7 @@ export class Reconciler {
     // The digest stands for the metastore as it was before the request.
     const inode = inodeOf(reader, directory);
     if (isSame && inode && !changed.isUntouched(inode, listing.listedAtIndex))
-      return this.listRange(run, { ...page, digest: "" }, signal);
+      return this.syncRange(run, { ...page, digest: "" }, signal);
     const part = { ...run, isPartial: !withSelf, onUnsettled: () => (digest = undefined) };
     const isStale = await (isSame
       ? this.#propose(run, listing, { entries: [], missing: [] }, { isLast: false }, signal)
@@ -219,8 +219,8 @@ export class Reconciler {
       : undefined;
   }
 
-  /** Syncs a single name, or with an empty name the directory's own status. Throws as `list`. */
-  lookUp(link: Link, options: LookupOptions, signal: AbortSignal): Promise<NameEnd> {
+  /** Syncs a single name, or with an empty name the directory's own status. Throws as `syncDirectory`. */
+  syncName(link: Link, options: LookupOptions, signal: AbortSignal): Promise<NameEnd> {
     const { flights, order, clusterTimeMs } = this.#options;
     const run = {
       directory: link.parent,
@@ -228,7 +228,7 @@ export class Reconciler {
       counts: noCounts(),
       ...options,
     };
-    const ended = this.#one(run, link.name, signal).finally(() => order.end(run));
+    const ended = this.#runNameSync(run, link.name, signal).finally(() => order.end(run));
     return flights.add("name", nameKey(link), { ended }).ended;
   }
 
@@ -240,7 +240,7 @@ export class Reconciler {
     const { reader } = this.#options;
     if (isInDataSet(reader, inode)) return false;
     const link = primaryLinkOf(reader, inode);
-    if (link !== undefined) await this.lookUp(link, {}, signal);
+    if (link !== undefined) await this.syncName(link, {}, signal);
     return true;
   }
 
@@ -304,7 +304,7 @@ export class Reconciler {
     return signal === leaderTerm.signal ? proposal : abortable(proposal, signal, stoppedWaiting);
   }
 
-  async #one(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
+  async #runNameSync(run: SyncRun, name: string, signal: AbortSignal): Promise<NameEnd> {
     // A UFS would find Weir's hidden files, which its listings omit.
     if (name !== "" && (!isValidName(name) || name.startsWith(temporaryPrefix))) return "known";
     if (this.#isFinal(run.directory)) return "known";
@@ -312,7 +312,7 @@ export class Reconciler {
     const request = { only: name, hint: run.hint, withSelf: run.withSelf };
     for (const retry = new Retry(stalePages, { clock: this.#options.clock, signal }); ; ) {
       const listing = await (run.first && retry.failures === 0
-        ? this.#findFirst(run, request, signal)
+        ? this.#lookUpForReader(run, request, signal)
         : this.#options.lister.list(run.directory, request, signal));
       if (listing === undefined) return "unsure";
       const listed = entriesByName(listing);
@@ -320,7 +320,7 @@ export class Reconciler {
       if (name !== "") facts.push({ parent: run.directory, name, entry: listed.get(name) });
       const earlier = order.announce(run, facts);
       if (earlier !== undefined) await abortable(earlier, signal, stoppedWaiting);
-      const known = this.#known(run.directory, name);
+      const known = this.#knownAt(run.directory, name);
       const difference = await this.#compare(run, known, listed, signal, { isLookup: true });
       difference.entries.push(...listed.values());
       if (run.keepsMissing === true) difference.missing.length = 0;
@@ -328,7 +328,7 @@ export class Reconciler {
       if (!isStale) {
         const isCompared = listing.isSteady && run.keepsMissing !== true && run.addsOnly !== true;
         if (isCompared) {
-          await this.#keepAttributes(run, name, listing, signal);
+          await this.#storeLookedUpAttributes(run, name, listing, signal);
           this.#noteLookup(run, name, listing);
         }
         return listing.isSteady ? "known" : "unsure";
@@ -337,7 +337,7 @@ export class Reconciler {
     }
   }
 
-  async #findFirst(
+  async #lookUpForReader(
     { directory, first }: SyncRun,
     request: ListRequest,
     signal: AbortSignal,
@@ -353,7 +353,7 @@ export class Reconciler {
   }
 
   /** Stores the attributes of an entry that was only listed before, which saves a request. */
-  async #keepAttributes(
+  async #storeLookedUpAttributes(
     { directory, startedAtMs, first }: SyncRun,
     name: string,
     { entries }: Listing,
@@ -391,7 +391,7 @@ export class Reconciler {
       );
   }
 
-  #known(directory: InodeId, name: string): Known[] {
+  #knownAt(directory: InodeId, name: string): Known[] {
     const edge = edgeOf(this.#options.reader, directory, name);
     return edge === undefined ? [] : [{ name, child: edge.child }];
   }
@@ -431,7 +431,7 @@ export class Reconciler {
         // A name that is escaped in its S3 key sorts differently in the bucket and in the
         // metastore. Such a name may fall outside the range just compared, so look up each
         // unmatched name in the metastore before treating it as new.
-        const known = [...listed.keys()].flatMap((name) => this.#known(run.directory, name));
+        const known = [...listed.keys()].flatMap((name) => this.#knownAt(run.directory, name));
         const further = await this.#compare(run, known, listed, signal);
         const whole = {
           entries: [...difference.entries, ...further.entries, ...listed.values()],
@@ -471,7 +471,7 @@ export class Reconciler {
       // A name that is escaped in its S3 key may appear on another page of the listing, so look it
       // up in the UFS before treating it as deleted.
       if (entry === undefined) run.onUnsettled?.();
-      if (mayListOutOfOrder(name)) entry ??= await this.#entryOf(run.directory, name, signal);
+      if (mayListOutOfOrder(name)) entry ??= await this.#fetchEntry(run.directory, name, signal);
       listed.delete(name);
       const inode = inodeOf(reader, child);
       if (inode === undefined) continue;
@@ -485,21 +485,21 @@ export class Reconciler {
       if (verdict !== "gone") continue;
       // The directory no longer exists in the UFS. Remove its contents first.
       if (inode.childCount > 0 && !this.#isArriving(run.directory, name)) {
-        await this.#runBelow(run, child, signal);
+        await this.#removeContents(run, child, signal);
       }
       if (entry !== undefined) difference.entries.push(entry);
       else difference.missing.push({ name, inode: child });
     }
     const exact = await pMap(
       inexact,
-      (name) => this.#entryOf(run.directory, name, signal),
+      (name) => this.#fetchEntry(run.directory, name, signal),
       lookups,
     );
     difference.entries.push(...exact.filter((entry) => entry !== undefined));
     // A refusal can be permanent, so stop at the first batch in which none has ended.
     while (guessed.length > 0) {
       const found = await pMap(guessed.splice(0, lookups.concurrency), (name) =>
-        this.#entryOf(run.directory, name, signal).catch(() => undefined),
+        this.#fetchEntry(run.directory, name, signal).catch(() => undefined),
       );
       const shown = found.flatMap((entry) => (entry && !entry.hasGuessedRights ? [entry] : []));
       if (shown.length === 0) break;
@@ -516,7 +516,7 @@ export class Reconciler {
     return this.#options.reader.get(arrivalKey(directory, name)) !== undefined;
   }
 
-  async #entryOf(
+  async #fetchEntry(
     directory: InodeId,
     name: string,
     signal: AbortSignal,
@@ -525,10 +525,10 @@ export class Reconciler {
     return listing?.entries.find((entry) => entry.name === name);
   }
 
-  async #runBelow(above: SyncRun, directory: InodeId, signal: AbortSignal): Promise<void> {
+  async #removeContents(above: SyncRun, directory: InodeId, signal: AbortSignal): Promise<void> {
     const { startedAtMs, counts } = above;
     const names = counts.names;
-    await this.list({ directory, startedAtMs, counts }, signal);
+    await this.syncDirectory({ directory, startedAtMs, counts }, signal);
     counts.names = names;
   }
 
@@ -555,7 +555,7 @@ export class Reconciler {
    * Looks up names for which a later request has shown something else. Either request may have seen
    * the newer state. Returns the other differences.
    */
-  async #lookUpAgain(
+  async #resyncOvertaken(
     run: SyncRun,
     overtaken: readonly Fact[],
     { entries, missing }: Difference,
@@ -565,7 +565,7 @@ export class Reconciler {
     const options = { counts, addsOnly, keepsMissing };
     const names = new Set(overtaken.map(({ name }) => name));
     run.onUnsettled?.();
-    await pMap(names, (name) => this.lookUp({ parent, name }, options, signal), lookups);
+    await pMap(names, (name) => this.syncName({ parent, name }, options, signal), lookups);
     const isLeft = ({ name }: { name: string }) => !names.has(name);
     return { entries: entries.filter(isLeft), missing: missing.filter(isLeft) };
   }
@@ -622,7 +622,7 @@ export class Reconciler {
     if (overtaken.length > 0) {
       // The entries must not be shown under other rights, and `omitsChanged` outlasts no wait.
       if (omitsChanged || overtaken.some((fact) => fact.self !== undefined)) return true;
-      const rest = await this.#lookUpAgain(run, overtaken, { entries, missing }, signal);
+      const rest = await this.#resyncOvertaken(run, overtaken, { entries, missing }, signal);
       return this.#proposePart(run, listing, rest, isLast, signal);
     }
     const exists = (name: string) => edgeOf(reader, directory, name) !== undefined;

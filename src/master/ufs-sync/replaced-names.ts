@@ -141,7 +141,7 @@ async function observeName(
           !hasNewStoreTime(reader, link, entry);
     if (isKnown === true) return undefined;
     if (!isPending && !isDirty) {
-      await reconciler.lookUp(link, {}, signal);
+      await reconciler.syncName(link, {}, signal);
       // Go on if that has revealed the next directory, or if a new change has hidden the entry.
       const isDeeper = locate(sync, scope, name).link.parent !== link.parent;
       if (!isDeeper && !isQueued(sync, link)) return undefined;
@@ -198,7 +198,7 @@ async function syncMarker(
   do {
     const before = inodeOf(reader, parent)?.removedIndex;
     if (isMoving(sync, directory)) return;
-    await reconciler.lookUp({ parent: directory, name: "" }, {}, signal);
+    await reconciler.syncName({ parent: directory, name: "" }, {}, signal);
     // `noteMarker` ignores a lookup that overlaps write-back in the parent.
     if (inodeOf(reader, parent)?.removedIndex === before) return;
   } while (await retry.again());

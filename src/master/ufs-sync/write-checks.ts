@@ -110,7 +110,7 @@ export async function checkName(
   if (isMoving(sync, link.parent)) return;
   await waits.attempt(
     { mountId },
-    (limit) => reconciler.lookUp(link, { keepsMissing }, limit),
+    (limit) => reconciler.syncName(link, { keepsMissing }, limit),
     signal,
   );
 }
@@ -147,7 +147,7 @@ function add(
   if (trustsFresh && isFreshSince(directory, { name, sinceMs }, freshness)) return;
   const edge = edgeOf(reader, parent, name);
   // A name that is not in the metastore needs no check in two cases. If its directory is not
-  // loaded, `lacks` queries the UFS anyway. If the name has a tombstone, write-back
+  // loaded, `confirmAbsent` queries the UFS anyway. If the name has a tombstone, write-back
   // is about to delete the UFS entry.
   const isNeeded =
     edge === undefined

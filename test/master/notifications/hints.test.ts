@@ -147,7 +147,7 @@ describe("ChangeHints", () => {
           if (step === "deliver") notify(...unsent.splice(-1));
           if (step === "forge") notify(key);
           if (step === "hold") releases.unshift(holdNext());
-          if (step === "list") void observer.syncNow(root, never);
+          if (step === "list") void observer.syncDirectory(root, never);
           await run(step === "run" ? 4 : 1);
         }
         notify(...unsent);

@@ -57,7 +57,7 @@ describe("a listing during directory renames", () => {
   function sync(path: string) {
     fixture.clock.advance(1);
     const now = { since: fixture.clock.monotonicMs(), waitMs: 60_000_000 };
-    return observer.sync(machine.at(path).id, now, never);
+    return observer.syncWithin(machine.at(path).id, now, never);
   }
 
   function move(from: string, to: string): void {

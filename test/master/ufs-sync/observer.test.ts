@@ -191,7 +191,7 @@ describe("UfsObserver", () => {
       machine.settle();
       return { kind: "listed", taskId, entries: [entryOf("gone"), entryOf("theirs")], last: true };
     });
-    await observer.freshen(rootInodeId, { maxAgeMs: 0 }, never);
+    await observer.revalidate(rootInodeId, { maxAgeMs: 0 }, never);
     assert.equal(asked.length, 1);
     assert(machine.exists("/theirs") && machine.exists("/new1") && !machine.exists("/gone"));
   });
@@ -351,11 +351,11 @@ describe("UfsObserver", () => {
     const asked = large(2000);
     await observer.load(rootInodeId, never);
     fixture.clock.advance(51);
-    const freshen = (i: number) =>
-      observer.freshen(rootInodeId, { name: `n000${1000 + i}`, maxAgeMs: 50 }, never);
-    for (let i = 0; i < 31; i++) await Promise.all([freshen(i), freshen(i)]);
+    const revalidate = (i: number) =>
+      observer.revalidate(rootInodeId, { name: `n000${1000 + i}`, maxAgeMs: 50 }, never);
+    for (let i = 0; i < 31; i++) await Promise.all([revalidate(i), revalidate(i)]);
     assert.deepEqual([asked.pages, asked.alone.length], [2, 31]);
-    await freshen(31);
+    await revalidate(31);
     await eventually("a listing", () => asked.pages === 4);
   });
 
@@ -364,17 +364,18 @@ describe("UfsObserver", () => {
     await observer.load(rootInodeId, never);
     for (const name of ["n0000001", "n0000002", "n0000002"]) {
       fixture.clock.advance(name.endsWith("1") ? 51 : 30);
-      await observer.freshen(rootInodeId, { name, maxAgeMs: 50 }, never);
+      await observer.revalidate(rootInodeId, { name, maxAgeMs: 50 }, never);
     }
     assert.deepEqual(asked.alone, ["n0000001", "n0000002", "n0000002"]);
   });
 
   it("A13: confirms absent names without a full listing, unless many are requested", async () => {
     const asked = large(2_000_000);
-    assert.equal(await observer.lacks(rootInodeId, "n1234567", never), false);
-    assert.equal(await observer.lacks(rootInodeId, "new", never), true);
+    assert.equal(await observer.confirmAbsent(rootInodeId, "n1234567", never), false);
+    assert.equal(await observer.confirmAbsent(rootInodeId, "new", never), true);
     assert.equal(asked.pages, 1);
-    for (let i = 0; i < 100; i++) await observer.lacks(rootInodeId, `new${String(i)}`, never);
+    for (let i = 0; i < 100; i++)
+      await observer.confirmAbsent(rootInodeId, `new${String(i)}`, never);
     await eventually("the other names", () => asked.pages > 1);
   });
 
@@ -390,10 +391,10 @@ describe("UfsObserver", () => {
   it("does not begin a listing with pages that lookups loaded long ago", async () => {
     const asked = large(2000);
     await observer.loadFirstPage(rootInodeId, never);
-    await observer.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    await observer.revalidate(rootInodeId, { maxAgeMs: 50 }, never);
     assert(!observer.isUnlisted(rootInodeId), "the page is young enough");
     fixture.clock.advance(51);
-    await observer.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    await observer.revalidate(rootInodeId, { maxAgeMs: 50 }, never);
     await observer.load(rootInodeId, never);
     assert.equal(asked.pages, 3);
   });
@@ -401,7 +402,7 @@ describe("UfsObserver", () => {
   it("shares one listing among callers each time a directory is stale", async () => {
     const asked = lister(({ taskId }) => ({ kind: "listed", taskId, entries: [], last: true }));
     await observer.load(rootInodeId, never);
-    const look = () => observer.freshen(rootInodeId, { maxAgeMs: 50 }, never);
+    const look = () => observer.revalidate(rootInodeId, { maxAgeMs: 50 }, never);
     await look();
     assert.equal(asked.length, 1, "it is young enough");
     fixture.clock.advance(51);
@@ -416,7 +417,7 @@ describe("UfsObserver", () => {
     fixture.proposed.length = 0;
     fixture.clock.advance(51);
     for (const name of [undefined, "a", "missing"]) {
-      await observer.freshen(rootInodeId, { name, maxAgeMs: 50 }, never);
+      await observer.revalidate(rootInodeId, { name, maxAgeMs: 50 }, never);
     }
     assert.deepEqual([asked.length, fixture.proposed], [2, []]);
   });
@@ -434,7 +435,7 @@ describe("UfsObserver", () => {
     });
     await observer.load(rootInodeId, never);
     fixture.clock.advance(10);
-    await observer.freshen(rootInodeId, { maxAgeMs: 0 }, never);
+    await observer.revalidate(rootInodeId, { maxAgeMs: 0 }, never);
     for (const name of ["a", "b", "caf\xe9", "x:y", "z"]) {
       assert(fixture.machine.exists(`/${name}`), name);
     }
@@ -453,7 +454,7 @@ describe("UfsObserver", () => {
     isSlow = true;
     fixture.clock.advance(10);
     let isAnswered = false;
-    const look = observer.freshen(rootInodeId, { maxAgeMs: 0 }, never).then(() => {
+    const look = observer.revalidate(rootInodeId, { maxAgeMs: 0 }, never).then(() => {
       isAnswered = true;
     });
     await eventually("the store to be asked", () => answer !== undefined);
@@ -484,7 +485,7 @@ describe("UfsObserver", () => {
         ["/d", 100],
       ] as const
     ).entries()) {
-      const look = observer.freshen(machine.at(path).id, { maxAgeMs: 0 }, never);
+      const look = observer.revalidate(machine.at(path).id, { maxAgeMs: 0 }, never);
       await eventually("the store to be asked", () => held.length > i);
       clock.advance(waitMs);
       await look;
@@ -505,7 +506,7 @@ describe("UfsObserver", () => {
     const now = { since: fixture.clock.monotonicMs() + 1, waitMs: 1000 };
     fixture.clock.advance(2);
     for (const path of ["/", "/d"]) {
-      const sync = observer.sync(fixture.machine.at(path).id, now, never);
+      const sync = observer.syncWithin(fixture.machine.at(path).id, now, never);
       await assert.rejects(sync, (error) => hasCode(error, "Unavailable"));
     }
     assert(fixture.machine.exists("/d/a"));

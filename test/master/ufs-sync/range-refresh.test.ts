@@ -85,7 +85,7 @@ describe("Revalidating a directory by ranges", function () {
     bucket.takeCounts();
     receivedEntries = 0;
     const use = async (name: string) => {
-      await observer.freshen(directory().id, { name, maxAgeMs }, never);
+      await observer.revalidate(directory().id, { name, maxAgeMs }, never);
       assert.equal(comparedAtMs(directory(), name, observer.freshness), nowMs());
     };
     await pMap(shuffled(used, 1), use, { concurrency: 8 });
@@ -185,7 +185,7 @@ describe("Revalidating a directory by ranges", function () {
       return page;
     };
     fixture.clock.advance(1);
-    await observer.syncNow(directory().id, never);
+    await observer.syncDirectory(directory().id, never);
     assert.deepEqual([fixture.machine.at(`/m/${keyOf(set, 0)}`).size, exists(9)], [2, false]);
   });
 
@@ -228,7 +228,7 @@ describe("Revalidating a directory by ranges", function () {
     fixture.clock.advance(maxAgeMs + 1);
     bucket.takeCounts();
     const use = async (parent: string, name: string) => {
-      await observer.freshen(machine.at(parent).id, { name, maxAgeMs }, never);
+      await observer.revalidate(machine.at(parent).id, { name, maxAgeMs }, never);
       assert.equal(comparedAtMs(machine.at(parent), name, observer.freshness), nowMs());
     };
     await pMap(keys, (key) => {

@@ -89,15 +89,15 @@ describe("Concurrent responses of a UFS", () => {
   }
 
   /** Uses "d/f" as a reader does one sync interval after `sinceMs`. */
-  async function freshenSince(sinceMs: number): Promise<void> {
+  async function revalidateSince(sinceMs: number): Promise<void> {
     await observer.loadName(at("/d").id, "f", never);
     const request = { name: "f", maxAgeMs: fixture.clock.monotonicMs() - sinceMs, isStrict: true };
-    await observer.freshen(at("/d").id, request, never);
+    await observer.revalidate(at("/d").id, request, never);
   }
 
   const observations = {
     lookup: () => observer.syncName(at("/d").id, "f", never),
-    listing: () => observer.syncNow(at("/d").id, never),
+    listing: () => observer.syncDirectory(at("/d").id, never),
     "lookup in the parent": () => observer.syncName(at("").id, "d", never),
     "list of paths": () =>
       observer.loadPaths([{ path: "/m/d/f" }], { caller: "superuser", isBackground: true }, never),
@@ -168,7 +168,7 @@ describe("Concurrent responses of a UFS", () => {
               : finishEarlier;
             await Promise.all([finishLater(), settle().then(finishLast)]);
             // A list of paths leaves contested names to the lookups that follow it.
-            if (second === "list of paths") await freshenSince(changedAtMs);
+            if (second === "list of paths") await revalidateSince(changedAtMs);
           };
           const title = `a ${first}'s slow ${stage} and a ${second}${laterStage ? " in flight" : ""}`;
 
@@ -220,7 +220,7 @@ describe("Concurrent responses of a UFS", () => {
       await settle();
       assert.equal(tasks.at(-1)!.kind, "listTree");
       await finishLookup();
-      await freshenSince(use.sinceMs + 1);
+      await revalidateSince(use.sinceMs + 1);
       assert.equal(sizeInWeir(), 0);
     });
 

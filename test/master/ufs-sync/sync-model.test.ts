@@ -142,7 +142,7 @@ class World {
       case "sync": {
         const directory = machine.at(of.directory).id;
         const since = this.#now + 1;
-        void this.observer.sync(directory, { since, waitMs: 1000 }, never).catch(ignored);
+        void this.observer.syncWithin(directory, { since, waitMs: 1000 }, never).catch(ignored);
         break;
       }
       case "syncName": {
@@ -305,7 +305,7 @@ class World {
       for (const directory of ["/", "/s"]) {
         const { id } = machine.at(directory);
         const since = this.#now + 1;
-        const { counts, isDone } = await this.observer.sync(
+        const { counts, isDone } = await this.observer.syncWithin(
           id,
           { since, waitMs: 60_000_000 },
           never,

@@ -28,7 +28,7 @@ describe("Refreshing an expired tree", () => {
       : Array.from({ length: path === "l" ? fileCount : 0 }, (_, i) => entryOf(`f${1000 + i}`));
   const idOf = (name: string) => fixture.machine.at(`/m/${name}`).id;
   async function walk(names: Iterable<string>): Promise<void> {
-    for (const name of names) await observer.freshen(idOf(name), { maxAgeMs }, never);
+    for (const name of names) await observer.revalidate(idOf(name), { maxAgeMs }, never);
   }
 
   async function list(task: Task): Promise<TaskResult> {

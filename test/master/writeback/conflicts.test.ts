@@ -483,8 +483,8 @@ for (const [title, open] of Object.entries(stores)) {
       const signal = AbortSignal.any([]);
       const work =
         name === undefined
-          ? reconciler.list(run, signal)
-          : reconciler.lookUp({ parent: world.top, name }, {}, signal);
+          ? reconciler.syncDirectory(run, signal)
+          : reconciler.syncName({ parent: world.top, name }, {}, signal);
       let isOver = false;
       await Promise.all([work.finally(() => (isOver = true)), world.runUntil(() => isOver)]);
     };

@@ -18,7 +18,7 @@ import type { UfsObserver } from "../../ufs-sync/observer.ts";
 
 export interface NamespaceViewOptions {
   readonly reader: StateReader;
-  readonly observer: Pick<UfsObserver, "load" | "loadName" | "loadAttributes" | "freshen">;
+  readonly observer: Pick<UfsObserver, "load" | "loadName" | "loadAttributes" | "revalidate">;
   readonly leases: Pick<LeaseRecalls, "recall">;
   readonly syncIntervalMs: number;
   readonly clusterTimeMs: () => number;
@@ -84,7 +84,7 @@ export class NamespaceView {
     if (!isInDataSet(reader, directory)) await this.#revalidate(directory, name);
     const nowMs = clusterTimeMs();
     const sinceMs = freshSinceMs(reader, inode, syncIntervalMs, nowMs);
-    await observer.freshen(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
+    await observer.revalidate(directory, { name, maxAgeMs: nowMs - sinceMs }, signal);
     if (name !== undefined)
       await observer.loadName(directory, name, signal, { sinceMs, isAncestor });
     else if (!inode.loaded) await observer.load(directory, signal);
@@ -94,7 +94,7 @@ export class NamespaceView {
     const { observer, clusterTimeMs, notBeforeMs } = this.#options;
     if (this.ufsError !== undefined) return;
     const request = { name, maxAgeMs: clusterTimeMs() - notBeforeMs, isStrict: true };
-    await observer.freshen(directory, request, this.#signal).catch((thrown: unknown) => {
+    await observer.revalidate(directory, request, this.#signal).catch((thrown: unknown) => {
       const { code } = toWeirError(thrown, "Cannot sync a directory");
       if (this.#signal.aborted || code === "NotLeader") throw thrown;
       // Report only the code. The message may name UFS addresses, which are not for all users.

@@ -102,7 +102,7 @@ export function startLineage(
     versions,
     sync: async (directory, name) => {
       if (isInDataSet(reader, directory)) return;
-      if (name === undefined) await observer.syncNow(directory, leaderTerm.signal);
+      if (name === undefined) await observer.syncDirectory(directory, leaderTerm.signal);
       else await observer.syncName(directory, name, leaderTerm.signal);
     },
     loadAttributes: (inodes) => observer.loadAttributes(inodes, leaderTerm.signal),

@@ -43,7 +43,7 @@ export class World {
       load: nothing,
       loadAttributes: nothing,
       loadName: nothing,
-      freshen: (_, { name }) => this.beforeRead(name),
+      revalidate: (_, { name }) => this.beforeRead(name),
     },
     leases: { recall: nothing },
     hash: async (inodes) => {

@@ -312,7 +312,8 @@ export class InodeRows {
     const subject = `block file ${inode.id}.${writeId}`;
     const use = this.#uses.get(writeId);
     this.#uses.delete(writeId);
-    const { upload, id: file } = inode;
+    const { multipart, id: file } = inode;
+    const upload = multipart?.kind === "whole" ? multipart.upload : undefined;
     const hasPartLease =
       upload !== undefined && tables.uploadKeys.has(uploadLeaseKey(file, writeId));
     const isUnused =
@@ -448,7 +449,7 @@ export class InodeRows {
   #content(inode: model.Inode): void {
     if (this.#context.mode === "garbage") return;
     const subject = `inode ${inode.id}`;
-    const { partOf } = inode;
+    const partOf = inode.multipart?.kind === "part" ? inode.multipart : undefined;
     for (const [writeId, { count, counts }] of this.#uses) {
       if (partOf !== undefined) addPartReferences(this.#context, partOf, { writeId, count });
       // Do not report a missing block file if all of its extents await deletion. Such extents may
@@ -535,7 +536,7 @@ export class InodeRows {
   #others(inode: model.Inode): void {
     const { relation, known, tables, mode } = this.#context;
     const subject = `inode ${inode.id}`;
-    const isKept = inode.isHollow === true && inode.readers !== undefined;
+    const isKept = inode.lineage?.isHollow === true && inode.lineage?.readers !== undefined;
     const isUnused = isInodeUnused(inode) && !isKept;
     if (isUnused && this.#leaks(wholeInode)) {
       this.#report("garbage", subject, "has no name, hold or lease, and leaks", "a garbage row");
@@ -565,10 +566,11 @@ export class InodeRows {
     checkPartLease(this.#context, inode);
     checkRetainedInode(this.#context, inode);
     if (inode.holds > 0) relation.add(facts.hold(inode.id), -inode.holds);
-    if (inode.readers !== undefined) relation.add(facts.reader(inode.id), -inode.readers);
-    if (inode.part !== undefined) {
+    if (inode.lineage?.readers !== undefined)
+      relation.add(facts.reader(inode.id), -inode.lineage?.readers);
+    if (inode.lineage?.part !== undefined) {
       for (const [total, count] of Object.entries(totalsOf(inode))) {
-        if (count > 0) relation.add(facts.outputTotal(inode.part.root, total), -count);
+        if (count > 0) relation.add(facts.outputTotal(inode.lineage?.part.root, total), -count);
       }
     }
     if (inode.mountPoint !== tables.mountRoots.has(inode.id)) {
@@ -601,11 +603,14 @@ export class InodeRows {
         "the object at the file's path",
       );
     }
-    if (inode.lineageId !== undefined && !known.has(facts.lineage(inode.lineageId))) {
+    if (
+      inode.lineage?.producer !== undefined &&
+      !known.has(facts.lineage(inode.lineage?.producer))
+    ) {
       this.#report(
         "lineages",
         subject,
-        `is an output of lineage ${inode.lineageId}`,
+        `is an output of lineage ${inode.lineage?.producer}`,
         "a recorded lineage",
       );
     }

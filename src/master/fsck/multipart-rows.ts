@@ -1,5 +1,5 @@
 /** Cross-checks multipart uploads with their parts, indexes and quota charges. Pure. */
-import type { WriteId } from "../../lib/ids.ts";
+import type { InodeId, WriteId } from "../../lib/ids.ts";
 import { uploadPart } from "../../rpc/protocol/multipart.ts";
 import { firstIdOf, uploadIdleKey, uploadKey, uploadLeaseKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
@@ -29,9 +29,12 @@ export function noteUploadRow(
 }
 
 /** Records the index row that the lease on a part needs. */
-export function checkPartLease({ relation }: CheckContext, { partOf, lease }: Inode): void {
-  if (partOf === undefined || lease === undefined) return;
-  relation.add(facts.multipart(`row ${formatKey(uploadLeaseKey(partOf.file, lease.writeId))}`), -1);
+export function checkPartLease({ relation }: CheckContext, { multipart, lease }: Inode): void {
+  if (multipart?.kind !== "part" || lease === undefined) return;
+  relation.add(
+    facts.multipart(`row ${formatKey(uploadLeaseKey(multipart.file, lease.writeId))}`),
+    -1,
+  );
 }
 
 /**
@@ -40,7 +43,7 @@ export function checkPartLease({ relation }: CheckContext, { partOf, lease }: In
  */
 export function addPartReferences(
   { relation, tables }: CheckContext,
-  { upload: id, file }: NonNullable<Inode["partOf"]>,
+  { upload: id, file }: { readonly upload: number; readonly file: InodeId },
   { writeId, count }: { readonly writeId: WriteId; readonly count: number },
 ): void {
   if (count === 0 || !tables.uploadKeys.has(uploadKey(id))) return;

@@ -15,7 +15,8 @@ import {
 import { trashedFile, trashRecord } from "../state/retention/trash-items.ts";
 
 export function checkRetainedInode(context: CheckContext, inode: Inode): void {
-  const { id, link, retained, hiddenPath } = inode;
+  const { id, link, hiddenPath } = inode;
+  const retained = inode.trash?.retained;
   const report = (is: string, wanted: string) =>
     context.report({ check: "names", inode: id, subject: `inode ${id}`, is, wanted });
   if (retained !== undefined)
@@ -30,8 +31,8 @@ export function checkRetainedInode(context: CheckContext, inode: Inode): void {
   if (id === mount.kept && (hiddenPath === undefined || inode.mode !== 0o700))
     report("holds retained files, but is not hidden and private", "a hidden path and mode 700");
   const isTrashed =
-    retained?.isTrash === true || (inode.spareIn ?? inode.trashedFile) !== undefined;
-  if (isTrashed && !context.known.has(facts.trashed(id, inode.trashedFile ?? 0)))
+    retained?.isTrash === true || (inode.trash?.spare ?? inode.trash?.trashedFile) !== undefined;
+  if (isTrashed && !context.known.has(facts.trashed(id, inode.trash?.trashedFile ?? 0)))
     report("is in the trash, but has no item there", "an item, without which it never expires");
   const isKept = link !== undefined && link.parent === mount.kept;
   if (isKept !== (retained !== undefined)) {

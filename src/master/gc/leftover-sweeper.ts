@@ -170,7 +170,7 @@ export class LeftoverSweeper {
   #judgeUnlinked(candidates: readonly string[]): Verdict {
     const unused = this.#ownOf(candidates).filter((name) => {
       const file = inodeOf(this.#options.reader, Number.parseInt(name, 10) as InodeId);
-      return file === undefined || (file.isHollow === true && file.source === undefined);
+      return file === undefined || (file.lineage?.isHollow === true && file.source === undefined);
     });
     return { unused, busy: [] };
   }

@@ -5,19 +5,16 @@ import pMap from "p-map";
 import { type InodeId, type WorkerId, rootInodeId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { pollUntil } from "../../lib/retry/retry.ts";
-import {
-  type DirtyFiles,
-  type FlushProgress,
-  isMemoryOnly,
-} from "../../rpc/protocol/durability.ts";
+import type { DirtyFiles, FlushProgress } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { Inode } from "../state/core/model.ts";
 import {
   blockFileOf,
   inodeOf,
-  liveHoldersOf,
+  isMemoryOnlyFile,
   isQueuedBy,
+  liveHoldersOf,
   mountsOf,
   nextId,
   pathOf,
@@ -56,7 +53,7 @@ export function serveFlush(server: RpcServer, parts: MasterParts): void {
       // A pending file with no active writer needs no `persist` command, because its write-back was
       // queued when the last write ended.
       const isQueued = file.persistence === "pending" && file.lease === undefined;
-      if (!isMemoryOnly(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
+      if (!isMemoryOnlyFile(file) && !isQueued) batch.push({ kind: "persist", inode: file.id });
       if (batch.length === filesPerEntry) await proposer.propose(batch.splice(0), signal);
     }
     // The results are ignored: if `persist` is rejected for a file, the file stays dirty and the
@@ -156,7 +153,7 @@ async function summarize(reader: StateReader, files: AsyncIterable<Inode>): Prom
   const none = () => ({ files: 0, bytes: 0, examples: [] as string[] });
   const summary = { unpersisted: none(), mustCache: none() };
   for await (const file of files) {
-    const count = isMemoryOnly(file) ? summary.mustCache : summary.unpersisted;
+    const count = isMemoryOnlyFile(file) ? summary.mustCache : summary.unpersisted;
     count.files++;
     count.bytes = Math.min(count.bytes + file.size, Number.MAX_SAFE_INTEGER);
     if (count.examples.length < maxExamples) count.examples.push(pathOf(reader, file.id) ?? "");

@@ -5,11 +5,16 @@
 import { waitAtMost } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId, WriteId } from "../../lib/ids.ts";
-import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { LayoutBuilder } from "../reads/layouts.ts";
-import { blockFileOf, inodeOf, liveHoldersOf, blockFileInodeOf } from "../state/core/queries.ts";
+import {
+  blockFileInodeOf,
+  blockFileOf,
+  inodeOf,
+  isMemoryOnlyFile,
+  liveHoldersOf,
+} from "../state/core/queries.ts";
 import { confirmedLeader, type MasterParts } from "./context.ts";
 import { isKnownOwner } from "../auth/session-owners.ts";
 
@@ -25,7 +30,7 @@ export function serveStaging(server: RpcServer, parts: MasterParts): void {
     if (!file?.unpublished || !isKnownOwner(parts, principal, file.unpublished.session)) {
       throw new WeirError("LeaseLost", `${operation}: it is not an unnamed file of this client`);
     }
-    if (isMemoryOnly(file)) {
+    if (isMemoryOnlyFile(file)) {
       throw new WeirError("InvalidArgument", `${operation}: MUST_CACHE files never spill`);
     }
     const writeIds = await nextUnstaged(layouts, inode);

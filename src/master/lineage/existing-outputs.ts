@@ -57,7 +57,8 @@ export function reasonToSpare(
     if (isDenied) return `the job's owner may not remove everything in ${shownPath(path)}`;
     const shown = shownPath(path + below);
     if (node.mountPoint) return `${shown} is a mount point`;
-    if (node.lineageId !== undefined) return `${shown} is another output of a job; move it first`;
+    if (node.lineage?.producer !== undefined)
+      return `${shown} is another output of a job; move it first`;
     if (node.kind === "directory" && !node.loaded) return `${shown} cannot be listed`;
   }
   const versions = digestOf(entries.map(({ below, node }) => [below, versionFact(node.id, node)]));

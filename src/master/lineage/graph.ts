@@ -32,7 +32,8 @@ export async function graphOf(
   viewer: Viewer,
   rest: () => Promise<void> = () => Promise.resolve(),
 ): Promise<LineageNode[]> {
-  const first = "lineage" in start ? start.lineage : inodeOf(reader, start.inode)?.lineageId;
+  const first =
+    "lineage" in start ? start.lineage : inodeOf(reader, start.inode)?.lineage?.producer;
   const producer = first === undefined ? [] : currentVersionOf(reader, first);
   const readers = "lineage" in start ? [...producer] : [];
   const children = new Map<LineageId, LineageId[]>();
@@ -125,7 +126,7 @@ export function sourcesOf(
   return inputs.filter((input) => {
     const { kind, path, inode, producer } = input;
     if (kind === undefined) {
-      if (isParent(inodeOf(reader, inode)?.lineageId)) return false;
+      if (isParent(inodeOf(reader, inode)?.lineage?.producer)) return false;
       return !(known.size > 0 && isReplaced(reader, input) && isParent(producerAt(reader, path)));
     }
     if (isParent(producer) || isParent(producerAt(reader, path))) return false;
@@ -194,7 +195,7 @@ function producerAt(reader: PointReader, path: string): LineageId | undefined {
   for (const name of path.split("/").filter((each) => each !== "")) {
     at = edgeOf(reader, at, name)?.child;
     if (at === undefined) break;
-    const producer = inodeOf(reader, at)?.lineageId;
+    const producer = inodeOf(reader, at)?.lineage?.producer;
     if (producer !== undefined) return producer;
   }
   return undefined;

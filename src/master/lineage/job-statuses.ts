@@ -87,7 +87,7 @@ async function conditionOf(
   for (const { inode } of outputs) {
     await rest();
     const file = inodeOf(reader, inode);
-    if (file?.lineageId !== id || isDeleted(file)) continue;
+    if (file?.lineage?.producer !== id || isDeleted(file)) continue;
     const tree = file.kind === "directory" ? outputTreeOf(reader, inode) : undefined;
     if (tree === undefined ? file.persistence !== "persisted" : tree.unpersistedFiles > 0) {
       for (const each of tree === undefined ? [file] : sampleOf(reader, inode)) {

@@ -70,7 +70,7 @@ export class KnownJobs {
       this.#changedInputs.delete(inode);
       this.#manifests.changed(inode);
       // If the file was deleted, its readers now depend on the job that produced it.
-      const producer = inodeOf(this.#reader, inode)?.lineageId;
+      const producer = inodeOf(this.#reader, inode)?.lineage?.producer;
       if (producer !== undefined) this.#changed.add(producer);
       for (const id of this.#readers.get(inode) ?? []) {
         // Skip jobs that are already marked as needing an urgent checkpoint. Another input change

@@ -83,7 +83,10 @@ export async function proposePublishing(
     const isOwn = isOfJob(reader, lineage, record, old);
     if (!isOwn && existing === undefined) continue;
     if (isOwn && old.kind === "directory") {
-      checked.push({ root: old.id, index: outputTreeOf(reader, old.part!.root)!.changedIndex });
+      checked.push({
+        root: old.id,
+        index: outputTreeOf(reader, old.lineage!.part!.root)!.changedIndex,
+      });
     }
     const [parent, next] = [inodeOf(reader, place.parent)!, inodeOf(reader, output.inode)];
     const root = { below: "", node: old, parent, next };
@@ -127,7 +130,8 @@ async function search(
   { isOwn, mayBeForeign }: { isOwn: boolean; mayBeForeign: boolean },
 ): Promise<string | { foreign: ForeignEntry[]; outdated: Inheritance["entries"] }> {
   const outdated: Inheritance["entries"][number][] = [];
-  const isForeign = ({ part }: Inode) => !isOwn || part?.root !== root.node.part?.root;
+  const isForeign = ({ lineage }: Inode) =>
+    !isOwn || lineage?.part?.root !== root.node.lineage?.part?.root;
   if (root.node.kind !== "directory") {
     const { lease, id } = root.node;
     if (isOwn || lease === undefined) return { foreign: isOwn ? [] : [root], outdated };

@@ -182,7 +182,7 @@ export class Reuse {
     const caller = callerOf(reader, record);
     const obstacleAt = (inode: InodeId, path: string) => {
       const node = inodeOf(reader, inode);
-      if (node?.lineageId !== id || node.nlink === 0)
+      if (node?.lineage?.producer !== id || node.nlink === 0)
         return `${shownPath(path)} was removed or modified`;
       const wanted = permission.read | (node.kind === "directory" ? permission.execute : 0);
       if (caller === "superuser") return undefined;

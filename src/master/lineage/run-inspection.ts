@@ -22,9 +22,10 @@ export async function inspectRun(
     unpersisted: [],
   });
   const faultOf = (node: Inode | undefined, root: InodeId) => {
-    if (node?.lineageId !== id || node.nlink === 0) return "was removed or modified";
+    if (node?.lineage?.producer !== id || node.nlink === 0) return "was removed or modified";
     if (node.link === undefined) return "has several hard links";
-    const isInside = node.id === root || inodeOf(reader, node.link.parent)?.part?.root === root;
+    const isInside =
+      node.id === root || inodeOf(reader, node.link.parent)?.lineage?.part?.root === root;
     return isInside ? undefined : "was removed or moved";
   };
   for (const output of outputs) {

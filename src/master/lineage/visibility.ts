@@ -53,7 +53,7 @@ function maySeeRecovery(reader: PointReader, viewer: Viewer, files: readonly Ino
     // A job output that is not yet published has no path, so there is no path permission to check.
     const link = pathOf(reader, file) === undefined ? undefined : primaryLinkOf(reader, file);
     if (viewer !== "nobody" && link !== undefined && !mayReach(reader, link, viewer)) return false;
-    const id = inodeOf(reader, file)?.lineageId;
+    const id = inodeOf(reader, file)?.lineage?.producer;
     if (id !== undefined) jobs.add(id);
   }
   let visited = 0;
@@ -84,7 +84,7 @@ export async function withRedactedError<T>(
     const operation = `Cannot rebuild inode ${inode}`;
     const { code, message } = toWeirError(thrown, operation);
     if (code === "NotLeader" || isVisible()) throw thrown;
-    const id = inodeOf(reader, inode)?.lineageId;
+    const id = inodeOf(reader, inode)?.lineage?.producer;
     const job = id === undefined ? undefined : lineageOf(reader, id);
     if (job?.state === "failed" && maySee(viewer, job)) {
       const failure = failureOf(id!, job);

@@ -190,7 +190,7 @@ export class LayoutBuilder {
     // The upload needs the caches if the object has been replaced outside Weir.
     const anyChance = action.salvage === true;
     const layout = await this.verified(await this.#layoutToCopy(action, reads), { anyChance });
-    const isDerived = inodeOf(this.#reader, action.inode)?.lineageId !== undefined;
+    const isDerived = inodeOf(this.#reader, action.inode)?.lineage?.producer !== undefined;
     const hasMore = isDerived && layout.end !== undefined;
     if (this.isLost(layout) || (hasMore && (await this.isMissing(action.inode)))) {
       const { path } = action;

@@ -3,8 +3,8 @@
  * so any dirty replica on a worker with a disk tier is treated as fsynced.
  */
 import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
-import { isMemoryOnly, type ToDisk } from "../../rpc/protocol/durability.ts";
-import { blockFileOf, inodeOf, workerOf } from "../state/core/queries.ts";
+import type { ToDisk } from "../../rpc/protocol/durability.ts";
+import { blockFileOf, inodeOf, isMemoryOnlyFile, workerOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 
 export function hasDiskTier(reader: PointReader, worker: WorkerId): boolean {
@@ -23,7 +23,7 @@ export function diskNeed(
   remaining: readonly WorkerId[] = [],
 ): ToDisk | undefined {
   const file = inodeOf(reader, inode);
-  if (file === undefined || isMemoryOnly(file)) return undefined;
+  if (file === undefined || isMemoryOnlyFile(file)) return undefined;
   const hasDisk = (worker: WorkerId) => hasDiskTier(reader, worker);
   const mayBeOnDisk = writeIds.some((id) => blockFileOf(reader, inode, id)?.holders.some(hasDisk));
   return mayBeOnDisk && !remaining.some(hasDisk) ? "required" : "preferred";

@@ -126,7 +126,7 @@ export async function partsOf(
   const blockFiles = isInUfs ? [] : await blockFilesOf(reader, inode);
   const node = inodeOf(reader, inode);
   // The file of a multipart upload is empty, but owns the block files of the parts.
-  if (node?.kind !== "file" || (node.size === 0 && node.upload === undefined)) return [];
+  if (node?.kind !== "file" || (node.size === 0 && node.multipart?.kind !== "whole")) return [];
   return blockFiles
     .filter(({ references, staged }) => references > 0 && staged === undefined)
     .filter(({ writeId }) => writerLeaseOf(reader, { inode, writeId }) === undefined)

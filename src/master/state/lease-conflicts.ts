@@ -152,7 +152,10 @@ export class ClaimTracker implements TransactionalState {
       this.#claim(before);
       return;
     }
-    const [from, to] = [before.link ?? before.shownLink, after.link ?? after.shownLink];
+    const [from, to] = [
+      before.link ?? before.trash?.spare?.shownLink,
+      after.link ?? after.trash?.spare?.shownLink,
+    ];
     const isMoved = from?.parent !== to?.parent || from?.name !== to?.name;
     if (isMoved || !hasSameContent(before, after) || !hasSameAttributes(before, after))
       this.#claim(before);

@@ -66,9 +66,9 @@ export const scan = {
   },
   clearExtents: (plan: RangePlan, { inode, generation }: CommandOf<"clearExtents">) => {
     const from = plan.reader.read(clearing, clearingKey(inode, generation))?.from;
-    plan.extents(inode, ({ upload, partOf }) => {
+    plan.extents(inode, ({ multipart }) => {
       // An earlier command in the entry can empty a multipart upload's files without naming them.
-      const mayExist = (from ?? upload ?? partOf) !== undefined;
+      const mayExist = (from ?? multipart) !== undefined;
       return mayExist ? [clearingStep({ inode, generation, from: from ?? 0 })] : [];
     });
   },

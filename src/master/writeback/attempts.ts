@@ -485,7 +485,7 @@ function hasMovedOn(reader: StateReader, op: WritebackOp): boolean {
 
 /** Returns the recorded job that produces the file being persisted, if any. */
 export function producerOf(reader: StateReader, { action }: WritebackOp): LineageId | undefined {
-  return action.kind === "persist" ? inodeOf(reader, action.inode)?.lineageId : undefined;
+  return action.kind === "persist" ? inodeOf(reader, action.inode)?.lineage?.producer : undefined;
 }
 
 function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {

@@ -65,7 +65,7 @@ export class JoinedObjects {
     if (file?.form !== "source" || file.nlink === 0) return undefined;
     // For a small file, the task would cost as much as a later miss. Holes would be stored as zeros.
     const isDense = segments.every(({ block }) => block !== undefined);
-    if (file.upload === undefined && (file.size < stripeBytes || !isDense)) return undefined;
+    if (file.multipart?.kind !== "whole" && (file.size < stripeBytes || !isDense)) return undefined;
     if (file.version !== status.version) return undefined;
     // After a partial change, the rest would have to come from the UFS.
     if (former && segments.some(({ block }) => block?.writeId === former.writeId)) return undefined;

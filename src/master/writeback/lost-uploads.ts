@@ -70,7 +70,7 @@ export async function untilSearched(
   while (!retry.isLate && !signal.aborted) {
     const file = inodeOf(reader, inode);
     // The reader of a job's output waits for its recomputation instead.
-    if (file === undefined || file.lineageId !== undefined) return;
+    if (file === undefined || file.lineage?.producer !== undefined) return;
     const op = persistOpOf(reader, file);
     if (op === undefined || op.failed || !searchFor(reader, op) || !hurry(op)) return;
     await retry.pause();

@@ -147,7 +147,7 @@ export class Spiller {
     }
     // Never spill MUST_CACHE files, which must stay on workers, or job outputs, which are persisted
     // when lineage checkpointing decides.
-    if (file.writeType === "MUST_CACHE" || file.lineageId !== undefined) return "keep";
+    if (file.writeType === "MUST_CACHE" || file.lineage?.producer !== undefined) return "keep";
     if (mountOf(reader, file.mountId)?.readOnly !== false) return "keep";
     return stagingOf(reader, id) === undefined ? "spill" : "keep";
   }

@@ -392,7 +392,7 @@ function unlinkedTargetOf(
   file: Inode | undefined,
 ): { path: string; must: boolean } | undefined {
   if (file === undefined) return undefined;
-  const isRead = file.readers !== undefined && isNeeded(file.id);
+  const isRead = file.lineage?.readers !== undefined && isNeeded(file.id);
   return { path: unlinkedPathOf(reader, file.id), must: file.holds > 0 || isRead };
 }
 
@@ -412,7 +412,8 @@ function retainedInputOf({ reader, isNeeded }: TaskContext, op: WritebackOp): st
   if (op.isConditional !== true) return undefined;
   const id = conditionalWritesOf(reader).find((write) => write.op === op.id)?.old;
   const old = id && inodeOf(reader, id);
-  if (old?.readers === undefined || old.source === undefined || old.nlink > 1) return undefined;
+  if (old?.lineage?.readers === undefined || old.source === undefined || old.nlink > 1)
+    return undefined;
   return isNeeded(old.id) ? unlinkedPathOf(reader, old.id) : undefined;
 }
 

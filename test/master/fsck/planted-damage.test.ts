@@ -575,7 +575,7 @@ const damages: readonly Damage[] = [
     what: "a file that does not know which jobs read it",
     check: "lineages",
     inode: ({ file }) => file,
-    plant: ({ rows, file }) => patchInode(rows, file, { readers: 1 }),
+    plant: ({ rows, file }) => patchInode(rows, file, { lineage: { readers: 1 } }),
   },
   {
     what: "a wrong number of attributes",

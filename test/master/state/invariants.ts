@@ -272,7 +272,10 @@ function referencesIn(state: InspectableState, inodes: readonly model.Inode[]) {
   for (const inode of inodes) {
     for (const range of allExtents(inode.id)) {
       for (const { writeId } of state.entries(range.from).map(decodeExtent)) {
-        const key = blockFileKey(inode.partOf?.file ?? inode.id, writeId);
+        const key = blockFileKey(
+          inode.multipart?.kind === "part" ? inode.multipart.file : inode.id,
+          writeId,
+        );
         references.set(key, (references.get(key) ?? 0) + 1);
       }
     }
@@ -316,10 +319,13 @@ function checkInode(
       assert.equal(place, extent.fileOffset, "a part of the source moved");
       assert.ok(end <= inode.source.size, "a part of the source is beyond its end");
     } else if (
-      inode.partOf === undefined ||
-      uploadOf(state, inode.partOf.upload, "superuser")?.isOpen === true
+      inode.multipart?.kind !== "part" ||
+      uploadOf(state, inode.multipart.upload, "superuser")?.isOpen === true
     ) {
-      const key = blockFileKey(inode.partOf?.file ?? inode.id, extent.writeId);
+      const key = blockFileKey(
+        inode.multipart?.kind === "part" ? inode.multipart.file : inode.id,
+        extent.writeId,
+      );
       assert.ok(state.get(key), `block file ${String(extent.writeId)} has no record`);
     }
   }
@@ -339,7 +345,7 @@ function checkInode(
       assert.ok(garbage.has(garbageOf(inode.id, writeId)), "a block file leaks");
     }
   }
-  const isForReaders = inode.isHollow === true && inode.readers !== undefined;
+  const isForReaders = inode.lineage?.isHollow === true && inode.lineage?.readers !== undefined;
   const isWritten = inode.lease !== undefined || inode.draft !== undefined;
   // A conditional upload has no name until the UFS has accepted it.
   const isQueued = inode.conditional?.state === "pending";

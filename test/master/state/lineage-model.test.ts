@@ -211,7 +211,10 @@ class Model {
         [stateOf(known), known.failures, known.made !== undefined, known.made],
       );
       const output = inodeOf(state, known.output)!;
-      assert.deepEqual([output.size, output.lineageId === known.id], [known.size, known.isDerived]);
+      assert.deepEqual(
+        [output.size, output.lineage?.producer === known.id],
+        [known.size, known.isDerived],
+      );
     }
     for (const slot of [0, 1]) {
       const isPresent = this.driver.machine.child(rootInodeId, String(slot)) !== undefined;

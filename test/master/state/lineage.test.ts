@@ -104,9 +104,9 @@ describe("recording a lineage", () => {
     const { machine } = prepared();
     const id = record(machine, ["/in"], ["x", "y"]);
     for (const path of ["/x", "/y"]) {
-      const { lineageId, size, kind, uid, gid, persistence } = machine.at(path);
+      const { lineage, size, kind, uid, gid, persistence } = machine.at(path);
       assert.deepEqual(
-        [lineageId, size, kind, uid, gid, persistence],
+        [lineage?.producer, size, kind, uid, gid, persistence],
         [id, 0, "file", 1, 2, "none"],
       );
       assert.ok(isUncomputed(machine.state, machine.at(path)));
@@ -185,7 +185,7 @@ describe("attempts", () => {
     machine.done(commit);
     for (const path of ["/x", "/y"]) {
       const file = machine.at(path);
-      assert.deepEqual([file.size, file.version, file.lineageId], [120, 2, lineage]);
+      assert.deepEqual([file.size, file.version, file.lineage?.producer], [120, 2, lineage]);
       assert.deepEqual(blockFileOf(machine.state, file.id, epoch)!.holders, [workers[0]]);
       assert.deepEqual(
         await extentsOf(machine.state, file.id, { from: 0, to: 120 }),
@@ -298,8 +298,8 @@ describe("an output that was never computed", () => {
     const epoch = start(machine, lineage, workers[0]);
     machine.done({ kind: "truncate", inode: machine.at("/x").id, size: 0 });
     machine.done(attemptCommit(machine, { lineage, epoch, worker: workers[0] }));
-    const { size, lineageId } = machine.at("/x");
-    assert.deepEqual([size, lineageId], [0, undefined]);
+    const { size, lineage: role } = machine.at("/x");
+    assert.deepEqual([size, role?.producer], [0, undefined]);
   });
 });
 
@@ -323,7 +323,7 @@ describe("the link between an output and its lineage", () => {
     const { machine, workers, session } = prepared();
     record(machine, ["/in"], ["x"]);
     overwrite(machine, "/x", session, workers);
-    assert.equal(machine.at("/x").lineageId, undefined);
+    assert.equal(machine.at("/x").lineage?.producer, undefined);
   });
 
   it("is broken by an external change in the UFS", () => {
@@ -341,7 +341,7 @@ describe("the link between an output and its lineage", () => {
     machine.done(
       pageOf(rootInodeId, [entryOf("x", { fingerprint: "uploaded", hasDefaultRights: true })]),
     );
-    assert.deepEqual([machine.at("/x").lineageId, isInput()], [undefined, false]);
+    assert.deepEqual([machine.at("/x").lineage?.producer, isInput()], [undefined, false]);
   });
 
   it("is deleted with the lineage, leaving computed outputs", () => {
@@ -354,8 +354,8 @@ describe("the link between an output and its lineage", () => {
     machine.done({ kind: "persist", inode: machine.at("/x").id });
     machine.settle();
     machine.done({ kind: "deleteLineage", lineage });
-    const { lineageId, size } = machine.at("/x");
-    assert.deepEqual([lineageId, size], [undefined, 120]);
+    const { lineage: role, size } = machine.at("/x");
+    assert.deepEqual([role?.producer, size], [undefined, 120]);
     machine.refused("NotFound", { kind: "deleteLineage", lineage });
   });
 
@@ -370,9 +370,12 @@ describe("the link between an output and its lineage", () => {
     machine.done({ kind: "persist", inode: machine.at("/x").id });
     machine.settle();
     machine.done({ kind: "deleteLineage", lineage });
-    assert.equal(machine.at("/x").readers, 1);
+    assert.equal(machine.at("/x").lineage?.readers, 1);
     machine.done({ kind: "deleteLineage", lineage: child });
-    assert.deepEqual([machine.at("/x").readers, machine.at("/in").readers], [undefined, undefined]);
+    assert.deepEqual(
+      [machine.at("/x").lineage?.readers, machine.at("/in").lineage?.readers],
+      [undefined, undefined],
+    );
   });
 
   it("deletes all links of uncomputed outputs, but not their replacements", () => {
@@ -389,7 +392,7 @@ describe("the link between an output and its lineage", () => {
       assert.equal(edgeOf(machine.state, rootInodeId, name), undefined, name);
     }
     assert.equal(inodeOf(machine.state, inode)?.nlink ?? 0, 0);
-    assert.equal(machine.at("/y").lineageId, undefined);
+    assert.equal(machine.at("/y").lineage?.producer, undefined);
     machine.refused("NotFound", late);
     machine.settle();
   });
@@ -403,7 +406,7 @@ describe("the link between an output and its lineage", () => {
     machine.settle();
     const file = machine.at("/x");
     assert.deepEqual(
-      [file.lineageId, file.persistence, file.form],
+      [file.lineage?.producer, file.persistence, file.form],
       [lineage, "persisted", "source"],
     );
     const again = start(machine, lineage, workers[1]);

@@ -37,7 +37,7 @@ export function serveJobLookup(server: MasterServer, parts: MasterParts, time: T
       if (lineage !== undefined) break;
       await time.rest(signal);
       const at = resolvePath(metastore, path, { caller, follow: false });
-      if (at.found) lineage = newestOwn(at.inode.lineageId);
+      if (at.found) lineage = newestOwn(at.inode.lineage?.producer);
     }
     return { lineage, caller };
   });
@@ -55,7 +55,7 @@ export function serveJobLookup(server: MasterServer, parts: MasterParts, time: T
         const at = resolve(path);
         // Also compare `lineageId`: a write to an output clears it, so a match shows that the file
         // still has the job's content.
-        if (at.found && at.inode.id === inode && at.inode.lineageId === lineage) continue;
+        if (at.found && at.inode.id === inode && at.inode.lineage?.producer === lineage) continue;
         if (count++ < maxShownChanges)
           changes.push({ path, change: at.found ? "modified" : "removed" });
       }

@@ -167,7 +167,8 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
     // `withRedactedError` needs an output inode to find the job and decide which error details the
     // user may see. Prefer one that has not been overwritten, since it still refers to the job.
     const { inode } =
-      outputs.find((each) => inodeOf(metastore, each.inode)?.lineageId === lineage) ?? outputs[0]!;
+      outputs.find((each) => inodeOf(metastore, each.inode)?.lineage?.producer === lineage) ??
+      outputs[0]!;
     await withRedactedError(metastore, viewer, inode, () => recovery.run(lineage, signal, viewer));
     return { lineage: infoOf(lineage, viewer) };
   });

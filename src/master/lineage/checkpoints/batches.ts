@@ -39,14 +39,14 @@ export class CheckpointBatches {
         break;
       }
       const file = inodeOf(reader, next.value.inode);
-      if (file?.lineageId !== id || file.nlink === 0 || isPersisted(record, file)) continue;
+      if (file?.lineage?.producer !== id || file.nlink === 0 || isPersisted(record, file)) continue;
       // Skip the files of an output directory that a newer job version has replaced. They are in
       // the removed trees, but keep their links until they are reclaimed.
       const isReplaced = record.isSuperseded === true && !isReachable(reader, file.id);
       if (isReplaced && !isRetained(reader, file.id)) continue;
       if (canPersist(reader, file)) files.push(file);
     }
-    const parts = files.flatMap((file) => (file.part === undefined ? [] : file.id));
+    const parts = files.flatMap((file) => (file.lineage?.part === undefined ? [] : file.id));
     if (parts.length > 0) this.#batches.set(id, parts);
     return files.filter(({ persistence }) => persistence !== "pending");
   }

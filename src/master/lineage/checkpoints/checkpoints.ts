@@ -142,10 +142,11 @@ export class Checkpoints {
     if (isKnown && !this.#known.hasReaders(inode)) return false;
     const { reader } = this.#options;
     const file = inodeOf(reader, inode);
-    if (file?.readers === undefined) return false;
+    if (file?.lineage?.readers === undefined) return false;
     // Having a producer job is not enough. If that job's own inputs have changed (`isUrgent`), as
     // is common for an old job version, a rerun cannot reproduce this file.
-    const isReproducible = canBeRecomputed(reader, file) && !this.#known.isUrgent(file.lineageId!);
+    const isReproducible =
+      canBeRecomputed(reader, file) && !this.#known.isUrgent(file.lineage!.producer!);
     if (isKnown && isReproducible) return false;
     return !isKnown || this.#known.isNeeded(inode);
   }

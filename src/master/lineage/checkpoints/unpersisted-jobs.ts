@@ -73,7 +73,7 @@ export function unpersistedJobOf(
       if (tree.unpersistedFiles === 0 || file?.link?.parent === removedInodeId) continue;
       const sample = sampleOf(reader, inode);
       isNeeded = true;
-      found.readers += Math.max(0, ...sample.map(({ readers = 0 }) => readers));
+      found.readers += Math.max(0, ...sample.map(({ lineage }) => lineage?.readers ?? 0));
       found.bytes += Math.max(1, tree.unpersistedBytes);
       // Fall back to one of the output's files if its root directory is gone. That happens when a
       // user moves the files out and the directory is then removed or replaced.
@@ -86,10 +86,14 @@ export function unpersistedJobOf(
       }
       continue;
     }
-    if (file?.lineageId !== id) continue;
-    found.readers += file.readers ?? 0;
+    if (file?.lineage?.producer !== id) continue;
+    found.readers += file.lineage?.readers ?? 0;
     const isDeleted = file.nlink === 0;
-    if (isDeleted ? file.readers === undefined : record.committed && isPersisted(record, file))
+    if (
+      isDeleted
+        ? file.lineage?.readers === undefined
+        : record.committed && isPersisted(record, file)
+    )
       continue;
     isNeeded = true;
     if (isDeleted) deleted.push(inode);
@@ -139,7 +143,7 @@ export function sampleOf(reader: PointReader, root: InodeId): Inode[] {
   const from = Math.max(0, (outputTreeOf(reader, root)?.entries ?? 0) - sampleSize);
   return [...entriesOf(reader, { inode: root }, from)].flatMap(({ inode }) => {
     const file = inodeOf(reader, inode);
-    return file?.kind === "file" && file.nlink > 0 && file.part?.root === root ? file : [];
+    return file?.kind === "file" && file.nlink > 0 && file.lineage?.part?.root === root ? file : [];
   });
 }
 
@@ -147,9 +151,9 @@ export function sampleOf(reader: PointReader, root: InodeId): Inode[] {
  * Returns whether an output needs no checkpoint. With `checkpoint: lazy`, an empty file needs none,
  * unless it is inside an output directory.
  */
-export function isPersisted({ job }: Lineage, { size, persistence, part }: Inode): boolean {
+export function isPersisted({ job }: Lineage, { size, persistence, lineage }: Inode): boolean {
   if (persistence === "persisted") return true;
-  return size === 0 && part === undefined && job.checkpoint === "lazy";
+  return size === 0 && lineage?.part === undefined && job.checkpoint === "lazy";
 }
 
 export function canPersist(reader: PointReader, file: Inode): boolean {

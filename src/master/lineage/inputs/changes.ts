@@ -56,9 +56,10 @@ export async function inputChangesOf(
   for (const file of fileInputsOf(record)) {
     const found = await view.resolve(file.path);
     if (!found.found) continue;
-    const { id: inode, version, lineageId } = found.inode;
+    const { id: inode, version } = found.inode;
+    const producer = found.inode.lineage?.producer;
     current.set(keyOf(file), { ...file, inode, version });
-    if (lineageId !== undefined && lineageId !== id) producers.set(lineageId, file);
+    if (producer !== undefined && producer !== id) producers.set(producer, file);
   }
   const rewritten: Rewritten[] = [];
   for (const read of record.committed
@@ -99,9 +100,10 @@ async function checkoutChangesOf(
     const found = kind === undefined ? await view.resolve(path) : undefined;
     if (found?.found === false) missing.add(input);
     if (found?.found !== true) continue;
-    const { id: inode, version, lineageId } = found.inode;
+    const { id: inode, version } = found.inode;
+    const producer = found.inode.lineage?.producer;
     files.push({ input, path, inode, version });
-    if (lineageId !== undefined) producers.set(lineageId, { input, path });
+    if (producer !== undefined) producers.set(producer, { input, path });
   }
   await view.loadAttributes(files.map(({ inode }) => inode));
   const readable: InputFile[] = [];
@@ -140,9 +142,9 @@ function isSameVersion({ reader }: NamespaceView, read: InputFile, now: InputFil
   // A job may be recorded before its input is computed. Computing the input raises the file's
   // version by one, which does not count as a change.
   const isComputed =
-    file.lineageId === undefined
-      ? file.version === file.producedVersion
-      : file.isHollow === true || !isUncomputed(reader, file);
+    file.lineage?.producer === undefined
+      ? file.version === file.lineage?.producedVersion
+      : file.lineage?.isHollow === true || !isUncomputed(reader, file);
   return file.version === read.version || (isComputed && file.version === read.version + 1);
 }
 

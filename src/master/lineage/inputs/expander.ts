@@ -220,7 +220,7 @@ export class InputExpander {
         if (!may(reader, caller, inode, permission.read)) {
           throw inputError("PermissionDenied", file.path, `user ${uidOf(caller)!} may not read it`);
         }
-        if (inode.lineageId !== undefined || inode.persistence === "persisted") continue;
+        if (inode.lineage?.producer !== undefined || inode.persistence === "persisted") continue;
         const mayPersist =
           inode.uid === uidOf(caller) || may(reader, caller, inode, permission.write);
         if (mayPersist || inode.persistence === "pending") {

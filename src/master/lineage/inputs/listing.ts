@@ -202,14 +202,14 @@ class InputWalk {
    */
   async #admit(node: Inode, path: string, { input }: Selection): Promise<boolean> {
     const { reader } = this.#view;
-    const { lineageId } = node;
-    const isOutput = lineageId !== undefined && lineageOf(reader, lineageId) !== undefined;
-    if (isOutput && (await this.#isDownstream(lineageId))) return false;
+    const producer = node.lineage?.producer;
+    const isOutput = producer !== undefined && lineageOf(reader, producer) !== undefined;
+    if (isOutput && (await this.#isDownstream(producer))) return false;
     if (node.kind === "directory") this.#visited.add(node.id);
     if (!isOutput) return true;
-    this.listing.producers.set(lineageId, { input, path });
+    this.listing.producers.set(producer, { input, path });
     if (!isUncomputed(reader, node)) return true;
-    this.listing.unrun.add(lineageId);
+    this.listing.unrun.add(producer);
     return false;
   }
 

@@ -227,7 +227,7 @@ export class InputVersions {
   /** Returns whether the version that was found for an earlier job will do. */
   #isKnown(file: Inode, { path }: UfsObject): boolean {
     const { reader, clusterTimeMs } = this.#options;
-    const known = file.bucketVersion;
+    const known = file.lineage?.bucketVersion;
     if (known?.version !== file.version || clusterTimeMs() - known.foundAtMs > maxLookupAgeMs) {
       return false;
     }

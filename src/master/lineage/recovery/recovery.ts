@@ -158,7 +158,7 @@ export class RecoveryService {
   isInput(inode: InodeId): boolean {
     if (this.#inputs.has(inode)) return true;
     const file = this.#producers.size === 0 ? undefined : inodeOf(this.#options.reader, inode);
-    return file?.readers !== undefined && this.#producers.has(file.lineageId!);
+    return file?.lineage?.readers !== undefined && this.#producers.has(file.lineage!.producer!);
   }
 
   /**
@@ -246,7 +246,7 @@ export class RecoveryService {
       .map((output) => output.inode)
       .filter((inode) => {
         const file = inodeOf(reader, inode);
-        return file?.lineageId === id && file.nlink > 0;
+        return file?.lineage?.producer === id && file.nlink > 0;
       });
     if (remaining.length === 0) {
       // All outputs were deleted, so there is nothing to compute now. Clearing the failed state is
@@ -444,7 +444,7 @@ export class RecoveryService {
   }
 
   #progressOf(inode: InodeId): string {
-    const producer = inodeOf(this.#options.reader, inode)?.lineageId;
+    const producer = inodeOf(this.#options.reader, inode)?.lineage?.producer;
     const run = producer === undefined ? undefined : this.#runs.get(producer);
     return progressOf(run);
   }

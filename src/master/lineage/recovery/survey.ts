@@ -256,9 +256,9 @@ export class RecoverySurvey {
   /** Returns the job that could supply the file's content, if there is one. */
   producerOf(inode: InodeId): LineageId | undefined {
     const file = inodeOf(this.#reader, inode);
-    if (file?.lineageId === undefined) return undefined;
-    const hasNotRun = lineageOf(this.#reader, file.lineageId)?.committed === false;
-    return hasNotRun || canBeRecomputed(this.#reader, file) ? file.lineageId : undefined;
+    if (file?.lineage?.producer === undefined) return undefined;
+    const hasNotRun = lineageOf(this.#reader, file.lineage?.producer)?.committed === false;
+    return hasNotRun || canBeRecomputed(this.#reader, file) ? file.lineage?.producer : undefined;
   }
 
   /** Yields those of the outputs that have been neither deleted nor overwritten. */
@@ -266,7 +266,7 @@ export class RecoverySurvey {
     for (const { inode } of outputs) {
       await this.#pace();
       const file = inodeOf(this.#reader, inode);
-      if (file?.lineageId === id && file.nlink > 0) yield inode;
+      if (file?.lineage?.producer === id && file.nlink > 0) yield inode;
     }
   }
 
@@ -331,7 +331,7 @@ export class RecoverySurvey {
     for (const inode of requested) if (await this.isMissing(inode)) open.add(inode);
     for (const inode of open) {
       const file = inodeOf(reader, inode);
-      const id = file?.lineageId;
+      const id = file?.lineage?.producer;
       const record = id === undefined ? undefined : lineageOf(reader, id);
       // This directory counted as missing only because its job had not run yet. Skip it if the job
       // has finished in the meantime.
@@ -401,7 +401,7 @@ export class RecoverySurvey {
         } else if (hasChanged) {
           const reason = `it is at version ${found.version}, but the job was recorded with version ${input.version}; ${substitute}`;
           return [{ ...input, reason }];
-        } else if (found?.lineageId === undefined) {
+        } else if (found?.lineage?.producer === undefined) {
           byJob.set(job, { ...input, reason: `${this.#lossReason(input.inode)}; ${substitute}` });
         } else byJob.set(job, input);
       }
@@ -416,7 +416,7 @@ export class RecoverySurvey {
 
   #lossReason(inode: InodeId): string {
     const file = inodeOf(this.#reader, inode);
-    return file === undefined || file.isHollow === true
+    return file === undefined || file.lineage?.isHollow === true
       ? "it was deleted"
       : "every worker that held it is lost, it is not in the UFS, and no recorded job produces it";
   }

@@ -4,7 +4,7 @@
  */
 import { chmodAcl } from "../../../rpc/inode-rules/acl.ts";
 import type { Context } from "../context/context.ts";
-import type { Inode } from "../core/model.ts";
+import type { Inode, InodePatch } from "../core/model.ts";
 import { aclOf, defaultAclOf } from "../core/queries.ts";
 import { type NewRights, putNewRights, rightsOfNew } from "./xattrs.ts";
 
@@ -37,7 +37,7 @@ export function ownerOfPrefix(parent: Inode, uid: number): number {
  * Stores the ACLs of a prefix that was found without a marker, and returns the inode fields for its
  * rights. `found` has the mount's default owner.
  */
-export function inheritRights(context: Context, parent: Inode, found: Inode): Partial<Inode> {
+export function inheritRights(context: Context, parent: Inode, found: Inode): InodePatch {
   const rights = rightsOfPrefix(context, parent, foundUmask);
   return {
     ...putNewRights(context, found.id, rights),

@@ -55,12 +55,12 @@ export function isVisible(reader: PointReader, user: Caller, inode: Inode): bool
 /** Returns whether the inode is retained, and its former path would let the user reach it. */
 function wasVisible(reader: PointReader, user: Caller, inode: Inode): boolean {
   let at = inode;
-  while (at.retained === undefined) {
+  while (at.trash?.retained === undefined) {
     const parent = at.link && inodeOf(reader, at.link.parent);
     if (parent === undefined || !may(reader, user, parent, permission.execute)) return false;
     at = parent;
   }
-  return mayReachOrigin(reader, user, at.retained.origin);
+  return mayReachOrigin(reader, user, at.trash?.retained.origin);
 }
 
 /**
@@ -68,9 +68,9 @@ function wasVisible(reader: PointReader, user: Caller, inode: Inode): boolean {
  * rerun that differs from the recorded one, and stays hidden until the user accepts it.
  */
 function isDivergedOutputOf(reader: PointReader, user: Caller, file: Inode): boolean {
-  const record = file.lineageId && lineageOf(reader, file.lineageId);
+  const record = file.lineage?.producer && lineageOf(reader, file.lineage?.producer);
   if (file.kind !== "file" || record?.diverged === undefined) return false;
-  const root = file.part?.root ?? file.id;
+  const root = file.lineage?.part?.root ?? file.id;
   const { owner, diverged } = record;
   return ownsJob(user, owner) && diverged.outputs.some(({ output }) => output.inode === root);
 }

@@ -46,7 +46,7 @@ export function restoreTrash(context: Context, command: CommandOf<"restoreTrash"
   const node = item && inodeOfItem(state, item);
   if (item === undefined || node === undefined || !mayUse(state, caller, item, node))
     refuse("NotFound", "it is not in the trash");
-  if (node.retained !== undefined && node.pendingRestore !== undefined)
+  if (node.trash?.retained !== undefined && node.pendingRestore !== undefined)
     refuse("Busy", "its last complete version is still being written to the trash; try again");
   const parent = requireWritableDirectory(context, command.parent);
   requireInTree(context, parent.id);
@@ -112,7 +112,7 @@ function putBack(context: Context, item: TrashRecord, node: Inode, to: Link): vo
       refuse("PermissionDenied", "it was a hard link to a file that the caller cannot reach");
     requireLinkable(context, node);
   }
-  if (node.retained?.isTrash === true) restoreRetained(context, node, to);
+  if (node.trash?.retained?.isTrash === true) restoreRetained(context, node, to);
   else addHardLink(context, { kind: "link", inode: node.id, ...to }, true);
 }
 
@@ -157,9 +157,9 @@ function discard(context: Context, item: TrashRecord): void {
 /** Deletes the trash's link to a file, if the file has no item left. */
 function releaseIfUnlisted(context: Context, id: Inode["id"]): void {
   const node = inodeOf(context.state, id)!;
-  if (node.trashedFile !== undefined) return;
-  if (node.retained?.isTrash === true) releaseRetained(context, node);
-  else if (node.spareIn !== undefined) {
+  if (node.trash?.trashedFile !== undefined) return;
+  if (node.trash?.retained?.isTrash === true) releaseRetained(context, node);
+  else if (node.trash?.spare?.parent !== undefined) {
     dropFileLink(context, node, linksOf(context.state, id).at(-1)!);
     dropIfEmpty(context, node.mountId);
   }

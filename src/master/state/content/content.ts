@@ -46,7 +46,7 @@ import {
   singleWriteOf,
 } from "../extents/extents.ts";
 import { offsetOfExtent } from "../core/keys.ts";
-import type { Inode } from "../core/model.ts";
+import type { Inode, InodePatch } from "../core/model.ts";
 import { oldObjectOf } from "./old-objects.ts";
 import {
   blockFileOf,
@@ -59,6 +59,7 @@ import { requireStorableSize } from "../writeback/ufs-limits.ts";
 import { beforeOverwrite, patchPrevious, previousOf } from "../extents/previous-content.ts";
 import { requireRoomIfUnlinked } from "../policies/quotas.ts";
 import { requireNoRetainedGrowth } from "../retention/charges.ts";
+import type { InodeLineage } from "../core/inode-lineage.ts";
 
 /**
  * Each written range may replace this many extents for free. Only further extents count towards
@@ -172,7 +173,6 @@ export function changeContent(
     version: inode.version + 1,
     appends: appendsAfter(inode, removed),
     persistence: inode.persistOp === undefined ? "none" : "pending",
-    ...withoutLineage(inode),
     mtime: context.wallTime,
     ctime: context.wallTime,
   });
@@ -192,32 +192,35 @@ function appendsAfter(inode: Inode, changed: readonly ByteRange[]): Inode["appen
 
 /**
  * Call when a file's content changes. If recorded jobs use the file as input, emits `inputChanged`.
- * Returns the inode fields with which those jobs can still find the previous version.
+ * Returns the inode fields with which those jobs can still find the previous version, and which
+ * detach the file from its producer.
  */
-export function keepForJobs(
-  context: Context,
-  inode: Inode,
-): Pick<Inode, "former" | "producedVersion"> {
-  if (inode.readers !== undefined)
+export function keepForJobs(context: Context, inode: Inode): InodePatch {
+  // Most files have nothing to do with jobs, and this runs for every write.
+  if (inode.lineage === undefined) return { former: undefined };
+  if (inode.lineage?.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: inode.id });
   const former = formerObject(inode);
-  const isJobOutput = former !== undefined && inode.lineageId !== undefined;
-  return { former, producedVersion: isJobOutput ? inode.version : inode.producedVersion };
+  const isJobOutput = former !== undefined && inode.lineage?.producer !== undefined;
+  return {
+    former,
+    ...withoutLineage(inode, isJobOutput ? { producedVersion: inode.version } : {}),
+  };
 }
 
 /**
  * Returns the inode fields that detach a file from the job that produced it. The write type is
  * reset to the default: the file was MUST_CACHE only because the job could recompute it, which is
- * no longer true.
+ * no longer true. `others` are further changes of `lineage`, which a second patch would replace.
  */
-export function withoutLineage(file: Inode): Pick<Inode, "lineageId" | "part" | "writeType"> {
-  const writeType = file.lineageId === undefined ? file.writeType : undefined;
-  return { lineageId: undefined, part: undefined, writeType };
+export function withoutLineage(file: Inode, others?: InodeLineage): InodePatch {
+  const writeType = file.lineage?.producer === undefined ? file.writeType : undefined;
+  return { lineage: { producer: undefined, part: undefined, ...others }, writeType };
 }
 
 /** Returns the UFS object that recorded jobs can still read after the file changes. */
 function formerObject(inode: Inode): Inode["former"] {
-  if (inode.readers === undefined) return undefined;
+  if (inode.lineage?.readers === undefined) return undefined;
   if (inode.form !== "source" || inode.source === undefined) return inode.former;
   const { writeId, fingerprint, size } = inode.source;
   return inode.persistedVersion === inode.version ? { writeId, fingerprint, size } : undefined;
@@ -294,7 +297,7 @@ export function setContent(
     version: content.version,
     source: undefined,
     cleared,
-    isHollow: undefined,
+    lineage: { isHollow: undefined },
     compaction: withoutRunning(inode.compaction),
     persistence: isSame || inode.persistOp !== undefined ? inode.persistence : "none",
     mtime: isSame ? inode.mtime : context.wallTime,

@@ -46,7 +46,7 @@ export function contentToKeep(context: Context, file: Inode): PreviousContent | 
     tailFrom,
     rights: rightsOf(context.state, file),
     isWrittenBack:
-      file.writeType !== "MUST_CACHE" && file.lineageId === undefined && !isPlaceholder,
+      file.writeType !== "MUST_CACHE" && file.lineage?.producer === undefined && !isPlaceholder,
     isReadable: true,
     flushedAt: undefined,
     xattrNames: plainXattrNames(context, file),

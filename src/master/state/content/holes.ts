@@ -4,7 +4,7 @@
  * kind of file therefore adds explicit extents for the object's data, so that gaps mean holes.
  */
 import { compactionAfter } from "../extents/compaction.ts";
-import { keepForJobs, withFewerHoles, withoutLineage } from "./content.ts";
+import { keepForJobs, withFewerHoles } from "./content.ts";
 import { type Context, patchInode, refuse } from "../context/context.ts";
 import { blockFileGcAfter } from "../extents/block-file-gc.ts";
 import {
@@ -71,7 +71,6 @@ export function punchRange(
     blockFileGc: blockFileGcAfter(context, inode, { deadBytes: taken, extentCount }),
     version: inode.version + 1,
     persistence: inode.persistOp === undefined ? "none" : "pending",
-    ...withoutLineage(inode),
     mtime: context.wallTime,
     ctime: context.wallTime,
   });

@@ -9,7 +9,7 @@ import { putOp } from "../writeback/queue-rows.ts";
 import { type Context, createInode, patchInode, patchInternal } from "../context/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import { addEdge, addLink, forgetFileLink, removeLink } from "../namespace/links.ts";
-import type { Inode, Link, WritebackOp } from "../core/model.ts";
+import type { Inode, InodePatch, Link, WritebackOp } from "../core/model.ts";
 import { inodeOf, linksOf, writebackOpOf, rightsOf } from "../core/queries.ts";
 import { ufsPathOf } from "../mounts/ufs-paths.ts";
 import { persistFile, queueHardLink } from "../writeback/queue.ts";
@@ -107,14 +107,14 @@ export function restoreFromUfs(
   const rights = rightsOfOldObject(context.state, now);
   // Whoever has the inode open or linked may have no right to the old content.
   const isAlike = now.oldObject.inode === id && areSameRights(rights, rightsOf(context.state, now));
-  if (isAlike && !keepsBytes && file.retained === undefined) restoreInPlace(context, now);
+  if (isAlike && !keepsBytes && file.trash?.retained === undefined) restoreInPlace(context, now);
   else restoreAsNewInode(context, now, rights, { ...options, keepsBytes });
 }
 
 /** Reverts a file in the trash if that is due, and no queued operation precedes it any more. */
 export function continueRevert(context: Context, id: Inode["id"]): void {
   const file = inodeOf(context.state, id);
-  if (file?.retained === undefined || file.pendingRestore === undefined) return;
+  if (file?.trash?.retained === undefined || file.pendingRestore === undefined) return;
   restoreFromUfs(context, id, file.pendingRestore);
   persistFile(context, inodeOf(context.state, id)!);
 }
@@ -152,7 +152,8 @@ function restoreAsNewInode(
   { keepsBytes, previous, xattrNames }: NonNullable<Inode["pendingRestore"]>,
 ): void {
   const { state } = context;
-  const { id, kind, mountId, writeType, retained, spareIn } = file;
+  const { id, kind, mountId, writeType } = file;
+  const { retained, spare } = file.trash ?? {};
   const [link, ...others] = linksOf(state, id) as [Link, ...Link[]];
   const isOwn = file.oldObject!.inode === id;
   // Links to a file that took over another file's name are no links to that other file.
@@ -179,7 +180,8 @@ function restoreAsNewInode(
   adoptRights(context, restored.id, rights);
   addEdge(context, restored, link);
   for (const each of hardLinks) {
-    if (each.parent === spareIn) patchInode(context, restored.id, { spareIn });
+    if (each.parent === spare?.parent)
+      patchInode(context, restored.id, { trash: { spare: { parent: each.parent } } });
     addLink(context, restored, each);
   }
   if (isOwn) {
@@ -208,7 +210,7 @@ function restoreAsNewInode(
   if (!isStored && file.oldObject!.inode !== undefined) queueRights(context, restored.id);
 }
 
-function oldContent(context: Context, file: Inode, version: number): Partial<Inode> {
+function oldContent(context: Context, file: Inode, version: number): InodePatch {
   const { fingerprint, size, mtime } = file.oldObject!;
   return {
     form: "source",

@@ -32,12 +32,23 @@ import {
   mountKey,
   policyRowKey,
 } from "../core/keys.ts";
-import { count, type Inode, inode, type Mount, mount, storedId, type Link } from "../core/model.ts";
+import {
+  count,
+  inode,
+  type Inode,
+  type InodePatch,
+  type Link,
+  type Mount,
+  mount,
+  storedId,
+  withPatch,
+} from "../core/model.ts";
 import { countsOf, ownPolicy, type PolicyCounts } from "../core/path-policies.ts";
 import { inodeCount, inodeOf, mountOf, nextId } from "../core/queries.ts";
 import type { UsageLedger } from "./usage-ledger.ts";
 import type { LeaseRecall } from "../../../rpc/protocol/directory-leases.ts";
 import { frozenReason } from "./frozen.ts";
+import type { InodeLineage } from "../core/inode-lineage.ts";
 
 /** Writable state that supports rollback. */
 export interface TransactionalState extends StateWriter {
@@ -280,16 +291,16 @@ export function allocateId(context: Context, name: CounterName): number {
 }
 
 /** Updates fields of an existing inode and returns the new record. */
-export function patchInode(context: Context, id: InodeId, patch: Partial<Inode>): Inode {
+export function patchInode(context: Context, id: InodeId, patch: InodePatch): Inode {
   return patchKnown(context, inodeOf(context.state, id)!, patch);
 }
 
 /** Like `patchInode`, for a caller that has just read the inode. */
-export function patchKnown(context: Context, current: Inode, patch: Partial<Inode>): Inode {
-  const changed = inode.with(current, patch);
+export function patchKnown(context: Context, current: Inode, patch: InodePatch): Inode {
+  const changed = withPatch(current, patch);
   context.state.write(inode, inodeKey(changed.id), changed);
   context.notes.changes.inode(changed.id);
-  if (current.part !== undefined) trackPart(context, current, changed);
+  if (current.lineage?.part !== undefined) trackPart(context, current, changed);
   trackSource(context, current, changed);
   context.usage.changed(current, changed);
   return changed;
@@ -330,9 +341,6 @@ export function patchInternal(
       | "blockFileGc"
       | "holes"
       | "height"
-      | "readers"
-      | "contentHash"
-      | "bucketVersion"
       | "lastParent"
       | "lastQuotas"
       | "unpublished"
@@ -340,12 +348,12 @@ export function patchInternal(
       | "pendingRestore"
       | "overwrites"
     >
-  >,
+  > & { readonly lineage?: Pick<InodeLineage, "readers" | "contentHash" | "bucketVersion"> },
 ): void {
   const current = inodeOf(context.state, id)!;
-  const changed = inode.with(current, patch);
+  const changed = withPatch(current, patch);
   context.state.write(inode, inodeKey(id), changed);
-  if (current.part !== undefined) trackPart(context, current, changed);
+  if (current.lineage?.part !== undefined) trackPart(context, current, changed);
   trackSource(context, current, changed);
   context.usage.changed(current, changed);
 }
@@ -388,11 +396,7 @@ export interface NewInode {
 }
 
 /** Creates an empty inode with `patch` applied. The caller adds the directory entry. */
-export function createInode(
-  context: Context,
-  attributes: NewInode,
-  patch: Partial<Inode> = {},
-): Inode {
+export function createInode(context: Context, attributes: NewInode, patch: InodePatch = {}): Inode {
   const id = patch.id ?? (allocateId(context, "Inode") as InodeId);
   const isDirectory = attributes.kind === "directory";
   const empty: Inode = {
@@ -414,7 +418,6 @@ export function createInode(
     loaded: isDirectory,
     removedIndex: 0,
     target: attributes.target,
-    lineageId: undefined,
     writeType: undefined,
     persistence: "none",
     persistedVersion: 0,
@@ -435,7 +438,7 @@ export function createInode(
     aside: undefined,
     syncedAtMs: undefined,
   };
-  const created = inode.with(empty, patch);
+  const created = withPatch(empty, patch);
   // An inode with a reserved id gets its content or its write-back in the same command.
   context.state.add(inode, inodeKey(id), created, patch.id !== undefined);
   context.notes.changes.inode(id);

@@ -12,7 +12,7 @@ export function frozenReason(
 ): string | undefined {
   // The masters are not told of every open, but a writer has a session from its open on. A session's
   // id is its log position.
-  const { retained } = node;
+  const retained = node.trash?.retained;
   if (retained?.isTrash && (retained.isFrozen || (session as number) > retained.position))
     return "it is in the trash; restore it first";
   if (!isOfKeptOutput(reader, node)) return undefined;
@@ -30,12 +30,13 @@ export function unremovableReason(reader: PointReader, node: Inode): string | un
 }
 
 function isOfKeptOutput(reader: PointReader, node: Inode): boolean {
-  const root = node.part === undefined ? node : inodeOf(reader, node.part.root);
-  return root?.retained?.isTrash === false;
+  const root = node.lineage?.part === undefined ? node : inodeOf(reader, node.lineage?.part.root);
+  return root?.trash?.retained?.isTrash === false;
 }
 
-function tagReason(reader: PointReader, { lineageId }: Inode): string | undefined {
-  const tags = lineageId && lineageOf(reader, lineageId)?.history?.run?.tags;
+function tagReason(reader: PointReader, { lineage }: Inode): string | undefined {
+  const producer = lineage?.producer;
+  const tags = producer && lineageOf(reader, producer)?.history?.run?.tags;
   if (!tags || tags.length === 0) return undefined;
-  return `it is an output of the tagged run ${lineageId}; copy it, or remove the tag`;
+  return `it is an output of the tagged run ${producer}; copy it, or remove the tag`;
 }

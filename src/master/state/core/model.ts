@@ -70,9 +70,11 @@ import { mountTarget } from "../../../rpc/protocol/tasks.ts";
 import { sessionHold, storedToken, user } from "../../../rpc/protocol/users.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
 import { versionHistory } from "../../../rpc/protocol/lineage/history.ts";
-import { bucketVersion } from "../../../rpc/protocol/lineage/bucket-versions.ts";
 import { build } from "../../../lib/codec/format-version.ts";
 import { termStart } from "../../../rpc/protocol/cluster-history.ts";
+import { type InodeLineage, inodeLineage } from "./inode-lineage.ts";
+import { inodeMultipart } from "./inode-multipart.ts";
+import { type InodeTrash, inodeTrash } from "./inode-trash.ts";
 
 /** Hidden directory that holds removed subtrees until they are reclaimed. */
 export const removedInodeId = 2 as InodeId;
@@ -175,34 +177,6 @@ const previousContent = struct({
   xattrNames: appended(list(name)),
 });
 
-/** The directory that an entry has left, and the protection that it had (retention/origin.ts). */
-export const origin = struct({
-  parent: inodeId,
-  /** The parent's rights at that time. */
-  rights,
-  /** The distinct rights of the parent and its ancestors, except those that let everybody pass. */
-  guards: list(rights),
-  /** The outermost ancestors of the parent, nearest first, in case the parent is deleted. */
-  ancestors: appended(list(inodeId)),
-});
-export type Origin = Infer<typeof origin>;
-
-/** Describes an inode that is kept outside the namespace (namespace/retain.ts). */
-const retained = struct({
-  /** Log position of the command that retained it. */
-  position: unsigned<Position>(),
-  /** A user deleted it. Otherwise it is an earlier output of a job. */
-  isTrash: boolean,
-  /** False for an empty directory, which has no entry in the UFS. */
-  isStored: boolean,
-  origin,
-  /** Its size at that time, and the mount roots and quotas at which it counts. */
-  charge: struct({ directories: list(inodeId), bytes: unsigned(), inodes: unsigned() }),
-  /** The inode was created in the trash, so nobody can have opened it by a name. */
-  isFrozen: appended(boolean),
-});
-export type Retained = Infer<typeof retained>;
-
 /**
  * `inode/<id>`: an inode. Extents have their own rows, so this record does not grow with the file.
  */
@@ -238,7 +212,7 @@ export const inode = struct({
    */
   removedIndex: unsigned(),
   target: optional(name),
-  lineageId: optional(unsigned<LineageId>()),
+  lineage: appended(inodeLineage),
   /** Absent for files loaded from the UFS: ASYNC_THROUGH, unless a policy asks for write-through. */
   writeType: optional(writeType),
   persistence,
@@ -352,22 +326,6 @@ export const inode = struct({
    * underestimate after a large truncation.
    */
   holes: appended(unsigned()),
-  /**
-   * For a file that used to be a job's output: the version that the job wrote. A downstream job may
-   * have been recorded while this file was still an empty placeholder, and so have stored the
-   * placeholder's version number. This field tells which version that job really reads.
-   */
-  producedVersion: appended(unsigned()),
-  /**
-   * Number of recorded jobs that have this file as an input; absent means 0. The inode is not
-   * deleted while there are any.
-   */
-  readers: appended(unsigned()),
-  /**
-   * The file was deleted and its data freed, but a recorded job still lists it as an input. Reading
-   * it recomputes the data from lineage.
-   */
-  isHollow: appended(boolean),
   /** When a directory last changed parent, or a directory or symlink was loaded from the UFS. */
   movedAt: appended(timestamp),
   /**
@@ -498,11 +456,6 @@ export const inode = struct({
   /** Log index at which write-back made the file a conflict copy. A rename clears it. */
   conflictIndex: appended(unsigned()),
   /**
-   * Set if the inode belongs to a directory that a job produced. `root` is that directory. `index`
-   * is the inode's position in the directory's manifest, and is absent for the root itself.
-   */
-  part: appended(struct({ root: inodeId, index: optional(unsigned()) })),
-  /**
    * The UFS path of a directory outside the namespace: a mount's `kept` directory, or a removed
    * tree whose objects have yet to be deleted.
    */
@@ -530,13 +483,8 @@ export const inode = struct({
   plainVersion: appended(unsigned()),
   /** For a private directory, files below it with old content to protect (writeback/exposed-drafts.ts). */
   overwrites: appended(list(unsigned<InodeId>())),
-  /** The multipart upload that this file was created for. Stays set after the upload has ended. */
-  upload: appended(unsigned()),
-  /** For a part of a multipart upload: the upload, and the file that owns the part's block files. */
-  partOf: appended(struct({ upload: unsigned(), file: inodeId })),
-  retained: appended(retained),
-  /** Hex BLAKE3 of one version of a file that jobs read (lineage/input-hashes.ts). */
-  contentHash: appended(struct({ version: unsigned(), hash: text })),
+  multipart: appended(inodeMultipart),
+  trash: appended(inodeTrash),
   /** For an unlinked file, the job output at whose path its UFS object stays until overwritten. */
   heir: appended(unsigned<InodeId>()),
   /**
@@ -544,12 +492,6 @@ export const inode = struct({
    * The object follows later renames of the directory `parent`.
    */
   leftAt: appended(struct({ parent: inodeId, path: name })),
-  /** Its `trashedFile` row, while any of its names is in the trash (retention/trash-items.ts). */
-  trashedFile: appended(unsigned()),
-  /** The directory of its spare link, which `nlink` includes (trash/spare-links.ts). */
-  spareIn: appended(inodeId),
-  /** Set if it has exactly one link besides the spare one. Clients see only that link. */
-  shownLink: appended(struct({ parent: inodeId, name })),
   /**
    * The latest run of appends, which led from `base` to the version `until`. Any other change ends
    * the run just by advancing the file's version.
@@ -568,12 +510,31 @@ export const inode = struct({
   moveOp: appended(unsigned<WritebackOpId>()),
   /** Set on a directory whose writers have recalled wide leases, which no longer cover it. */
   isContended: appended(boolean),
-  /** Where a bucket keeps one version of a file that jobs read (lineage/input-versions.ts). */
-  bucketVersion: appended(
-    struct({ version: unsigned(), foundAtMs: unsigned(), found: bucketVersion }),
-  ),
 });
 export type Inode = Infer<typeof inode>;
+
+/**
+ * New values for some fields of an inode. `lineage` and `trash` list only their changed fields, so a
+ * caller that read the inode earlier cannot overwrite a later change of the other fields.
+ */
+export type InodePatch = Partial<Omit<Inode, "lineage" | "trash">> & {
+  readonly lineage?: InodeLineage;
+  readonly trash?: InodeTrash;
+};
+
+/** Returns a changed copy of an inode. */
+export function withPatch(current: Inode, patch: InodePatch): Inode {
+  const changed = inode.with(current, patch);
+  if ((patch.lineage ?? patch.trash) === undefined) return changed;
+  const lineage = unlessEmpty(inodeLineage.with(current.lineage ?? {}, patch.lineage ?? {}));
+  const trash = unlessEmpty(inodeTrash.with(current.trash ?? {}, patch.trash ?? {}));
+  return Object.assign(changed, { lineage, trash });
+}
+
+/** An empty record is stored as an absent one, so that equal states have equal bytes. */
+function unlessEmpty<T extends object>(record: T): T | undefined {
+  return Object.values(record).some((value) => value !== undefined) ? record : undefined;
+}
 
 /** Bits of an inode's `acl`. */
 export const accessAclBit = 1;

@@ -93,12 +93,12 @@ export const treeTotals = ["unpersistedFiles", "unpersistedBytes", "deletedInput
 
 /** Returns an inode's contribution to the totals of its directory output. */
 export function totalsOf(inode: Inode): Pick<OutputTree, (typeof treeTotals)[number]> {
-  const counts = inode.part !== undefined && inode.kind === "file";
+  const counts = inode.lineage?.part !== undefined && inode.kind === "file";
   const isUnpersisted = counts && inode.nlink > 0 && inode.persistence !== "persisted";
   return {
     unpersistedFiles: isUnpersisted ? 1 : 0,
     unpersistedBytes: isUnpersisted ? inode.size : 0,
-    deletedInputs: counts && inode.nlink === 0 && inode.readers !== undefined ? 1 : 0,
+    deletedInputs: counts && inode.nlink === 0 && inode.lineage?.readers !== undefined ? 1 : 0,
   };
 }
 
@@ -108,10 +108,10 @@ export function totalsOf(inode: Inode): Pick<OutputTree, (typeof treeTotals)[num
  */
 export function trackChange(
   { state, index }: { readonly state: StateWriter; readonly index: number },
-  { part }: Inode,
+  { lineage }: Inode,
 ): void {
-  if (part === undefined) return;
-  const key = outputTreeKey(part.root);
+  if (lineage?.part === undefined) return;
+  const key = outputTreeKey(lineage.part.root);
   state.write(outputTree, key, { ...state.read(outputTree, key)!, changedIndex: index });
 }
 
@@ -121,10 +121,10 @@ export function trackPart(
   before: Inode,
   after: Inode,
 ): void {
-  const key = outputTreeKey(before.part!.root);
+  const key = outputTreeKey(before.lineage!.part!.root);
   const [less, more] = [totalsOf(before), totalsOf(after)];
   const isTouched =
-    after.part === undefined ||
+    after.lineage?.part === undefined ||
     after.childCount > before.childCount ||
     after.mode !== before.mode ||
     after.uid !== before.uid ||
@@ -141,6 +141,6 @@ export function trackPart(
   // uploaded, persist the whole tree so that directories without files are created too.
   const isUploaded = after.persistence === "persisted" && less.unpersistedFiles > 0;
   if (!isUploaded || tree.unpersistedFiles > 0) return;
-  const work = outputWorkKey(before.part!.root);
+  const work = outputWorkKey(before.lineage!.part!.root);
   if (state.get(work) === undefined) state.write(outputWork, work, { action: "persist", next: 0 });
 }

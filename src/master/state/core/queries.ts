@@ -110,6 +110,7 @@ import {
   type Reservation,
   reservation,
 } from "./model.ts";
+import { isMemoryOnly } from "../../../rpc/protocol/durability.ts";
 
 /** The cluster's identity, or undefined before `bootstrap`. */
 export function clusterOf(reader: PointReader): Cluster | undefined {
@@ -185,8 +186,8 @@ function listedMtimeOf({ listedTime, mtime, version }: Inode): FileStatus["liste
 }
 
 /** Returns the link count that clients see, which leaves out links in a `kept` directory. */
-export function linkCountOf({ nlink, retained, spareIn }: Inode): number {
-  return retained === undefined ? nlink - (spareIn === undefined ? 0 : 1) : 0;
+export function linkCountOf({ nlink, trash }: Inode): number {
+  return trash?.retained === undefined ? nlink - (trash?.spare === undefined ? 0 : 1) : 0;
 }
 
 /** Returns the inode's attributes as `stat` reports them. */
@@ -212,7 +213,7 @@ export function statusOf(inode: Inode): FileStatus {
     persistence: inode.persistence,
     loaded: inode.loaded,
     target: inode.target,
-    lineageId: inode.lineageId,
+    lineageId: inode.lineage?.producer,
     writeType: inode.writeType,
     mountPoint: inode.mountPoint,
     rdev: inode.rdev,
@@ -262,7 +263,7 @@ export function keptUsageOf(reader: PointReader, directory: InodeId): KeptUsage 
 export function retainedRootOf(reader: PointReader, id: InodeId): Inode | undefined {
   for (const each of ancestorsOf(reader, id)) {
     const inode = inodeOf(reader, each);
-    if (inode?.retained !== undefined) return inode;
+    if (inode?.trash?.retained !== undefined) return inode;
   }
   return undefined;
 }
@@ -271,9 +272,14 @@ export function isRetained(reader: PointReader, id: InodeId): boolean {
   return retainedRootOf(reader, id) !== undefined;
 }
 
+/** `isMemoryOnly` for an inode. */
+export function isMemoryOnlyFile({ writeType, lineage }: Inode): boolean {
+  return isMemoryOnly({ writeType, lineageId: lineage?.producer });
+}
+
 /** Returns whether the inode has lost its last name, whether or not it is retained. */
-export function isDeleted({ nlink, retained }: Inode): boolean {
-  return nlink === 0 || retained !== undefined;
+export function isDeleted({ nlink, trash }: Inode): boolean {
+  return nlink === 0 || trash?.retained !== undefined;
 }
 
 export function inodeStatus(reader: PointReader, id: InodeId): FileStatus | undefined {
@@ -512,8 +518,8 @@ export function blockFileOf(
 }
 
 /** Returns the inode under which a file's block files are stored. It is another one for a part. */
-export function blockFileInodeOf({ id, partOf }: Inode): InodeId {
-  return partOf?.file ?? id;
+export function blockFileInodeOf({ id, multipart }: Inode): InodeId {
+  return multipart?.kind === "part" ? multipart.file : id;
 }
 
 /** Returns the lease under which a block file is being written, if any. */
@@ -522,8 +528,9 @@ export function writerLeaseOf(
   { inode, writeId }: { inode: InodeId; writeId: WriteId },
   file = inodeOf(reader, inode),
 ): Inode["lease"] {
-  if (file?.lease?.writeId === writeId) return file.partOf === undefined ? file.lease : undefined;
-  const part = file?.upload && reader.read(storedId, uploadLeaseKey(inode, writeId));
+  const role = file?.multipart?.kind;
+  if (file?.lease?.writeId === writeId) return role === "part" ? undefined : file.lease;
+  const part = role === "whole" ? reader.read(storedId, uploadLeaseKey(inode, writeId)) : undefined;
   return part === undefined ? undefined : inodeOf(reader, part as InodeId)!.lease;
 }
 
@@ -595,8 +602,8 @@ export function blockFileUse(
   if (writerLeaseOf(reader, blockFile) !== undefined) return "writing";
   if (owner.compaction?.running?.writeId === blockFile.writeId) return "writing";
   if (owner.blockFileGc?.running === blockFile.writeId) return "writing";
-  if (owner.lineageId === undefined) return "unknown";
-  const running = lineageOf(reader, owner.lineageId)?.running;
+  if (owner.lineage?.producer === undefined) return "unknown";
+  const running = lineageOf(reader, owner.lineage?.producer)?.running;
   return running?.epoch === blockFile.writeId ? "writing" : "unknown";
 }
 
@@ -642,8 +649,8 @@ export function lineageInfoOf(id: LineageId, lineage: Lineage): LineageInfo {
  * that is another job's output is assumed to have it. For other files, the versions are compared.
  */
 export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">): boolean {
-  if (inode.lineageId !== undefined) return true;
-  return inode.version === input.version || inode.version === inode.producedVersion;
+  if (inode.lineage?.producer !== undefined) return true;
+  return inode.version === input.version || inode.version === inode.lineage?.producedVersion;
 }
 
 /**
@@ -651,11 +658,11 @@ export function isAsRecorded(inode: Inode, input: Pick<LineageInput, "version">)
  * the job read.
  */
 export function hasFormer(
-  { former, persistedVersion, producedVersion }: Inode,
+  { former, persistedVersion, lineage }: Inode,
   input: Pick<LineageInput, "version">,
 ): boolean {
   if (former === undefined) return false;
-  return persistedVersion === input.version || persistedVersion === producedVersion;
+  return persistedVersion === input.version || persistedVersion === lineage?.producedVersion;
 }
 
 /** Returns whether running the job again would reproduce its outputs. */
@@ -665,7 +672,7 @@ export function isRepeatable({ job, history }: Lineage): boolean {
 
 /** Returns whether the file is an output of a repeatable job. */
 export function canBeRecomputed(reader: PointReader, file: Inode): boolean {
-  const record = file.lineageId && lineageOf(reader, file.lineageId);
+  const record = file.lineage?.producer && lineageOf(reader, file.lineage?.producer);
   return record !== undefined && isRepeatable(record) && isProducedBy(record, file);
 }
 
@@ -673,15 +680,18 @@ export function canBeRecomputed(reader: PointReader, file: Inode): boolean {
  * Returns whether the inode belongs to the job's recorded outputs. Returns false for an output that
  * an attempt has written (staged) but not committed.
  */
-export function isProducedBy({ outputs }: Lineage, { id, part, lineageId }: Inode): boolean {
-  const root = part?.root ?? id;
-  return lineageId !== undefined && outputs.some(({ inode }) => inode === root);
+export function isProducedBy({ outputs }: Lineage, { id, lineage }: Inode): boolean {
+  const root = lineage?.part?.root ?? id;
+  return lineage?.producer !== undefined && outputs.some(({ inode }) => inode === root);
 }
 
 /** Returns whether a job output has no content, because it was never computed or was reclaimed. */
 export function isUncomputed(reader: PointReader, inode: Inode): boolean {
-  if (inode.isHollow === true) return true;
-  return inode.lineageId !== undefined && lineageOf(reader, inode.lineageId)?.committed === false;
+  if (inode.lineage?.isHollow === true) return true;
+  return (
+    inode.lineage?.producer !== undefined &&
+    lineageOf(reader, inode.lineage?.producer)?.committed === false
+  );
 }
 
 export function treeOpOf(reader: PointReader, id: TreeOpId): TreeOp | undefined {

@@ -25,7 +25,9 @@ export interface Claim {
 
 /** Returns the directory whose leases cover an inode's attributes, if there is one. */
 export function coveringDirectory(inode: Inode | undefined): InodeId | undefined {
-  return inode?.kind === "directory" ? inode.id : (inode?.link ?? inode?.shownLink)?.parent;
+  return inode?.kind === "directory"
+    ? inode.id
+    : (inode?.link ?? inode?.trash?.spare?.shownLink)?.parent;
 }
 
 /**

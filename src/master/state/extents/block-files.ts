@@ -169,7 +169,7 @@ export function retireInode(context: Context, id: InodeId): void {
   if (inode === undefined || !isInodeUnused(inode)) return;
   putGarbage(context, id, wholeInode);
   // Nobody reads a part, so its block files need not wait for a second grace period.
-  if (inode.partOf !== undefined && inode.extentCount > 0) {
+  if (inode.multipart?.kind === "part" && inode.extentCount > 0) {
     patchInternal(context, id, { cleared: startClearing(context, inode, 0), extentCount: 0 });
   }
 }

@@ -56,7 +56,7 @@ export function bindInputs(context: Context, inputs: readonly LineageInput[]): L
 }
 
 function withProducer({ state }: Context, input: LineageInput): LineageInput {
-  return { ...input, producer: input.kind && inodeOf(state, input.inode)?.lineageId };
+  return { ...input, producer: input.kind && inodeOf(state, input.inode)?.lineage?.producer };
 }
 
 /**
@@ -124,7 +124,7 @@ export function expandInputs(
     requireAccess(context, file, permission.read, callerOf(state, record));
     requireReproducible(context, file);
     requireEarlier(context, id, file);
-    const producer = inodeOf(state, file.inode)?.lineageId;
+    const producer = inodeOf(state, file.inode)?.lineage?.producer;
     if (producer !== undefined) producers.add(producer);
   }
   if (producers.size > maxProducers) {
@@ -175,9 +175,9 @@ function dropLastPage(
 
 function countReader(context: Context, files: readonly LineageInput[], delta: 1 | -1): void {
   for (const id of new Set(files.map(({ inode }) => inode))) {
-    const readers = (inodeOf(context.state, id)?.readers ?? 0) + delta;
+    const readers = (inodeOf(context.state, id)?.lineage?.readers ?? 0) + delta;
     if (readers < 0) continue;
-    patchInternal(context, id, { readers: readers === 0 ? undefined : readers });
+    patchInternal(context, id, { lineage: { readers: readers === 0 ? undefined : readers } });
     if (readers === 0) retireInode(context, id);
   }
 }
@@ -234,7 +234,7 @@ function requireReproducible(context: Context, input: LineageInput): void {
       `input "${input.path}" has version ${inode.version}, expected ${input.version}`,
     );
   }
-  if (inode.persistence !== "persisted" && inode.lineageId === undefined) {
+  if (inode.persistence !== "persisted" && inode.lineage?.producer === undefined) {
     refuse(
       "InvalidArgument",
       `input "${input.path}" is neither persisted nor derived by a job; persist it first`,
@@ -244,7 +244,7 @@ function requireReproducible(context: Context, input: LineageInput): void {
 
 /** Fails if the input is the output of a later job, which could create a cycle. */
 function requireEarlier(context: Context, id: LineageId, { inode, path }: LineageInput): void {
-  const producer = inodeOf(context.state, inode)?.lineageId;
+  const producer = inodeOf(context.state, inode)?.lineage?.producer;
   if (producer === undefined || producer < id) return;
   refuse("InvalidArgument", `input "${path}" is produced by a later job: record this job again`);
 }

@@ -19,15 +19,16 @@ import { outputHashOf } from "./outputs.ts";
 
 /** Returns the hex BLAKE3 of a file's current content, if it is known. Reads no data. */
 export function contentHashOf(reader: PointReader, file: Inode): string | undefined {
-  const { contentHash, version } = file;
-  if (file.lineageId !== undefined) return outputHashOf(reader, file);
-  return contentHash?.version === version ? contentHash.hash : undefined;
+  const known = file.lineage?.contentHash;
+  if (file.lineage?.producer !== undefined) return outputHashOf(reader, file);
+  return known?.version === file.version ? known.hash : undefined;
 }
 
 /** Returns whether a worker must read the file for `contentHashOf` to know its hash. */
 export function needsHashing(reader: PointReader, file: Inode): boolean {
   const isSettled = (file.draft ?? file.pendingRestore) === undefined;
-  const isPlain = file.kind === "file" && file.lineageId === undefined && file.isHollow !== true;
+  const isPlain =
+    file.kind === "file" && file.lineage?.producer === undefined && file.lineage?.isHollow !== true;
   return isPlain && isSettled && contentHashOf(reader, file) === undefined;
 }
 
@@ -52,7 +53,7 @@ export function withLatestHash(
   owner: JobOwner,
 ): LineageInput {
   const file = inodeOf(reader, input.inode);
-  const producer = file?.lineageId && lineageOf(reader, file.lineageId)?.owner;
+  const producer = file?.lineage?.producer && lineageOf(reader, file.lineage?.producer)?.owner;
   const isOwn =
     producer?.isAdmin === owner.isAdmin && (owner.isAdmin || producer.uid === owner.uid);
   if (file !== undefined && file.version > input.version + 1 && !isOwn) return input;
@@ -66,7 +67,7 @@ export function recordHashes(context: Context, command: CommandOf<"recordHashes"
   for (const { inode, version, hash } of command.files) {
     const file = inodeOf(state, inode);
     if (file?.version !== version || !needsHashing(state, file)) continue;
-    patchInternal(context, inode, { contentHash: { version, hash } });
+    patchInternal(context, inode, { lineage: { contentHash: { version, hash } } });
   }
   const id = command.lineage;
   const record = id && lineageOf(state, id);

@@ -72,7 +72,7 @@ export function recordVersions(context: Context, command: CommandOf<"recordVersi
   const { lineage: id, page, files } = command;
   for (const { inode, version, found } of files) {
     if (found === undefined || inodeOf(state, inode)?.version !== version) continue;
-    patchInternal(context, inode, { bucketVersion: { version, foundAtMs, found } });
+    patchInternal(context, inode, { lineage: { bucketVersion: { version, foundAtMs, found } } });
   }
   const record = lineageOf(state, id);
   if (record === undefined || record.history?.isArchived === true) return;
@@ -92,8 +92,8 @@ export function recordVersions(context: Context, command: CommandOf<"recordVersi
 
 function withVersion<T extends LineageInput>(reader: PointReader, input: T): T {
   const file = fileToPin(reader, input);
-  if (file === undefined || file.bucketVersion?.version !== file.version) return input;
-  const { versionId, ...found } = file.bucketVersion.found;
+  if (file === undefined || file.lineage?.bucketVersion?.version !== file.version) return input;
+  const { versionId, ...found } = file.lineage?.bucketVersion.found;
   const own = accessRightsOf(reader, file);
   const keepsAcl = (own.acls?.access?.length ?? Infinity) <= maxAclBytes;
   const rights = keepsAcl && storesRightsOf(reader, file, found.rights) ? own : found.rights;

@@ -104,7 +104,7 @@ export function* inputEntriesOf(reader: PointReader, record: Inputs): Generator<
 export function producersOf(reader: PointReader, { inputs, expansion }: Inputs): LineageId[] {
   const declared = inputs.flatMap(
     ({ inode, kind, producer }) =>
-      (kind === undefined ? inodeOf(reader, inode)?.lineageId : producer) ?? [],
+      (kind === undefined ? inodeOf(reader, inode)?.lineage?.producer : producer) ?? [],
   );
   const all = new Set([...declared, ...(expansion?.producers ?? [])]);
   return [...all].filter((id) => lineageOf(reader, id) !== undefined).sort((a, b) => a - b);

@@ -58,7 +58,7 @@ function persistEntries(context: Context, root: InodeId, from: number): void {
   let next = from;
   for (const { inode } of entriesOf(state, { inode: root }, from, from + stepEntries)) {
     if (isSpent(context)) break;
-    if (inodeOf(state, inode)?.part !== undefined) persistInode(context, inode);
+    if (inodeOf(state, inode)?.lineage?.part !== undefined) persistInode(context, inode);
     next++;
   }
   if (next === outputTreeOf(state, root)!.entries) state.delete(outputWorkKey(root));
@@ -67,7 +67,7 @@ function persistEntries(context: Context, root: InodeId, from: number): void {
 
 function persistInode(context: Context, id: InodeId): void {
   const node = inodeOf(context.state, id);
-  if (node === undefined || node.retained?.isStored === false) return;
+  if (node === undefined || node.trash?.retained?.isStored === false) return;
   if (!isReachable(context.state, id) && !isRetained(context.state, id)) return;
   if (node.kind === "file") persistFile(context, node);
   else if (!ufsMayHold(node)) queueCreate(context, node);
@@ -90,6 +90,6 @@ function releaseEntries(context: Context, root: InodeId): void {
 
 function detach(context: Context, id: LineageId, inode: InodeId): void {
   const node = inodeOf(context.state, inode);
-  if (node?.lineageId !== id) return;
-  patchInode(context, inode, { ...withoutLineage(node), producedVersion: node.version });
+  if (node?.lineage?.producer !== id) return;
+  patchInode(context, inode, withoutLineage(node, { producedVersion: node.version }));
 }

@@ -59,12 +59,12 @@ export function pathBelow(directory: string, path: string): string {
 
 /** Returns the hash of a computed job output that has not been modified since. */
 export function outputHashOf(reader: PointReader, file: Inode): string | undefined {
-  const { id, lineageId, part } = file;
-  if (lineageId === undefined) return undefined;
+  const { producer, part } = file.lineage ?? {};
+  if (producer === undefined) return undefined;
   if (part?.index !== undefined) {
     return reader.read(manifestEntry, outputEntryKey(part.root, part.index))?.hash;
   }
-  return lineageOf(reader, lineageId)?.outputs.find(({ inode }) => inode === id)?.hash;
+  return lineageOf(reader, producer)?.outputs.find(({ inode }) => inode === file.id)?.hash;
 }
 
 /**
@@ -82,7 +82,9 @@ export function stagedOutputOf({ staged }: Lineage, index: number): LineageOutpu
  */
 export function needsContent(file: Inode | undefined, id: LineageId): file is Inode {
   return (
-    file?.kind === "file" && file.lineageId === id && !(file.form === "source" && file.nlink > 0)
+    file?.kind === "file" &&
+    file.lineage?.producer === id &&
+    !(file.form === "source" && file.nlink > 0)
   );
 }
 
@@ -137,8 +139,10 @@ export function lineageByName(
 
 /** Returns whether the inode is an unmodified output of any version of the record's job. */
 export function isOfJob(reader: PointReader, id: LineageId, record: Lineage, node: Inode): boolean {
-  const producer = node.lineageId && lineageOf(reader, node.lineageId);
-  return producer !== undefined && originOf(node.lineageId!, producer) === originOf(id, record);
+  const producer = node.lineage?.producer && lineageOf(reader, node.lineage?.producer);
+  return (
+    producer !== undefined && originOf(node.lineage!.producer!, producer) === originOf(id, record)
+  );
 }
 
 export function foreignFileReason(path: string): string {
@@ -192,10 +196,10 @@ export function reasonToKeep(
       // Wait until the directory has been reclaimed. Other jobs may need its files, but
       // `deletedInputs` counts them only after background deletion has unlinked them.
       if (node?.link?.parent === removedInodeId) return `"${path}" is still being removed`;
-    } else if (node?.lineageId === id) {
+    } else if (node?.lineage?.producer === id) {
       const isSafe = record.committed && (node.size === 0 || node.persistence === "persisted");
       if (isSafe && node.nlink > 0) continue;
-      if (node.readers !== undefined) return isRead;
+      if (node.lineage?.readers !== undefined) return isRead;
       if (record.committed && node.nlink > 0) return isUnpersisted;
       // This output awaits recomputation, but an earlier version is in the UFS. Deleting the job
       // would remove the file, and that version with it.

@@ -27,7 +27,7 @@ export function runByTag(
 
 /** Returns whether the inode is a job's output that was retained when a later run replaced it. */
 export function isKept(node: Inode | undefined): node is Inode {
-  return node?.retained?.isTrash === false;
+  return node?.trash?.retained?.isTrash === false;
 }
 
 export function keptOutputsOf(reader: PointReader, { outputs }: Lineage): Inode[] {
@@ -37,7 +37,7 @@ export function keptOutputsOf(reader: PointReader, { outputs }: Lineage): Inode[
 /** Returns whether an output is kept or still has a path. Does not look inside a directory. */
 export function isPresent(reader: PointReader, id: LineageId, { inode }: LineageOutput): boolean {
   const node = inodeOf(reader, inode);
-  return node?.lineageId === id && (isKept(node) || isReachable(reader, inode));
+  return node?.lineage?.producer === id && (isKept(node) || isReachable(reader, inode));
 }
 
 /**

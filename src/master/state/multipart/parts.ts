@@ -8,7 +8,7 @@
  * 2. A part's extents count as references to the block files of the upload's file.
  * 3. `uploadLease/<file>/<writeId>` exists if and only if a part has a lease with that write id.
  */
-import type { WriteId } from "../../../lib/ids.ts";
+import type { InodeId, WriteId } from "../../../lib/ids.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { bytesOf } from "../extents/extents.ts";
 import { type Context, patchInode, refuse } from "../context/context.ts";
@@ -23,15 +23,18 @@ export function requirePlainUnnamed(command: CommandOf<"create">): void {
   refuse("InvalidArgument", "an upload's files are unnamed, and neither drafts nor reserved");
 }
 
-/** Turns a new unnamed file, which has its first lease, into a future part of an upload. */
-export function beginPart(context: Context, created: Inode, upload: number): Inode {
+/**
+ * Turns a new unnamed file, which has its first lease, into a future part of an upload. Returns the
+ * upload's file.
+ */
+export function beginPart(context: Context, created: Inode, upload: number): InodeId {
   const file = requireUploadFile(context, upload, created.mountId);
   // The write type of the block files' inode decides whether they may spill.
   if (file.unpublished === undefined && file.conditional?.state !== "pending") {
     patchInode(context, file.id, { writeType: created.writeType });
   }
   const part = patchInode(context, created.id, {
-    partOf: { upload, file: file.id },
+    multipart: { kind: "part", upload, file: file.id },
     compaction: {
       above: Number.MAX_SAFE_INTEGER,
       isWanted: false,
@@ -40,24 +43,30 @@ export function beginPart(context: Context, created: Inode, upload: number): Ino
     },
   });
   indexPartLease(context, part, part.lease!.writeId);
-  return part;
+  return file.id;
 }
 
 /** Records a new lease, if it is on a part. */
-export function indexPartLease({ state }: Context, { id, partOf }: Inode, writeId: WriteId): void {
-  if (partOf !== undefined) state.write(storedId, uploadLeaseKey(partOf.file, writeId), id);
+export function indexPartLease(
+  { state }: Context,
+  { id, multipart }: Inode,
+  writeId: WriteId,
+): void {
+  if (multipart?.kind === "part")
+    state.write(storedId, uploadLeaseKey(multipart.file, writeId), id);
 }
 
 /** Rejects a change to the content of a part, or to the file of an open upload. */
 export function requireOutsideUpload({ state }: Context, file: Inode): void {
-  if (file.partOf === undefined && openUploadOf(state, file) === undefined) return;
+  if (file.multipart?.kind !== "part" && openUploadOf(state, file) === undefined) return;
   refuse("NotPermitted", "it belongs to a multipart upload");
 }
 
 /** Like `requireOutsideUpload`, but admits the writer of an unfinished part. */
 export function requireLeasable(context: Context, file: Inode): void {
-  if (file.partOf === undefined) requireOutsideUpload(context, file);
-  else if (file.unpublished?.session === context.session) requireOpen(context, file.partOf.upload);
+  if (file.multipart?.kind !== "part") requireOutsideUpload(context, file);
+  else if (file.unpublished?.session === context.session)
+    requireOpen(context, file.multipart.upload);
   else refuse("LeaseLost", "it is not an unfinished part that this session created");
 }
 

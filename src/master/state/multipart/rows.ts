@@ -55,7 +55,10 @@ export function uploadOf(reader: PointReader, id: number, caller: Actor): Upload
 
 /** Returns the upload that `file` was created for, if it is still open. */
 export function openUploadOf(reader: PointReader, file: Inode): Upload | undefined {
-  const record = file.upload === undefined ? undefined : uploadOf(reader, file.upload, "superuser");
+  const record =
+    file.multipart?.kind === "whole"
+      ? uploadOf(reader, file.multipart.upload, "superuser")
+      : undefined;
   return record?.isOpen === true ? record : undefined;
 }
 

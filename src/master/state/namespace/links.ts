@@ -150,20 +150,18 @@ function setLinks(context: Context, id: InodeId, given: Links, nlink?: number): 
     }
   }
   if (from !== first?.parent) context.usage.moved(now, from, first?.parent);
-  if (from !== first?.parent && now.retained !== undefined) endRetention(context, now);
+  if (from !== first?.parent && now.trash?.retained !== undefined) endRetention(context, now);
 }
 
 /** Returns an inode's new links with its spare link last, and updates the fields about that link. */
 function placeSpareLink(context: Context, id: InodeId, all: Links): Links {
-  const { spareIn } = inodeOf(context.state, id)!;
+  const spareIn = inodeOf(context.state, id)!.trash?.spare?.parent;
   if (spareIn === undefined) return all;
   const shown = all.filter(({ parent }) => parent !== spareIn);
   const spare = all.filter(({ parent }) => parent === spareIn);
   const hasBoth = shown.length > 0 && spare.length > 0;
-  patchInode(context, id, {
-    spareIn: hasBoth ? spareIn : undefined,
-    shownLink: hasBoth && shown.length === 1 ? shown[0] : undefined,
-  });
+  const spareLink = { parent: spareIn, shownLink: shown.length === 1 ? shown[0] : undefined };
+  patchInode(context, id, { trash: { spare: hasBoth ? spareLink : undefined } });
   return [...shown, ...spare];
 }
 
@@ -311,14 +309,15 @@ export function dropFileLink(context: Context, child: Inode, link: Link): void {
 export function forgetFileLink(context: Context, child: Inode, link: Link): void {
   if (child.nlink === 1) {
     forgetFailed(context, child);
-    if (child.readers !== undefined) inputRemoved(context, child);
+    if (child.lineage?.readers !== undefined) inputRemoved(context, child);
   } else countHardLink(context, child.mountId, -1);
   const unwritten = failedLinkWrite(context, child, link);
   if (unwritten !== undefined) dropFailed(context, unwritten);
   const lastQuotas = child.nlink === 1 ? lastQuotasOf(context, child, link) : undefined;
   removeLink(context, child, link, child.nlink - 1);
   if (child.nlink === 1) patchInternal(context, child.id, { lastParent: link.parent, lastQuotas });
-  if (child.shownLink?.parent === link.parent) retainBySpareLink(context, child.id, link);
+  if (child.trash?.spare?.shownLink?.parent === link.parent)
+    retainBySpareLink(context, child.id, link);
   retireInode(context, child.id);
 }
 

@@ -8,13 +8,14 @@ import {
 } from "../extents/previous-content.ts";
 import { type Context, patchInode } from "../context/context.ts";
 import { arrivalKey } from "../core/keys.ts";
-import type { Inode, Link, Retained } from "../core/model.ts";
+import type { Inode, Link } from "../core/model.ts";
 import { edgeOf, inodeOf, isUncomputed, mountOf, persistOpOf } from "../core/queries.ts";
 import { lastItemOf } from "../retention/trash-items.ts";
 import { persistFile, queueCreate } from "../writeback/queue.ts";
 import { ufsMayHold } from "../writeback/queue-rows.ts";
 import { addCharge, chargeFor } from "../retention/charges.ts";
 import { originIn } from "../retention/origin.ts";
+import type { Retained } from "../core/inode-trash.ts";
 
 /** Describes the retention of an inode whose last name is `link`. */
 export function retentionOf(context: Context, node: Inode, link: Link, isTrash: boolean): Retained {
@@ -34,11 +35,15 @@ export function isKnownEmpty({ kind, childCount, loaded }: Inode): boolean {
 /** Marks and charges an inode whose only link is now in `kept`, and queues its upload. */
 export function markRetained(context: Context, id: InodeId, retained: Retained): void {
   addCharge(context, retained.charge, 1);
-  let node = patchInode(context, id, { retained });
+  let node = patchInode(context, id, { trash: { retained } });
   // The job's next run must not write its result over the deleted file.
   if (retained.isTrash && node.kind === "file" && isUncomputed(context.state, node))
-    node = patchInode(context, id, { lineageId: undefined, part: undefined, writeType: undefined });
-  if (node.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: id });
+    node = patchInode(context, id, {
+      lineage: { producer: undefined, part: undefined },
+      writeType: undefined,
+    });
+  if (node.lineage?.readers !== undefined)
+    context.notes.events.push({ kind: "inputChanged", inode: id });
   if (node.kind === "symlink" && !ufsMayHold(node)) queueCreate(context, node);
   else if (isBeingOverwritten(node)) interruptOverwrite(context, node);
   else if (!isUncomputed(context.state, node)) persistFile(context, node);
@@ -86,8 +91,10 @@ function interruptOverwrite(context: Context, file: Inode): void {
 }
 
 /** Returns whether a retained file's UFS object has yet to be moved into `kept`. */
-export function isArriving({ state }: Context, { retained, link }: Inode): boolean {
-  return retained !== undefined && state.get(arrivalKey(link!.parent, link!.name)) !== undefined;
+export function isArriving({ state }: Context, { trash, link }: Inode): boolean {
+  return (
+    trash?.retained !== undefined && state.get(arrivalKey(link!.parent, link!.name)) !== undefined
+  );
 }
 
 /** Names an inode after its id. Its previous version may have that name (trash/overwrites.ts). */

@@ -62,7 +62,7 @@ export function lastQuotasOf(context: Context, { id }: Inode, link: Link): Inode
   if (depths.of(link.parent) === undefined) {
     for (const at of ancestorsOf(state, id)) {
       const node = inodeOf(state, at);
-      quotas.push(...(node?.retained?.charge.directories ?? node?.lastQuotas ?? []));
+      quotas.push(...(node?.trash?.retained?.charge.directories ?? node?.lastQuotas ?? []));
     }
   }
   const current = [...new Set(quotas)].filter((each) => hasQuota(inodeOf(state, each)));

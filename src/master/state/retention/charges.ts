@@ -9,9 +9,10 @@ import { type KeptUsage, keptUsage, wholeUsage } from "../../../rpc/protocol/nam
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInode, refuse } from "../context/context.ts";
 import { keptUsageKey } from "../core/keys.ts";
-import type { Inode, Link, Retained } from "../core/model.ts";
+import type { Inode, Link } from "../core/model.ts";
 import { ancestorsOf, inodeOf, keptUsageOf, retainedRootOf, treeOf } from "../core/queries.ts";
 import { ownPolicy } from "../core/path-policies.ts";
+import type { Retained } from "../core/inode-trash.ts";
 
 type Charge = Retained["charge"];
 
@@ -68,15 +69,15 @@ export function addCharge({ state }: Context, charge: Charge, sign: 1 | -1): voi
 }
 
 /** Call when a retained inode leaves its mount's `kept` directory. */
-export function endRetention(context: Context, { id, retained }: Inode): void {
-  addCharge(context, retained!.charge, -1);
-  patchInode(context, id, { retained: undefined });
+export function endRetention(context: Context, { id, trash }: Inode): void {
+  addCharge(context, trash!.retained!.charge, -1);
+  patchInode(context, id, { trash: { retained: undefined } });
 }
 
 /** Refuses to grow a retained file that counts against a quota, because its charge is fixed. */
 export function requireNoRetainedGrowth(reader: PointReader, file: Inode, size: number): void {
   if (size <= file.size || (treeOf(reader)?.quotas ?? 0) === 0) return;
-  const charged = retainedRootOf(reader, file.id)?.retained!.charge.directories;
+  const charged = retainedRootOf(reader, file.id)?.trash!.retained!.charge.directories;
   if (charged?.some((id) => quotaOf(reader, id) !== undefined) !== true) return;
   refuse("QuotaExceeded", "it was deleted or replaced under a quota, and cannot grow any more");
 }

@@ -9,8 +9,9 @@ import { accessAclName, decodeAcl } from "../../../rpc/inode-rules/acl.ts";
 import { areSameRights, type Rights } from "../../../rpc/inode-rules/rights.ts";
 import type { Caller } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
-import type { Inode, Origin } from "../core/model.ts";
+import type { Inode } from "../core/model.ts";
 import { aclOf, ancestorsOf, inodeOf, may, xattrOf } from "../core/queries.ts";
+import type { Origin } from "../core/inode-trash.ts";
 
 /** These limits bound the size of an origin. Beyond them, only the superuser has access. */
 const maxGuards = 16;
@@ -64,7 +65,7 @@ export function mayReachOrigin(
       if (level === maxFormerAncestors || !may(reader, user, directory, needed)) return false;
       if (directory.id === rootInodeId) return true;
       const above: InodeId | undefined =
-        directory.retained?.origin.parent ?? directory.link?.parent;
+        directory.trash?.retained?.origin.parent ?? directory.link?.parent;
       directory = above && inodeOf(reader, above);
     }
   }

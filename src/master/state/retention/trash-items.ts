@@ -15,9 +15,10 @@ import { trashItemFields, trashItemName, type TrashItemName } from "../../../rpc
 import type { PointReader } from "../../metastore/types.ts";
 import { allocateId, type Context, patchInode } from "../context/context.ts";
 import { trashedFileKey, trashExpiryKey, trashKey } from "../core/keys.ts";
-import { type Inode, origin, presence } from "../core/model.ts";
+import { type Inode, presence } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
 import { mayReachOrigin } from "./origin.ts";
+import { origin } from "../core/inode-trash.ts";
 
 /** `trash/<path>/<id>`: one deleted name. */
 export const trashRecord = struct({
@@ -48,17 +49,17 @@ export function trashRecordOf(reader: PointReader, item: TrashItemName): TrashRe
 
 /** Returns the item of the inode's last deletion, if that is still in the trash. */
 export function lastItemOf(reader: PointReader, node: Inode): TrashRecord | undefined {
-  if (node.trashedFile === undefined) return undefined;
-  return trashRecordOf(reader, fileOf(reader, node.trashedFile)!.last);
+  if (node.trash?.trashedFile === undefined) return undefined;
+  return trashRecordOf(reader, fileOf(reader, node.trash?.trashedFile)!.last);
 }
 
 export function addItem(context: Context, item: Omit<TrashRecord, "file">): void {
   const { state } = context;
   const { inode, path, id } = item;
-  const file = inodeOf(state, inode)!.trashedFile ?? allocateId(context, "TrashedFile");
+  const file = inodeOf(state, inode)!.trash?.trashedFile ?? allocateId(context, "TrashedFile");
   const items = (fileOf(state, file)?.items ?? 0) + 1;
   state.write(trashedFile, trashedFileKey(file), { inode, items, last: { path, id } });
-  patchInode(context, inode, { trashedFile: file });
+  patchInode(context, inode, { trash: { trashedFile: file } });
   putItem(context, { ...item, file });
 }
 
@@ -80,19 +81,20 @@ export function deleteItem(context: Context, record: TrashRecord): void {
   if (file.items > 1) state.write(trashedFile, key, { ...file, items: file.items - 1 });
   else {
     state.delete(key);
-    if (inodeOf(state, file.inode)) patchInode(context, file.inode, { trashedFile: undefined });
+    if (inodeOf(state, file.inode))
+      patchInode(context, file.inode, { trash: { trashedFile: undefined } });
   }
 }
 
 /** Makes the items that `old` had stand for another inode. */
 export function passOnItems(context: Context, old: Inode, inode: InodeId): void {
   const { state } = context;
-  const file = old.trashedFile;
+  const file = old.trash?.trashedFile;
   if (file === undefined) return;
   state.write(trashedFile, trashedFileKey(file), { ...fileOf(state, file)!, inode });
-  patchInode(context, inode, { trashedFile: file });
-  if (inodeOf(state, old.id)!.trashedFile === file)
-    patchInode(context, old.id, { trashedFile: undefined });
+  patchInode(context, inode, { trash: { trashedFile: file } });
+  if (inodeOf(state, old.id)!.trash?.trashedFile === file)
+    patchInode(context, old.id, { trash: { trashedFile: undefined } });
 }
 
 /** Returns an item's inode. It is gone if it was deleted in the UFS, or that was unmounted. */
@@ -104,8 +106,8 @@ export function inodeOfItem(reader: PointReader, record: TrashRecord): Inode | u
 }
 
 /** Returns whether the item stands for the inode's last name, and not for another hard link. */
-export function holds({ id }: TrashRecord, { retained }: Inode): boolean {
-  return retained?.isTrash === true && retained.position === id;
+export function holds({ id }: TrashRecord, { trash }: Inode): boolean {
+  return trash?.retained?.isTrash === true && trash.retained.position === id;
 }
 
 /** Returns whether the caller may see and restore an item: whether they could have moved it. */

@@ -18,10 +18,10 @@ export function trashPartialSeparately(context: Context, file: Inode): void {
   const { state } = context;
   const { id, size } = file;
   const [from, item] = [file.link!, lastItemOf(state, file)];
-  patchInode(context, id, { trashedFile: undefined });
+  patchInode(context, id, { trash: { trashedFile: undefined } });
   if (item === undefined || size === 0) {
     forgetFileLink(context, file, from);
-    if (size === 0) patchInternal(context, id, { lastParent: file.retained!.origin.parent });
+    if (size === 0) patchInternal(context, id, { lastParent: file.trash!.retained!.origin.parent });
     return;
   }
   moveLink(context, file, { from, to: freeLinkIn(context, from.parent, id), isShown: false });

@@ -14,7 +14,12 @@ import { keptLinkFor } from "../namespace/retain.ts";
 /** Gives a spare link to a file that has items in the trash, unless it has one or is retained. */
 export function ensureSpareLink(context: Context, id: InodeId): void {
   const node = inodeOf(context.state, id)!;
-  if (node.trashedFile === undefined || (node.spareIn ?? node.retained) !== undefined) return;
+  const { trash } = node;
+  if (trash?.trashedFile === undefined || (trash.spare ?? trash.retained) !== undefined) return;
   const link = keptLinkFor(context, node);
-  addHardLink(context, patchInode(context, id, { spareIn: link.parent }), link);
+  addHardLink(
+    context,
+    patchInode(context, id, { trash: { spare: { parent: link.parent } } }),
+    link,
+  );
 }

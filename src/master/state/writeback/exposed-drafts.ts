@@ -61,7 +61,8 @@ export function protectMoved(context: Context, id: InodeId, from: InodeId, to: I
   const { state } = context;
   const moved = inodeOf(state, id)!;
   // The upload that replaces the old object may be skipped, even if the overwrite is complete.
-  const old = moved.retained === undefined && moved.oldObject?.size ? moved.oldObject : undefined;
+  const old =
+    moved.trash?.retained === undefined && moved.oldObject?.size ? moved.oldObject : undefined;
   const previous = previousOf(moved);
   if (from === to) return;
   const isEdited = (previous ?? old) === undefined && hasOutdatedObject(state, moved);

@@ -92,8 +92,9 @@ function willBeVacant({ state }: Context, link: Link): boolean {
 
 /** Rollbacks, jobs and the trash rely on the very operations that they have queued. */
 function isOrdinary(file: Inode): boolean {
-  const { draft, pendingRestore, oldObject, lineageId, retained, spareIn } = file;
-  const special = draft ?? pendingRestore ?? oldObject ?? lineageId ?? retained ?? spareIn;
+  const { draft, pendingRestore, oldObject, lineage, trash } = file;
+  const special =
+    draft ?? pendingRestore ?? oldObject ?? lineage?.producer ?? trash?.retained ?? trash?.spare;
   return special === undefined && file.writeType === "ASYNC_THROUGH";
 }
 

@@ -14,7 +14,7 @@ import type { UfsEntry } from "../../../rpc/protocol/leader-commands.ts";
 import { laterOf } from "../../../rpc/inode-rules/relatime.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { type Context, patchInode } from "../context/context.ts";
-import type { Inode } from "../core/model.ts";
+import type { Inode, InodePatch } from "../core/model.ts";
 import { inodeOf } from "../core/queries.ts";
 import { inheritRights } from "../access/prefix-rights.ts";
 import { noteMarker } from "./markers.ts";
@@ -22,7 +22,7 @@ import { adoptRights, setBaseRights } from "./ufs-rights.ts";
 import { pickRights } from "../../../rpc/inode-rules/rights.ts";
 
 /** Returns placeholder inode fields for a UFS entry whose attributes are not loaded yet. */
-export function placeholdersFor({ attributesPending, mode }: UfsEntry): Partial<Inode> {
+export function placeholdersFor({ attributesPending, mode }: UfsEntry): InodePatch {
   return attributesPending === true ? { attributesPending, mode: mode & 0o700 } : {};
 }
 

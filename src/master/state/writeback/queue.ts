@@ -230,9 +230,11 @@ export function queueRename(
 }
 
 function awaitsUpload({ state }: Context, { id }: Inode): { awaitsUpload?: true } {
-  const { kind, persistedVersion, source, oldObject, lineageId } = inodeOf(state, id)!;
+  const { kind, persistedVersion, source, oldObject, lineage } = inodeOf(state, id)!;
   const isNew =
-    kind === "file" && persistedVersion === 0 && (source ?? oldObject ?? lineageId) === undefined;
+    kind === "file" &&
+    persistedVersion === 0 &&
+    (source ?? oldObject ?? lineage?.producer) === undefined;
   return isNew ? { awaitsUpload: true } : {};
 }
 

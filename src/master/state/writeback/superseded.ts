@@ -45,7 +45,7 @@ function updatesReplacement({ precedesReplacement, failed }: WritebackOp, file: 
 /** Returns whether a later upload or removal takes over from a failed chmod, and must not wait. */
 function hasSuccessor(reader: PointReader, { id, action }: WritebackOp): boolean {
   const file = inodeOf(reader, action.inode!);
-  return !file?.nlink || file.retained !== undefined || (file.persistOp ?? 0) > id;
+  return !file?.nlink || file.trash?.retained !== undefined || (file.persistOp ?? 0) > id;
 }
 
 /**

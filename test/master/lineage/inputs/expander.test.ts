@@ -39,8 +39,8 @@ describe("directory and glob inputs", () => {
     it(`retain and persist exactly the files that ${input} selects`, async () => {
       assert.deepEqual(await world.expand(world.record([input], "/out/x")), wanted);
       for (const path of all) {
-        const { readers, persistence } = machine.at(path);
-        assert.equal(readers === 1, wanted.includes(path));
+        const { lineage, persistence } = machine.at(path);
+        assert.equal(lineage?.readers === 1, wanted.includes(path));
         assert.equal(persistence === "persisted", wanted.includes(path));
       }
     });
@@ -127,7 +127,7 @@ describe("directory and glob inputs", () => {
     machine.done({ kind: "deleteLineage", lineage });
     await world.expander.sweep();
     assert.deepEqual(machine.state.entries("input"), []);
-    assert.equal(machine.at("/parts/f0").readers, undefined);
+    assert.equal(machine.at("/parts/f0").lineage?.readers, undefined);
   });
 
   for (const [count, hasVersions, isKept] of [
@@ -155,7 +155,7 @@ describe("directory and glob inputs", () => {
       const pages = isKept ? Math.ceil(count / inputPageFiles) : 0;
       assert.equal(machine.state.entries("input").length, pages);
       assert.equal(droppedManifestReason(replayOf(machine.state, get())!) === undefined, isKept);
-      assert.equal(machine.at("/parts/f0").readers, undefined);
+      assert.equal(machine.at("/parts/f0").lineage?.readers, undefined);
     });
   }
 

@@ -32,7 +32,7 @@ describe("a directory of 100,000 files", () => {
     world.done({ kind: "deleteLineage", lineage: reader });
     await world.expander.sweep();
     assert.deepEqual(machine.state.entries("input"), []);
-    assert.equal(machine.inode(first).readers, undefined);
+    assert.equal(machine.inode(first).lineage?.readers, undefined);
     assert.ok(world.maxRows < 20_000, `one command used ${world.maxRows} rows`);
   });
 });

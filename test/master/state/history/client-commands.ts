@@ -153,7 +153,8 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const inode = present.file(
       ({ unpublished, lease }) => unpublished?.session === present.session && !lease,
     );
-    const { unpublished, upload, version = 1 } = inodeOf(present.machine.state, inode) ?? {};
+    const { unpublished, multipart, version = 1 } = inodeOf(present.machine.state, inode) ?? {};
+    const upload = multipart?.kind === "whole" ? multipart.upload : undefined;
     const parent = unpublished?.parent ?? present.directory();
     const expected = present.once(5) ? { inode: undefined, version: undefined } : undefined;
     const below = present.perhaps(present.some(names, 2));
@@ -196,20 +197,22 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
   }),
   putPart: (present) => {
     const inode = present.file(
-      ({ unpublished, lease, partOf }) =>
-        unpublished?.session === present.session && !lease && partOf !== undefined,
+      ({ unpublished, lease, multipart }) =>
+        unpublished?.session === present.session && !lease && multipart?.kind === "part",
     );
-    const upload = inodeOf(present.machine.state, inode)?.partOf?.upload ?? present.upload();
+    const upload = inodeOf(present.machine.state, inode)?.multipart?.upload ?? present.upload();
     return { kind: "putPart", upload, number: present.below(4), inode, attributes: "" };
   },
   joinParts: (present) => {
     const inode = present.file(
-      ({ unpublished, upload }) => unpublished?.session === present.session && upload !== undefined,
+      ({ unpublished, multipart }) =>
+        unpublished?.session === present.session && multipart?.kind === "whole",
     );
-    const { upload = present.upload(), version = 1 } = inodeOf(present.machine.state, inode) ?? {};
+    const { multipart, version = 1 } = inodeOf(present.machine.state, inode) ?? {};
+    const upload = multipart?.upload ?? present.upload();
     const parts = present
       .records("uploadPart/", uploadPart)
-      .filter((part) => inodeOf(present.machine.state, part.inode)!.partOf!.upload === upload)
+      .filter((part) => inodeOf(present.machine.state, part.inode)!.multipart!.upload === upload)
       .map((part) => ({ number: part.number, inode: part.inode }));
     const offset = present.once(5) ? 50 * present.below(4) : 0;
     return { kind: "joinParts", upload, inode, version, parts: present.some(parts, 3), offset };
@@ -383,7 +386,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       sealOnly: present.once(10),
       wanted: present.perhaps(1 + present.below(3)),
       seenAt: present.perhaps({ sec: inode.ctime.sec + present.below(20) - 5, nsec: 1 }),
-      ...(inode.partOf === undefined || present.once(5)
+      ...(inode.multipart?.kind !== "part" || present.once(5)
         ? written(present, writeId, inode.size)
         : appended(writeId, inode.size, 1 + present.below(250))),
     });

@@ -320,7 +320,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   fillOutputs: (present) => {
     const { id, of } = present.lineage(({ running }) => running !== undefined);
     const epoch = of?.running?.epoch ?? (1 as WriteId);
-    const inode = present.file(({ lineageId, version }) => lineageId === id && version === 1);
+    const inode = present.file(({ lineage, version }) => lineage?.producer === id && version === 1);
     const files = [{ inode, size: 70, hash: "70", extents: extentsOver(epoch, 0, 70) }];
     return { kind: "fillOutputs", lineage: id, epoch, files };
   },
@@ -330,7 +330,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   },
   inheritOutputRights: (present) => {
     const { id } = present.lineage(({ running }) => running !== undefined);
-    const inode = present.file(({ lineageId }) => lineageId === id);
+    const inode = present.file(({ lineage }) => lineage?.producer === id);
     return {
       kind: "inheritOutputRights",
       lineage: id,

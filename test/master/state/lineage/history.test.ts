@@ -117,7 +117,7 @@ describe("the history of a job", () => {
     machine.done({ kind: "unlink", parent: rootInodeId, name: "log", held: false });
     assert.match(await jobs.publish(commit), /"\/log" cannot be kept/);
     assert.deepEqual(
-      [jobs.get(ids[0]!).history!.run!.tags, machine.at("/out").lineageId],
+      [jobs.get(ids[0]!).history!.run!.tags, machine.at("/out").lineage?.producer],
       [[], ids[0]],
     );
   });
@@ -189,7 +189,7 @@ describe("the history of a job", () => {
     const reader = jobs.record(["copy"], { inputs: [{ path: "/log", inode, version }] });
     await next();
     await jobs.cleanUp(2e9);
-    assert.equal(inodeOf(machine.state, inode)?.lineageId, ids[0]);
+    assert.equal(inodeOf(machine.state, inode)?.lineage?.producer, ids[0]);
     machine.done({ kind: "deleteLineage", lineage: reader });
     await jobs.cleanUp(2e9);
     assert.equal(jobs.get(ids[0]!).history?.isArchived, true);

@@ -128,7 +128,7 @@ describe("publishing a job's outputs", () => {
     assert.deepEqual(checkRows(machine.state.all(), { index: machine.index }), []);
     await jobs.cleanUp();
     assert(machine.applied.slice(from).every(({ changes }) => changes.size < 300));
-    assert.equal(machine.at("/out/f0").lineageId, undefined);
+    assert.equal(machine.at("/out/f0").lineage?.producer, undefined);
     assert.deepEqual(machine.state.entries("output"), []);
   });
 
@@ -281,7 +281,7 @@ describe("publishing a job's outputs", () => {
   it("does not forge an entry that now belongs to another user", async () => {
     chmod("/", 0o777);
     assert(machine.runAs(user, recording(["own/"])).ok);
-    const replaces = machine.at("/own").lineageId!;
+    const replaces = machine.at("/own").lineage!.producer!;
     await jobs.run(replaces, ["a"]);
     const rest = { mode: undefined, atime: undefined, mtime: undefined };
     machine.done({
@@ -316,7 +316,7 @@ describe("publishing a job's outputs", () => {
     machine.removeTree(rootInodeId, "gone");
     assert.notEqual(machine.at("/kept").persistence, "persisted");
     machine.done({ kind: "deleteLineage", lineage: kept });
-    assert.equal(machine.at("/kept").lineageId, undefined);
+    assert.equal(machine.at("/kept").lineage?.producer, undefined);
     machine.refused("NotEmpty", { kind: "deleteLineage", lineage: gone });
   });
 
@@ -356,7 +356,7 @@ describe("publishing a job's outputs", () => {
     chmod("/", 0o777);
     assert(!machine.runAs(user, recording(["log"], { replaces: first })).ok);
     assert(machine.runAs(user, recording(["own/"])).ok);
-    const second = jobs.record(["own/"], { replaces: machine.at("/own").lineageId });
+    const second = jobs.record(["own/"], { replaces: machine.at("/own").lineage?.producer });
     assert.deepEqual(jobs.get(second).owner, { ...user, isAdmin: false });
     chmod("/", 0o755);
     assert.match(await jobs.run(second, ["x"]), /^PermissionDenied/);
@@ -366,7 +366,7 @@ describe("publishing a job's outputs", () => {
     it(`does not replace "${output}" once it belongs to another user`, async () => {
       chmod("/", 0o777);
       assert(machine.runAs(user, recording([output])).ok);
-      const replaces = machine.at("/own").lineageId!;
+      const replaces = machine.at("/own").lineage!.producer!;
       assert.equal(await jobs.run(replaces, ["approved"]), "ok");
       const rest = { mode: undefined, atime: undefined, mtime: undefined };
       machine.done({
@@ -395,7 +395,7 @@ describe("publishing a job's outputs", () => {
   it("shows a differing result only to its owner until it is accepted", async () => {
     chmod("/", 0o777);
     assert(machine.runAs(user, recording(["own/"])).ok);
-    const id = machine.at("/own").lineageId!;
+    const id = machine.at("/own").lineage!.producer!;
     await jobs.run(id, ["old"]);
     const old = machine.at("/own/old").id;
     assert.match(await jobs.run(id, ["new"]), /^Corrupt/);

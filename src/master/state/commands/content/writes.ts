@@ -116,7 +116,7 @@ export function commit(context: Context, command: CommandOf<"commit">): StatusRe
   const owner = blockFileInodeOf(inode);
   let unreferencedBytes = 0;
   // The file of an upload that has ended may be gone, and must not get a block file.
-  if (inode.partOf !== undefined) requireLeasable(context, inode);
+  if (inode.multipart?.kind === "part") requireLeasable(context, inode);
   if (inode.lease?.sealedOn !== undefined) {
     const sealedBytes = blockFileOf(context.state, owner, writeId)?.size ?? 0;
     if (reachOf(extents, blockSizeBytes) > sealedBytes) refuse("Stale", "its block file is sealed");
@@ -131,7 +131,7 @@ export function commit(context: Context, command: CommandOf<"commit">): StatusRe
     if (command.sealOnly === true)
       patchInternal(context, inode.id, { lease: { ...inode.lease!, sealedOn: holders } });
   }
-  if (inode.partOf !== undefined) requirePartAppend(inode, command, unreferencedBytes);
+  if (inode.multipart?.kind === "part") requirePartAppend(inode, command, unreferencedBytes);
   if (command.sealOnly === true) return statusResult(context, inode.id);
   if (extents.length > 0 || size !== inode.size) {
     const { isWhole } = changeContent(context, inode, { added: extents, size, unreferencedBytes });
@@ -230,7 +230,7 @@ export function truncate(context: Context, command: CommandOf<"truncate">): Stat
   // A file may be waiting for its content to be computed by a job or restored from the UFS.
   // Truncating it to 0 cancels the wait, even if its size is already 0.
   // In the trash, the restore is for the deleted name, and the writer has no say in it.
-  const restarts = size === 0 && !(inode.retained && inode.pendingRestore);
+  const restarts = size === 0 && !(inode.trash?.retained && inode.pendingRestore);
   const isReplaced =
     restarts && (isUncomputed(context.state, inode) || inode.pendingRestore !== undefined);
   const isDraft = command.draft === true && restarts;

@@ -139,7 +139,7 @@ function storeFile(
 ): void {
   const { lineage: id, epoch: writeId, worker } = command;
   const file = inodeOf(context.state, output.inode);
-  if (file?.lineageId !== id || (lineage.committed && !needsContent(file, id))) return;
+  if (file?.lineage?.producer !== id || (lineage.committed && !needsContent(file, id))) return;
   // Outputs that cannot be recomputed get two replicas.
   const isUnique = !isRepeatable(lineage);
   const wanted = isUnique ? 2 : command.wanted;
@@ -248,7 +248,7 @@ function requireUnmoved({ state }: Context, lineage: Lineage, index: number): vo
 function requireUnwritten(context: Context, id: LineageId, lineage: Lineage): void {
   for (const { inode } of lineage.outputs) {
     const file = inodeOf(context.state, inode);
-    if (file?.lineageId === id) requireNoOtherLease(context, file);
+    if (file?.lineage?.producer === id) requireNoOtherLease(context, file);
   }
 }
 

@@ -14,7 +14,13 @@ import type { PathPolicy } from "../../../../rpc/protocol/path-policy.ts";
 import { putNewRights, rightsOfNew } from "../../access/xattrs.ts";
 import { type Context, createInode, patchInode } from "../../context/context.ts";
 import { outputTreeKey } from "../../core/keys.ts";
-import { type Inode, type Lineage, type Link, removedInodeId } from "../../core/model.ts";
+import {
+  type Inode,
+  type InodePatch,
+  type Lineage,
+  type Link,
+  removedInodeId,
+} from "../../core/model.ts";
 import { inodeOf, nextId } from "../../core/queries.ts";
 import { policyMode } from "../namespace/entries.ts";
 import { addEdge, addLink, forgetFileLink } from "../../namespace/links.ts";
@@ -53,7 +59,7 @@ export function createHidden(context: Context, hidden: InodeId, output: NewOutpu
 export function createOutput(
   context: Context,
   { kind, owner, parent, policy }: NewOutput & { readonly policy: PathPolicy["owner"] },
-  fields: Partial<Inode> & { readonly link: Link },
+  fields: InodePatch & { readonly link: Link },
 ): InodeId {
   const wanted = { fileKind: kind, mode: outputModes[kind] };
   const mode =
@@ -84,7 +90,7 @@ export function createOutput(
 export function attach(context: Context, lineage: LineageId, id: InodeId): void {
   const isDirectory = inodeOf(context.state, id)!.kind === "directory";
   const part = isDirectory ? { root: id, index: undefined } : undefined;
-  const { mountId } = patchInode(context, id, { lineageId: lineage, part });
+  const { mountId } = patchInode(context, id, { lineage: { producer: lineage, part } });
   if (!isDirectory) return;
   context.state.write(outputTree, outputTreeKey(id), {
     lineage,

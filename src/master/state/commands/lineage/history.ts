@@ -167,7 +167,7 @@ export function requireUntagged({ state }: Context, id: LineageId): void {
  * @param keeps Whether the retention policy or a new tag asks for the outputs to be kept.
  */
 export function keepOutput(context: Context, old: Inode, link: Link, keeps: boolean): boolean {
-  const producer = old.lineageId && lineageOf(context.state, old.lineageId);
+  const producer = old.lineage?.producer && lineageOf(context.state, old.lineage?.producer);
   if (!producer || !producer.committed || producer.history?.run === undefined) return false;
   const output = producer.outputs.find(({ inode }) => inode === old.id);
   if (output === undefined || !keeps) return false;
@@ -233,7 +233,7 @@ export function tagReplaced(context: Context, { replaces }: Lineage, tag: string
 function unkeptPathOf(context: Context, id: LineageId): string | undefined {
   return requireRun(context, id).outputs.find(({ inode }) => {
     const node = inodeOf(context.state, inode);
-    return !isKept(node) || node.lineageId !== id;
+    return !isKept(node) || node.lineage?.producer !== id;
   })?.path;
 }
 

@@ -180,7 +180,7 @@ function createOutputs(
     requireAccess(context, { inode: output.parent, path }, permission.execute);
     const parent = requireWritableDirectory(context, output.parent);
     requireInTree(context, parent.id);
-    if (parent.lineageId !== undefined) {
+    if (parent.lineage?.producer !== undefined) {
       refuse("InvalidArgument", `output "${path}" is inside a directory that a job produces`);
     }
     const old = occupantOf(context.state, output);
@@ -234,7 +234,7 @@ function requireReplaceable(context: Context, record: Lineage, output: Declared,
 function requireOrdinary(output: Declared, old: Inode): void {
   const { path } = output;
   const kind: string = output.kind ?? "file";
-  if (old.lineageId !== undefined) {
+  if (old.lineage?.producer !== undefined) {
     refuse("AlreadyExists", `"${path}" exists already as the output of a job`);
   }
   if (old.kind !== kind) {
@@ -304,7 +304,11 @@ function withdraw(context: Context, id: LineageId, lineage: Lineage): Lineage {
   for (const output of lineage.committed ? [] : lineage.outputs) {
     const node = inodeOf(context.state, output.inode);
     if (isHiddenOutput(node)) removeHidden(context, output);
-    else if (node?.lineageId === id && node.retained === undefined && isDisposable(node))
+    else if (
+      node?.lineage?.producer === id &&
+      node.trash?.retained === undefined &&
+      isDisposable(node)
+    )
       dropLinks(context, node.id);
   }
   return discard(context, id, lineage, "staged", "diverged");

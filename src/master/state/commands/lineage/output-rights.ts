@@ -48,16 +48,16 @@ function originalRightsOf(
   node: Inode,
   output: number | undefined,
 ): Rights | undefined {
-  const record = node.lineageId && lineageOf(reader, node.lineageId);
+  const record = node.lineage?.producer && lineageOf(reader, node.lineage?.producer);
   const source = record && sourceOf(reader, record);
   if (!record || !source) return undefined;
-  const root = node.part?.root ?? node.id;
+  const root = node.lineage?.part?.root ?? node.id;
   const index =
     output ??
     record.staged?.outputs.find((each) => each.output.inode === root)?.index ??
     record.outputs.findIndex(({ inode }) => inode === root);
   let found: { readonly inode: InodeId } | undefined = source.outputs[index];
-  const entry = node.part?.index;
+  const entry = node.lineage?.part?.index;
   if (found !== undefined && entry !== undefined)
     [found] = entriesOf(reader, found, entry, entry + 1);
   const original = found && inodeOf(reader, found.inode);
@@ -70,7 +70,7 @@ function originalRightsOf(
 /** Returns whether `node` only holds the place of `heir`, with rights that no user has chosen. */
 function isPlainPlaceholder(node: Inode, heir: Inode, { owner }: Lineage): boolean {
   return (
-    node.lineageId === heir.lineageId &&
+    node.lineage?.producer === heir.lineage?.producer &&
     node.writeType === "MUST_CACHE" &&
     node.uid === owner.uid &&
     node.acl === undefined &&
@@ -85,7 +85,7 @@ function rightsOfCopy(
   kept: Rights,
   replaced: Inode | undefined,
 ): Rights {
-  const record = lineageOf(reader, heir.lineageId!)!;
+  const record = lineageOf(reader, heir.lineage!.producer!)!;
   if (replaced === undefined || isPlainPlaceholder(replaced, heir, record)) return kept;
   const present = inheritedRights(reader, replaced);
   // An owner can change the mode, and so must be entitled to both the content and the path. The
@@ -151,8 +151,13 @@ export function inheritOutputRights(
   for (const { inode, replaces } of entries) {
     const [node, old] = [inodeOf(state, inode), inodeOf(state, replaces)];
     const path = old && pathOf(state, replaces);
-    if (node?.lineageId !== lineage || old?.kind !== node.kind || path === undefined) continue;
-    if (node.part === undefined || !isHiddenOutput(inodeOf(state, node.part.root))) continue;
+    if (node?.lineage?.producer !== lineage || old?.kind !== node.kind || path === undefined)
+      continue;
+    if (
+      node.lineage?.part === undefined ||
+      !isHiddenOutput(inodeOf(state, node.lineage?.part.root))
+    )
+      continue;
     if (!mayReplace(state, record, old)) {
       refuse("PermissionDenied", `"${path}" now belongs to another user; move or remove it first`);
     }

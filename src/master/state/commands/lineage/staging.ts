@@ -126,14 +126,16 @@ function addEntries(
     }
     const index = tree.entries + i;
     const link = { parent: parent.id, name };
-    const fields = { link, target, lineageId: id, part: { root, index } };
+    const fields = { link, target, lineage: { producer: id, part: { root, index } } };
     const inode = createOutput(context, { kind, owner: record.owner, parent, policy }, fields);
     let old = replaced;
     for (const each of [...names, name]) old = childOf(state, old, each);
     // Copy the owner, mode and ACLs from the entry being replaced now, not at publication, so that
     // entries created inside a directory inherit the right default ACL and group.
     const isReplaced =
-      old?.kind === kind && old.part?.root === replaced?.id && mayReplace(state, record, old);
+      old?.kind === kind &&
+      old.lineage?.part?.root === replaced?.id &&
+      mayReplace(state, record, old);
     inheritRights(context, inode, isReplaced ? old : undefined, declared);
     const entry = { path, kind, inode, size: undefined, hash: undefined };
     state.add(manifestEntry, outputEntryKey(root, index), entry);
@@ -154,13 +156,13 @@ export function fillOutputs(context: Context, command: CommandOf<"fillOutputs">)
   for (const output of files) {
     const file = inodeOf(state, output.inode);
     if (!needsContent(file, id) || blockFileOf(state, file.id, writeId) !== undefined) continue;
-    const isStaged = staged.has(file.part?.root ?? file.id);
-    if (!isStaged && !(file.part !== undefined && declared.has(file.part.root))) {
+    const isStaged = staged.has(file.lineage?.part?.root ?? file.id);
+    if (!isStaged && !(file.lineage?.part !== undefined && declared.has(file.lineage?.part.root))) {
       refuse("InvalidArgument", `inode ${file.id} was not staged by this attempt`);
     }
     requireValid(validationErrorOf(output.extents, { writeId, size: output.size, blockSizeBytes }));
     recordHash(context, file, output);
-    filled.add(file.part?.root ?? file.id);
+    filled.add(file.lineage?.part?.root ?? file.id);
     // Keep two replicas of content that cannot be recomputed: the output of a nondeterministic job,
     // or a rerun's output that differs from the recorded one.
     const isUnique = !isRepeatable(record) || (isStaged && record.committed);
@@ -194,7 +196,8 @@ export function requireFilled({ state }: Context, { inode, kind, path }: Lineage
  * Records a file's hash in its output's manifest. If a hash is already recorded, fails unless the
  * two match.
  */
-function recordHash(context: Context, { part }: Inode, { size, hash }: AttemptOutput): void {
+function recordHash(context: Context, file: Inode, { size, hash }: AttemptOutput): void {
+  const part = file.lineage?.part;
   if (part?.index === undefined) return;
   const key = outputEntryKey(part.root, part.index);
   const entry = context.state.read(manifestEntry, key)!;

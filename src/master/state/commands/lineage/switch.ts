@@ -115,14 +115,14 @@ export function switchOutput(
     requireNoOtherLease(context, old);
     const checkedIndex = checked?.find(({ root }) => root === old.id)?.index ?? -1;
     const tree =
-      old.childCount > 0 && !isExisting ? outputTreeOf(state, old.part!.root)! : undefined;
+      old.childCount > 0 && !isExisting ? outputTreeOf(state, old.lineage!.part!.root)! : undefined;
     if (tree !== undefined && tree.changedIndex > checkedIndex) {
       refuse("Busy", `"${path}" changed while it was being replaced`);
     }
     if (old.kind === node.kind) inherit(context, output, old);
     removeSurplus(asOwner, entries);
     const rest = inodeOf(state, old.id)!;
-    const isKept = old.lineageId !== id && keepOutput(context, rest, to, keeps === true);
+    const isKept = old.lineage?.producer !== id && keepOutput(context, rest, to, keeps === true);
     if (isExisting) vacate(context, rest, to, inode);
     else if (!isKept) remove(context, rest, to);
   }
@@ -140,8 +140,8 @@ export function switchOutput(
 }
 
 /** Returns whether the inode is an empty directory that belongs to no job. */
-function isVacant({ loaded, childCount, mountPoint, lineageId }: Inode): boolean {
-  return loaded && childCount === 0 && !mountPoint && lineageId === undefined;
+function isVacant({ loaded, childCount, mountPoint, lineage }: Inode): boolean {
+  return loaded && childCount === 0 && !mountPoint && lineage?.producer === undefined;
 }
 
 function inherit(context: Context, { inode, path }: LineageOutput, old: Inode): void {

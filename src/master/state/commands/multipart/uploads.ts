@@ -82,7 +82,7 @@ export function startUpload(
   const file = createInode(
     context,
     { kind: "file", mode: 0o400, uid: uidOf(caller) ?? 0, gid: 0, mountId: parent.mountId },
-    { nlink: 0, holds: 1, upload: id },
+    { nlink: 0, holds: 1, multipart: { kind: "whole", upload: id } },
   );
   const record: Upload = {
     summary: { id, key, initiator, startedAt: context.wallTime },
@@ -108,7 +108,7 @@ export function putPart(context: Context, command: CommandOf<"putPart">): void {
   const record = requireOpen(context, command.upload);
   const file = requireInode(context, inode);
   const isOwn = file.unpublished?.session === context.session && file.conditional === undefined;
-  if (!isOwn || file.partOf?.upload !== command.upload) {
+  if (!isOwn || file.multipart?.kind !== "part" || file.multipart.upload !== command.upload) {
     refuse("LeaseLost", "it is not a part that this session created for this upload");
   }
   if (file.lease !== undefined || file.draft !== undefined) {

@@ -144,8 +144,7 @@ export function create(context: Context, command: CommandOf<"create">): ResultOf
   if (created.writeType === "MUST_CACHE" || writeId !== undefined) {
     const status =
       writeId === undefined ? statusOf(created) : leasedStatusOf(context.state, created);
-    const inode =
-      partOf === undefined ? undefined : beginPart(context, created, partOf).partOf!.file;
+    const inode = partOf === undefined ? undefined : beginPart(context, created, partOf);
     return { status, writeId, inode };
   }
   if (created.kind === "directory" || created.kind === "symlink") queueCreate(context, created);

@@ -166,8 +166,9 @@ function removeKey<R>(context: Context, parent: InodeId, remove: () => R): R {
 export function prune(context: Context, from: InodeId): void {
   const unchecked: Context = { ...context, caller: "superuser" };
   for (let id = from, level = 0; ; level++) {
-    const { isImplicit, childCount, policies, lineageId, link } = inodeOf(context.state, id)!;
-    if (isImplicit !== true || childCount > 0 || (policies ?? lineageId) !== undefined) return;
+    const { isImplicit, childCount, policies, lineage, link } = inodeOf(context.state, id)!;
+    if (isImplicit !== true || childCount > 0 || (policies ?? lineage?.producer) !== undefined)
+      return;
     // Never prune a top-level directory, because it is an S3 bucket. An implicit directory can get
     // there through a rename.
     if (link === undefined || link.parent === rootInodeId) return;

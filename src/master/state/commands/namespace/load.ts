@@ -350,7 +350,7 @@ function adoptContent(
   inode: Inode,
   { size, fingerprint, mtime, holes }: Pick<UfsEntry, "size" | "fingerprint" | "mtime" | "holes">,
 ): void {
-  if (inode.readers !== undefined)
+  if (inode.lineage?.readers !== undefined)
     context.notes.events.push({ kind: "inputChanged", inode: inode.id });
   patchInode(context, inode.id, {
     size,
@@ -413,7 +413,8 @@ export function promoteHardLink(context: Context, file: Inode): boolean {
     state.get(arrivalKey(link.parent, link.name)) !== undefined &&
     failedLinkWrite(context, file, link) === undefined;
   if (others.some(isArriving)) return false;
-  const isEligible = (link: Link) => link.parent !== file.spareIn || others.length === 1;
+  const isEligible = (link: Link) =>
+    link.parent !== file.trash?.spare?.parent || others.length === 1;
   const current = currentLinkObjects(state, file).find(
     ({ link }) => isEligible(link) && !isPrimaryLink(state, file, link),
   );

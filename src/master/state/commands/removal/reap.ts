@@ -113,7 +113,7 @@ function reapInode(context: Context, inode: Inode): { rows: number; isGone: bool
     if (inode.aside !== undefined && inode.aside === ufsOwnerOf(context.state))
       queueUnlinkedDelete(context, inode.mountId, inode.id);
     forgetLocks(context, inode.id);
-    if (inode.readers === undefined) deleteInode(context, inode.id);
+    if (inode.lineage?.readers === undefined) deleteInode(context, inode.id);
     else hollowOut(context, inode);
   }
   return { rows: inode.extentCount + 3 * blockFiles.length, isGone };
@@ -129,7 +129,7 @@ function hollowOut(context: Context, { id }: Inode): void {
     extentCount: 0,
     source: undefined,
     aside: undefined,
-    isHollow: true,
+    lineage: { isHollow: true },
     persistence: "none",
     compaction: undefined,
     blockFileGc: undefined,

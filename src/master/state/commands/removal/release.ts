@@ -36,7 +36,7 @@ import { isWritable, ufsMayHold } from "../../writeback/queue-rows.ts";
 export function restoreRetained(context: Context, { id }: Inode, to: Link): void {
   const { state } = context;
   const node = inodeOf(state, id)!;
-  const { link: from, retained } = node;
+  const [from, retained] = [node.link, node.trash?.retained];
   assert(from !== undefined && retained !== undefined, `inode ${id} is not retained`);
   const parent = requireDirectory(context, to.parent);
   requireInTree(context, parent.id);
@@ -52,7 +52,8 @@ export function restoreRetained(context: Context, { id }: Inode, to: Link): void
   if (!retained.isStored) recreate(context, node, parent);
   // An upload that has failed still has the hidden path.
   else if (node.kind === "file" && node.persistence === "none") persistByWriteType(context, id);
-  if (node.readers !== undefined) context.notes.events.push({ kind: "inputChanged", inode: id });
+  if (node.lineage?.readers !== undefined)
+    context.notes.events.push({ kind: "inputChanged", inode: id });
   dropIfEmpty(context, node.mountId);
 }
 
@@ -72,7 +73,7 @@ function recreate(context: Context, { id, writeType, hasMarker }: Inode, parent:
 /** Deletes a retained inode, also from the UFS. A tree is deleted in the background. */
 export function releaseRetained(context: Context, { id }: Inode): void {
   const node = inodeOf(context.state, id)!;
-  const { link, retained } = node;
+  const [link, retained] = [node.link, node.trash?.retained];
   assert(link !== undefined && retained !== undefined, `inode ${id} is not retained`);
   // After a forced unmount, the reaper forgets all that the mount retained.
   if (mountOf(context.state, node.mountId) === undefined) return;

@@ -88,7 +88,7 @@ function obstacleOf(context: Context, directory: Inode): string | undefined {
   }
   // Files in a removed tree would still count as unpersisted outputs of their job, so the job could not
   // be deleted until the tree was reclaimed.
-  if (directory.part !== undefined) return "the outputs of a job are removed one by one";
+  if (directory.lineage?.part !== undefined) return "the outputs of a job are removed one by one";
   if (ufsMayHold(directory)) return "names in the UFS are removed one by one";
   if ((mountOf(context.state, directory.mountId)?.hardLinks ?? 0) > 0) {
     return "the mount has hard links, so names are removed one by one";

@@ -352,7 +352,7 @@ function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
   if (now.persistOp !== op.id || now.nlink === 0) return;
   const persistence = now.persistence === "pending" ? "none" : now.persistence;
   patchInode(context, inode.id, { persistence, persistOp: undefined });
-  if (now.pendingRestore === undefined || now.retained !== undefined) return;
+  if (now.pendingRestore === undefined || now.trash?.retained !== undefined) return;
   restoreFromUfs(context, inode.id, now.pendingRestore);
   // Do not queue a new upload if the operation was discarded. A forced unmount discards operations
   // in order to empty the queue.

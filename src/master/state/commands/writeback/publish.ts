@@ -104,7 +104,7 @@ function takeOver(context: Context, { file, old }: { file: Inode; old: Inode }, 
   // Normally the old UFS object is left for the new file's upload to overwrite, so the path never
   // goes missing. If another hard link or a recorded job still needs the old content, unlink the
   // old file in the ordinary way, which preserves that content.
-  const isOverwritten = old.nlink === 1 && old.readers === undefined;
+  const isOverwritten = old.nlink === 1 && old.lineage?.readers === undefined;
   const mustPersist = file.writeType === "MUST_CACHE" && ufsMayHold(old);
   patchInode(context, file.id, {
     writeType: mustPersist ? "ASYNC_THROUGH" : file.writeType,

@@ -11,14 +11,15 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { Actor, Caller } from "../rpc/protocol/namespace.ts";
 import { defaultCaller, permittedCaller } from "./caller.ts";
 import { ChangeFeed, type ChangeListener } from "./metadata/change-feed.ts";
-import { InodeClient } from "./inode-client.ts";
+import type { InodeClient } from "./inode-client.ts";
 import { LeaseHolder } from "./directory-leases/holder.ts";
 import type { RecoveryWait } from "./read/layouts.ts";
 import { TrafficReporter } from "../rpc/traffic-reporter.ts";
 import { MetadataCache } from "./metadata/cache.ts";
-import { attemptTimeoutMs } from "./shared-parts.ts";
+import { createInodeClient } from "./wiring.ts";
+import { attemptTimeoutMs } from "./workers.ts";
 import { Session, type SessionTicket } from "./session/session.ts";
-import type { BufferLimits } from "./shared-parts.ts";
+import type { BufferLimits } from "./inode-client-options.ts";
 import { loadCredentials } from "../security/tls/credentials.ts";
 import { withTokenRenewal } from "./token-renewal.ts";
 import type { Outages } from "../rpc/leader-discovery/outages.ts";
@@ -175,7 +176,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
     return masters.call(masterApi.renewBlockToken, { token }, limits);
   });
-  const inodes: InodeClient = new InodeClient({
+  const inodes: InodeClient = createInodeClient({
     masters,
     session,
     cache,
@@ -217,9 +218,9 @@ export async function openConnection(options: ClientOptions): Promise<Connection
       listener.onGap(index);
     },
   });
-  const traffic = TrafficReporter.to(masters, [inodes.byMount], () => {
+  const traffic = TrafficReporter.to(masters, [inodes.traffic.byMount], () => {
     const { local, remote } = inodes.readBytes;
-    const writeBytes = inodes.writtenBytes;
+    const writeBytes = inodes.traffic.writtenBytes;
     const missBytes = inodes.prefetcher?.scheduler.missBytes ?? 0;
     return { readBytes: local + remote, shortCircuitBytes: local, writeBytes, missBytes };
   });
@@ -229,7 +230,7 @@ export async function openConnection(options: ClientOptions): Promise<Connection
     await Promise.all([session.close(), traffic.close()]);
     await feed.close();
     // This also wakes the calls that wait for a lock, which then fail.
-    inodes.onLive(false);
+    inodes.onGap();
     await blocks.close();
     await pool.close();
     masters.close();
@@ -264,7 +265,7 @@ function toAll(caches: readonly ChangeListener[], inodes: InodeClient): ChangeLi
     },
     onLive: (live, index) => {
       for (const cache of caches) cache.onLive(live, index);
-      inodes.onLive(live);
+      inodes.onGap();
     },
     onConfirmed: (atMs, index) => {
       for (const cache of caches) cache.onConfirmed(atMs, index);

@@ -1,6 +1,7 @@
 /**
  * The `FileSystem` implementation that talks to a Weir cluster. Each instance acts as one user. The
- * base classes read and change metadata, and this one adds open files and locks.
+ * base classes read and change metadata, and this one adds open files and locks. `createInodeClient`
+ * in wiring.ts builds it.
  */
 import type { InodeId } from "../lib/ids.ts";
 import type { FileLock, LockRange, RequestedLock } from "../rpc/inode-rules/locks.ts";
@@ -14,36 +15,66 @@ import type {
   ReadBytes,
   LockOptions,
 } from "./file-system.ts";
-import { FileLocks } from "./locks/file-locks.ts";
+import type { FileLocks } from "./locks/file-locks.ts";
+import type { LockOwners } from "./locks/lock-owners.ts";
 import { InodeCommands } from "./metadata/inode-commands.ts";
-import { OpenFiles } from "./files/open-files.ts";
-import { type InodeClientOptions, makeSharedParts, type SharedParts } from "./shared-parts.ts";
+import type { LocalState } from "./metadata/inode-metadata.ts";
+import type { OpenFiles } from "./files/open-files.ts";
+import type { OwnVersions } from "./files/own-versions.ts";
+import type { InodeClientOptions } from "./inode-client-options.ts";
 import type { Workers } from "./workers.ts";
 import { announce } from "./batch/announce.ts";
-import { Transfers } from "./batch/transfers.ts";
-import { Commits } from "./commit/commits.ts";
+import type { Transfers } from "./batch/transfers.ts";
+import type { Commits } from "./commit/commits.ts";
+import type { Prefetcher } from "./prefetch/prefetcher.ts";
+import type { ClientTraffic } from "./traffic.ts";
+
+interface Dependencies extends LocalState {
+  readonly workers: Workers;
+  readonly prefetcher: Prefetcher | undefined;
+  readonly transfers: Transfers;
+  readonly traffic: ClientTraffic;
+  readonly versions: Pick<OwnVersions, "include">;
+  readonly lockOwners: Pick<LockOwners, "wake" | "wakeAll">;
+  /** Builds the components that send their own requests through `inodes`. */
+  connect(inodes: InodeClient): { opens: OpenFiles; commits: Commits; locks: FileLocks };
+  /** Returns a client with other options that shares this one's open files and caches. */
+  clientFor(options: InodeClientOptions): InodeClient;
+  /** Closes all components, in an order that lets `opens` commit its pending writes. */
+  close(opens: OpenFiles): Promise<void>;
+}
 
 export class InodeClient extends InodeCommands implements FileSystem {
   readonly commits: Commits;
   readonly workers: Workers;
-  readonly #files: OpenFiles;
+  /** Undefined if prefetching is off. */
+  readonly prefetcher: Prefetcher | undefined;
+  readonly transfers: Transfers;
+  readonly traffic: ClientTraffic;
+  readonly #dependencies: Dependencies;
+  readonly #opens: OpenFiles;
   readonly #locks: FileLocks;
   #patient: InodeClient | undefined;
 
-  /** Pass `shared` to share open files and caches with another instance. */
-  constructor(options: InodeClientOptions, shared: SharedParts = makeSharedParts(options)) {
-    super(options, shared);
-    this.workers = shared.workers;
-    this.#locks = new FileLocks(options, shared, this);
-    this.#files = new OpenFiles(options, shared, this);
-    this.commits = new Commits(options, { shared, inodes: this, files: this.#files });
+  constructor(options: InodeClientOptions, dependencies: Dependencies) {
+    super(options, dependencies);
+    this.#dependencies = dependencies;
+    this.workers = dependencies.workers;
+    this.prefetcher = dependencies.prefetcher;
+    this.transfers = dependencies.transfers;
+    this.traffic = dependencies.traffic;
+    ({
+      opens: this.#opens,
+      commits: this.commits,
+      locks: this.#locks,
+    } = dependencies.connect(this));
   }
 
   /** Returns a view of this client that acts as `caller`. Closing it also closes the original. */
   as(caller: Actor): InodeClient {
     const masters = this.options.masters.as(caller);
     const session = this.options.session.through(masters);
-    return new InodeClient({ ...this.options, masters, session, caller }, this.shared);
+    return this.#dependencies.clientFor({ ...this.options, masters, session, caller });
   }
 
   /**
@@ -51,11 +82,12 @@ export class InodeClient extends InodeCommands implements FileSystem {
    * See `Session.patient`.
    */
   get patient(): InodeClient {
-    const options = this.options;
-    return (this.#patient ??= new InodeClient(
-      { ...options, session: options.session.patient() },
-      this.shared,
-    ));
+    const { options } = this;
+    this.#patient ??= this.#dependencies.clientFor({
+      ...options,
+      session: options.session.patient(),
+    });
+    return this.#patient;
   }
 
   /** Whether closing a new file waits for the UFS, unless a path policy says otherwise. */
@@ -65,45 +97,29 @@ export class InodeClient extends InodeCommands implements FileSystem {
   }
 
   isOpen(inode: InodeId): boolean {
-    return this.shared.files.has(inode);
+    return this.files.get(inode) !== undefined;
   }
 
   isOpenForWriting(inode: InodeId): boolean {
-    return this.shared.files.get(inode)?.isWritable === true;
+    return this.files.get(inode)?.isWritable === true;
   }
 
   /** Whether this client has written to a file that is still open. */
   get isWriting(): boolean {
-    return [...this.shared.files.values()].some(({ writer }) => writer !== undefined);
+    return this.files.writers.length > 0;
   }
 
   /** Number of files that are open in this client. */
   get openFiles(): number {
-    return this.shared.files.size;
-  }
-
-  get writtenBytes(): number {
-    return this.shared.writtenBytes;
-  }
-
-  get prefetcher(): SharedParts["prefetcher"] {
-    return this.shared.prefetcher;
-  }
-
-  get transfers(): Transfers {
-    return new Transfers(this.shared, this.options.blocks);
-  }
-
-  get byMount(): SharedParts["byMount"] {
-    return this.shared.byMount;
+    return this.files.size;
   }
 
   get readBytes(): ReadBytes {
-    return this.shared.readBytes;
+    return this.traffic.readBytes;
   }
 
   create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
-    return this.#files.create(parent, name, options);
+    return this.#opens.create(parent, name, options);
   }
 
   truncate(
@@ -111,12 +127,12 @@ export class InodeClient extends InodeCommands implements FileSystem {
     size: number,
     missedMove?: OpenOptions["missedMove"],
   ): Promise<FileStatus> {
-    return this.#files.truncate(inode, size, missedMove);
+    return this.#opens.truncate(inode, size, missedMove);
   }
 
   async open(inode: InodeId, options: OpenOptions): Promise<FileHandle> {
     if (options.resumed?.hasLocked === true) await this.#locks.restore(inode);
-    return this.#files.open(inode, options);
+    return this.#opens.open(inode, options);
   }
 
   announce(parent: InodeId, paths: readonly string[], signal?: AbortSignal): Promise<void> {
@@ -136,25 +152,20 @@ export class InodeClient extends InodeCommands implements FileSystem {
   }
 
   isOwn(inode: InodeId, from: number, to: number): boolean {
-    return this.shared.ownVersions.include(inode, from, to);
+    return this.#dependencies.versions.include(inode, from, to);
   }
 
   onChange(change: Parameters<ChangeListener["onChange"]>[0]): void {
     const { inodes, recalled = [], endedWaits = [] } = change;
-    this.shared.lockOwners.wake(endedWaits);
-    this.#files.recalled(recalled);
-    this.#files.changed(inodes);
+    this.#dependencies.lockOwners.wake(endedWaits);
+    this.#opens.recalled(recalled);
+    this.#opens.changed(inodes);
   }
 
+  /** Called when notifications may have been missed: after a gap, a connect or a disconnect. */
   onGap(): void {
-    this.shared.lockOwners.wakeAll();
-    this.#files.missed();
-  }
-
-  onLive(live: boolean): void {
-    this.shared.isFeedLive = live;
-    this.shared.lockOwners.wakeAll();
-    this.#files.missed();
+    this.#dependencies.lockOwners.wakeAll();
+    this.#opens.missed();
   }
 
   /**
@@ -162,7 +173,7 @@ export class InodeClient extends InodeCommands implements FileSystem {
    * close, so a file that is being overwritten is still treated as unfinished.
    */
   async flushAll(): Promise<void> {
-    const handles = [...this.shared.files.values()].flatMap((file) => [...file.handles]);
+    const handles = this.files.all.flatMap((file) => [...file.handles]);
     const flushes = handles.map((handle) => handle.flush(async () => false));
     await Promise.allSettled(flushes);
     await Promise.all(flushes);
@@ -170,26 +181,14 @@ export class InodeClient extends InodeCommands implements FileSystem {
 
   /** Commits the pending writes of all open files. Failures are reported through their handles. */
   flushWriters(): Promise<void> {
-    return this.#files.flushWriters();
+    return this.#opens.flushWriters();
   }
 
   /**
    * Commits pending writes and releases the client's resources. A failed write is reported through
    * the file's handles, not thrown here.
    */
-  async close(): Promise<void> {
-    const { atimes, awakeClock, background, local } = this.shared;
-    this.shared.prefetcher?.close();
-    this.shared.pages.close();
-    await this.#files.close();
-    // The data is committed, and the rest is not worth waiting out an outage for.
-    this.options.masters.endOutageWaits();
-    // Send buffered access times only if a session is open. They are not worth opening one for.
-    if (this.options.session.current !== undefined) await atimes.flush();
-    atimes.close();
-    awakeClock.close();
-    await Promise.all(background);
-    await local.close();
-    this.workers.close();
+  close(): Promise<void> {
+    return this.#dependencies.close(this.#opens);
   }
 }

@@ -21,6 +21,15 @@ const distrustMs = 10_000;
 const probeTimeoutMs = 1000;
 /** How long a write waits for a fresh list before it uses the cached one. */
 const freshWaitMs = 200;
+/** Longest wait for an unresponsive worker. A healthy one sends keep-alives twice a second. */
+const maxAttemptMs = 10_000;
+
+/**
+ * Returns the timeout for one worker: a fraction of the operation's, so others can still be tried.
+ */
+export function attemptTimeoutMs(operationTimeoutMs: number): number {
+  return Math.min(maxAttemptMs, operationTimeoutMs / 3);
+}
 
 export class Workers {
   readonly #masters: MasterConnection;

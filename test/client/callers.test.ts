@@ -1,7 +1,8 @@
 /** Tests one client acting for several callers, against a master that checks permissions. */
 import assert from "node:assert/strict";
 import { callerToMasters, processCaller } from "../../src/client/caller.ts";
-import { InodeClient } from "../../src/client/inode-client.ts";
+import type { InodeClient } from "../../src/client/inode-client.ts";
+import { createInodeClient } from "../../src/client/wiring.ts";
 import { MetadataCache } from "../../src/client/metadata/cache.ts";
 import { Session } from "../../src/client/session/session.ts";
 import { systemClock } from "../../src/lib/clock.ts";
@@ -55,7 +56,7 @@ describe("a client shared by several callers", () => {
       onPostOpAttributes: (postOpAttributes, options) =>
         cache.putPostOpAttributes(postOpAttributes, options),
     });
-    client = new InodeClient({
+    client = createInodeClient({
       ...common,
       masters,
       session,

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { InodeClient } from "../../src/client/inode-client.ts";
+import type { InodeClient } from "../../src/client/inode-client.ts";
+import { createInodeClient } from "../../src/client/wiring.ts";
 import { MetadataCache } from "../../src/client/metadata/cache.ts";
 import { Session } from "../../src/client/session/session.ts";
 import { systemClock } from "../../src/lib/clock.ts";
@@ -177,7 +178,7 @@ describe("the inode client", () => {
     const session = new Session({ ...common, masters, clientName: "test", operationTimeoutMs });
     sessions.push(session);
     const config = loadConfig({ environment: {} });
-    return new InodeClient({
+    return createInodeClient({
       caller: "superuser",
       ...common,
       masters,

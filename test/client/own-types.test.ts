@@ -1,6 +1,6 @@
 /** Tests the precedence of path policies over a client's read and write types. */
 import assert from "node:assert/strict";
-import { InodeClient } from "../../src/client/inode-client.ts";
+import { createInodeClient } from "../../src/client/wiring.ts";
 import { Layouts } from "../../src/client/read/layouts.ts";
 import { MetadataCache } from "../../src/client/metadata/cache.ts";
 import { Session } from "../../src/client/session/session.ts";
@@ -59,7 +59,7 @@ describe("The write type of a client", () => {
     const session = new Session({ ...common, masters, clientName: "", operationTimeoutMs: 5000 });
     const cache = new MetadataCache(systemClock);
     const blocks = new MemoryBlocks(blockSizeBytes);
-    const client = new InodeClient({
+    const client = createInodeClient({
       caller: "superuser",
       ...common,
       masters,

@@ -11,7 +11,7 @@ import { maxResolvedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { cachingLookups } from "../directory-leases/lookup-loader.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
-import type { InodeClientOptions } from "../shared-parts.ts";
+import type { InodeClientOptions } from "../inode-client-options.ts";
 import {
   batchLayoutOf,
   maxHintedBytes,

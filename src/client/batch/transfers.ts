@@ -16,7 +16,10 @@ import type { ReadType } from "../../rpc/protocol/path-policy.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { objectWindow, readAs, segmentAt, segmentEnd } from "../read/layouts.ts";
 import { blockOffsetOf } from "../read/segment-reader.ts";
-import type { SharedParts } from "../shared-parts.ts";
+import type { MountCounters } from "../../rpc/mount-counters.ts";
+import type { LocatedPages } from "../read/located-pages.ts";
+import type { Owners } from "../read/owners.ts";
+import type { ReplicaChoice } from "../read/replica-choice.ts";
 
 const localReadsAtOnce = 4;
 /** A hint covers this much of a file. Read-ahead has reached its full window by then. */
@@ -43,7 +46,13 @@ interface Route {
 
 type Redirect = (piece: Piece, relay: WorkerId) => void;
 
-type Sources = Pick<SharedParts, "owners" | "replicas" | "pages" | "readBytes" | "byMount">;
+interface Sources {
+  readonly owners: Owners;
+  readonly replicas: ReplicaChoice;
+  readonly pages: LocatedPages;
+  readonly readBytes: { local: number; remote: number };
+  readonly byMount: MountCounters;
+}
 
 /** Yields the pieces of a range within a file, without its holes. */
 export function* piecesOf(

@@ -20,10 +20,14 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { CreateOptions, FileHandle } from "../file-system.ts";
 import type { OpenFiles } from "../files/open-files.ts";
 import type { InodeCommands } from "../metadata/inode-commands.ts";
-import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import type { InodeClientOptions } from "../inode-client-options.ts";
+import type { SharedFiles } from "../files/shared-files.ts";
+import type { OwnVersions } from "../files/own-versions.ts";
+import type { ClientTraffic } from "../traffic.ts";
+import type { WriteBudget } from "../write/budget.ts";
+import type { Reservations } from "./reservations.ts";
 import type { NewFile, NewNode, Operation, ReservedInode } from "./operations.ts";
-import type { Content } from "./small-writes.ts";
-import { candidatesOf } from "../files/file-host.ts";
+import type { Content, SmallWrites } from "./small-writes.ts";
 import type { Candidate } from "../write/placement.ts";
 
 const maxBatchCommands = 256;
@@ -41,9 +45,16 @@ export interface OrderedOutcome {
 }
 
 interface CommitParts {
-  readonly shared: SharedParts;
-  readonly inodes: InodeCommands;
-  readonly files: OpenFiles;
+  readonly reservations: Reservations;
+  readonly smallWrites: SmallWrites;
+  /** Returns the workers that accept new data. */
+  readonly candidates: () => Promise<Candidate[]>;
+  readonly budget: Pick<WriteBudget, "refresh" | "commitBytes">;
+  readonly inodes: Pick<InodeCommands, "read" | "cacheResult">;
+  readonly opens: Pick<OpenFiles, "openCreated" | "createFailed">;
+  readonly files: Pick<SharedFiles, "get">;
+  readonly versions: Pick<OwnVersions, "record">;
+  readonly traffic: ClientTraffic;
 }
 
 export class Commits {
@@ -60,12 +71,12 @@ export class Commits {
    * user of this client. If it ends up unused, pass it to `discard`.
    */
   reserve(): Promise<ReservedInode> {
-    return this.#parts.shared.reservations.take();
+    return this.#parts.reservations.take();
   }
 
   /** Releases a reserved inode id whose file was not created and never will be. Idempotent. */
   discard(reserved: ReservedInode): void {
-    this.#parts.shared.reservations.settle(reserved);
+    this.#parts.reservations.settle(reserved);
   }
 
   /**
@@ -109,7 +120,7 @@ export class Commits {
       return { statuses, error: undefined };
     } catch (error) {
       for (const each of operations.slice(statuses.length)) {
-        if (each.kind === "createFile") this.#parts.shared.reservations.retire(each.reserved);
+        if (each.kind === "createFile") this.#parts.reservations.retire(each.reserved);
       }
       return { statuses, error: toWeirError(error, "Cannot commit") };
     }
@@ -123,18 +134,18 @@ export class Commits {
     file: NewFile,
     options: Pick<CreateOptions, "append" | "followsTruncation" | "writeReplicas"> = {},
   ): Promise<FileHandle> {
-    const { shared, inodes, files } = this.#parts;
+    const { inodes, opens, files } = this.#parts;
     const { reserved, data, times } = file;
     const command = { ...this.#createFile(file, undefined), staysOpen: true };
     const { status, writeId, token, ...at } = await this.#options.session
       .execute(command, describe(file), { session: reserved.session })
       .catch((error: unknown) => {
-        files.createFailed(file.parent, file.name, error);
+        opens.createFailed(file.parent, file.name, error);
         throw error;
       })
       .finally(() => this.discard(reserved));
     inodes.cacheResult(command, status, at);
-    const handle = files.openCreated({ status, writeId, token }, options);
+    const handle = opens.openCreated({ status, writeId, token }, options);
     if (data.length === 0) return handle;
     try {
       await handle.write(0, data);
@@ -142,7 +153,7 @@ export class Commits {
       await handle.abandon().catch(() => undefined);
       throw error;
     }
-    shared.files.get(reserved.inode)?.writer?.keepTimes(times);
+    files.get(reserved.inode)?.writer?.keepTimes(times);
     return handle;
   }
 
@@ -151,7 +162,7 @@ export class Commits {
    * is reported later through the file's handles.
    */
   async commitWrites(inode: InodeId): Promise<void> {
-    const writer = this.#parts.shared.files.get(inode)?.writer;
+    const writer = this.#parts.files.get(inode)?.writer;
     await writer?.flush({ release: false, sync: false }).catch(() => undefined);
   }
 
@@ -162,7 +173,7 @@ export class Commits {
     status: FileStatus,
     options: Pick<CreateOptions, "append" | "followsTruncation">,
   ): FileHandle {
-    return this.#parts.files.openCreated({ status, writeId: undefined, token: undefined }, options);
+    return this.#parts.opens.openCreated({ status, writeId: undefined, token: undefined }, options);
   }
 
   /**
@@ -170,12 +181,12 @@ export class Commits {
    * commands. The batch has as many operations as fit in the workers' free space, and at least one.
    */
   async #prepareLeading(operations: readonly Operation[]): Promise<(ClientCommand | undefined)[]> {
-    const { shared } = this.#parts;
+    const { budget } = this.#parts;
     const hasData = operations.some((each) => each.kind === "createFile" && each.data.length > 0);
     // If the workers cannot be listed, carry on: files then fall back to the normal write path.
-    const candidates = hasData ? await candidatesOf(shared).catch(() => []) : [];
-    if (hasData && operations.length > 1) await shared.writeBudget.refresh();
-    let leftBytes = shared.writeBudget.commitBytes;
+    const candidates = hasData ? await this.#parts.candidates().catch(() => []) : [];
+    if (hasData && operations.length > 1) await budget.refresh();
+    let leftBytes = budget.commitBytes;
     const leading = operations.filter((each, i) => {
       if (each.kind === "createFile") leftBytes -= each.data.length;
       return i === 0 || leftBytes >= 0;
@@ -203,7 +214,7 @@ export class Commits {
     }
     if (operation.kind !== "createFile") return operation;
     if (operation.data.length === 0) return this.#createFile(operation, undefined);
-    const content = await this.#parts.shared.smallWrites.store(operation, candidates);
+    const content = await this.#parts.smallWrites.store(operation, candidates);
     return content && this.#createFile(operation, content);
   }
 
@@ -246,17 +257,16 @@ export class Commits {
     if (refused > 0) return this.#send(operations.slice(0, refused), commands.slice(0, refused));
     const first = results[0]!;
     if (!first.ok && first.code === "Stale" && commands[0]?.kind === "createFile") {
-      this.#parts.shared.smallWrites.pause(commands[0].parent);
+      this.#parts.smallWrites.pause(commands[0].parent);
       return [];
     }
     return operations.map((operation, i) => {
       const { status } = unwrap(results[i]!, describe(operation));
       if ("reserved" in operation) this.discard(operation.reserved);
       if (operation.kind === "createFile" && operation.data.length > 0) {
-        const { shared } = this.#parts;
         const { inode, version } = status!;
-        shared.writtenBytes += operation.data.length;
-        shared.ownVersions.record(inode, { from: version - 1, to: version });
+        this.#parts.traffic.writtenBytes += operation.data.length;
+        this.#parts.versions.record(inode, { from: version - 1, to: version });
       }
       this.#parts.inodes.cacheResult(commands[i]!, status, at);
       return status;

@@ -15,7 +15,7 @@ import { type Actor, type FileStatus, fileStatus } from "../../rpc/protocol/name
 import { isSmallSize } from "../prefetch/small-file.ts";
 import { type KeptListing, minLocalFileBytes } from "../file-system.ts";
 import { isMoved, type Layouts } from "../read/layouts.ts";
-import type { InodeClientOptions } from "../shared-parts.ts";
+import type { InodeClientOptions } from "../inode-client-options.ts";
 import { missesPerPage } from "./demand.ts";
 import { isObjectStart, type LeaseHolder, maxLeasedOpenBytes } from "./holder.ts";
 import type { Entry, Listing } from "../metadata/listings.ts";

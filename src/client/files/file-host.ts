@@ -9,25 +9,38 @@ import { BlockFileOpener } from "../write/block-file-opener.ts";
 import type { InodeCommands } from "../metadata/inode-commands.ts";
 import { moveToDisk, syncDirtyData } from "../write/late-sync.ts";
 import type { FileHost } from "./open-file.ts";
-import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import type { InodeClientOptions } from "../inode-client-options.ts";
+import type { ReadSources } from "../read/file-reader.ts";
+import type { ColocatedWorkers } from "../short-circuit/colocated-workers.ts";
+import type { ClientTraffic } from "../traffic.ts";
+import type { Workers } from "../workers.ts";
+import type { OwnVersions } from "./own-versions.ts";
+import type { SharedFiles } from "./shared-files.ts";
 import type { WriteTargets } from "../write/targets.ts";
 import { untilStaged } from "../write/until-staged.ts";
 
-interface FileHostParts {
-  readonly options: InodeClientOptions;
-  readonly shared: SharedParts;
+interface HostDependencies {
   readonly inodes: InodeCommands;
+  /** Its `layouts` ask with the client's own credentials, and those of `inodes` with the user's. */
+  readonly reads: ReadSources;
+  readonly writes: WriteTargets;
+  readonly traffic: ClientTraffic;
+}
+
+interface WriterDependencies extends Pick<WriteTargets, "budget" | "cleanup"> {
+  readonly inodes: InodeCommands;
+  readonly workers: Workers;
+  readonly candidates: () => Promise<Candidate[]>;
+  readonly sharing: ColocatedWorkers;
+  readonly files: Pick<SharedFiles, "get">;
+  readonly versions: OwnVersions;
 }
 
 export function makeFileHost(
-  parts: FileHostParts,
-  callbacks: Pick<FileHost, "truncate" | "onClosed">,
-): FileHost {
-  const { options, shared, inodes } = parts;
-  const { blocks, config } = options;
-  const { operationTimeoutMs, writeType } = config.client;
-  const { local, workers, budget, replicas, readBytes, awakeClock: clock } = shared;
-  const { recoveryWaitMs } = config.master;
+  options: InodeClientOptions,
+  { inodes, reads, writes, traffic }: HostDependencies,
+): Omit<FileHost, "truncate" | "onClosed"> {
+  const { layouts, workers, clock, operationTimeoutMs } = reads;
   const { outages } = options.masters;
   /** Persists a file for fsync when no disk tier has space. Returns the persisted version. */
   const syncToUfs = async (
@@ -56,53 +69,33 @@ export function makeFileHost(
     return status.version;
   };
   return {
-    reads: {
-      layouts: inodes.layouts,
-      local,
-      workers,
-      blocks,
-      budget,
-      replicas,
-      clock,
-      outages,
-      operationTimeoutMs,
-      recoveryWaitMs,
-      readBytes,
-      byMount: shared.byMount,
-      prefetcher: shared.prefetcher,
-      pages: shared.pages,
-      owners: shared.owners,
-    },
-    writes: writeTargets(parts),
-    defaultWriteType: writeType,
+    reads: { ...reads, layouts: inodes.layouts, outages },
+    writes,
+    defaultWriteType: options.config.client.writeType,
     fetchStatus: (inode) => inodes.fetchStatus(inode),
     leasedOrFetchedStatus: async (inode) =>
       inodes.leases?.status(inode) ?? inodes.fetchStatus(inode),
     // Fetch the file's layout with the client's own credentials. That needs read permission, which
     // the user who calls fsync may lack.
     syncDirtyData: (inode, { isUnnamed }) =>
-      syncDirtyData(inode, {
-        layouts: shared.layouts,
-        workers,
-        clock,
-        operationTimeoutMs,
-        outages,
-      }).catch((error: unknown) => syncToUfs(inode, error, isUnnamed)),
+      syncDirtyData(inode, { layouts, workers, clock, operationTimeoutMs, outages }).catch(
+        (error: unknown) => syncToUfs(inode, error, isUnnamed),
+      ),
     waitPersisted: (...args) => inodes.waitPersisted(...args),
     free: (inode) => inodes.freeIfPersisted(inode),
     onRead: (status) => inodes.wasRead(status),
     isSessionResumed: () => options.session.isResumed,
-    onWritten: (bytes) => void (shared.writtenBytes += bytes),
-    ...callbacks,
+    onWritten: (bytes) => void (traffic.writtenBytes += bytes),
   };
 }
 
-function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets {
+export function makeWriteTargets(
+  options: InodeClientOptions,
+  { inodes, workers, candidates, sharing, files, versions, budget, cleanup }: WriterDependencies,
+): WriteTargets {
   const { session, blocks, clock, logger, config, cache, masters } = options;
   const { operationTimeoutMs, writeReplicas, strictWriteReplicas, placement } = config.client;
   const attemptTimeoutMs = Math.max(config.master.recoveryWaitMs, operationTimeoutMs);
-  const { workers, files, background, spent, ownVersions, local } = shared;
-  const { sharing } = local;
   const { outages } = masters;
   let turn = 0;
   return {
@@ -111,27 +104,24 @@ function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets 
     logger,
     operationTimeoutMs,
     outages,
-    spent,
-    reverting: shared.reverting,
+    cleanup,
     blockFiles: new BlockFileOpener({ blocks, sharing, clock, logger }),
-    budget: shared.writeBudget,
-    synced: shared.synced,
+    budget,
+    synced: versions.synced,
     defaultWriteReplicas: writeReplicas,
     strictWriteReplicas,
     chain: async (request) => {
       if (request.attempt > 0) await workers.refresh();
-      const candidates = await candidatesOf(shared);
-      await shared.writeBudget.refresh();
-      return chooseChain(candidates, { ...request, placement, turn: turn++ });
+      const found = await candidates();
+      await budget.refresh();
+      return chooseChain(found, { ...request, placement, turn: turn++ });
     },
     distrustUnresponsive: (chain) => workers.distrustUnresponsive(chain),
     avoid: (failed) => {
       for (const each of failed) if (!workers.distrusts(each)) workers.distrust(each);
     },
-    hasOthers: async (chain) => {
-      const candidates = await candidatesOf(shared);
-      return candidates.some((each) => !each.distrusted && !chain.includes(each.worker.id));
-    },
+    hasOthers: async (chain) =>
+      (await candidates()).some((each) => !each.distrusted && !chain.includes(each.worker.id)),
     isAnyHealthy: async (ids) =>
       (await Promise.all(ids.map((id) => workers.isHealthy(id)))).includes(true),
     isAnyFull: async (ids) =>
@@ -163,19 +153,15 @@ function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets 
         { deadlineMs: attemptTimeoutMs, idempotent: true },
       );
     },
-    receivesRecalls: () => shared.isFeedLive,
+    receivesRecalls: () => cache.isFeedLive,
     isStarved: () => cpuStarvation() !== undefined,
     onCommitted: (status, at, from) => {
-      ownVersions.record(status.inode, { from, to: status.version });
+      versions.record(status.inode, { from, to: status.version });
       cache.putResult(status, at);
       inodes.layouts.forget(status.inode, status.version);
       files.get(status.inode)?.committed(status);
     },
     onLeased: (status) => files.get(status.inode)?.follow(status),
-    inBackground: (work) => {
-      background.add(work);
-      void work.finally(() => background.delete(work));
-    },
     onFailure: (inode, error) => {
       logger.warn({ inode, error: error.message }, "uncommitted writes were lost");
       files.get(inode)?.failed(error);
@@ -184,7 +170,11 @@ function writeTargets({ options, shared, inodes }: FileHostParts): WriteTargets 
 }
 
 /** Returns the workers that accept new data. */
-export async function candidatesOf({ workers, owners, local }: SharedParts): Promise<Candidate[]> {
+export async function candidatesOf({
+  workers,
+  owners,
+  local,
+}: Pick<ReadSources, "workers" | "owners" | "local">): Promise<Candidate[]> {
   const live = (await workers.liveForWrite()).filter(({ draining }) => draining !== true);
   return await Promise.all(
     live.map(async (worker) => {

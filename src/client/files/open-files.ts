@@ -1,66 +1,65 @@
 /**
  * Creates, opens and truncates files for one caller, and passes remote changes to open files.
  *
- * Invariants
- * 1. An open contacts the masters, for close-to-open consistency and the permission check, unless
- *    it only reads a file that a directory lease covers, or its caller has just done so (`resolved`).
- * 2. An inode has one `SharedFile`, from the first call that needs it until the last close.
+ * Invariant: an open contacts the masters, for close-to-open consistency and the permission check,
+ * unless it only reads a file that a directory lease covers, or its caller has just done so
+ * (`resolved`).
  */
 import { hasCode, WeirError } from "../../lib/errors.ts";
-import type { InodeId, WriteId } from "../../lib/ids.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { finishCreate, needsEmptying } from "../write/draft.ts";
-import { requireReverted } from "../write/lease.ts";
-import { makeFileHost } from "./file-host.ts";
 import type { CreateOptions, FileHandle, OpenOptions } from "../file-system.ts";
 import { HeldVersions } from "../read/held-versions.ts";
 import type { InodeCommands } from "../metadata/inode-commands.ts";
 import { InodeWriter, type TruncateOptions } from "../write/inode-writer.ts";
-import { type FileHost, OpenFile, SharedFile } from "./open-file.ts";
+import { type FileHost, OpenFile, type SharedFile } from "./open-file.ts";
 import type { Session } from "../session/session.ts";
-import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import type { SharedFiles } from "./shared-files.ts";
+import type { InodeClientOptions } from "../inode-client-options.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
+
+interface Dependencies {
+  readonly inodes: InodeCommands;
+  readonly files: SharedFiles;
+  readonly host: Omit<FileHost, "truncate" | "onClosed">;
+}
 
 export class OpenFiles {
   readonly #session: Session;
   readonly #cache: InodeClientOptions["cache"];
   readonly #inodes: InodeCommands;
-  readonly #files: Map<InodeId, SharedFile>;
-  readonly #spent: ReadonlySet<WriteId>;
+  readonly #files: SharedFiles;
   readonly #held: HeldVersions;
   readonly #host: FileHost;
   /** Number of failed creates that may have left a draft. */
   #uncertainCreates = 0;
 
-  constructor(options: InodeClientOptions, shared: SharedParts, inodes: InodeCommands) {
+  constructor(options: InodeClientOptions, { inodes, files, host }: Dependencies) {
     const { session, clock, logger } = options;
-    const { files, spent } = shared;
     this.#session = session;
     this.#cache = options.cache;
     this.#inodes = inodes;
     this.#files = files;
-    this.#spent = spent;
     const fetchStatus = (inode: InodeId) => inodes.fetchStatus(inode);
     this.#held = new HeldVersions({ session, clock, logger, files, fetchStatus });
-    this.#host = makeFileHost(
-      { options, shared, inodes },
-      {
-        // ftruncate(2) must work on a file opened for writing, even if a chmod has since made it
-        // read-only. The masters skip the permission check for the holder of the write lease, so
-        // take that lease unless the caller is root.
-        truncate: (inode, size, holder, opened) =>
-          this.#truncate(inode, size, { lease: inodes.identity !== "superuser", holder, opened }),
-        onClosed: (file) => this.#onClosed(file),
-      },
-    );
+    this.#host = {
+      ...host,
+      // ftruncate(2) must work on a file opened for writing, even if a chmod has since made it
+      // read-only. The masters skip the permission check for the holder of the write lease, so
+      // take that lease unless the caller is root.
+      truncate: (inode, size, holder, opened) =>
+        this.#truncate(inode, size, { lease: inodes.identity !== "superuser", holder, opened }),
+      onClosed: (file) => this.#onClosed(file),
+    };
   }
 
   async create(parent: InodeId, name: string, options: CreateOptions): Promise<FileHandle> {
     const created = await retryWhileBusy(this.#host.writes, async () => {
       const leasing = { ...options, kind: "file", lease: true } as const;
       const leased = await this.#inodes.createInode(parent, name, leasing);
-      requireReverted(leased.status.inode, this.#host.writes);
+      this.#host.writes.cleanup.requireNoRollback(leased.status.inode);
       return leased;
     }).catch((error: unknown) => {
       if (options.unnamed !== true) this.createFailed(parent, name, error);
@@ -94,11 +93,11 @@ export class OpenFiles {
     { status, writeId, token, blockFileInode }: Awaited<ReturnType<InodeCommands["createInode"]>>,
     { writeReplicas, append, followsTruncation, unnamed, durable }: Partial<CreateOptions>,
   ): FileHandle {
-    const file = this.#file(status.inode);
+    const file = this.#files.ensure(status.inode);
     this.#cache.watchOpened(status, this.#cache.mark().index);
     if (unnamed === true) file.unlinked = true;
     const session = this.#session.current;
-    const usable = writeId !== undefined && !this.#spent.has(writeId);
+    const usable = writeId !== undefined && !this.#host.writes.cleanup.isSpent(writeId);
     if (usable && session !== undefined && file.writer === undefined) {
       const lease = { session, writeId, token };
       file.writer = new InodeWriter(this.#host.writes, status, {
@@ -180,7 +179,7 @@ export class OpenFiles {
         return new OpenFile(this.#host, file, writer.pendingStatus(), options);
       });
     }
-    const file = this.#file(inode);
+    const file = this.#files.ensure(inode);
     const handle = new OpenFile(this.#host, file, status, options);
     // The masters keep an unlinked file's data only if a client asks them to. We normally ask when
     // notified of the unlink, but this file was unlinked before the open, so ask now.
@@ -218,7 +217,7 @@ export class OpenFiles {
    * changed and that other clients are waiting for all of our write leases.
    */
   missed(): void {
-    for (const file of this.#files.values()) {
+    for (const file of this.#files.all) {
       file.writer?.missedRecall();
       this.#held.changed(file);
     }
@@ -226,16 +225,15 @@ export class OpenFiles {
 
   /** Commits pending writes. A failure is reported through the file's handles. */
   async flushWriters(): Promise<void> {
-    const writers = [...this.#files.values()].flatMap((file) => file.writer ?? []);
+    const { writers } = this.#files;
     await Promise.allSettled(writers.map((each) => each.flush({ release: true, sync: false })));
   }
 
   /** Commits pending writes, and accepts no more. */
   async close(): Promise<void> {
     this.#held.close();
-    const writers = [...this.#files.values()].flatMap((file) => file.writer ?? []);
     await Promise.all(
-      writers.map(async (writer) => {
+      this.#files.writers.map(async (writer) => {
         await writer.flush({ release: true, sync: false }).catch(() => undefined);
         writer.abandon();
       }),
@@ -347,21 +345,12 @@ export class OpenFiles {
     });
   }
 
-  #file(inode: InodeId): SharedFile {
-    let file = this.#files.get(inode);
-    if (file === undefined) {
-      file = new SharedFile(inode);
-      this.#files.set(inode, file);
-    }
-    return file;
-  }
-
   /**
    * Runs `use` with the inode's `SharedFile`, which is kept during the call even if no handle is
    * open.
    */
   async #pinned<T>(inode: InodeId, use: (file: SharedFile) => Promise<T>): Promise<T> {
-    const file = this.#file(inode);
+    const file = this.#files.ensure(inode);
     file.pins++;
     try {
       return await use(file);
@@ -372,8 +361,7 @@ export class OpenFiles {
   }
 
   #onClosed(file: SharedFile): void {
-    if (file.handles.size > 0 || file.pins > 0 || this.#files.get(file.inode) !== file) return;
-    this.#files.delete(file.inode);
+    if (!this.#files.removeIfUnused(file)) return;
     file.writer?.abandon();
     this.#held.closed(file);
   }

@@ -1,13 +1,16 @@
 /**
- * Tracks which versions of a file this client wrote itself. Its cached data stays valid when the
+ * Tracks which versions of a file this client wrote or synced. Its cached data stays valid when the
  * version changes, as long as no other client wrote in between.
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
 
 const maxFiles = 100_000;
+const maxSyncedFiles = 10_000;
 
 export class OwnVersions {
+  /** The last version of each recent file that this client has synced, to skip repeated fsyncs. */
+  readonly synced = lru<InodeId, number>(maxSyncedFiles);
   /** For each file, the latest range (from, to] of versions created only by this client. */
   readonly #runs = lru<InodeId, { readonly from: number; readonly to: number }>(maxFiles);
 

@@ -25,7 +25,9 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import type { InodeMetadata } from "../metadata/inode-metadata.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
-import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import type { InodeClientOptions } from "../inode-client-options.ts";
+import type { SharedFiles } from "../files/shared-files.ts";
+import type { LockOwners } from "./lock-owners.ts";
 import type { LockOptions } from "../file-system.ts";
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 
@@ -36,15 +38,23 @@ import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 const pollWithFeedMs = 30_000;
 const pollWithoutFeedMs = 1000;
 
+interface Dependencies {
+  readonly inodes: Pick<InodeMetadata, "read">;
+  readonly files: Pick<SharedFiles, "get">;
+  readonly lockOwners: LockOwners;
+}
+
 export class FileLocks {
   readonly #options: InodeClientOptions;
-  readonly #shared: SharedParts;
-  readonly #metadata: InodeMetadata;
+  readonly #metadata: Dependencies["inodes"];
+  readonly #files: Dependencies["files"];
+  readonly #owners: LockOwners;
 
-  constructor(options: InodeClientOptions, shared: SharedParts, metadata: InodeMetadata) {
+  constructor(options: InodeClientOptions, { inodes, files, lockOwners }: Dependencies) {
     this.#options = options;
-    this.#shared = shared;
-    this.#metadata = metadata;
+    this.#metadata = inodes;
+    this.#files = files;
+    this.#owners = lockOwners;
   }
 
   /**
@@ -56,7 +66,6 @@ export class FileLocks {
     requested: RequestedLock,
     { waits = false, signal, follow }: LockOptions = {},
   ): Promise<FileStatus> {
-    const { lockOwners } = this.#shared;
     const { session } = this.#options;
     await this.#awaitRollback(inode, requested);
     // Commit pending writes first. This request may downgrade our exclusive lock to a shared one,
@@ -68,14 +77,14 @@ export class FileLocks {
       const status = await this.#request(inode, lock, { waits, signal });
       // If the session expired during the request, the lock was released with it, so try again.
       if (status === undefined || session.current !== id) continue;
-      const before = lockOwners.heldIn(inode, lock);
-      lockOwners.hold(inode, lock);
+      const before = this.#owners.heldIn(inode, lock);
+      this.#owners.hold(inode, lock);
       try {
         await follow?.(status);
         return status;
       } catch (error) {
-        lockOwners.drop(inode, lock);
-        for (const each of before) lockOwners.hold(inode, each);
+        this.#owners.drop(inode, lock);
+        for (const each of before) this.#owners.hold(inode, each);
         this.#rollBack(inode, lock);
         throw error;
       }
@@ -92,7 +101,7 @@ export class FileLocks {
       const own = { session: session.current! };
       const { held, waits } = await this.#metadata.read(masterApi.sessionLocks, { inode, ...own });
       if (waits.length === 0) {
-        for (const lock of held) this.#shared.lockOwners.hold(inode, lock);
+        for (const lock of held) this.#owners.hold(inode, lock);
         return;
       }
       // A waiting request may be granted before it is cancelled, so loop to fetch the locks again.
@@ -104,19 +113,18 @@ export class FileLocks {
 
   /** Unlocks a range. Sends no request if the owner has no locks on the file. */
   async unlock(inode: InodeId, range: LockRange): Promise<void> {
-    const { lockOwners } = this.#shared;
     const { session } = this.#options;
-    const id = lockOwners.sessionOf(inode, range);
+    const id = this.#owners.sessionOf(inode, range);
     if (id === undefined) return;
     // Wait until any failed lock request of this owner has been rolled back. Otherwise the rollback
     // could re-acquire the locks that are released below.
     await this.#awaitRollback(inode, range).catch(() => undefined);
     await this.#publish(inode);
-    const before = lockOwners.heldIn(inode, { session: id, ...range });
+    const before = this.#owners.heldIn(inode, { session: id, ...range });
     // Update the local record before sending the unlock. Updating it afterwards could erase a lock
     // that the same owner acquires while the request is in flight.
-    if (isWhole(range)) lockOwners.remove(inode, range);
-    else lockOwners.drop(inode, range);
+    if (isWhole(range)) this.#owners.remove(inode, range);
+    else this.#owners.drop(inode, range);
     const { family, owner, from, to } = range;
     const command = { kind: "unlock", inode, family, owner, from, to } as const;
     try {
@@ -124,7 +132,7 @@ export class FileLocks {
     } catch (error) {
       if (hasCode(error, "SessionExpired")) return;
       // The unlock was rejected, so the owner still holds these locks.
-      if (hasCode(error, "TooManyLocks")) for (const each of before) lockOwners.hold(inode, each);
+      if (hasCode(error, "TooManyLocks")) for (const each of before) this.#owners.hold(inode, each);
       else this.#rollBack(inode, { session: id, ...range });
       throw error;
     }
@@ -147,21 +155,20 @@ export class FileLocks {
     lock: FileLock,
     { waits, signal }: { readonly waits: boolean; readonly signal: AbortSignal | undefined },
   ): Promise<FileStatus | undefined> {
-    const { lockOwners } = this.#shared;
     const { session: id } = lock;
     const whole = { ...lock, from: 0, to: endless };
-    const isKnown = lockOwners.sessionOf(inode, lock) === id;
-    const hasAny = lockOwners.heldIn(inode, whole).length > 0;
+    const isKnown = this.#owners.sessionOf(inode, lock) === id;
+    const hasAny = this.#owners.heldIn(inode, whole).length > 0;
     // flock(2) drops the old lock before converting it, even if the conversion fails.
     const dropFlock = () => {
-      if (lock.family === "flock") lockOwners.drop(inode, lock);
+      if (lock.family === "flock") this.#owners.drop(inode, lock);
     };
-    lockOwners.add(inode, lock, id);
+    this.#owners.add(inode, lock, id);
     try {
       const command = { kind: "lock", inode, ...lock, waits } as const;
       const done = await this.#options.session.execute(command, locking(inode), { session: id });
       // Register the owner again, in case a concurrent close removed it during the request.
-      lockOwners.add(inode, lock, id);
+      this.#owners.add(inode, lock, id);
       const { wait, status } = done;
       if (wait === undefined) return this.#seen(status, done);
       dropFlock();
@@ -194,8 +201,8 @@ export class FileLocks {
         wake = resolve;
       });
       // Watch before querying, to avoid a lost wake-up.
-      const unwatch = this.#shared.lockOwners.watch(wait, wake);
-      const stop = clock.after(this.#shared.isFeedLive ? pollWithFeedMs : pollWithoutFeedMs, wake);
+      const unwatch = this.#owners.watch(wait, wake);
+      const stop = clock.after(cache.isFeedLive ? pollWithFeedMs : pollWithoutFeedMs, wake);
       signal?.addEventListener("abort", wake, { once: true });
       try {
         const { requestedAtMs } = cache.mark();
@@ -252,13 +259,13 @@ export class FileLocks {
   }
 
   #followed(status: FileStatus): FileStatus {
-    this.#shared.files.get(status.inode)?.committed(status);
+    this.#files.get(status.inode)?.committed(status);
     return status;
   }
 
   async #publish(inode: InodeId): Promise<void> {
     // Ignore a commit error here. The handles that wrote the data report it on their next call.
-    await this.#shared.files
+    await this.#files
       .get(inode)
       ?.writer?.publish()
       .catch(() => undefined);
@@ -271,14 +278,10 @@ export class FileLocks {
    */
   #rollBack(inode: InodeId, range: OwnRange, wait?: Position): void {
     const { session, clock } = this.#options;
-    const { unlocking, lockOwners } = this.#shared;
-    const key = ownerKey(inode, range);
-    const before = unlocking.get(key);
-    const again = async (): Promise<void> => {
-      await before;
+    this.#owners.queueRollback(inode, range, async () => {
       const retry = new Retry(policies.slow, { clock });
       while (session.current === range.session) {
-        const held = lockOwners.heldIn(inode, range);
+        const held = this.#owners.heldIn(inode, range);
         const commands = [
           ...(wait === undefined ? [] : [{ kind: "endLockWait", inode, wait } as const]),
           // Send the locks before the unlocks, so that no other owner can take a range that this
@@ -294,11 +297,7 @@ export class FileLocks {
         }
         await retry.pause();
       }
-    };
-    const done = again().finally(() => {
-      if (unlocking.get(key) === done) unlocking.delete(key);
     });
-    unlocking.set(key, done);
   }
 
   /**
@@ -306,9 +305,8 @@ export class FileLocks {
    * later could release a newly acquired lock.
    */
   async #awaitRollback(inode: InodeId, owner: Pick<LockRange, "family" | "owner">): Promise<void> {
-    const { unlocking } = this.#shared;
     const { clock, config, masters } = this.#options;
-    const isReleased = () => !unlocking.has(ownerKey(inode, owner));
+    const isReleased = () => !this.#owners.isRollingBack(inode, owner);
     if (isReleased()) return;
     const extension = new OutageWait(masters.outages);
     const limits = { clock, timeoutMs: config.client.operationTimeoutMs, extension };
@@ -320,8 +318,4 @@ export class FileLocks {
 
 function locking(inode: InodeId): string {
   return `Cannot lock inode ${inode}`;
-}
-
-function ownerKey(inode: InodeId, { family, owner }: Pick<LockRange, "family" | "owner">): string {
-  return `${inode} ${family} ${owner}`;
 }

@@ -29,6 +29,8 @@ export class LockOwners {
   readonly #owners = new Map<InodeId, Map<string, Locks>>();
   /** A callback for each blocked lock request, keyed by the request's position in the Raft log. */
   readonly #waits = new Map<Position, () => void>();
+  /** The last queued rollback of each owner, by inode and owner. */
+  readonly #rollbacks = new Map<string, Promise<void>>();
 
   add(inode: InodeId, owner: Owner, session: SessionId): void {
     const { held } = this.#locksOf(inode, owner, session);
@@ -95,6 +97,19 @@ export class LockOwners {
 
   wakeAll(): void {
     for (const wake of [...this.#waits.values()]) wake();
+  }
+
+  /** Runs `rollBack`, which must not reject, after the owner's earlier rollbacks have ended. */
+  queueRollback(inode: InodeId, owner: Owner, rollBack: () => Promise<void>): void {
+    const key = `${inode} ${nameOf(owner)}`;
+    const done = (this.#rollbacks.get(key) ?? Promise.resolve()).then(rollBack).finally(() => {
+      if (this.#rollbacks.get(key) === done) this.#rollbacks.delete(key);
+    });
+    this.#rollbacks.set(key, done);
+  }
+
+  isRollingBack(inode: InodeId, owner: Owner): boolean {
+    return this.#rollbacks.has(`${inode} ${nameOf(owner)}`);
   }
 
   #locksOf(inode: InodeId, owner: Owner, session: SessionId): Locks {

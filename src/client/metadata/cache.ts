@@ -117,6 +117,11 @@ export class MetadataCache implements ChangeListener {
     }
   }
 
+  /** Whether the client is connected to the masters' change feed. */
+  get isFeedLive(): boolean {
+    return this.#validity.isFeedLive;
+  }
+
   /** Clears single entries when the feed connects or disconnects, since changes may be missed. */
   onLive(live: boolean, index: number): void {
     this.#validity.isFeedLive = live;

@@ -9,13 +9,13 @@ import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { type FileStatus, maxNameBytes, type WriteType } from "../../rpc/protocol/namespace.ts";
 import type { AttributeChanges, RenameOptions, NodeOptions, Ownership } from "../file-system.ts";
-import { InodeMetadata } from "./inode-metadata.ts";
+import { InodeMetadata, type LocalState } from "./inode-metadata.ts";
 import { cannotUpdate, type InodeUpdate } from "./inode-updates.ts";
 import type { ResponseFreshness } from "./cache.ts";
 import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import type { RelativePath, PathPlace } from "../path-names.ts";
 import type { Executed, Session } from "../session/session.ts";
-import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import type { InodeClientOptions } from "../inode-client-options.ts";
 import { untilRemoved } from "./until-removed.ts";
 import { maxLoweredDirectories, type ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
@@ -74,8 +74,8 @@ export abstract class InodeCommands extends InodeMetadata {
   /** Write type for new files when neither the caller nor a path policy sets one. */
   readonly #ownWriteType: WriteType | undefined;
 
-  constructor(options: InodeClientOptions, shared: SharedParts) {
-    super(options, shared);
+  constructor(options: InodeClientOptions, state: LocalState) {
+    super(options, state);
     const { masters, session, config, clock } = options;
     const { writeType, operationTimeoutMs } = config.client;
     this.#limits = { clock, operationTimeoutMs, outages: masters.outages };
@@ -225,9 +225,7 @@ export abstract class InodeCommands extends InodeMetadata {
     // The masters must retain the inode if this client has it open. Skip the lookup if no files are
     // open at all.
     const file =
-      this.shared.files.size === 0
-        ? undefined
-        : this.shared.files.get((await this.lookup(parent, name)).inode);
+      this.files.size === 0 ? undefined : this.files.get((await this.lookup(parent, name)).inode);
     // close(2) returns before a mount has ended the overwrite, which the trash would then undo.
     await file?.closed;
     // The unlink may take effect even if its response is lost.
@@ -245,7 +243,7 @@ export abstract class InodeCommands extends InodeMetadata {
    * Otherwise the file would use space and quota for as long as the session lasts.
    */
   async #releaseWhenClosed(inode: InodeId): Promise<void> {
-    const file = this.shared.files.get(inode);
+    const file = this.files.get(inode);
     if (file !== undefined) file.unlinked = true;
     // The unlink has succeeded, so a failure here must not be reported as its result.
     else await this.#session.mutate([{ kind: "release", inode }]).catch(() => undefined);
@@ -279,7 +277,7 @@ export abstract class InodeCommands extends InodeMetadata {
   async prune(place: PathPlace, found: FileStatus, options: PruneOptions = {}): Promise<void> {
     const { parent, name } = place;
     const { inode, version, kind } = found;
-    const file = this.shared.files.get(inode);
+    const file = this.files.get(inode);
     // The masters retain an open file, which must not apply to a file that has replaced it.
     const expected = file !== undefined ? { inode, version } : undefined;
     if (file !== undefined) file.mayBeHeld = true;
@@ -347,10 +345,10 @@ export abstract class InodeCommands extends InodeMetadata {
    * must not replace it with incomplete content.
    */
   async #publishBeforeRename({ parent, name }: PathPlace): Promise<void> {
-    if (this.shared.files.size === 0) return;
+    if (this.files.size === 0) return;
     const source = await this.lookup(parent, name).catch(() => undefined);
     if (source === undefined) return;
-    await this.shared.files.get(source.inode)?.writer?.flush({ release: false, sync: false });
+    await this.files.get(source.inode)?.writer?.flush({ release: false, sync: false });
   }
 
   /** Recomputes the masters' depth estimate for each tree. Returns whether any was too high. */
@@ -412,7 +410,7 @@ export abstract class InodeCommands extends InodeMetadata {
 
   async setAttributes(inode: InodeId, changes: AttributeChanges): Promise<FileStatus> {
     const { mode, uid, gid, atime, mtime, touch } = changes;
-    const writer = this.shared.files.get(inode)?.writer;
+    const writer = this.files.get(inode)?.writer;
     const send = () =>
       this.#session.execute(
         { kind: "setAttributes", inode, mode, uid, gid, atime, mtime, touch },
@@ -421,7 +419,7 @@ export abstract class InodeCommands extends InodeMetadata {
     const setsMtime = touch === true || mtime !== undefined;
     if (!setsMtime) await writer?.committingAhead;
     const { status, ...at } = await (setsMtime && writer ? writer.setModified(send) : send());
-    if (atime !== undefined) this.shared.atimes.forget(inode);
+    if (atime !== undefined) this.atimes.forget(inode);
     return this.#refreshed(inode, status, at);
   }
 
@@ -450,7 +448,7 @@ export abstract class InodeCommands extends InodeMetadata {
    */
   cacheResult(command: ClientCommand, status: FileStatus | undefined, at: ResponseFreshness): void {
     if (command.kind === "setAttributes" && command.atime !== undefined) {
-      this.shared.atimes.forget(command.inode);
+      this.atimes.forget(command.inode);
     }
     if (command.kind === "create" || command.kind === "createFile" || command.kind === "link") {
       this.#cacheNewName(command.parent, command.name, status!, at);
@@ -490,7 +488,7 @@ export abstract class InodeCommands extends InodeMetadata {
   /** Updates the cache and the file's writer after an attribute change. */
   #refreshed(inode: InodeId, status: FileStatus, at: ResponseFreshness): FileStatus {
     this.cache.putResult(status, at);
-    this.shared.files.get(inode)?.writer?.refresh(status);
+    this.files.get(inode)?.writer?.refresh(status);
     return this.overlaid(status);
   }
 }

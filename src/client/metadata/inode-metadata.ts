@@ -29,19 +29,29 @@ import { lookUpLeased } from "../directory-leases/lookup-loader.ts";
 import type { PathPlace } from "../path-names.ts";
 import type { Mark, MetadataCache } from "./cache.ts";
 import { noSuchName } from "./no-such-name.ts";
-import type { InodeClientOptions, SharedParts } from "../shared-parts.ts";
+import type { InodeClientOptions } from "../inode-client-options.ts";
+import type { SharedFiles } from "../files/shared-files.ts";
+import type { Atimes } from "./atimes.ts";
 import { type PersistProgress, untilPersisted, untilTagged } from "../write/until-persisted.ts";
 import type { Layouts } from "../read/layouts.ts";
 import { directoryPages } from "./directory-pages.ts";
 
 const listPageSize = 500;
 
+/** The client's own knowledge of files, which adds to the masters' responses. */
+export interface LocalState {
+  readonly files: SharedFiles;
+  readonly atimes: Atimes;
+  readonly layouts: Layouts;
+}
+
 export abstract class InodeMetadata {
   /** This client's directory leases, or undefined if it does not use them. */
   readonly leases: DirectoryLeases | undefined;
   readonly layouts: Layouts;
   protected readonly options: InodeClientOptions;
-  protected readonly shared: SharedParts;
+  protected readonly files: SharedFiles;
+  protected readonly atimes: Atimes;
   protected readonly cache: MetadataCache;
   /** The requests in flight for statuses that were missing from the cache. */
   readonly #fetching = new Map<InodeId, Promise<FileStatus>>();
@@ -49,12 +59,13 @@ export abstract class InodeMetadata {
     | { readonly user: TokenUser | undefined; readonly actor: Actor | "unknown" }
     | undefined;
 
-  constructor(options: InodeClientOptions, shared: SharedParts) {
+  constructor(options: InodeClientOptions, { files, atimes, layouts }: LocalState) {
     const { masters, cache, leaseHolder } = options;
     this.leases = leaseHolder && new DirectoryLeases(options, leaseHolder, this);
-    this.layouts = shared.layouts.through(masters);
+    this.layouts = layouts.through(masters);
     this.options = options;
-    this.shared = shared;
+    this.files = files;
+    this.atimes = atimes;
     this.cache = cache;
   }
 
@@ -107,7 +118,7 @@ export abstract class InodeMetadata {
       const at = { index: appliedIndex, requestedAtMs: mark.requestedAtMs };
       this.cache.putLookup(parent, name, status, at);
       if (layout !== undefined) {
-        this.shared.layouts.adopt(layout);
+        this.layouts.adopt(layout);
         leaseHolder?.onLayout(layout);
       }
       leases?.onFound(parent, status);
@@ -323,11 +334,11 @@ export abstract class InodeMetadata {
     const { atime } = this.options.config.client;
     if (atime !== "relatime") return;
     // A handle's status dates from its open, so prefer the cached one.
-    this.shared.atimes.read(this.cache.status(status.inode) ?? status);
+    this.atimes.read(this.cache.status(status.inode) ?? status);
   }
 
   keepUnchanged(status: FileStatus, wantedMs: number): number {
-    if (this.shared.files.get(status.inode)?.writer !== undefined) return 0;
+    if (this.files.get(status.inode)?.writer !== undefined) return 0;
     return this.leases?.keepUnchanged(status, wantedMs) ?? 0;
   }
 
@@ -382,9 +393,7 @@ export abstract class InodeMetadata {
 
   /** Returns `status` adjusted for this client's uncommitted writes and access times. */
   overlaid(status: FileStatus): FileStatus {
-    return this.shared.atimes.overlay(
-      this.shared.files.get(status.inode)?.overlay(status) ?? status,
-    );
+    return this.atimes.overlay(this.files.get(status.inode)?.overlay(status) ?? status);
   }
 
   /** Sends a read-only RPC. The `client.reads` setting selects the master for namespace reads. */

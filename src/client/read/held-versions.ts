@@ -26,7 +26,7 @@ export interface HeldVersionsOptions {
   readonly session: Pick<Session, "mutate">;
   readonly clock: Clock;
   readonly logger: Logger;
-  readonly files: ReadonlyMap<InodeId, SharedFile>;
+  readonly files: Pick<ReadonlyMap<InodeId, SharedFile>, "get">;
   fetchStatus(inode: InodeId): Promise<FileStatus>;
 }
 

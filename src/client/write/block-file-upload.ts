@@ -440,7 +440,7 @@ export class BlockFileUpload {
       const { logger } = this.#targets;
       logger.debug({ inode: this.#inode, error: String(error) }, "block file not closed");
     });
-    this.#targets.inBackground(closed);
+    this.#targets.cleanup.inBackground(closed);
   }
 
   /**

@@ -6,7 +6,6 @@
  * are closed. Older handles are ignored. Otherwise a daemon that keeps its log open would block
  * write-back after logrotate truncates the log.
  */
-import { addCount } from "../../lib/collections/counts.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
@@ -24,11 +23,11 @@ export class Draft {
   readonly holders = new Set<object>();
   readonly #inode: InodeId;
   readonly #session: WriteTargets["session"];
-  readonly #reverting: WriteTargets["reverting"];
+  readonly #cleanup: WriteTargets["cleanup"];
   #open: { readonly session: SessionId; readonly kind: DraftKind } | undefined;
 
-  constructor(inode: InodeId, { session, reverting }: WriteTargets) {
-    this.#reverting = reverting;
+  constructor(inode: InodeId, { session, cleanup }: WriteTargets) {
+    this.#cleanup = cleanup;
     this.#inode = inode;
     this.#session = session;
   }
@@ -89,9 +88,10 @@ export class Draft {
     const command = { kind: "endDraft", inode: this.#inode, outcome, version } as const;
     const operation = `Cannot finish writing inode ${this.#inode}`;
     const send = () => this.#session.execute(command, operation, { session });
-    // A rollback would take later writes of this session with it.
-    const rollbacks = kind === "overwrite" && outcome !== "complete" ? 1 : 0;
-    addCount(this.#reverting, this.#inode, rollbacks);
+    // If the rollback is delayed, a new writer of this session could commit first, and the rollback
+    // would then discard that data too. New writers therefore wait for it.
+    const isRollback = kind === "overwrite" && outcome !== "complete";
+    const endRollback = isRollback ? this.#cleanup.beginRollback(this.#inode) : undefined;
     let retried = Promise.resolve();
     try {
       return await send();
@@ -100,7 +100,7 @@ export class Draft {
       if (isTransient(error)) retried = retry(this.#session, session, send);
       throw error;
     } finally {
-      void retried.then(() => addCount(this.#reverting, this.#inode, -rollbacks));
+      void retried.then(endRollback);
     }
   }
 }
@@ -114,7 +114,7 @@ export async function revertTruncation(inode: InodeId, targets: WriteTargets): P
   const session = targets.session.current;
   if (session === undefined) return;
   // The draft's version is unknown, so a new draft of this session would be mistaken for it.
-  addCount(targets.reverting, inode, 1);
+  const endRollback = targets.cleanup.beginRollback(inode);
   const end = (version: number) => {
     const command = { kind: "endDraft", inode, outcome: "interrupted", version } as const;
     return targets.session.execute(command, `Cannot restore inode ${inode}`, { session });
@@ -124,7 +124,7 @@ export async function revertTruncation(inode: InodeId, targets: WriteTargets): P
     const { status, ...at } = await end((await end(0)).status.version);
     targets.onCommitted(status, at, status.version);
   });
-  addCount(targets.reverting, inode, -1);
+  endRollback();
 }
 
 /**

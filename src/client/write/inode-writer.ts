@@ -23,7 +23,7 @@ import { Draft, type DraftOutcome, revertTruncation } from "./draft.ts";
 import type { Loan } from "../file-system.ts";
 import { overlaid, PendingExtents } from "./pending-extents.ts";
 import { retryWhileBusy } from "../retry-while-busy.ts";
-import { type Changed, type Lease, requireReverted, WriteLease } from "./lease.ts";
+import { type Changed, type Lease, WriteLease } from "./lease.ts";
 import { WriteLog } from "./log.ts";
 import type { WriteTargets } from "./targets.ts";
 
@@ -427,7 +427,7 @@ export class InodeWriter {
       this.#throwFailure();
       const wasHeld = this.#lease.held !== undefined;
       const changed = await retryWhileBusy(this.#targets, () => {
-        requireReverted(this.#inode, this.#targets);
+        this.#targets.cleanup.requireNoRollback(this.#inode);
         return send();
       });
       if (changed === undefined) return;
@@ -562,7 +562,7 @@ export class InodeWriter {
     // When out of space, discard the partial content instead of keeping it under another name.
     const outcome = isOutOfSpace(error) ? "discarded" : "interrupted";
     this.#abortingDraft = this.#endDraft(outcome).catch(() => undefined);
-    this.#targets.inBackground(this.#abortingDraft);
+    this.#targets.cleanup.inBackground(this.#abortingDraft);
   }
 
   async #endDraft(outcome: DraftOutcome): Promise<void> {

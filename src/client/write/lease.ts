@@ -56,13 +56,6 @@ interface LeaseOptions {
   readonly onPause: () => void;
 }
 
-/** @throws WeirError `Busy` during the rollback of a failed overwrite, which ends the lease */
-export function requireReverted(inode: InodeId, { reverting }: WriteTargets): void {
-  if (!reverting.has(inode)) return;
-  const reason = "a failed overwrite is still being rolled back; try again";
-  throw new WeirError("Busy", `Cannot write inode ${inode}: ${reason}`);
-}
-
 export class WriteLease {
   readonly #options: LeaseOptions;
   readonly #inode: InodeId;
@@ -101,9 +94,9 @@ export class WriteLease {
    * the caller wants to append.
    */
   async take({ append = false } = {}): Promise<void> {
-    const { session, spent } = this.#targets;
+    const { session, cleanup } = this.#targets;
     await retryWhileBusy(this.#targets, async () => {
-      requireReverted(this.#inode, this.#targets);
+      cleanup.requireNoRollback(this.#inode);
       const id = this.#options.requiredSession() ?? (await session.ensure());
       const operation = `Cannot write inode ${this.#inode}`;
       const options = { session: id };
@@ -112,7 +105,7 @@ export class WriteLease {
         operation,
         options,
       );
-      if (spent.has(taken.writeId)) {
+      if (cleanup.isSpent(taken.writeId)) {
         taken = await this.#exchange({ session: id, writeId: taken.writeId }, operation);
       }
       const { writeId, token, status } = taken;
@@ -129,7 +122,7 @@ export class WriteLease {
     command: ClientCommand,
     operation: string,
   ): Promise<{ readonly leased: Done; readonly changed: Changed }> {
-    const { session, spent, clock } = this.#targets;
+    const { session, cleanup, clock } = this.#targets;
     const id = this.#options.requiredSession() ?? (await session.ensure());
     const { results, index, requestedAtMs } = await session.mutate(
       [{ kind: "lease", inode: this.#inode }, command],
@@ -140,7 +133,7 @@ export class WriteLease {
     const leased = unwrap(results[0]!, operation);
     const { status } = unwrap(results[1]!, operation);
     const { writeId, token } = leased;
-    if (writeId !== undefined && !spent.has(writeId)) {
+    if (writeId !== undefined && !cleanup.isSpent(writeId)) {
       this.#held = { session: id, writeId, token };
       this.#lastUseMs = clock.monotonicMs();
       this.#watch();
@@ -178,24 +171,15 @@ export class WriteLease {
     this.unwatch();
   }
 
-  /**
-   * Releases the lease after a failure, so that a commit still in flight can no longer be applied.
-   * Until the release is confirmed, a new lease request could return the same write id, so the id
-   * is added to `spent` to prevent its reuse.
-   */
+  /** Releases the lease after a failure, so that a commit still in flight can no longer apply. */
   abort(): void {
     const held = this.#held;
     this.ended();
-    const { session, spent } = this.#targets;
+    const { session, cleanup } = this.#targets;
     if (held === undefined || held.session !== session.current) return;
-    const { writeId, session: id } = held;
-    spent.add(writeId);
-    session.mutate([{ kind: "releaseLease", inode: this.#inode, writeId }], { session: id }).then(
-      // Any response, even a rejection, means that the lease has ended. The masters will not hand
-      // out this write id again, so stop tracking it.
-      () => spent.delete(writeId),
-      () => undefined,
-    );
+    const { writeId } = held;
+    const command = { kind: "releaseLease", inode: this.#inode, writeId } as const;
+    cleanup.spend(writeId, session.mutate([command], { session: held.session }));
   }
 
   /** Stops the idle checks. */

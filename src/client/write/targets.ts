@@ -2,7 +2,7 @@
 import type { BlockFileId } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import type { WeirError } from "../../lib/errors.ts";
-import type { InodeId, WorkerId, WriteId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { FileStatus, SpaceOutlook } from "../../rpc/protocol/namespace.ts";
 import type { ChainRequest } from "./placement.ts";
@@ -10,6 +10,7 @@ import type { BlockFileOpener } from "./block-file-opener.ts";
 import type { ResponseFreshness } from "../metadata/cache.ts";
 import type { Session } from "../session/session.ts";
 import type { WriteBudget } from "./budget.ts";
+import type { WriterCleanup } from "./cleanup.ts";
 import type { Lru } from "../../lib/collections/lru.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import type { Outages } from "../../rpc/leader-discovery/outages.ts";
@@ -22,6 +23,7 @@ export interface WriteTargets {
   readonly operationTimeoutMs: number;
   readonly outages?: Outages | undefined;
   readonly budget: WriteBudget;
+  readonly cleanup: WriterCleanup;
   /** The last fully synced version of recent files, used to skip repeated fsyncs. */
   readonly synced: Lru<InodeId, number>;
   readonly defaultWriteReplicas: number;
@@ -62,10 +64,6 @@ export interface WriteTargets {
    * Recomputes the file if it is lost. @throws WeirError `Lost`, `JobFailed`, `DeadlineExceeded`
    */
   recoverIfLost(inode: InodeId): Promise<void>;
-  /** Write ids of failed writers whose lease may still be held. They must not be reused. */
-  readonly spent: Set<WriteId>;
-  /** The number of running rollbacks of failed overwrites, by file. Writers wait for them. */
-  readonly reverting: Map<InodeId, number>;
   /**
    * Called after this client commits to or truncates a file. `from` is the last file version that
    * the client knew before the change.
@@ -82,8 +80,6 @@ export interface WriteTargets {
   receivesRecalls(): boolean;
   /** Whether this process is short of CPU time. */
   isStarved(): boolean;
-  /** Registers a background task to await when the client closes. */
-  inBackground(work: Promise<void>): void;
   /** Called when the writer fails. All handles that wrote must report `error` from then on. */
   onFailure(inode: InodeId, error: WeirError): void;
 }

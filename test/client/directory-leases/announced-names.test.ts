@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { maxSharedWaitMs } from "../../../src/client/directory-leases/announced-names.ts";
 import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
-import { InodeClient } from "../../../src/client/inode-client.ts";
+import type { InodeClient } from "../../../src/client/inode-client.ts";
+import { createInodeClient } from "../../../src/client/wiring.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { Session } from "../../../src/client/session/session.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
@@ -50,7 +51,7 @@ describe("a lookup while a hint resolves top/d/f", () => {
     leaseHolder.table.onGrant(lease as LeaseGrant, clock.monotonicMs());
     cache.putName(rootInodeId, "top", top.inode, cache.mark());
     const rest = { blocks: new MemoryBlocks(1000), config: loadConfig({ environment: {} }) };
-    client = new InodeClient({ ...shared, ...rest, session, leaseHolder, caller: "superuser" });
+    client = createInodeClient({ ...shared, ...rest, session, leaseHolder, caller: "superuser" });
     client.announce(rootInodeId, ["top/d/f"]).catch(() => undefined);
     await turn();
   });

@@ -1,6 +1,7 @@
 /** Tests file locks with two clients and one master. */
 import assert from "node:assert/strict";
-import { InodeClient } from "../../../src/client/inode-client.ts";
+import type { InodeClient } from "../../../src/client/inode-client.ts";
+import { createInodeClient } from "../../../src/client/wiring.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { Session } from "../../../src/client/session/session.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
@@ -30,7 +31,7 @@ function clientOf(masters: MasterConnection, clientName: string) {
   const config = loadConfig({ flags: { "client.writeType": "MUST_CACHE" } });
   const session = new Session({ ...common, masters, clientName, operationTimeoutMs: 5000 });
   const cache = new MetadataCache(systemClock);
-  const files = new InodeClient({
+  const files = createInodeClient({
     caller: "superuser",
     ...common,
     masters,
@@ -39,7 +40,7 @@ function clientOf(masters: MasterConnection, clientName: string) {
     blocks,
     config,
   });
-  files.onLive(true);
+  cache.onLive(true, 0);
   return { session, files };
 }
 
@@ -153,7 +154,7 @@ describe("file locks", () => {
     await waiting();
     master.refuses = "testLock";
     await clients[1]!.session.close();
-    two.onLive(false);
+    two.onGap();
     await locked;
   });
 

@@ -1,6 +1,7 @@
 /** Tests that time in flight counts towards the age of a cached response. */
 import assert from "node:assert/strict";
-import { InodeClient } from "../../../src/client/inode-client.ts";
+import type { InodeClient } from "../../../src/client/inode-client.ts";
+import { createInodeClient } from "../../../src/client/wiring.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { Session } from "../../../src/client/session/session.ts";
 import { loadConfig } from "../../../src/lib/config/config.ts";
@@ -49,7 +50,7 @@ describe("a cached response", () => {
     };
     const masters = { call } as unknown as MasterConnection;
     const shared = { masters, clock, logger: silentLogger };
-    client = new InodeClient({
+    client = createInodeClient({
       caller: "superuser",
       ...shared,
       cache,

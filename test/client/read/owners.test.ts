@@ -4,7 +4,7 @@ import { stripeBytes } from "../../../src/blocks/pages.ts";
 import type { BlockClient, BlockRead } from "../../../src/blocks/types.ts";
 import { candidatesOf } from "../../../src/client/files/file-host.ts";
 import { Owners, type OwnersOptions } from "../../../src/client/read/owners.ts";
-import type { SharedParts } from "../../../src/client/shared-parts.ts";
+import type { ReadSources } from "../../../src/client/read/file-reader.ts";
 import { withTokenRenewal } from "../../../src/client/token-renewal.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { WorkerId } from "../../../src/lib/ids.ts";
@@ -91,7 +91,7 @@ describe("a client among workers that are addressed by name", () => {
       assert.deepEqual(near, [own]);
       const tested: WorkerId[] = [];
       const local = { shares: async (id: WorkerId) => tested.push(id) > 0 };
-      await candidatesOf({ ...parts, local } as unknown as SharedParts);
+      await candidatesOf({ ...parts, local } as unknown as ReadSources);
       assert.deepEqual(tested, [own]);
     });
   }

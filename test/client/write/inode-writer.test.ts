@@ -4,6 +4,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import fc from "fast-check";
 import { InodeWriter } from "../../../src/client/write/inode-writer.ts";
+import { WriterCleanup } from "../../../src/client/write/cleanup.ts";
 import { WriteBudget } from "../../../src/client/write/budget.ts";
 import type { WriteTargets } from "../../../src/client/write/targets.ts";
 import { systemClock } from "../../../src/lib/clock.ts";
@@ -68,7 +69,7 @@ class FakeFile {
   isStrict: boolean | undefined;
   /** The requested length of each chain. */
   readonly chains: number[] = [];
-  readonly spent = new Set<WriteId>();
+  readonly cleanup = new WriterCleanup();
   readonly synced = lru<InodeId, number>(100);
   /** Makes the next commit get no response, and be applied late or never. */
   doubt: "late" | "never" | undefined;
@@ -131,11 +132,9 @@ class FakeFile {
       },
       onCommitted: ({ version }, _, from) => this.made.push([from, version]),
       onLeased: () => undefined,
-      spent: this.spent,
-      reverting: new Map(),
+      cleanup: this.cleanup,
       receivesRecalls: () => this.receivesRecalls,
       isStarved: () => false,
-      inBackground: () => undefined,
       onFailure: (_, error) => this.failures.push(error),
     };
   }

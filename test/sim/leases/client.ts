@@ -4,7 +4,7 @@ import { LeaseHolder } from "../../../src/client/directory-leases/holder.ts";
 import { MetadataCache } from "../../../src/client/metadata/cache.ts";
 import { ChangeFeed } from "../../../src/client/metadata/change-feed.ts";
 import { Session } from "../../../src/client/session/session.ts";
-import type { InodeClientOptions } from "../../../src/client/shared-parts.ts";
+import type { InodeClientOptions } from "../../../src/client/inode-client-options.ts";
 import type { Random } from "../../../src/lib/clock.ts";
 import { type InodeId, rootInodeId, type SessionId } from "../../../src/lib/ids.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";

@@ -1,0 +1,153 @@
+/**
+ * Builds an `InodeClient`, and hands each of its components what that component declares. The
+ * components that `createInodeClient` makes exist once and serve all users. Those that `clientFor`
+ * makes send requests as one user, so each view of the client (`as`, `patient`) has its own.
+ */
+import { AwakeClock } from "../lib/awake-clock.ts";
+import { systemRandom } from "../lib/clock.ts";
+import { WeirError } from "../lib/errors.ts";
+import { masterApi } from "../rpc/protocol/master-api.ts";
+import { Transfers } from "./batch/transfers.ts";
+import { Commits } from "./commit/commits.ts";
+import { Reservations } from "./commit/reservations.ts";
+import { SmallWrites } from "./commit/small-writes.ts";
+import { candidatesOf, makeFileHost, makeWriteTargets } from "./files/file-host.ts";
+import { OpenFiles } from "./files/open-files.ts";
+import { OwnVersions } from "./files/own-versions.ts";
+import { SharedFiles } from "./files/shared-files.ts";
+import type { InodeClientOptions } from "./inode-client-options.ts";
+import { InodeClient } from "./inode-client.ts";
+import { FileLocks } from "./locks/file-locks.ts";
+import { LockOwners } from "./locks/lock-owners.ts";
+import { Atimes } from "./metadata/atimes.ts";
+import { ReadOnlyMounts } from "./metadata/read-only-mounts.ts";
+import { Prefetcher } from "./prefetch/prefetcher.ts";
+import { Layouts } from "./read/layouts.ts";
+import { LocatedPages } from "./read/located-pages.ts";
+import { Owners } from "./read/owners.ts";
+import { ReadBudget } from "./read/read-ahead.ts";
+import { distanceTo, ReplicaChoice } from "./read/replica-choice.ts";
+import { LocalStorage } from "./short-circuit/local-storage.ts";
+import { ClientTraffic } from "./traffic.ts";
+import { attemptTimeoutMs, Workers } from "./workers.ts";
+import { WriteBudget } from "./write/budget.ts";
+import { WriterCleanup } from "./write/cleanup.ts";
+
+/** Returns a client that acts as `options.caller`. It sends no request until it is used. */
+export function createInodeClient(options: InodeClientOptions): InodeClient {
+  const { masters, session, clock, logger, config, blocks } = options;
+  const { operationTimeoutMs } = config.client;
+  const traffic = new ClientTraffic();
+  const reads = makeReadSources(options, traffic);
+  const { workers, owners, local, layouts, prefetcher } = reads;
+  const { sharing } = local;
+  const transfers = new Transfers(reads, blocks);
+  const files = new SharedFiles();
+  const versions = new OwnVersions();
+  const cleanup = new WriterCleanup();
+  const budget = new WriteBudget(workers, options.buffers?.writes);
+  const candidates = () => candidatesOf({ workers, owners, local });
+  const reservations = new Reservations({ session, masters, clock, operationTimeoutMs });
+  const smallWrites = new SmallWrites({
+    blocks,
+    reservations,
+    sharing,
+    workers,
+    config: config.client,
+    clock,
+    logger,
+  });
+  const lockOwners = new LockOwners();
+  session.whenExpired((id) => {
+    for (const inode of lockOwners.ended(id)) {
+      const text = `Cannot use inode ${inode}: a lock on it was lost with session ${id}, which expired`;
+      files.get(inode)?.lose(new WeirError("SessionExpired", text));
+    }
+  });
+  const readOnlyMounts = new ReadOnlyMounts(clock, async () => {
+    const limits = { deadlineMs: operationTimeoutMs, idempotent: true };
+    return (await masters.call(masterApi.mounts, {}, limits)).mounts;
+  });
+  const atimes = new Atimes(clock, (command) => session.mutate([command]), readOnlyMounts);
+
+  function clientFor(user: InodeClientOptions): InodeClient {
+    const connect = (inodes: InodeClient) => {
+      const writers = { inodes, workers, candidates, sharing, files, versions, budget, cleanup };
+      const writes = makeWriteTargets(user, writers);
+      const host = makeFileHost(user, { inodes, reads, writes, traffic });
+      const opens = new OpenFiles(user, { inodes, files, host });
+      const newFiles = { reservations, smallWrites, candidates, budget };
+      const commits = new Commits(user, { ...newFiles, inodes, files, opens, versions, traffic });
+      return { opens, commits, locks: new FileLocks(user, { inodes, files, lockOwners }) };
+    };
+    const close = async (opens: OpenFiles) => {
+      prefetcher?.close();
+      reads.pages.close();
+      await opens.close();
+      // The data is committed, and the rest is not worth waiting out an outage for.
+      user.masters.endOutageWaits();
+      // Send buffered access times only if a session is open. They are not worth opening one for.
+      if (user.session.current !== undefined) await atimes.flush();
+      atimes.close();
+      reads.clock.close();
+      await cleanup.settled();
+      await local.close();
+      workers.close();
+    };
+    const exposed = { workers, prefetcher, transfers, traffic };
+    const state = { files, atimes, layouts, versions, lockOwners };
+    return new InodeClient(user, { ...exposed, ...state, connect, close, clientFor });
+  }
+
+  return clientFor(options);
+}
+
+/** Builds the components of the read path, as `FileReader` declares them in `ReadSources`. */
+function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: ClientTraffic) {
+  const { masters, cache, clock, logger, config, blocks } = options;
+  const { operationTimeoutMs, shortCircuit, containerReads, zone, machine } = config.client;
+  const { recoveryWaitMs } = config.master;
+  const workers = new Workers({ masters, clock, logger, operationTimeoutMs });
+  const diskTimeoutMs = attemptTimeoutMs(operationTimeoutMs);
+  const containerTrust = containerReads ? masters.credentials : undefined;
+  const enabled = shortCircuit && (!containerReads || containerTrust !== undefined);
+  const access = { enabled, containerTrust, diskTimeoutMs };
+  const local = new LocalStorage({ workers, clock, logger, ...access });
+  const replicas = new ReplicaChoice({
+    clock,
+    random: systemRandom,
+    distance: (id) => distanceTo(workers.get(id)?.address, local.sharesNow(id)),
+    distrusts: (id) => workers.distrusts(id) || workers.isSilent(id),
+  });
+  const pages = new LocatedPages(clock, config.client);
+  const owners = new Owners({ workers, sharing: local.sharing, replicas, zone, machine });
+  const choice = { workers, owners, replicas, pages };
+  const layouts = new Layouts({
+    masters,
+    clock,
+    cache,
+    cacheEntries: config.client.cacheEntries,
+    operationTimeoutMs,
+    recoveryWaitMs,
+    readType: config.client.readType,
+    reads: config.client.reads,
+    onRecoveryWait: options.onRecoveryWait,
+    onFetched: (layout) => options.leaseHolder?.onLayout(layout),
+  });
+  const prefetches = config.client.prefetchBytes > 0;
+  const prefetcher = prefetches ? new Prefetcher({ ...options, ...choice }) : undefined;
+  const budget = options.buffers?.reads ?? new ReadBudget(config.client.readAheadBytes);
+  // A read's deadline does not count the time during which this process is paused.
+  const deadlines = { clock: new AwakeClock(clock), operationTimeoutMs, recoveryWaitMs };
+  return {
+    ...choice,
+    ...deadlines,
+    local,
+    blocks,
+    layouts,
+    prefetcher,
+    budget,
+    readBytes,
+    byMount,
+  };
+}

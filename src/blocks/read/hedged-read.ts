@@ -19,10 +19,8 @@ export interface ReadSource extends Pick<BlockRead, "reader" | "isRedirected"> {
   readonly ufs: BlockRead["ufs"];
 }
 
-/** The replica selection and hedging policy. */
+/** The hedging policy. */
 export interface Replicas {
-  /** Sorts workers by preference. */
-  inOrder(workers: readonly WorkerId[]): readonly WorkerId[];
   /** Returns whether the worker was recently slow or failed. */
   avoids(worker: WorkerId): boolean;
   /** Records the start of a read from `worker`. */

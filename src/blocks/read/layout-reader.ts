@@ -36,6 +36,15 @@ export interface LayoutSegment {
   readonly locations: readonly WorkerId[];
 }
 
+/** A worker to ask for a range. */
+export interface LayoutRoute {
+  readonly worker: WorkerId;
+  /** Whether the worker may fetch the range from the UFS. Otherwise it serves only what it has. */
+  readonly loads: boolean;
+  /** The holders that the worker probes, in this order, before it loads the range. */
+  readonly holders: readonly WorkerId[];
+}
+
 export interface LayoutSources {
   /** Reads 1 to `length` bytes locally, or returns undefined if they are not available. */
   readonly local?: (
@@ -45,15 +54,13 @@ export interface LayoutSources {
     length: number,
   ) => Promise<Uint8Array | undefined>;
   readonly client: Pick<BlockClient, "read">;
-  /** Replica selection and hedging. Default: try replicas one at a time in layout order. */
+  /** The hedging policy. Default: try one worker at a time. */
   readonly replicas?: Replicas;
   /**
-   * Returns the workers that may read the range from the UFS: its owner, and then its stand-ins. If
-   * there are any, the range must be within one stripe.
+   * The workers to ask, best first, for a range within one segment and stripe. The first one that
+   * loads is the stripe's owner. Default: each segment's holders, in the order of the layout.
    */
-  anyWorker(): readonly WorkerId[];
-  /** Returns whether a worker is on the reader's machine. Default: none is. */
-  readonly isNear?: (worker: WorkerId) => boolean;
+  readonly routes?: readonly LayoutRoute[];
   /** See `BlockRead.reader`. Default: reads are not redirected. */
   readonly reader?: number;
   readonly signal: AbortSignal;
@@ -119,35 +126,6 @@ export function sourceOf(
 }
 
 /**
- * Orders the sources of a range. Its owner asks the holders itself, so they are only probed, when
- * the owner is slow or fails. Without holders, the next in rank may have a replica.
- *
- * A holder on the reader's machine comes first. Schedulers send tasks there, and through the owner
- * their data would cross the network twice.
- */
-function placesOf(
-  holders: readonly WorkerId[],
-  [owner, ...standIns]: readonly WorkerId[],
-  ufs: UfsSource | undefined,
-  { replicas, isNear, reader }: LayoutSources,
-): ReadSource[] {
-  if (owner === undefined) return holders.map((worker) => ({ worker, ufs: undefined }));
-  const spares = holders.length > 0 || replicas === undefined ? holders : standIns.slice(0, 1);
-  const probes = spares
-    .filter((worker) => worker !== owner && replicas?.avoids(worker) !== true)
-    .map((worker) => ({ worker, ufs: undefined }));
-  const isLocalHolder = (worker: WorkerId) => holders.includes(worker) && isNear?.(worker) === true;
-  const precedesOwner = ({ worker }: ReadSource) =>
-    replicas?.avoids(owner) === true || (isLocalHolder(worker) && !isLocalHolder(owner));
-  return [
-    ...probes.filter(precedesOwner),
-    { worker: owner, ufs, reader },
-    ...probes.filter((probe) => !precedesOwner(probe)),
-    ...standIns.map((worker) => ({ worker, ufs })),
-  ];
-}
-
-/**
  * Returns the sources that replace an owner that has redirected a read. A probe of the owner hedges
  * a slow relay. The owner serves the read after all if the relay fails.
  */
@@ -188,9 +166,14 @@ async function* readSegment(
   }
 
   const source = sourceOf(layout, block);
-  const holders = sources.replicas?.inOrder(segment.locations) ?? segment.locations;
-  const loaders = source === undefined ? [] : sources.anyWorker();
-  const places = placesOf(holders, loaders, source, sources);
+  const routes =
+    sources.routes ?? segment.locations.map((worker) => ({ worker, loads: false, holders: [] }));
+  const owner = source && routes.find(({ loads }) => loads);
+  const holders = owner?.holders ?? [];
+  const places = routes.map((route): ReadSource => {
+    const reader = route === owner ? sources.reader : undefined;
+    return { worker: route.worker, ufs: route.loads ? source : undefined, reader };
+  });
   /** Set once the UFS object is known to have changed. Only cached data can help then. */
   let stale: WeirError | undefined;
   const read = (place: ReadSource, control: ReadControl): AsyncIterable<Uint8Array> => {
@@ -227,7 +210,7 @@ async function* readSegment(
       if (hasCode(error, "Stale")) stale ??= error;
       if (stale && !left.some(({ ufs }) => ufs === undefined)) throw stale;
       // A probe was only a guess, so its failure says nothing about the data.
-      if (place.ufs !== undefined || loaders.length === 0) failures.push(error);
+      if (place.ufs !== undefined || owner === undefined) failures.push(error);
       if (hasCode(error, "Corrupt")) damaged.push(place);
     };
     const { signal, replicas } = sources;

@@ -1,6 +1,6 @@
 /**
- * Moves pieces of many files with few requests per worker. It chooses workers as `SegmentReader`
- * does, but never retries: a piece that fails is left to the ordinary reader.
+ * Moves pieces of many files with few requests per worker. It never retries: a piece that fails is
+ * left to the ordinary reader.
  */
 import pMap from "p-map";
 import { stripeBytes } from "../../blocks/pages.ts";
@@ -15,6 +15,7 @@ import type { FileLayout } from "../../rpc/protocol/namespace.ts";
 import type { ReadType } from "../../rpc/protocol/path-policy.ts";
 import type { BlockToken } from "../../security/block-tokens.ts";
 import { objectWindow, readAs, segmentAt, segmentEnd } from "../read/layouts.ts";
+import { chooseRoutes } from "../read/routes.ts";
 import { blockOffsetOf } from "../read/segment-reader.ts";
 import type { MountCounters } from "../../rpc/mount-counters.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
@@ -148,22 +149,21 @@ export class Transfers {
     await Promise.all(Array.from(byOwner, locate));
   }
 
+  /** Settles which routes are read in place. Only the first co-located worker is asked to load. */
   async #routesOf(piece: Piece, isShared: (id: WorkerId) => Promise<boolean>): Promise<Route[]> {
-    const { owners, replicas } = this.#sources;
     const { ufs, holders, cache } = piece.range;
-    const candidates = ufs === undefined ? [] : owners.local(stripeOf(piece));
+    const read = { kind: "batch", holders, stripe: ufs && stripeOf(piece) } as const;
     const routes: Route[] = [];
-    const holder = replicas
-      .inOrder(holders)
-      .find((id) => ufs === undefined || (id !== candidates[0] && owners.isNear(id)));
-    if (holder !== undefined)
-      routes.push({ worker: holder, isLocal: await isShared(holder), loads: false });
-    for (const worker of candidates) {
-      if (!(await isShared(worker))) continue;
-      routes.push({ worker, isLocal: true, loads: cache });
-      break;
+    let hasLoader = false;
+    for (const { worker, loads, transport } of chooseRoutes(read, this.#sources)) {
+      if (transport !== "inPlace") {
+        routes.push({ worker, loads, isLocal: transport === "either" && (await isShared(worker)) });
+      } else if (!hasLoader && (await isShared(worker))) {
+        hasLoader = true;
+        routes.push({ worker, loads: cache, isLocal: true });
+      }
     }
-    return [...routes, ...candidates.slice(0, 1).map(toOwner)];
+    return routes;
   }
 
   /** Tries each piece's routes in turn. Pieces with the same route and token travel together. */

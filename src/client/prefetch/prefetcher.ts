@@ -18,6 +18,7 @@ import { type Entry, type Listing, positionOfRead } from "../metadata/listings.t
 import { PageLoader, type PageLoaderOptions } from "../directory-leases/page-loader.ts";
 import type { LocatedPages } from "../read/located-pages.ts";
 import type { ReplicaChoice } from "../read/replica-choice.ts";
+import { chooseRoutes } from "../read/routes.ts";
 import { Credit } from "./credit.ts";
 import {
   type ColdFile,
@@ -230,25 +231,19 @@ export class Prefetcher {
     await this.#options.owners.ready();
     let left = [...files.keys()].filter((file) => !this.#has(file));
     const isWanted = (file: SmallFile) => this.#isWanted(files.get(file)!);
-    const sources = new Map(left.map((file) => [file, this.#sourcesOf(file)]));
+    const routesOf = ({ locations: holders, placedBy: stripe }: SmallFile) =>
+      chooseRoutes({ kind: "prefetch", holders, stripe }, this.#options);
+    const routes = new Map(left.map((file) => [file, routesOf(file)]));
     for (const round of [0, 1]) {
       const byWorker = new Map<WorkerId, SmallFile[]>();
       for (const file of left) {
-        const worker = sources.get(file)?.[round];
+        const worker = routes.get(file)?.[round]?.worker;
         if (worker !== undefined) byWorker.set(worker, [...(byWorker.get(worker) ?? []), file]);
       }
       await Promise.all(Array.from(byWorker, ([id, its]) => this.#getFrom(id, its, isWanted)));
       left = left.filter((file) => !this.#has(file));
     }
     return [...missing, ...left.filter(isWanted).map((file) => files.get(file)!)];
-  }
-
-  /** Returns the nearest holder, which saves the owner a copy, and then the owner. */
-  #sourcesOf({ locations, placedBy }: SmallFile): WorkerId[] {
-    const { replicas, owners } = this.#options;
-    const holders = replicas.inOrder(locations);
-    const all = placedBy ? [...holders.slice(0, 1), ...owners.of(placedBy).slice(0, 1)] : holders;
-    return [...new Set(all)].filter((id) => !replicas.isDown(id));
   }
 
   /** Gets the places of files from a co-located worker, or their content from a remote one. */

@@ -58,6 +58,7 @@ export class ReplicaChoice implements Replicas {
     return this.#options.distrusts(worker) || this.#isBefore(this.#failedUntilMs.get(worker));
   }
 
+  /** Sorts workers by preference. */
   inOrder(workers: readonly WorkerId[]): readonly WorkerId[] {
     if (workers.length < 2) return workers;
     const { random, distance } = this.#options;

@@ -1,14 +1,13 @@
 /**
- * Chooses the worker for a range within one segment of a file, and reads it from there. Data that
- * is in the UFS is read in place from the pages of a co-located worker, and dirty data from its
- * leased block file. Everything else is streamed.
+ * Reads a range within one segment of a file from the workers that routes.ts chooses. Data that is
+ * in the UFS is read in place from the pages of a co-located worker, and dirty data from its leased
+ * block file. Everything else is streamed.
  */
 import { allowsRead } from "../../blocks/access.ts";
 import { copyBytes, recycle } from "../../lib/buffer-pool.ts";
 import { maxGetBytes } from "../../blocks/read/get.ts";
 import { readLayout, sourceOf } from "../../blocks/read/layout-reader.ts";
 import type { BlockClient } from "../../blocks/types.ts";
-import type { WorkerId } from "../../lib/ids.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
 import { isJoinableSize } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout, Segment } from "../../rpc/protocol/namespace.ts";
@@ -19,6 +18,7 @@ import type { Workers } from "../workers.ts";
 import type { BlockOffset, LocatedPages } from "./located-pages.ts";
 import type { Owners } from "./owners.ts";
 import type { ReplicaChoice } from "./replica-choice.ts";
+import { chooseRoutes, type Route, type RoutedRead } from "./routes.ts";
 
 export interface SegmentSources {
   readonly local: LocalStorage;
@@ -98,30 +98,16 @@ export class SegmentReader {
     const source = sourceOf(layout, segment.block!);
     if (source === undefined) return false;
     await owners.ready();
-    const candidates = owners.local(stripeOf(cursor));
-    const holders = segment.locations;
-    const { size, isImmutable } = layout.status;
-    const mayBeJoined = isImmutable === true && isJoinableSize(size);
-    const [joiner, other] = mayBeJoined ? owners.joiners(stripeOf(cursor)) : [];
-    // A holder on this machine saves a copy, but it may have evicted the data.
-    const likely = new Set(holders.filter((each) => each !== candidates[0] && owners.isNear(each)));
-    // Where several workers share this machine, one may have taken over the stripes of the others.
-    // A stripe that remains may be in a faster tier, so it comes first.
-    if (other !== undefined && joiner !== candidates[0])
-      likely.add(candidates[0] ?? joiner!).add(joiner!);
-    for (const id of likely) {
-      const shared = await owners.shared(id);
+    const { promote, cache, status } = layout;
+    const mayBeJoined = status.isImmutable === true && isJoinableSize(status.size);
+    for (const { worker, loads, holders } of this.#routes("inPlace", cursor, mayBeJoined)) {
+      const shared = await owners.shared(worker);
       if (shared === undefined) continue;
-      await pages.locate(shared, [range], { promote: layout.promote });
-      if (pages.has(range, length)) return true;
-    }
-    for (const id of candidates) {
-      const shared = await owners.shared(id);
-      if (shared === undefined) continue;
-      const load = { ...range, ufs: layout.cache === false ? undefined : source, holders };
-      const tokens = await this.#tokensFor(layout, load);
-      await pages.locate(shared, [load], { promote: layout.promote, tokens, isAhead });
-      return pages.has(range, length);
+      const load = { ...range, ufs: cache === false ? undefined : source, holders };
+      const options = loads && { tokens: await this.#tokensFor(layout, load), isAhead };
+      await pages.locate(shared, [loads ? load : range], { promote, ...options });
+      // Only one worker is asked to load. If it declines, the caller streams the range.
+      if (loads || pages.has(range, length)) return pages.has(range, length);
     }
     return false;
   }
@@ -159,13 +145,13 @@ export class SegmentReader {
 
   /** Fills `target` with one request for cached data. Returns false if it takes a stream. */
   async get(cursor: Cursor, target: Uint8Array): Promise<boolean> {
-    const { blocks, owners, replicas } = this.#sources;
+    const { blocks, replicas } = this.#sources;
     const { tokens, blockSizeBytes } = cursor.layout;
     const { blockFile, blockIndex, offset } = blockOffsetOf(cursor);
     const request = { blockFile, blockIndex, offset, length: target.length, token: tokens?.[0] };
     request.token = tokens?.find((each) => allowsRead(each, request, blockSizeBytes));
-    const worker = this.#firstSource(cursor);
-    if (worker === undefined || replicas.avoids(worker) || owners.isShared(worker)) return false;
+    const worker = this.#routes("get", cursor)[0]?.worker;
+    if (worker === undefined) return false;
     const bytes = await blocks.get?.(worker, request, (giveUp) => replicas.whenLate(giveUp));
     if (bytes === undefined) {
       this.#hasMissed = true;
@@ -177,15 +163,11 @@ export class SegmentReader {
     return true;
   }
 
-  /** Returns the best holder of dirty data, and otherwise a near holder or the owner. */
-  #firstSource(cursor: Cursor): WorkerId | undefined {
-    const { owners, replicas } = this.#sources;
-    const { block, locations } = cursor.segment;
-    if (sourceOf(cursor.layout, block!) === undefined) return replicas.inOrder(locations)[0];
-    const owner = owners.first(stripeOf(cursor));
-    // A holder may have evicted the data.
-    if (this.#hasMissed || (locations.includes(owner!) && owners.isNear(owner!))) return owner;
-    return locations.find((id) => owners.isNear(id)) ?? owner;
+  #routes(kind: RoutedRead["kind"], cursor: Cursor, mayBeJoined = false): Route[] {
+    const { block, locations: holders } = cursor.segment;
+    const stripe = sourceOf(cursor.layout, block!) && stripeOf(cursor);
+    const read = { kind, holders, stripe, mayBeJoined, hasMissed: this.#hasMissed };
+    return chooseRoutes(read, this.#sources);
   }
 
   /** Yields a range within one stripe over the network, from its holders or its owner. */
@@ -194,11 +176,10 @@ export class SegmentReader {
     const { layout, segment, position: offset } = cursor;
     this.#streamsBeforeGet--;
     await owners.ready();
-    const anyWorker = () => owners.of(stripeOf(cursor));
-    const isNear = (id: WorkerId) => owners.isNear(id);
+    const routes = this.#routes("stream", cursor);
     const { cache = true, promote } = layout;
     const { reader } = owners;
-    const sources = { client, replicas, anyWorker, isNear, reader, signal, cache, promote };
+    const sources = { client, replicas, routes, reader, signal, cache, promote };
     yield* readLayout({ ...layout, segments: [segment] }, { offset, length }, sources);
   }
 

@@ -140,7 +140,6 @@ export async function* readRangeOf(
   const here = async (request: BlockRead) => bytesOf(await readHere(request, options, signal));
   const bytes = readLayout(others, range, {
     client: options.client,
-    anyWorker: () => [],
     signal,
     local: async (blockFile, blockIndex, offset, length) => {
       failure = undefined;
@@ -211,6 +210,5 @@ export function readReplicas(
     blockSizeBytes: length,
     segments: [{ fileOffset: 0, length, block, locations }],
   };
-  return (range, signal) =>
-    readLayout(layout, range, { client, anyWorker: () => [], signal, cache: false });
+  return (range, signal) => readLayout(layout, range, { client, signal, cache: false });
 }

@@ -163,5 +163,5 @@ function readOthers(
     segments.push({ fileOffset: at, length, block, locations: from });
   }
   const layout: Layout = { status: { inode, size }, blockSizeBytes, segments };
-  return readLayout(layout, range, { client, anyWorker: () => [], signal, cache: false });
+  return readLayout(layout, range, { client, signal, cache: false });
 }

@@ -5,6 +5,9 @@ import {
   type LayoutSegment,
   readLayout,
 } from "../../../src/blocks/read/layout-reader.ts";
+import { chooseRoutes } from "../../../src/client/read/routes.ts";
+import { clusterView } from "../../client/cluster-view.ts";
+import { collect, never } from "../../worker/tools.ts";
 import type { BlockClient } from "../../../src/blocks/types.ts";
 import { hasCode, WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId, MountId, WorkerId, WriteId } from "../../../src/lib/ids.ts";
@@ -55,16 +58,20 @@ async function read(
   layout: Layout,
   range: { offset: number; length: number },
   client: BlockClient,
-  anyWorker: WorkerId[] = [],
+  rank?: WorkerId[],
   near: WorkerId[] = [],
 ): Promise<Buffer> {
   const parts: Uint8Array[] = [];
   const signal = new AbortController().signal;
+  const { status, blockSizeBytes, segments } = layout;
+  const stripe = { inode: status.inode, offset: 0, blockSizeBytes };
+  const holders = segments[0]?.locations ?? [];
+  const routes =
+    rank && chooseRoutes({ kind: "stream", holders, stripe }, clusterView({ rank, near }));
   for await (const part of readLayout(layout, range, {
     client,
-    anyWorker: () => anyWorker,
-    isNear: (worker) => near.includes(worker),
     signal,
+    ...(routes && { routes }),
   })) {
     parts.push(Buffer.from(part));
   }
@@ -156,7 +163,9 @@ describe("the layout reader", () => {
   it("passes on a denial by the UFS after it has tried every worker", async () => {
     const { client, asked } = fakeClient({ 1: 0, 2: 0 }, "PermissionDenied");
     const range = { offset: 0, length: 100 };
-    const reading = read(layoutOf(100, [], [], true), range, client, [w(1), w(2)]);
+    const routes = [w(1), w(2)].map((worker) => ({ worker, loads: true, holders: [] }));
+    const sources = { client, routes, signal: never };
+    const reading = collect(readLayout(layoutOf(100, [], [], true), range, sources));
     await assert.rejects(reading, { code: "PermissionDenied" });
     assert.equal(asked.length, 2);
   });

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { readLayout } from "../../../src/blocks/read/layout-reader.ts";
+import { chooseRoutes } from "../../../src/client/read/routes.ts";
+import { clusterView } from "../cluster-view.ts";
 import type { BlockClient, ReadControl } from "../../../src/blocks/types.ts";
 import { ReplicaChoice, distanceTo } from "../../../src/client/read/replica-choice.ts";
 import { seededRandom } from "../../../src/lib/clock.ts";
@@ -40,7 +42,14 @@ class Workers {
     const client = { read: this.#serve.bind(this) } as unknown as BlockClient;
     const { signal } = new AbortController();
     const range = { offset: 0, length: 1000 };
-    const sources = { client, replicas: this.replicas, anyWorker: () => [], signal };
+    const { replicas } = this;
+    const read = {
+      kind: "stream",
+      holders: layout.segments[0]!.locations,
+      stripe: undefined,
+    } as const;
+    const routes = chooseRoutes(read, { ...clusterView({}), replicas });
+    const sources = { client, replicas, routes, signal };
     let got = 0;
     for await (const chunk of readLayout(layout, range, sources)) got += chunk.length;
     assert.equal(got, range.length);

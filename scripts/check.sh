@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks types, lint, imports, retry loops and format. All checks run even if one fails.
+# Checks types, lint, imports, retry loops, UFS schemes and format. All checks run even if one fails.
 cd "$(dirname "$0")/.." || exit 1
 PATH=$PWD/node_modules/.bin:$PATH
 status=0
@@ -22,6 +22,7 @@ check "dashboard types" "" tsc -p dashboard
 check lint "" oxlint --type-aware --format unix
 check imports "" node --import tsx scripts/check-imports.ts
 check retries "use src/lib/retry" sh scripts/check-retries.sh
+check schemes "ask src/lib/ufs-capabilities.ts" sh scripts/check-schemes.sh
 check docs "" node --import tsx scripts/generate-docs.ts --check
 check format "npm run format" biome format .
 exit $status

@@ -3,6 +3,7 @@
  * workers share this module, so that a request is refused if its write-back could not succeed.
  */
 import { isUtf8 } from "node:buffer";
+import type { PropertyLimits } from "./ufs-capabilities.ts";
 import { type Infer, optional, struct, text, textMap, word } from "./codec/schema.ts";
 
 export const clientProperties = struct({
@@ -73,14 +74,14 @@ export function encodeTags(tags: ClientProperties["tags"]): string | undefined {
   return new URLSearchParams(tags).toString().replaceAll("+", "%20") || undefined;
 }
 
-/** Returns the first limit that the properties violate, in Weir or in one of the buckets `uris`. */
+/** Returns the first limit that the properties violate, in Weir or in one of the `buckets`. */
 export function propertyFault(
   { headers = {}, tags }: ClientProperties,
-  uris: readonly string[] = [],
+  buckets: readonly PropertyLimits[] = [],
 ): PropertyFault | undefined {
   let fault = generalFault({ headers, tags });
-  if (uris.length > 0) fault ??= bucketFault({ headers, tags });
-  if (uris.some((uri) => uri.startsWith("az:"))) fault ??= azureFault({ headers, tags });
+  if (buckets.length > 0) fault ??= bucketFault({ headers, tags });
+  if (buckets.includes("azure")) fault ??= azureFault({ headers, tags });
   return fault;
 }
 

@@ -4,11 +4,6 @@
  */
 import { isUtf8 } from "node:buffer";
 
-/** Returns whether a URI names an object store. Weir applies S3's limits to all of them. */
-export function isObjectStoreUri(uri: string): boolean {
-  return /^(s3|gs|az):/.test(uri);
-}
-
 export const maxKeyBytes = 1024;
 export const maxObjectBytes = 5 * 2 ** 40;
 /** Weir uploads a larger object in parts. */

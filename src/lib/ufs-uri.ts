@@ -15,6 +15,8 @@ export type UfsAddress =
       readonly prefix: string;
     };
 
+export type UfsScheme = UfsAddress["scheme"];
+
 const maxLength = 4096;
 const supportedForms =
   "file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, http(s)://HOST/PATH or (s)webhdfs://HOST:PORT/PATH";

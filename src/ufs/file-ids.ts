@@ -14,10 +14,6 @@ export function isSameFile(one: string, other: string): boolean {
   return id !== undefined && id === fileIdOf(other);
 }
 
-export function isHdfsFingerprint(fingerprint: string): boolean {
-  return hdfs.test(fingerprint);
-}
-
 function fileIdOf(fingerprint: string): string | undefined {
   const [, layer = "", id = ""] = local.exec(fingerprint) ?? hdfs.exec(fingerprint) ?? [];
   return id === "" ? undefined : layer + id;

@@ -9,10 +9,13 @@ import type { WeirError } from "../lib/errors.ts";
 import type { ObjectTimes } from "../rpc/inode-rules/object-versions.ts";
 import type { EncodedAcls } from "../rpc/inode-rules/acl.ts";
 import type { ClientProperties } from "../lib/object-properties.ts";
-import type { HeadObjectCommandOutput } from "@aws-sdk/client-s3";
 import type { Priority } from "../lib/ufs-rate-limits.ts";
 
-type Head = Omit<HeadObjectCommandOutput, "$metadata">;
+/**
+ * An object store's description of an object. It is opaque: a caller only hands it back to the UFS
+ * that returned it, which then need not fetch it again.
+ */
+type Head = object;
 
 export interface UfsTimestamp {
   readonly sec: number;

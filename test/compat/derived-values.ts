@@ -11,6 +11,7 @@ import { frameHeader } from "../../src/lib/codec/framing.ts";
 import { createOutputHash } from "../../src/lib/codec/output-hash.ts";
 import type { InodeId, MountId, SessionId, WorkerId, WriteId } from "../../src/lib/ids.ts";
 import * as reservedNames from "../../src/lib/reserved-names.ts";
+import { capabilitiesByScheme } from "../../src/lib/ufs-capabilities.ts";
 import * as keys from "../../src/master/state/core/keys.ts";
 import * as xattrs from "../../src/rpc/inode-rules/xattr.ts";
 import { BlockTokens, locationDigest } from "../../src/security/block-tokens.ts";
@@ -43,6 +44,16 @@ function metastoreKeys(): [string, string][] {
       const built: unknown = typeof key === "function" ? Reflect.apply(key, undefined, args) : key;
       return [name, encodeURI(String(built))];
     });
+}
+
+/** Masters that disagree on a capability would apply the same log differently. */
+function ufsCapabilities(): [string, string][] {
+  return [...capabilitiesByScheme].flatMap(([scheme, capabilities]) =>
+    Object.entries(capabilities).map(([name, value]): [string, string] => [
+      `ufs.${scheme}.${name}`,
+      JSON.stringify(value),
+    ]),
+  );
 }
 
 function stringsOf(module: Record<string, unknown>): [string, string][] {
@@ -79,6 +90,7 @@ export async function derivedValues(): Promise<Record<string, string>> {
   return {
     ...Object.fromEntries([
       ...metastoreKeys(),
+      ...ufsCapabilities(),
       ...[reservedNames, objectRecord, xattrs].flatMap(stringsOf),
     ]),
     frameHeader: frameHeader(Buffer.from("payload")).toString("hex"),

@@ -7,12 +7,14 @@ import { text as textOf } from "node:stream/consumers";
 import { hasCode, WeirError } from "../../src/lib/errors.ts";
 import type { InodeId, WritebackOpId } from "../../src/lib/ids.ts";
 import { exchangePath, unlinkedPath } from "../../src/lib/reserved-names.ts";
+import { capabilitiesOf } from "../../src/lib/ufs-capabilities.ts";
 import type {
   FileStart,
   FileToRemove,
   UfsListEntry,
   UnderFileSystem,
 } from "../../src/ufs/types.ts";
+import { UnionFileSystem } from "../../src/ufs/union/union.ts";
 
 export interface UfsUnderTest {
   /** Opens an empty UFS. */
@@ -91,6 +93,10 @@ export function describeReadingContract(
     assert.equal((await ufs.stat(""))?.kind, "directory");
     assert.equal(await ufs.stat("nothing"), undefined);
     assert.equal(await ufs.stat("nothing/below"), undefined);
+  });
+
+  it("is read-only unless its backend is declared writable", () => {
+    assert(capabilitiesOf(ufs).isWritable || ufs.readOnly);
   });
 
   it("shows the same status if asked for the start of a file too", async () => {
@@ -234,6 +240,44 @@ export function describeUfsContract(underTest: UfsUnderTest): void {
       const opened = await underTest.open();
       return { ufs: opened, writer: opened };
     });
+  });
+
+  // Each claim holds in one direction only, because a backend may do more than it declares.
+  it("has the directories, listings and fingerprints that its capabilities declare", async () => {
+    const can = capabilitiesOf(ufs);
+    // What a union stores depends on its layers.
+    const isUnion = ufs instanceof UnionFileSystem;
+    const attributes = { mode: 0o640, mtime: { sec: 1_000_000, nsec: 0 } };
+    const write = () => ufs.write("d/f", chunksOf("x"), { size: 1, attributes });
+    const [first, second] = [await write(), await write()];
+    if (can.hasCtimeFingerprint) assert.notEqual(second, first);
+
+    const page = await ufs.list("d", { limit: 10 });
+    if (!can.hasDirectories) assert.notEqual(page.hasMarker, undefined);
+    if (can.listsKeys) assert.equal(typeof ufs.listTree, "function");
+    else if (!isUnion) assert.equal(page.entries[0]?.mode, attributes.mode);
+
+    await ufs.rename("d/f", "g", { of: "file" });
+    if (isUnion) return;
+    if (can.hasDirectories) assert.equal((await ufs.stat("d"))?.kind, "directory");
+    if (!can.changesByCopy && !can.hasCtimeFingerprint)
+      assert.equal((await ufs.stat("g"))?.fingerprint, second);
+  });
+
+  it("has the owners, batches and retention that its capabilities declare", async () => {
+    const can = capabilitiesOf(ufs);
+    const attributes = { mode: 0o640, uid: 4321, gid: 4321, mtime: { sec: 1_000_000, nsec: 0 } };
+    if (can.ownership === "metadata") {
+      await ufs.write("owned", chunksOf("x"), { size: 1, attributes });
+      assert.equal((await ufs.stat("owned"))?.uid, attributes.uid);
+    }
+    if (can.deletesInBatches) assert.equal(typeof ufs.deleteDirectories, "function");
+    if (can.usesSystemCalls) assert.equal(typeof ufs.createFiles, "function");
+    if (can.retainsDeleted) {
+      await put(ufs, "f", "x");
+      const unlinked = { path: unlinkedPath(7 as InodeId, "cluster"), must: false };
+      assert.equal((await ufs.delete("f", { of: "file", unlinked })).movedToUnlinkedPath, true);
+    }
   });
 
   it("refuses a write whose target was changed while its source was being read [slow]", async () => {

@@ -9,6 +9,7 @@ import { stringify } from "yaml";
 import { sleep } from "../../lib/clock.ts";
 import { fileUri } from "../../lib/config/local-layout.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { issuerIdOf, readSharedFiles } from "../../security/joining/shared-files.ts";
 import { certifyKey, createAuthority } from "../../security/tls/authority.ts";
 import { ufsOptions } from "../commands/mounts/ufs-options.ts";
@@ -83,7 +84,8 @@ export async function prepareFirstHost(
     await requireFreePorts(record, { listens: !options.force && record.freePorts === undefined });
   }
   if (!exists) {
-    if (rootUri.startsWith("file:")) makeRootDirectory(fileURLToPath(rootUri), record);
+    if (capabilitiesOf({ uri: rootUri }).isHostDirectory)
+      makeRootDirectory(fileURLToPath(rootUri), record);
     await requireRoot(config.master, { isNew: true, hint: "--root and --root-option" });
   }
   saveHost(layout, record, local);

@@ -4,6 +4,7 @@ import type { Config } from "../../lib/config/config.ts";
 import { partsOf, toWeirError, WeirError } from "../../lib/errors.ts";
 import { mountAt } from "../../lib/os/mount-table.ts";
 import type { Layout } from "../../lib/config/local-layout.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { Space } from "./local-config.ts";
 
 const mebibyte = 1024 ** 2;
@@ -56,7 +57,7 @@ export async function requireRoot(
   { rootUri: uri, rootOptions: options }: Config["master"],
   { isNew, hint = "master.rootUri in weir.yaml" }: { isNew: boolean; hint?: string },
 ): Promise<void> {
-  if (!isNew && !uri.startsWith("file:")) return;
+  if (!isNew && !capabilitiesOf({ uri }).isHostDirectory) return;
   const { openUfs, validateUri } = await import("../../ufs/open.ts");
   try {
     await validateUri(uri, options);

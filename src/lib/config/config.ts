@@ -10,6 +10,7 @@
 import { resolve } from "node:path";
 import { parseDocument, YAMLError } from "yaml";
 import * as z from "zod";
+import { capabilitiesByScheme } from "../ufs-capabilities.ts";
 import { engineSchema } from "./engine-config.ts";
 import { measure } from "./measure.ts";
 import { natsSchema } from "./nats-config.ts";
@@ -20,6 +21,7 @@ import { compileGlob } from "../glob.ts";
 import { redactUri } from "../redact-uri.ts";
 import { duration, interval, size } from "../units.ts";
 
+const rootSchemes = [...capabilitiesByScheme].flatMap(([name, can]) => (can.mayBeRoot ? name : []));
 const port = z.number().int().min(0).max(65535);
 const milliseconds = measure(duration, 1, 86_400_000);
 const bytes = measure(size, 1);
@@ -157,7 +159,7 @@ export const configSchema = z
         /** UFS that a new cluster mounts at "/". All workers must be able to reach it. */
         rootUri: z
           .string()
-          .regex(/^(file|s3|gs|az):\/\//)
+          .regex(new RegExp(`^(${rootSchemes.join("|")})://`))
           .refine(
             (uri) => redactUri(uri) === uri,
             "expected a URI without credentials; put them in master.rootOptions",

@@ -1,7 +1,7 @@
 /** Revalidates the components of a path concurrently, so that they share one round trip to the UFS. */
 import type { InodeId } from "../../lib/ids.ts";
+import { writeCapabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { edgeOf, inodeOf, mountOf, type UnloadedName } from "../state/core/queries.ts";
-import { isObjectStore } from "../state/mounts/object-stores.ts";
 import { type PathOptions, pathSteps } from "../state/namespace/path-walk.ts";
 import { revalidate, freshSinceOf, isFresh, type MasterParts, nowMsOf } from "./context.ts";
 
@@ -56,7 +56,8 @@ function likelyNextSteps(parts: MasterParts, step: UnloadedName): UnloadedName[]
   const edge = edgeOf(metastore, step.directory, step.name);
   const child = edge?.kind === "directory" ? inodeOf(metastore, edge.child) : undefined;
   // A lookup must not wait for another mount's UFS.
-  if (child?.mountPoint !== false || !isObjectStore(mountOf(metastore, child.mountId))) return [];
+  if (child?.mountPoint !== false) return [];
+  if (!writeCapabilitiesOf(mountOf(metastore, child.mountId)).listsKeys) return [];
   if (nowMsOf(parts) - freshSinceOf(parts, child) < minIntervalMs) return [];
   const names = parts.leading()?.observer.freshness.usedNames(child.id) ?? [];
   return names.map((name) => ({ directory: child.id, name }));

@@ -94,7 +94,7 @@ import { revalidatePath, revalidateWithLikelyNext } from "./fresh-paths.ts";
 import { leaseBarrier, treeBarrier, withBarriers } from "./lease-barrier.ts";
 import { lookupCoverOf } from "./lookup-covers.ts";
 import { withProperties } from "./properties.ts";
-import { writableBucketsOf } from "../state/mounts/buckets.ts";
+import { propertyLimitsOf } from "../state/mounts/buckets.ts";
 import { propertyFault } from "../../lib/object-properties.ts";
 import { asObjects, untilClosed } from "./overwritten-files.ts";
 import { beforeOverwrite, hidesPrevious, previousOf } from "../state/extents/previous-content.ts";
@@ -157,7 +157,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       const plain = withDataSet(metastore, statusOf(inode));
       const status = xattrs ? withUfsEtag(metastore, caller, plain) : plain;
       const given = request.checkProperties;
-      const fault = given && propertyFault(given, writableBucketsOf(metastore, inode));
+      const fault = given && propertyFault(given, propertyLimitsOf(metastore, inode));
       return { appliedIndex: appliedIndex(), status, parent, xattrs, propertyFault: fault };
     };
     checkLength(path);

@@ -2,6 +2,7 @@
 import type { Infer } from "../../lib/codec/schema.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import {
   creditRatio,
@@ -126,7 +127,7 @@ async function partitionsOf(
   for (const inode of [after, ...samples]) requireReachable(metastore, caller, inode, "first");
   const mount = mountOf(metastore, existingInode(metastore, after).mountId);
   // Do not prefetch from a local UFS: its latency is so low that prefetching gains little.
-  if (mount === undefined || mount.uri.startsWith("file:")) return { chosen: [] };
+  if (mount === undefined || capabilitiesOf(mount).usesSystemCalls) return { chosen: [] };
   const load = (directory: InodeId) =>
     Promise.all([
       observer.loadAttributes([directory], signal),

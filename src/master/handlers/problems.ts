@@ -4,6 +4,7 @@
  */
 import type { InodeId } from "../../lib/ids.ts";
 import { ageText, clockOffsetText } from "../../lib/units.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import { maxExamples, newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { Mount } from "../state/core/model.ts";
@@ -257,7 +258,7 @@ function findDeniedUfs({ reader, ufsChecks }: ProblemSources): Problem[] {
       kind: "ufsAccessDenied",
       mountId: mount.id,
       message: `The UFS of ${mountLabel(reader, mount)} denies access to worker ${denied.worker}: ${denied.reason}`,
-      hint: mount.uri.startsWith("file:")
+      hint: capabilitiesOf(mount).isHostDirectory
         ? "Give the worker's user access to the directory, and list it in worker.localRoots"
         : "Restore the permissions in the storage, or set new credentials: " +
           "weir fs update-mount PATH --option KEY=@env:NAME",
@@ -281,7 +282,7 @@ function findUnreachableUfs(sources: ProblemSources): Problem[] {
       kind: "unreachableUfs",
       mountId: mount.id,
       message: `${ufs} of ${mountLabel(reader, mount)} ${state}: ${failure.reason}`,
-      hint: mount.uri.startsWith("file:")
+      hint: capabilitiesOf(mount).isHostDirectory
         ? "Check that the directory exists and that its disk is mounted on every worker"
         : "Check the storage and the network, or correct the options: weir fs update-mount",
     });

@@ -14,6 +14,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { maxKeyBytes } from "../../lib/s3-limits.ts";
 import { longestExchangeName } from "../../lib/reserved-names.ts";
+import { anyLayer } from "../../lib/ufs-capabilities.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
@@ -23,7 +24,6 @@ import { extraKeyBytes, keyBytesOf, keyBytesOfName } from "../state/writeback/uf
 import type { StateReader } from "../metastore/types.ts";
 import type { UfsObserver } from "../ufs-sync/observer.ts";
 import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
-import { bucketsOf } from "../state/mounts/buckets.ts";
 import type { WritebackQueue } from "../writeback/queue.ts";
 import { namePages } from "../reads/listings.ts";
 
@@ -78,7 +78,8 @@ export function movesBlockedDirectory(
   return links.some((link) => {
     const edge = edgeOf(reader, link.parent, link.name);
     const directory = edge?.kind === "directory" ? inodeOf(reader, edge.child)! : undefined;
-    if (directory?.mountPoint !== false || bucketsOf(reader, directory).length === 0) return false;
+    if (directory?.mountPoint !== false) return false;
+    if (!anyLayer(mountOf(reader, directory.mountId), (can) => can.changesByCopy)) return false;
     const path = ufsPathOfLink(reader, link);
     return path !== undefined && writeback?.isDeniedBelow(directory.mountId, path) === true;
   });

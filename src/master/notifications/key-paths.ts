@@ -1,6 +1,7 @@
 /** Finds the paths at which a mount shows the keys of a bucket. Does no I/O. */
 import { markPrefix, temporaryPrefix, whiteoutPrefix } from "../../lib/reserved-names.ts";
 import { tryParseUfsUri } from "../../lib/ufs-uri.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { ObjectEvent } from "../../rpc/protocol/notifications.ts";
 import { nameOf } from "../../ufs/object-store/names.ts";
 import type { Mount } from "../state/core/model.ts";
@@ -15,9 +16,10 @@ export const anyName = "\0";
 export function keyPathsOf(mount: Mount): (event: ObjectEvent) => string[] {
   // Only an explicit sync may change a data set.
   const stores = mount.immutable === true ? [] : (mount.layers ?? [mount]);
-  const roots = stores.flatMap(({ uri }) => {
+  const notifying = stores.filter((ufs) => capabilitiesOf(ufs).hasNotifications);
+  const roots = notifying.flatMap(({ uri }) => {
     const address = tryParseUfsUri(uri);
-    if (typeof address === "string" || address.scheme !== "s3") return [];
+    if (typeof address === "string" || "directory" in address) return [];
     return { bucket: address.authority, prefix: address.prefix && `${address.prefix}/` };
   });
   return ({ bucket, key }) =>

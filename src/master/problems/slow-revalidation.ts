@@ -3,6 +3,7 @@ import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
 import { shellWord } from "../../lib/shell-word.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { newProblem, type Problem } from "../../rpc/protocol/problems.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Mount } from "../state/core/model.ts";
@@ -83,7 +84,8 @@ export class SlowRevalidation {
 
 function hintFor({ uri, pendingOps }: Mount, path: string, lengthen: string): string {
   const hints = [`Compare less often: \`${lengthen}\``];
-  if (uri.startsWith("s3:")) hints.push("Bucket notifications still show changes within seconds");
+  if (capabilitiesOf({ uri }).hasNotifications)
+    hints.push("Bucket notifications still show changes within seconds");
   if (path !== "/" && pendingOps === 0) {
     const command = `weir fs update-mount ${shellWord(path)} --immutable`;
     hints.push(`If nobody changes the data, make it a read-only data set: \`${command}\``);

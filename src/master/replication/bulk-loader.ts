@@ -24,6 +24,7 @@ import { clusterOf, inodeOf, may, mountOf, primaryLinkOf } from "../state/core/q
 import type { LoadAttributes, ShareLoad } from "../ufs-sync/attributes.ts";
 import type { LookupBatcher } from "../ufs-sync/lookup-batcher.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { anyLayer } from "../../lib/ufs-capabilities.ts";
 import { allOf, storedObjectOf } from "./cache-plan.ts";
 import type { Caches } from "./cached-replicas.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
@@ -128,9 +129,7 @@ export class BulkLoader {
     const { reader } = this.#options;
     const file = inodeOf(reader, inode);
     const mount = file && mountOf(reader, file.mountId);
-    return (
-      mount !== undefined && !(mount.layers ?? [mount]).some(({ uri }) => uri.startsWith("gs:"))
-    );
+    return mount !== undefined && !anyLayer(mount, (can) => can.readOmitsRights);
   };
 
   /** Returns a function that finds a file's owner, unless that does not respond. */

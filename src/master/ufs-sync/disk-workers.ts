@@ -1,6 +1,7 @@
 /** Lists a UFS through a worker that has its disks, when some workers may lack them. */
 import { timeoutSignal, waitAtMost } from "../../lib/clock.ts";
 import { rootMountId, type WorkerId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { LocalDisks } from "../../rpc/protocol/disks.ts";
 import { type Task, type TaskResult, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -59,7 +60,8 @@ export async function recordRootDisks(leader: Leader, propose: Propose): Promise
 
 async function findAndRecordRootDisks(leader: Leader, propose: Propose): Promise<void> {
   const root = mountOf(leader.reader, rootMountId);
-  if (root?.uri.startsWith("file:") !== true || root.disks !== undefined) return;
+  if (root === undefined || !capabilitiesOf(root).isHostDirectory || root.disks !== undefined)
+    return;
   const signal = timeoutSignal(10 * surveyTimeoutMs);
   const mount = mountTargetOf(root);
   const task = { kind: "listDirectory", mount, path: "", after: undefined, limit: 0 } as const;

@@ -7,12 +7,12 @@
  */
 import { pageBytes, shortEarlyReadBytes, stripeBytes } from "../../blocks/pages.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { Placement } from "../../rpc/placement.ts";
 import { idsPerLookupRange } from "../../rpc/protocol/leader-commands.ts";
 import type { EarlyRead } from "../../rpc/protocol/tasks.ts";
 import { unwrap } from "../../rpc/protocol/command-result.ts";
 import type { Clock } from "../../lib/clock.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Propose } from "../runtime/leader-loop.ts";
 import type { Mount } from "../state/core/model.ts";
@@ -43,11 +43,6 @@ interface FirstReadsOptions {
 /** An outdated placement only costs a second request. */
 const placementMaxAgeMs = 500;
 
-/** Returns whether a mount is an object store, and no union. */
-export function isBucket(mount: Mount | undefined): mount is Mount {
-  return mount !== undefined && !mount.layers && isObjectStoreUri(mount.uri);
-}
-
 /** Returns whether the caller has said that it reads, and so expects a file. */
 export function expectsFile(willRead: WillRead): boolean {
   return willRead !== undefined && willRead.length > 0;
@@ -77,8 +72,8 @@ export class FirstReads {
   }
 
   routeOf(mount: Mount | undefined, inode: InodeId, willRead: WillRead): ReadRoute {
-    if (!isBucket(mount) || willRead?.length === 0 || (willRead?.offset ?? 0) >= pageBytes)
-      return {};
+    if (mount === undefined || !capabilitiesOf(mount).mayReadInLookup) return {};
+    if (willRead?.length === 0 || (willRead?.offset ?? 0) >= pageBytes) return {};
     const placement = this.#placement();
     // Each zone has an owner of its own, and the reader's zone is not known here.
     const [zone, ...others] = placement.zones;

@@ -1,11 +1,11 @@
 /** Chooses the cheapest UFS requests for a name, judging by earlier lookups. Does no I/O. */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { LookupHint } from "../../rpc/protocol/tasks.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
-import { isBucket } from "./first-reads.ts";
 import { pageLength } from "./ufs-lister.ts";
 
 const maxTracked = 100_000;
@@ -58,7 +58,7 @@ export class LookupHistory {
     if (known === undefined && !isLarge && !directory.loaded && parent !== undefined)
       this.#usedBelow.set(parent, (this.#usedBelow.get(parent) ?? 0) + 1);
     const lookups = known && known.firstAtMs >= sinceMs ? known : { count: 0, firstAtMs: nowMs };
-    lookups.count += isLarge && this.#isPartOfBucket(directory) ? weightOfFound : 1;
+    lookups.count += isLarge && this.#hasUnlistedKeys(directory) ? weightOfFound : 1;
     const isDue = lookups.count >= this.#priceOf(directory, isLarge);
     if (isDue) this.#lookups.delete(directory.id);
     else this.#lookups.set(directory.id, lookups);
@@ -68,7 +68,7 @@ export class LookupHistory {
   /** Counts a use of a partly listed directory that speaks for its next page; see `weightOfFound`. */
   recordDemand(directory: Inode): void {
     const lookups = this.#lookups.get(directory.id);
-    if (lookups !== undefined && this.#isPartOfBucket(directory)) lookups.count++;
+    if (lookups !== undefined && this.#hasUnlistedKeys(directory)) lookups.count++;
   }
 
   /** Learns from the first page that lookups have paid for. */
@@ -113,8 +113,8 @@ export class LookupHistory {
     else this.#fileStreaks.set(level, Math.min(streak + 1, 2 * minFileStreak));
   }
 
-  #isPartOfBucket({ loaded, mountId }: Inode): boolean {
-    return !loaded && isBucket(mountOf(this.#reader, mountId));
+  #hasUnlistedKeys({ loaded, mountId }: Inode): boolean {
+    return !loaded && capabilitiesOf(mountOf(this.#reader, mountId)).listsKeys;
   }
 
   #priceOf(directory: Inode, isLarge: boolean): number {
@@ -125,7 +125,7 @@ export class LookupHistory {
     }
     // Only in a bucket does a lookup tell more than a listing. Elsewhere a page includes the
     // attributes of its entries, and in a union a lookup takes more requests than a page.
-    if (!isBucket(mountOf(this.#reader, mountId))) return 1;
+    if (!capabilitiesOf(mountOf(this.#reader, mountId)).listsKeys) return 1;
     if (!loaded)
       return this.#largeLevels.has(this.#levelOf(directory))
         ? lookupsPerLargeFirstPage

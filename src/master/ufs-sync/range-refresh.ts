@@ -13,7 +13,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { namePages } from "../reads/listings.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
@@ -64,11 +64,8 @@ export class RangeRefresh {
     if (childCount < minNames) return false;
     if (name === undefined ? childCount > fewPages : mayListOutOfOrder(name)) return false;
     const { reader } = this.#sync;
-    const mount = mountOf(reader, mountId);
-    if (!mount || mount.layers || !isObjectStoreUri(mount.uri) || isInDataSet(reader, id))
-      return false;
-    // Azure cannot start a listing at a name, and lists all earlier ones too.
-    return childCount <= fewPages || !mount.uri.startsWith("az:");
+    const { listsKeys, listsFromName } = capabilitiesOf(mountOf(reader, mountId));
+    return listsKeys && (listsFromName || childCount <= fewPages) && !isInDataSet(reader, id);
   }
 
   /** Returns whether a directory is being divided, or has ranges and a page in flight. */

@@ -19,6 +19,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { temporaryPrefix } from "../../lib/reserved-names.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -39,7 +40,7 @@ import { hasNewStoreTime } from "../state/writeback/base-versions.ts";
 import type { ChangedNames } from "./changed-names.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import { type Flights, nameKey, noCounts, type SyncCounts, type SyncEnd } from "./flights.ts";
-import { type FirstReads, isBucket, type WillRead } from "./first-reads.ts";
+import { type FirstReads, type WillRead } from "./first-reads.ts";
 import type { LookupBatcher } from "./lookup-batcher.ts";
 import type { Freshness } from "./freshness.ts";
 import type { Fact, ResponseOrder } from "./response-order.ts";
@@ -345,7 +346,8 @@ export class Reconciler {
     const { reader, lister, firstReads, batcher } = this.#options;
     const mount = mountOf(reader, inodeOf(reader, directory)!.mountId);
     // A missing name needs no id, and must be reported even if the journal is full.
-    const id = isBucket(mount) ? await firstReads.takeId().catch(() => undefined) : undefined;
+    const { mayReadInLookup } = capabilitiesOf(mount);
+    const id = mayReadInLookup ? await firstReads.takeId().catch(() => undefined) : undefined;
     const route = id && firstReads.routeOf(mount, id, first!.willRead);
     const lookup = lister.list(directory, { ...request, ...route }, signal);
     const listing = await batcher.join(lookup, (found) => found?.entries.length === 1);

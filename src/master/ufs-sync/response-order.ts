@@ -9,12 +9,12 @@
  */
 import { mayListOutOfOrder } from "../../lib/escaped-names.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { areSameRights } from "../../rpc/inode-rules/rights.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { Inode, Link } from "../state/core/model.ts";
 import { edgeOf, inodeOf, mountOf } from "../state/core/queries.ts";
-import { isObjectStore } from "../state/mounts/object-stores.ts";
 import { showsOtherRights, storedRightsOf } from "../state/writeback/ufs-rights.ts";
 import { compareEntry, entriesByName } from "./comparison.ts";
 import type { Freshness } from "./freshness.ts";
@@ -135,7 +135,7 @@ export class ResponseOrder {
     const ownMs = id === undefined ? -1 : Math.max(listings.get(id) ?? -1, rights.get(id) ?? -1);
     const directory = self && inodeOf(this.#reader, self);
     const mount = directory && mountOf(this.#reader, directory.mountId);
-    if (mount && (mount.layers || isObjectStore(mount))) return ownMs;
+    if (mount && (mount.layers || capabilitiesOf(mount).listsKeys)) return ownMs;
     return Math.max(
       ownMs,
       listings.get(parent) ?? -1,

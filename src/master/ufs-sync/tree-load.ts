@@ -10,7 +10,7 @@
  */
 import { batchesOf } from "../../lib/collections/batches.ts";
 import type { InodeId } from "../../lib/ids.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { edgeOf, inodeOf, may, mountOf } from "../state/core/queries.ts";
@@ -30,8 +30,7 @@ export async function loadTree(
 ): Promise<void> {
   const inode = inodeOf(sync.reader, top);
   if (inode === undefined || (inode.loaded && !inode.usage?.unloadedDirectories)) return;
-  const mount = mountOf(sync.reader, inode.mountId);
-  if (mount === undefined || mount.layers || !isObjectStoreUri(mount.uri)) return;
+  if (!capabilitiesOf(mountOf(sync.reader, inode.mountId)).listsKeys) return;
   if (!sync.treeLoads.has(top)) {
     const ended = listAndApply(sync, top, caller, maxPages).catch((error: unknown) =>
       sync.logger.debug({ directory: top, error: String(error) }, "cannot load a tree"),

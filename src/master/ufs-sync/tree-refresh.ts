@@ -13,13 +13,13 @@ import pMap from "p-map";
 import { lru } from "../../lib/collections/lru.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import { directoriesBelow, namesBelow, yieldBeforeListing } from "../reads/listings.ts";
 import { baseKey, inodeKey, tombstoneKey } from "../state/core/keys.ts";
 import type { Inode } from "../state/core/model.ts";
 import { ancestorsOf, inodeOf, isInSubtree, mountOf } from "../state/core/queries.ts";
 import { isInDataSet } from "../state/core/data-sets.ts";
-import { isObjectStore } from "../state/mounts/object-stores.ts";
 import { syncIntervalOf } from "../state/mounts/sync-interval.ts";
 import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
 import { noUsage } from "../state/core/usage.ts";
@@ -70,7 +70,8 @@ export class TreeRefresh {
     const atMs = listedAtMs(directory, freshness) ?? 0;
     if (!directory.loaded || this.#counted.get(id) === atMs) return;
     const mount = mountOf(reader, directory.mountId);
-    if ((!isObjectStore(mount) && !mount?.layers) || waits.isSilent(directory.mountId)) return;
+    if (!capabilitiesOf(mount).listsKeys && !mount?.layers) return;
+    if (waits.isSilent(directory.mountId)) return;
     this.#counted.set(id, atMs);
     if (this.#refreshOf(directory, sinceMs) !== undefined) return;
     const nowMs = clusterTimeMs();
@@ -136,7 +137,8 @@ export class TreeRefresh {
 
   #isRecursive({ id, mountId }: Inode): boolean {
     const { reader, clusterTimeMs } = this.#sync;
-    if (mountOf(reader, mountId)?.layers || this.#unsupportedMounts.has(mountId)) return false;
+    const { listsKeys } = capabilitiesOf(mountOf(reader, mountId));
+    if (!listsKeys || this.#unsupportedMounts.has(mountId)) return false;
     return clusterTimeMs() >= (this.#refusedUntilMs.get(id) ?? 0);
   }
 

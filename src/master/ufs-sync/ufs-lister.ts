@@ -4,9 +4,9 @@ import { lru } from "../../lib/collections/lru.ts";
 import { knownCode, WeirError } from "../../lib/errors.ts";
 import { isEscaped } from "../../lib/escaped-names.ts";
 import type { InodeId, MountId, WorkerId } from "../../lib/ids.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { anyLayer, capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { UfsEntry } from "../../rpc/protocol/leader-commands.ts";
 import type { EarlyProperties, LookupHint, TaskResult } from "../../rpc/protocol/tasks.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -362,7 +362,7 @@ export class UfsLister {
     const error = result.kind === "failed" ? knownCode(result.code) : undefined;
     return (
       this.#options.waits.noteOutcome(mount.id, error, failedAtMs) &&
-      (mount.layers ?? [mount]).some(({ uri }) => !uri.startsWith("file:"))
+      anyLayer(mount, (can) => !can.usesSystemCalls)
     );
   }
 
@@ -393,7 +393,7 @@ export class UfsLister {
    * A listing counts as a check of the rights, unless they are still to be loaded or cannot change.
    */
   #needsSelf(directory: InodeId, mount: Mount, { after, only, withSelf }: ListRequest): boolean {
-    if (only === "" || withSelf === true || !isObjectStoreUri(mount.uri)) return true;
+    if (only === "" || withSelf === true || capabilitiesOf(mount).hasDirectories) return true;
     if (only === undefined && withSelf === false) return false;
     const inode = inodeOf(this.#options.reader, directory)!;
     const { mountPoint, loaded, persistence, attributesPending } = inode;
@@ -405,7 +405,7 @@ export class UfsLister {
 
   /** Lets the revalidation of a name in a bucket take one round trip, even with markers. */
   #hintsFor(directory: InodeId, mount: Mount, { only, hint }: ListRequest) {
-    if (!only || hint !== "known" || !isObjectStoreUri(mount.uri)) return { hint };
+    if (!only || hint !== "known" || capabilitiesOf(mount).hasDirectories) return { hint };
     const { reader } = this.#options;
     const isMarked = (id: InodeId | undefined) => {
       const inode = id && inodeOf(reader, id);

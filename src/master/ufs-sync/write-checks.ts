@@ -7,7 +7,7 @@
  * still does not overwrite an outside change, because it uses conditional writes.
  */
 import type { InodeId } from "../../lib/ids.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
 import type { PointReader } from "../metastore/types.ts";
 import type { UfsChecks } from "../state/command-descriptor.ts";
@@ -120,7 +120,7 @@ function addDirectory(sync: SyncContext, names: NameToCheck[], id: InodeId | und
   const { reader } = sync;
   const directory = id && inodeOf(reader, id);
   if (directory?.kind !== "directory" || directory.attributesOp !== undefined) return;
-  if (isObjectStoreUri(mountOf(reader, directory.mountId)?.uri ?? "")) return;
+  if (!capabilitiesOf(mountOf(reader, directory.mountId)).hasDirectories) return;
   if (directory.mountPoint || directory.persistence === "persisted")
     names.push({ parent: directory.id, name: "" });
 }

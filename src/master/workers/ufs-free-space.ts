@@ -1,6 +1,7 @@
 /** Measures the free space of a UFS, for `df`. */
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import type { MountId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { Mount } from "../state/core/model.ts";
 import type { LeaderTerm } from "../runtime/leadership.ts";
 import type { TaskDispatcher } from "./task-dispatcher.ts";
@@ -42,7 +43,7 @@ export class UfsFreeSpace {
   async bytesOf(mount: Mount): Promise<number> {
     const { clock } = this.#options;
     const { uri } = mount.layers?.find(({ name }) => name === mount.writeLayer) ?? mount;
-    if (!uri.startsWith("file:")) return unlimitedBytes;
+    if (!capabilitiesOf({ uri }).isHostDirectory) return unlimitedBytes;
     const known = this.#known.get(mount.id) ?? {
       freeBytes: unlimitedBytes,
       expiresAtMs: 0,

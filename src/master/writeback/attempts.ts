@@ -48,10 +48,10 @@ import { MountQueue, pathsOf, type PendingWriteback } from "./mount-queue.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import type { LeaderContext } from "../runtime/leader-loop.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { failureClassOf } from "../../lib/ufs-failures.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { backoffMs } from "../../lib/retry/retry.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 
 /** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
 const resultsPerEntry = 64;
@@ -498,7 +498,5 @@ function isFileDeleted(reader: StateReader, { action }: WritebackOp): boolean {
  * directory can give an existing file an overlong path.
  */
 function isObjectDelete(reader: StateReader, { action, mountId }: WritebackOp): boolean {
-  if (action.kind !== "delete") return false;
-  const mount = mountOf(reader, mountId);
-  return mount?.layers === undefined && isObjectStoreUri(mount?.uri ?? "");
+  return action.kind === "delete" && capabilitiesOf(mountOf(reader, mountId)).hasS3Limits;
 }

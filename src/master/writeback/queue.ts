@@ -25,7 +25,7 @@ import { isStillRead } from "./task-builder.ts";
 import { isSmall, opsPerBatch } from "./small-batch.ts";
 import { pendingWritebackOpsPage } from "../reads/listings.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
-import { isObjectStore } from "../state/mounts/object-stores.ts";
+import { capabilitiesOf, writeCapabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { deletesPerTask, DeleteWindow } from "./delete-window.ts";
 import { isFileDelete, MountQueue, type PendingWriteback, type StuckOps } from "./mount-queue.ts";
 
@@ -325,7 +325,7 @@ export class WritebackQueue {
         late: undefined,
         isUfsUnreachable: false,
         removals: 0,
-        deletes: isObjectStore(mountOf(this.#options.reader, mount))
+        deletes: writeCapabilitiesOf(mountOf(this.#options.reader, mount)).deletesInBatches
           ? new DeleteWindow()
           : undefined,
         batches: 0,
@@ -363,7 +363,7 @@ export class WritebackQueue {
     if (!takesObject || queuedMs === undefined || isConditional === true) return 0;
     // A local UFS needs no delay. It always moves a deleted file to a hidden path, where clients
     // that have it open can still read it.
-    if (mountOf(reader, mountId)?.uri.startsWith("file:") === true) return 0;
+    if (capabilitiesOf(mountOf(reader, mountId)).retainsDeleted) return 0;
     return clock.monotonicMs() + Math.max(0, queuedMs + deleteDelayMs - clusterTimeMs());
   }
 

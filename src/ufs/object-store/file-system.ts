@@ -529,7 +529,7 @@ export class ObjectFileSystem implements UnderFileSystem {
       await this.#putMarker(below(key), attributes, control, operation);
       return;
     }
-    const head = control.head ?? (await this.#store.head(key, operation));
+    const head: Head | undefined = control.head ?? (await this.#store.head(key, operation));
     requireExpected(control.expected, head && objectFingerprint(head), operation);
     // A missing path is not an error here. It may be a directory without a marker object, which
     // disappears when its last object is deleted.

@@ -65,7 +65,8 @@ export async function renameObject(
   control: Move & OperationControl,
   operation: string,
 ): Promise<{ movedToUnlinkedPath: boolean; wasThere: boolean }> {
-  const { head: seen, expected } = control;
+  const { expected } = control;
+  const seen: Head | undefined = control.head;
   // Nobody can ask for an earlier version or fingerprint, so no hidden object has to move along.
   const movesAlone =
     control.isCurrent === true && seen !== undefined && hasContentEtag(store, seen);

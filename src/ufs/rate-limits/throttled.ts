@@ -6,8 +6,9 @@
  * 2. A call of unbounded size also waits between its steps, where no timeout runs (`Pace`). It
  *    therefore follows a limit that is set while it runs.
  */
-import { isObjectStoreUri, maxSingleUploadBytes } from "../../lib/s3-limits.ts";
+import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
 import type { Priority, Resource } from "../../lib/ufs-rate-limits.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { GuardedUfs } from "../resilience/guarded.ts";
 import type {
   FileStart,
@@ -42,7 +43,7 @@ export function throttledView(
     pace: (bytes = 0) => wait(control, { bytes }),
   });
   // A local UFS has no requests to count, so each file of a batch stands for one.
-  const isLocal = ufs.uri.startsWith("file:");
+  const { usesSystemCalls, hasS3Limits } = capabilitiesOf(ufs);
 
   return {
     uri: ufs.uri,
@@ -77,7 +78,7 @@ export function throttledView(
         : ufs.write(path, source, options),
     createFiles: (files, options) => {
       // Other kinds of UFS leave each file to `write`.
-      if (!isLocal) return ufs.createFiles(files, options);
+      if (!usesSystemCalls) return ufs.createFiles(files, options);
       const bytes = files.reduce((sum, each) => sum + each.bytes.length, 0);
       return call(() => ufs.createFiles(files, options), options, {
         bytes,
@@ -90,7 +91,7 @@ export function throttledView(
     delete: (path, options) => call(() => ufs.delete(path, paced(options)), options),
     deleteFiles: (files, control) =>
       call(() => ufs.deleteFiles(files, paced(control)), control, {
-        requests: isLocal ? files.length : 1,
+        requests: usesSystemCalls ? files.length : 1,
       }),
     deleteDirectories: (directories, control) =>
       call(() => ufs.deleteDirectories(directories, paced(control)), control),
@@ -141,7 +142,7 @@ export function throttledView(
   async function write(path: string, source: AsyncIterable<Uint8Array>, options: WriteOptions) {
     const transfer = await begin(options.size, options);
     // Delaying the source of a part would tie up the upload memory, which all mounts share.
-    const written = isObjectStoreUri(ufs.uri)
+    const written = hasS3Limits
       ? ufs.write(path, source, { ...options, pace: (bytes = 0) => transfer.pay(bytes, 1) })
       : ufs.write(path, transfer.over(source), options);
     return written.finally(transfer.refund);

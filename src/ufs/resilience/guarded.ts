@@ -50,6 +50,7 @@ import type { ClientProperties } from "../../lib/object-properties.ts";
 import { durationText } from "../../lib/units.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 
 export interface GuardLimits {
   /** Timeout for a short call, such as a stat, a mkdir or one page of a listing. */
@@ -401,7 +402,7 @@ export class GuardedUfs implements UnderFileSystem {
 
   async newDisks(listed?: string): Promise<readonly LocalDisk[]> {
     // A call that never reaches the server must not count as its response.
-    if (!this.uri.startsWith("file:")) return [];
+    if (!capabilitiesOf(this).isHostDirectory) return [];
     return this.#lookup(
       cannot(this, "list", listed ?? ""),
       undefined,

@@ -140,10 +140,15 @@ export class UnionFileSystem implements UnderFileSystem {
     return found && inUnion(found.layer, copy ?? found.stat);
   }
 
+  /** Returns the layer that a fingerprint of this union comes from, unless it was removed. */
+  layerWith(fingerprint: string): UnderFileSystem | undefined {
+    const { layer } = parseUnionFingerprint(fingerprint);
+    return this.#layers.all.find(({ name }) => name === layer)?.ufs;
+  }
+
   async intendedOwnerOf(path: string, fingerprint: string): Promise<number | undefined> {
-    const version = parseUnionFingerprint(fingerprint);
-    const layer = this.#layers.all.find(({ name }) => name === version.layer);
-    return layer?.ufs.intendedOwnerOf?.(path, version.own);
+    const { own } = parseUnionFingerprint(fingerprint);
+    return this.layerWith(fingerprint)?.intendedOwnerOf?.(path, own);
   }
 
   async clientPropertiesOf(path: string, of: Move["of"]): Promise<FoundProperties | undefined> {

@@ -12,7 +12,7 @@ export function hostBoundaryOf(config: Config): HostBoundary | undefined {
   if (security.insecure) return undefined;
   const root = parseUfsUri(master.rootUri);
   return {
-    roots: [...worker.localRoots, ...(root.scheme === "file" ? [root.directory.toString()] : [])],
+    roots: [...worker.localRoots, ...("directory" in root ? [root.directory.toString()] : [])],
     // Hide the worker's private files explicitly. File modes would not protect them from a Weir
     // user who has the same uid as the worker.
     hidden: privatePathsOf(config),

@@ -36,8 +36,8 @@ import { type FileSources, WritebackExecutor } from "../writeback/executor.ts";
 import type { Attempt } from "./task-table.ts";
 import { parseUfsUri } from "../../lib/ufs-uri.ts";
 import { joinPath } from "../../ufs/paths.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { ignoreRefusal, isRefusal } from "../../lib/ufs-failures.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { checkVersions, findVersions } from "../jobs/bucket-versions.ts";
 
 export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
@@ -115,7 +115,8 @@ export class TaskExecutor {
           };
           // In a bucket, the status is worth its requests only if there is something to protect.
           const isBeforeChange = (task.only ?? "") !== "" && task.hint === undefined;
-          const isFutile = isObjectStoreUri(ufs.uri) && isBeforeChange && page.entries.length === 0;
+          const isFutile =
+            !capabilitiesOf(ufs).hasDirectories && isBeforeChange && page.entries.length === 0;
           const self =
             task.withSelf === true && !isFutile && page.hasSameMarker !== true
               ? await (ownStat ??
@@ -340,7 +341,7 @@ async function listIn(
     return { entries: found.flat(), last: true, ...early, ...(refused.length > 0 && { refused }) };
   }
   if (only === undefined) return ufs.list(path, { after, limit, markerSec, signal });
-  if (only === "" && isObjectStoreUri(ufs.uri)) {
+  if (only === "" && !capabilitiesOf(ufs).hasDirectories) {
     const { hasMarker } = await ufs.list(path, { limit: 1, signal });
     return { entries: [], last: false, hasMarker };
   }
@@ -392,7 +393,7 @@ function hintFrom({ hasMarker, entries }: Awaited<ReturnType<typeof listIn>>): S
 /** Returns a UFS's free space in bytes, or `Number.MAX_SAFE_INTEGER` if it reports no limit. */
 async function freeBytesOf(uri: string): Promise<number> {
   const address = parseUfsUri(uri);
-  if (address.scheme !== "file") return Number.MAX_SAFE_INTEGER;
+  if (!("directory" in address)) return Number.MAX_SAFE_INTEGER;
   const { blocks, bavail, bsize } = await statfs(address.directory);
   // Some FUSE file systems report a total size of 0. Treat those as unlimited rather than full.
   return Math.min(blocks === 0 ? Infinity : bavail * bsize, Number.MAX_SAFE_INTEGER);

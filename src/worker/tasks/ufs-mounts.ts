@@ -13,6 +13,7 @@ import { TimedUfs, type UfsObserver } from "../../ufs/timed.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
 import { type Priority, rateLimitOptions, rateLimitsOf } from "../../lib/ufs-rate-limits.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { Throttle } from "../../ufs/rate-limits/throttle.ts";
 import { throttledView } from "../../ufs/rate-limits/throttled.ts";
 import type { Throttles } from "./throttles.ts";
@@ -127,7 +128,8 @@ export class UfsMounts {
         await this.useOnce({ ...root, disks: undefined }, (ufs) => ufs.stat(""));
       await this.useOnce(root, async (ufs) => ufs.checkWritable?.());
     } catch (cause) {
-      if (!root.uri.startsWith("file:") || !hasCode(cause, "NotFound", "NotDirectory")) throw cause;
+      const isMissing = hasCode(cause, "NotFound", "NotDirectory");
+      if (!isMissing || !capabilitiesOf(root).isHostDirectory) throw cause;
       // Do not create the missing directory. It may belong on a shared file system that is not
       // mounted yet, and data would then go to the local disk instead.
       const hint = "create or mount the root UFS directory (master.rootUri) on this host";
@@ -196,7 +198,7 @@ export class UfsMounts {
   #guard(target: UfsTarget, throttle: Throttle, limits: Partial<GuardLimits> | undefined) {
     const { open, clock, localInFlight, observe } = this.#options;
     const { uri, readOnly } = target;
-    const inFlight = uri.startsWith("file:") ? localInFlight : remoteInFlight;
+    const inFlight = capabilitiesOf(target).usesSystemCalls ? localInFlight : remoteInFlight;
     const storeClock = new StoreClock();
     const options = {
       uri,

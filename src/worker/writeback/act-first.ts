@@ -1,13 +1,14 @@
 /** Decides which write-back operations send their conditional request before examining the UFS. */
-import { isObjectStoreUri, maxSingleUploadBytes } from "../../lib/s3-limits.ts";
+import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import { replacedSource } from "../../rpc/protocol/namespace.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 
 /** Returns whether one condition on one key expresses all that the action requires. */
-export function mayActFirst({ uri }: UnderFileSystem, action: UfsAction): boolean {
-  if (!isObjectStoreUri(uri)) return false;
+export function mayActFirst(ufs: UnderFileSystem, action: UfsAction): boolean {
+  if (!capabilitiesOf(ufs).hasConditionalPut) return false;
   // An exclusive directory must not adopt the objects below it, which only a listing shows.
   if (action.kind === "mkdir") return action.isExclusive !== true && action.hasMarker !== false;
   if (action.kind === "rename") return action.of === "file" && isCertain(action.targetBase);

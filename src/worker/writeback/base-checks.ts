@@ -31,9 +31,9 @@ import {
   mayBeUnfinished,
 } from "./rights-checks.ts";
 import { pickRights, type Rights, withoutAcls } from "../../rpc/inode-rules/rights.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
-import { isHdfsFingerprint, isSameFile } from "../../ufs/file-ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { isSameFile } from "../../ufs/file-ids.ts";
 import { entryPages } from "../../ufs/entry-pages.ts";
 
 /** A UFS object's path and the result of a recent `stat`. */
@@ -62,7 +62,7 @@ export class BaseChecks {
 
   /** Like `look`, for a file that is changed in place. In a bucket, `base` takes one request. */
   async lookAtFile(path: string, base: BaseVersion): Promise<Seen | undefined> {
-    if (!isObjectStoreUri(this.#ufs.uri)) return this.look(path);
+    if (!capabilitiesOf(this.#ufs).changesByCopy) return this.look(path);
     const seen = await this.look(path, "toChange");
     if (seen === undefined || seen.lacksMetadata || isExpectedVersion(base, seen)) return seen;
     return this.look(path, "copy");
@@ -71,7 +71,7 @@ export class BaseChecks {
   /** Like `look`, but takes one request for a directory of a bucket that has a marker. */
   async lookAtDirectory(path: string): Promise<Seen | undefined> {
     const ufs = this.#ufs;
-    const stat = isObjectStoreUri(ufs.uri) ? await ufs.stat(path, "marked") : undefined;
+    const stat = capabilitiesOf(ufs).hasDirectories ? undefined : await ufs.stat(path, "marked");
     return stat?.hasMarker === true ? { ...stat, path } : this.look(path);
   }
 
@@ -151,7 +151,10 @@ export class BaseChecks {
       if (isSameFile(object.fingerprint, seen.fingerprint)) return true;
       // A hard-linked file gets its mtime by being copied. The owner in `rights` is the stored one,
       // which proves nothing if it may be the worker's own account.
-      const mayBeWorkers = hasWorkersOwner(seen) || isHdfsFingerprint(seen.fingerprint);
+      const ufs = this.#ufs;
+      const holder = ufs instanceof UnionFileSystem ? ufs.layerWith(seen.fingerprint) : ufs;
+      const mayBeWorkers =
+        hasWorkersOwner(seen) || capabilitiesOf(holder).ownership === "mountUser";
       if (!mayBeWorkers && seen.uid === (change.uid ?? rights?.uid)) return true;
     }
     for (const { size, uid } of uploads) {
@@ -180,19 +183,15 @@ export class BaseChecks {
     return ufs instanceof UnionFileSystem ? ufs.statInLayer(path, fingerprint) : ufs.stat(path);
   }
 
-  /** HDFS gives new entries to the mount's user, unless that user is its superuser. */
-  get #isHdfs(): boolean {
-    return /^s?webhdfs:/.test(this.#ufs.uri);
-  }
-
   /**
    * Returns whether a write for the user `uid` can have produced the entry. That is no proof, so
    * callers must also know that the entry has no content which the user lacks.
    */
   async mayBelongTo(seen: UfsStat, uid: number | undefined): Promise<boolean> {
     if (uid === undefined || uid === seen.uid || seen.hasDefaultRights === true) return true;
-    if (isObjectStoreUri(this.#ufs.uri)) return false;
-    if (!this.#isHdfs) {
+    const { ownership } = capabilitiesOf(this.#ufs);
+    if (ownership === "metadata") return false;
+    if (ownership !== "mountUser") {
       if (!hasWorkersOwner(seen)) return false;
       if (seen.uid === process.geteuid?.()) return true;
     }
@@ -234,7 +233,8 @@ export class BaseChecks {
       return isExclusive && uid !== seen.uid && this.#hasEntries(path);
     if ((uid === seen.uid || uid === 0) && isStoredForm(seen, wanted)) return false;
     // Otherwise it must be what an earlier attempt has left, which is still empty.
-    const shown = this.#isHdfs ? { ...seen, uid, gid } : seen;
+    const shown =
+      capabilitiesOf(this.#ufs).ownership === "mountUser" ? { ...seen, uid, gid } : seen;
     if (!isStoredForm(shown, wanted) && !mayBeUnfinished(shown, wanted)) return true;
     if (!hasUnfinishedMode(seen) && !(await this.mayBelongTo(seen, uid))) return true;
     return this.#hasEntries(path);
@@ -250,7 +250,7 @@ export class BaseChecks {
    * `fingerprint`, returns `wanted`, so that the next sync notices the outside change.
    */
   async storedRights(path: string, wanted: Rights, fingerprint?: string): Promise<Rights> {
-    if (isObjectStoreUri(this.#ufs.uri))
+    if (capabilitiesOf(this.#ufs).ownership === "metadata")
       return withoutAcls({ ...wanted, mode: wanted.mode & 0o1777 });
     const seen = await (fingerprint === undefined
       ? this.lookAtTarget(path)

@@ -8,7 +8,7 @@
  */
 import pMap from "p-map";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { batchConcurrency, type BatchOutcome, type UfsAction } from "../../rpc/protocol/tasks.ts";
 import type { NewFile, UnderFileSystem } from "../../ufs/types.ts";
 import type { Attempt } from "../tasks/task-table.ts";
@@ -26,7 +26,7 @@ export async function performBatch(
   sources: FileSources,
   attempt: Attempt,
 ): Promise<BatchOutcome[]> {
-  const done = isObjectStoreUri(ufs.uri)
+  const done = capabilitiesOf(ufs).deletesInBatches
     ? await deleteDirectories(actions, ufs, attempt)
     : await createNewFiles(actions, ufs, sources, attempt);
   let hang: WeirError | undefined;
@@ -84,7 +84,7 @@ async function createNewFiles(
   attempt: Attempt,
 ): Promise<Map<UfsAction, BatchOutcome>> {
   const created = new Map<UfsAction, BatchOutcome>();
-  if (ufs.createFiles === undefined || !ufs.uri.startsWith("file:")) return created;
+  if (ufs.createFiles === undefined || !capabilitiesOf(ufs).usesSystemCalls) return created;
   const files: (NewFile & { readonly action: UfsAction })[] = [];
   let isReadable = true;
   const read = async (action: UfsAction) => {

@@ -15,6 +15,7 @@ import {
 } from "../../rpc/inode-rules/object-versions.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import type { WriteId } from "../../lib/ids.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import {
   type BaseVersion,
   type ObjectVersion,
@@ -39,7 +40,6 @@ import { BaseChecks, type Seen } from "./base-checks.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { afterChange, hasWorkersOwner, outsideRights } from "./rights-checks.ts";
 import { areSameRights, pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
 import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
 import { moveDirectory, moveRemaining } from "./denied-files.ts";
 import { restoreParents } from "./parents.ts";
@@ -379,7 +379,7 @@ export class WritebackExecutor {
     const { object, rights } = action.base ?? {};
     const isBase =
       typeof found === "string" && contentPart(found) === contentPart(object?.fingerprint ?? "");
-    if (!isBase || isObjectStoreUri(this.#ufs.uri)) return undefined;
+    if (!isBase || hasRightsInMetadata(this.#ufs)) return undefined;
     const seen = await this.#checks.lookAgain(action.path, found);
     requireMetadata(this.#ufs, action.path, seen);
     return seen && outsideRights(seen, rights, action);
@@ -506,7 +506,7 @@ export class WritebackExecutor {
         ...(!hasWorkersOwner(moved) && (await this.#afterCopy(to))),
       };
     }
-    const stat = ufs.uri.startsWith("file:") ? await ufs.stat(to) : undefined;
+    const stat = capabilitiesOf(ufs).hasCtimeFingerprint ? await ufs.stat(to) : undefined;
     return { stored, fingerprint: stat?.kind === "file" ? stat.fingerprint : undefined };
   }
 
@@ -568,7 +568,7 @@ export class WritebackExecutor {
       : this.#checks.lookAtDirectory(path));
     if (seen === undefined) return skipped;
     // A mount without attributes has nothing to change, so an unreadable object need not fail.
-    if (seen.lacksMetadata && seen.hasDefaultRights === true && isObjectStoreUri(this.#ufs.uri))
+    if (seen.lacksMetadata && seen.hasDefaultRights === true && hasRightsInMetadata(this.#ufs))
       return {};
     requireMetadata(this.#ufs, path, seen);
     // A later object keeps its time, and Weir must not learn it: a delete that follows spares it.
@@ -594,13 +594,13 @@ export class WritebackExecutor {
       head: seen.head,
       onWritten,
     };
-    const hasMarker = (isObjectStoreUri(this.#ufs.uri) && seen.hasMarker) || undefined;
+    const hasMarker = (!capabilitiesOf(this.#ufs).hasDirectories && seen.hasMarker) || undefined;
     const fingerprint =
       seen.hasHardLinks && mtime !== undefined
         ? await this.#separate(seen, { mode, uid, gid, mtime, acls })
         : await this.#ufs.setAttributes(path, { mode, uid, gid, mtime, acls, hasMarker }, options);
     // A mount without attributes changes nothing, and returns no fingerprint.
-    const isIgnored = fingerprint === undefined && mayHaveBucket(this.#ufs);
+    const isIgnored = fingerprint === undefined && mayIgnoreAttributes(this.#ufs);
     const now = isLater
       ? withExpectedTimes(seen, base)
       : { ...seen, ...written, ...(mtime && !isIgnored && { mtime }) };
@@ -649,8 +649,13 @@ function assertConditional(base: BaseVersion | undefined, condition: unknown): v
   assert(base === undefined || condition !== undefined, "write-back ignores the base version");
 }
 
-function mayHaveBucket(ufs: UnderFileSystem): boolean {
-  return isObjectStoreUri(ufs.uri) || ufs instanceof UnionFileSystem;
+function hasRightsInMetadata(ufs: UnderFileSystem): boolean {
+  return capabilitiesOf(ufs).ownership === "metadata";
+}
+
+/** Returns whether the UFS, or one of its layers, can have the option `attributes=false`. */
+function mayIgnoreAttributes(ufs: UnderFileSystem): boolean {
+  return hasRightsInMetadata(ufs) || ufs instanceof UnionFileSystem;
 }
 
 /** Returns the callback for a write, and an object in which it leaves the store's time. */

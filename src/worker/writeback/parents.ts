@@ -2,7 +2,7 @@
  * Recreates the directories above a write-back operation's target that were removed outside Weir.
  * Left to itself, a UFS would make them public and give them to the worker.
  */
-import { isObjectStoreUri } from "../../lib/s3-limits.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
 import type { UfsAction } from "../../rpc/protocol/tasks.ts";
 import { splitPath } from "../../ufs/paths.ts";
@@ -24,7 +24,7 @@ export function createdPathOf(action: UfsAction): string | undefined {
 export async function missingParents(ufs: UnderFileSystem, action: UfsAction): Promise<string[]> {
   const { kind } = action;
   const created = createdPathOf(action);
-  if (created === undefined || isObjectStoreUri(ufs.uri)) return [];
+  if (created === undefined || !capabilitiesOf(ufs).hasDirectories) return [];
   const stat = async (path: string) =>
     (ufs instanceof UnionFileSystem ? await ufs.statInLayer(path) : undefined) ?? ufs.stat(path);
   const isMissing = async (path: string) => (await stat(path).catch(() => null)) === undefined;

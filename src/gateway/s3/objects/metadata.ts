@@ -54,7 +54,7 @@ export async function requireStorable(
   properties: ClientProperties,
 ): Promise<void> {
   // Azure has the strictest limits, so most requests need no call.
-  if (propertyFault(properties, ["az:"]) === undefined) return;
+  if (propertyFault(properties, ["azure"]) === undefined) return;
   for (let path = objectPath(request); path !== "/"; path = posix.dirname(path)) {
     const found = await request.client
       .resolve(path, { noSymlinks: true, checkProperties: properties })

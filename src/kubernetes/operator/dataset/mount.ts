@@ -5,6 +5,7 @@ import { asOfOption } from "../../../lib/as-of.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import { queueOption } from "../../../lib/s3-limits.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { MountInfo } from "../../../rpc/protocol/namespace.ts";
 import { secretText, undefinedIfNotFound } from "../../client.ts";
 import { type Identity, identityOf, pathOf } from "./identity.ts";
@@ -60,7 +61,8 @@ export async function ensureMount(
   const immutable = resource.spec.immutable === true || asOf !== undefined;
   const path = pathOf(dataset);
   // Objects that other programs wrote would otherwise be root's, and pods could not change them.
-  const ids = /^(s3|gs|az):/.test(uri) && { uid: String(owner.uid), gid: String(owner.gid) };
+  const hasDefaultOwner = capabilitiesOf({ uri }).ownership === "metadata";
+  const ids = hasDefaultOwner && { uid: String(owner.uid), gid: String(owner.gid) };
   const options: ChosenOptions["options"] = {
     ...chosen,
     ...ids,
@@ -113,7 +115,8 @@ export function requireHealthy({ uri, unhealthy: [trouble] = [] }: MountInfo): v
  */
 export async function readOptions({ context, resource }: DatasetPass): Promise<ChosenOptions> {
   const { uri, secretName: name } = resource.spec;
-  const options = { ...(/^https?:/.test(uri) && { confined: "true" }), ...resource.spec.options };
+  const { flag } = capabilitiesOf({ uri }).identityOptions;
+  const options = { ...(flag === "confined" && { confined: "true" }), ...resource.spec.options };
   if (name === undefined) return { options, version: "" };
   const secret = await context.kubernetes.core
     .readNamespacedSecret({ namespace: resource.metadata.namespace, name })

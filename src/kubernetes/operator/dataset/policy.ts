@@ -7,6 +7,7 @@ import { asOfOption } from "../../../lib/as-of.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { queueOption } from "../../../lib/s3-limits.ts";
 import { isUriWithin } from "../../../lib/ufs-uri.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { type Identity, uidOf } from "./identity.ts";
 import type { DatasetSpec } from "./resource.ts";
 
@@ -95,7 +96,7 @@ export function accessOf({ uri, asOf, shared, pin }: DatasetSpec, options: Optio
     endpoint: options["endpoint"] ?? (account && `https://${account}.blob.core.windows.net`),
     // Even on AWS, the workers' identity may be able to empty the queues of other applications.
     queue: options[queueOption],
-    hdfsUser: /^s?webhdfs:/.test(uri) ? options["user"] : undefined,
+    hdfsUser: capabilitiesOf({ uri }).ownership === "mountUser" ? options["user"] : undefined,
     role: roleArn === undefined ? undefined : { arn: roleArn, externalId, stsEndpoint },
     usesWorkerIdentity: !hasOwnIdentity(uri, options),
     isAsOf: asOf !== undefined,
@@ -105,16 +106,11 @@ export function accessOf({ uri, asOf, shared, pin }: DatasetSpec, options: Optio
 }
 
 function hasOwnIdentity(uri: string, options: Options): boolean {
-  const has = (...keys: string[]) => keys.some((key) => Boolean(options[key]));
-  const isAnonymous = options["anonymous"] === "true";
-  if (uri.startsWith("s3:")) return isAnonymous || has("accessKey", "roleArn");
-  if (uri.startsWith("gs:")) return isAnonymous || has("serviceAccountKey");
-  if (uri.startsWith("az:")) return isAnonymous || has("accountKey", "sasToken");
-  if (/^s?webhdfs:/.test(uri)) return has("user", "delegation");
-  // A redirect or an index could lead to the cloud's metadata service, which has the workers' keys.
-  if (/^https?:/.test(uri)) return options["confined"] === "true";
+  const { identityOptions, isHostDirectory } = capabilitiesOf({ uri });
+  const { credentials, flag } = identityOptions;
+  if (flag !== undefined && options[flag] === "true") return true;
   // Weir checks the modes of local files against the Dataset's owner.
-  return uri.startsWith("file:");
+  return isHostDirectory || credentials.some((key) => Boolean(options[key]));
 }
 
 /**
@@ -138,8 +134,9 @@ export function refusalOf(
     : { ...policy, allowWorkerIdentity: true, allowAsOf: true, allowShared: true, allowPin: true };
   if (rules === undefined) return refuse(`use a Dataset in the namespace "${namespace}"`, section);
 
+  const { isHostDirectory, identityOptions } = capabilitiesOf({ uri });
   // A team could create a symbolic link in its directory, and then mount that link.
-  const covers = isTeam && uri.startsWith("file:") ? isSameUrl : isUriWithin;
+  const covers = isTeam && isHostDirectory ? isSameUrl : isUriWithin;
   const ids = `${owner.uid}:${owner.gid}`;
   const isEndpoint = (url: string | undefined) =>
     url === undefined || rules.allowedEndpoints.some((each) => isSameUrl(url, each));
@@ -162,7 +159,7 @@ export function refusalOf(
     ],
     [
       "allowWorkerIdentity",
-      uri.startsWith("http")
+      identityOptions.flag === "confined"
         ? "turn off the option confined"
         : "use the workers' identity instead of credentials from secretName",
       rules.allowWorkerIdentity || usesWorkerIdentity !== true,

@@ -21,7 +21,7 @@ import { type LeaderContext, repeatWhileLeading } from "../../runtime/leader-loo
 import { TimeSlice } from "../../runtime/time-slice.ts";
 import type { Inode } from "../../state/core/model.ts";
 import { inodeOf, lineageOf, mountsOf } from "../../state/core/queries.ts";
-import { fileToPin, mayBeVersioned, storesRightsOf } from "../../state/lineage/input-versions.ts";
+import { fileToPin, storesRightsOf } from "../../state/lineage/input-versions.ts";
 import {
   fileInputsOf,
   inputPageCount,
@@ -32,6 +32,7 @@ import { accessRightsOf } from "../../state/retention/origin.ts";
 import type { TaskDispatcher } from "../../workers/task-dispatcher.ts";
 import { unpersistedJobOf } from "../checkpoints/unpersisted-jobs.ts";
 import { groupBy } from "../../../lib/collections/groups.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 
 const sliceMs = 10;
 const tasksAtOnce = 4;
@@ -143,7 +144,7 @@ export class InputVersions {
   }
 
   #hasBuckets(): boolean {
-    return mountsOf(this.#options.reader).some(mayBeVersioned);
+    return mountsOf(this.#options.reader).some((mount) => capabilitiesOf(mount).hasVersions);
   }
 
   /** Counts the producers and file inputs that are unpersisted, or returns 0 if no producer is. */

@@ -8,6 +8,7 @@
  */
 import { asOfOption, isAsOf } from "../../../lib/as-of.ts";
 import type { InodeId } from "../../../lib/ids.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Mount } from "./model.ts";
 import { inodeOf, mountOf } from "./queries.ts";
@@ -23,7 +24,7 @@ export function validateAsOf(
 ): string | undefined {
   if (![spec, ...(spec.layers ?? [])].some(isAsOf)) return undefined;
   if (spec.layers !== undefined) return "a union and its layers cannot be mounted as of a time";
-  if (!spec.uri.startsWith("s3://"))
+  if (!capabilitiesOf(spec).hasVersions)
     return "only a versioned S3 bucket can be mounted as of a time, expected s3://BUCKET";
   return spec.readOnly ? undefined : "an as-of mount is always read-only and immutable";
 }

@@ -10,6 +10,7 @@
  *    the file that has succeeded it.
  */
 import { pinFingerprint } from "../../../lib/pinned-fingerprints.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { mayAccess, permission } from "../../../rpc/inode-rules/access.ts";
 import {
   accessAclOf,
@@ -48,16 +49,13 @@ import { pathBelow } from "./outputs.ts";
 /** A manifest repeats a file's ACL for each entry, so a larger one is left out. */
 const maxAclBytes = 256;
 
-export function mayBeVersioned(mount: Mount | undefined): boolean {
-  return mount?.uri.startsWith("s3:") === true && mount.layers === undefined;
-}
-
 /** Returns the file from which an input can get its version id, if it has none yet. */
 export function fileToPin(reader: PointReader, input: LineageInput): Inode | undefined {
   if (input.versionId !== undefined || input.hash === undefined) return undefined;
   const file = inodeOf(reader, input.inode);
   if (file?.form !== "source" || file.persistedVersion !== file.version) return undefined;
-  const isUsable = mayBeVersioned(mountOf(reader, file.mountId)) && isReachable(reader, file.id);
+  const { hasVersions } = capabilitiesOf(mountOf(reader, file.mountId));
+  const isUsable = hasVersions && isReachable(reader, file.id);
   return isUsable && contentHashOf(reader, file) === input.hash ? file : undefined;
 }
 
@@ -109,7 +107,7 @@ function mountWithVersion(reader: PointReader, { object, path }: InputFile): Mou
   if (object === undefined) return undefined;
   // The bucket may have been mounted again at the same place.
   const isInPlace = (each: Mount) =>
-    mayBeVersioned(each) && objectPathIn(reader, each, object.path) === path;
+    capabilitiesOf(each).hasVersions && objectPathIn(reader, each, object.path) === path;
   return mountOf(reader, object.mountId) ?? mountsOf(reader).find(isInPlace);
 }
 

@@ -1,6 +1,6 @@
 /** Finds the object stores behind a mount or a file. */
 import { unpinFingerprint } from "../../../lib/pinned-fingerprints.ts";
-import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
+import { capabilitiesOf, type PropertyLimits } from "../../../lib/ufs-capabilities.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, Mount } from "../core/model.ts";
 import { mountOf } from "../core/queries.ts";
@@ -9,17 +9,18 @@ import { layerOf } from "./fingerprints.ts";
 /** `name` is set for a layer of a union. */
 type Bucket = Pick<Mount, "uri" | "readOnly"> & { readonly name?: string };
 
-/** Returns the object stores of an inode's mount. */
+/** Returns the stores of an inode's mount whose objects have ETags, headers and tags. */
 export function bucketsOf(reader: PointReader, { mountId }: Inode): Bucket[] {
   const mount = mountOf(reader, mountId);
   if (mount === undefined) return [];
   const stores: readonly Bucket[] = mount.layers ?? [mount];
-  return stores.filter(({ uri }) => isObjectStoreUri(uri));
+  return stores.filter((store) => capabilitiesOf(store).propertyLimits !== "none");
 }
 
-/** Returns the URIs of the object stores that write-back or a migration may put the inode in. */
-export function writableBucketsOf(reader: PointReader, inode: Inode): string[] {
-  return bucketsOf(reader, inode).flatMap(({ uri, readOnly }) => (readOnly ? [] : [uri]));
+/** Returns the limits of the object stores that write-back or a migration may put the inode in. */
+export function propertyLimitsOf(reader: PointReader, inode: Inode): PropertyLimits[] {
+  const writable = bucketsOf(reader, inode).filter(({ readOnly }) => !readOnly);
+  return writable.map((bucket) => capabilitiesOf(bucket).propertyLimits);
 }
 
 /** Returns the object store that has the object with this fingerprint, by default the file's. */

@@ -3,13 +3,16 @@
  * fingerprint consists of its union mount layer, size, mtime, inode number, birth time and ctime
  * (ufs/local/stat.ts). Other fingerprints are compared as opaque strings.
  */
+import { layerCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
+import type { Mount } from "../core/model.ts";
 
 /** Index of the mtime among a fingerprint's fields. */
 const mtimePart = 2;
 const localFile = /^((?:[a-z0-9-]+:)?)(\d+)-(-?\d+)-(\d+)(?:-(-?\d+))?(?:-(-?\d+))?$/;
 
-export function isLocalFingerprint(fingerprint: string | undefined): fingerprint is string {
-  return fingerprint !== undefined && localFile.test(fingerprint);
+/** Returns whether a fingerprint comes from a UFS, or a union's layer, with `hasCtimeFingerprint`. */
+export function hasCtime(mount: Mount | undefined, fingerprint: string): boolean {
+  return layerCapabilitiesOf(mount, layerOf(fingerprint)).hasCtimeFingerprint;
 }
 
 /** Splits a local file's fingerprint into its fields, leaving out the ctime. */
@@ -37,7 +40,7 @@ export function mayBeSameObject(
 /** Returns whether two fingerprints belong to one local file, which was changed in place. */
 export function isSameHostFile(before: string, after: string): boolean {
   const identityOf = (fingerprint: string) => partsOf(fingerprint).toSpliced(1, mtimePart).join();
-  return isLocalFingerprint(before) && identityOf(before) === identityOf(after);
+  return localFile.test(before) && identityOf(before) === identityOf(after);
 }
 
 /**

@@ -9,6 +9,7 @@ import { type MountLayer, syncIntervalOption } from "../../../rpc/protocol/names
 import type { Mount } from "../core/model.ts";
 import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
 import { validateRateLimits } from "../../../lib/ufs-rate-limits.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { validateAsOf } from "../core/as-of.ts";
 
 /** The UFS settings of a mount. */
@@ -174,7 +175,7 @@ function overlapOfTwo(one: SingleUfs, other: SingleUfs): string | undefined {
 function validateUri(uri: string, readOnly: boolean): string | undefined {
   const address = tryParseUfsUri(uri);
   if (typeof address === "string") return address;
-  if (readOnly || !address.scheme.startsWith("http")) return undefined;
+  if (readOnly || capabilitiesOf({ uri }).isWritable) return undefined;
   return `"${uri}" can only be read; use --read-only or --read-only-layer NAME`;
 }
 
@@ -185,7 +186,7 @@ function validateUri(uri: string, readOnly: boolean): string | undefined {
 function normalizedUfsLocation(uri: string, options: Mount["options"]): string {
   const address = tryParseUfsUri(uri);
   if (typeof address === "string") return uri;
-  if (address.scheme === "file") {
+  if ("directory" in address) {
     return `file:/${normalizePath(address.directory.toString("latin1"))}`;
   }
   const endpoint = (options["account"] ?? options["endpoint"] ?? "")

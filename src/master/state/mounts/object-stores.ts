@@ -1,24 +1,22 @@
-/** Recognizes the mounts that write to an object store, which has no real directories. */
-import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
+/** Rules for mounts that write to an object store, which has no real directories. */
+import { capabilitiesOf, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Inode, Mount } from "../core/model.ts";
 import { edgeOf, inodeOf, mountOf, type UnloadedName, writebackOpOf } from "../core/queries.ts";
-import { isLocalFingerprint } from "./fingerprints.ts";
-
-export function isObjectStore(mount: Mount | undefined): boolean {
-  return mount !== undefined && isObjectStoreUri(writeLayerOf(mount).uri);
-}
+import { hasCtime } from "./fingerprints.ts";
 
 /** Returns a file's object if it is in a bucket, where Weir's own copies can change its ETag. */
 export function bucketObjectOf(reader: PointReader, file: Inode | undefined) {
-  if (file?.source === undefined || !isObjectStore(mountOf(reader, file.mountId))) return undefined;
+  const mount = file && mountOf(reader, file.mountId);
+  if (file?.source === undefined || !writeCapabilitiesOf(mount).changesByCopy) return undefined;
   const { fingerprint, size } = file.source;
-  return isLocalFingerprint(fingerprint) ? undefined : { fingerprint, size };
+  return hasCtime(mount, fingerprint) ? undefined : { fingerprint, size };
 }
 
 /** Returns whether a directory's mode and owner are stored in its marker. */
 export function storesRightsInMarkers(mount: Mount | undefined): boolean {
-  return isObjectStore(mount) && writeLayerOf(mount!).options["attributes"] !== "false";
+  const written = mount?.layers?.find(({ name }) => name === mount.writeLayer) ?? mount;
+  return !capabilitiesOf(written).hasDirectories && written?.options["attributes"] !== "false";
 }
 
 /**
@@ -27,15 +25,12 @@ export function storesRightsInMarkers(mount: Mount | undefined): boolean {
  */
 export function wouldTakePrefix(reader: PointReader, directory: Inode): boolean {
   const { uid, link, mountId, hasMarker, persistOp } = directory;
-  if (uid === 0 || link === undefined || !isObjectStore(mountOf(reader, mountId))) return false;
+  if (uid === 0 || link === undefined) return false;
+  if (writeCapabilitiesOf(mountOf(reader, mountId)).hasDirectories) return false;
   const queued = persistOp && writebackOpOf(reader, persistOp)?.action;
   if (queued?.kind === "mkdir") return queued.isExclusive === true;
   const parent = inodeOf(reader, link.parent)!;
   return hasMarker === undefined && (parent.mountPoint || parent.uid !== uid);
-}
-
-function writeLayerOf(mount: Mount): Pick<Mount, "uri" | "options"> {
-  return mount.layers?.find(({ name }) => name === mount.writeLayer) ?? mount;
 }
 
 /**
@@ -47,5 +42,5 @@ export function mayHideDirectory(reader: PointReader, { directory, name }: Unloa
   const edge = parent?.loaded === false ? edgeOf(reader, directory, name) : undefined;
   if (edge?.kind !== "file" || inodeOf(reader, edge.child)?.source?.since === undefined)
     return false;
-  return isObjectStore(mountOf(reader, parent!.mountId));
+  return !writeCapabilitiesOf(mountOf(reader, parent!.mountId)).hasDirectories;
 }

@@ -4,6 +4,7 @@
  * Invariant: a directory that is stricter than its parent has a marker, because it would otherwise
  * become more open when the bucket is mounted again (access/prefix-rights.ts).
  */
+import { writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { withoutAcls } from "../../../rpc/inode-rules/rights.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -11,13 +12,13 @@ import { isStricterThan } from "../access/prefix-rights.ts";
 import { type Context, patchInode } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, mountOf } from "../core/queries.ts";
-import { isObjectStore, storesRightsInMarkers } from "../mounts/object-stores.ts";
+import { storesRightsInMarkers } from "../mounts/object-stores.ts";
 import { queueAttributes } from "./queue.ts";
 
 /** Gives a directory a marker or removes it, and queues that change for an object store. */
 export function setMarker(context: Context, { id, mountId }: Inode, hasMarker: boolean): void {
   const directory = patchInode(context, id, { hasMarker });
-  if (!isObjectStore(mountOf(context.state, mountId))) return;
+  if (writeCapabilitiesOf(mountOf(context.state, mountId)).hasDirectories) return;
   const { mode, uid, gid } = directory;
   queueAttributes(context, directory, { mode, uid, gid, mtime: undefined, hasMarker });
 }

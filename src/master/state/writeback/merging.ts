@@ -11,6 +11,7 @@
  * 5. Below a mergeable mkdir, only creations are queued: any other operation seals it.
  */
 import type { InodeId, MountId, WritebackOpId } from "../../../lib/ids.ts";
+import { capabilitiesOf, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { type Context, patchInode } from "../context/context.ts";
 import { arrivalKey, tombstoneKey } from "../core/keys.ts";
 import type { Inode, Link, WritebackOp } from "../core/model.ts";
@@ -23,7 +24,6 @@ import {
   rightsOf,
   writebackOpOf,
 } from "../core/queries.ts";
-import { isObjectStore } from "../mounts/object-stores.ts";
 import { ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import { baseOf, isVacant, targetPathOf } from "./base-versions.ts";
 import { type AccessChange, noteAccessChange, precedesPathChange } from "./overtaking.ts";
@@ -57,13 +57,9 @@ type AttributeChange = Pick<
 /** Returns `WritebackOp.mergeable` for a new operation that follows `requeues` withdrawn ones. */
 export function mergeableOn(context: Context, mountId: MountId, requeues = 0) {
   const mount = mountOf(context.state, mountId)!;
-  const isWorthwhile = isObjectStore(mount) || requeues > 0 || mount.pendingOps >= minBacklog;
+  const { changesByCopy } = writeCapabilitiesOf(mount);
+  const isWorthwhile = changesByCopy || requeues > 0 || mount.pendingOps >= minBacklog;
   return isWorthwhile && requeues < maxRequeues ? { requeues, linkUploads: [] } : undefined;
-}
-
-function isPlainBucket({ state }: Context, mountId: MountId): boolean {
-  const mount = mountOf(state, mountId);
-  return isObjectStore(mount) && mount!.layers === undefined;
 }
 
 /**
@@ -72,9 +68,8 @@ function isPlainBucket({ state }: Context, mountId: MountId): boolean {
  */
 export function mayOverwrite(context: Context, target: Inode): boolean {
   if (target.kind !== "file" || target.nlink !== 1) return false;
-  return (
-    isPlainBucket(context, target.mountId) || withdrawableUploads(context, target) !== undefined
-  );
+  const { changesByCopy } = capabilitiesOf(mountOf(context.state, target.mountId));
+  return changesByCopy || withdrawableUploads(context, target) !== undefined;
 }
 
 /** Returns whether an upload of the file to `link` would meet invariant 2. */
@@ -214,8 +209,8 @@ export function mergeAttributes(
   const ops = creations ?? mergeableUpdate(context, inode, change);
   if (ops === undefined || !isCurrent(ops[0]!, inode)) return false;
   // In a file system, the operations inside a directory change its mtime and depend on its rights.
-  const isRealDirectory = inode.kind === "directory" && !isPlainBucket(context, inode.mountId);
-  if (isRealDirectory && !isLast(context, ops[0]!)) return false;
+  const { hasDirectories } = capabilitiesOf(mountOf(state, inode.mountId));
+  if (inode.kind === "directory" && hasDirectories && !isLast(context, ops[0]!)) return false;
   const changesRights = (change.mode ?? change.uid ?? change.gid) !== undefined;
   if (changesRights && creations?.some((op) => precedesPathChange(state, op))) return false;
   for (const op of ops) {

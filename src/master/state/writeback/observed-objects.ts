@@ -3,7 +3,6 @@
  * written outside Weir while its name had unpersisted changes cannot be loaded, so the command
  * itself names it.
  */
-import { isObjectStoreUri } from "../../../lib/s3-limits.ts";
 import { isDeniedBySticky, permission } from "../../../rpc/inode-rules/access.ts";
 import type { Observation } from "../../../rpc/protocol/conflicts.ts";
 import type { Actor } from "../../../rpc/protocol/namespace.ts";
@@ -16,6 +15,7 @@ import { edgeOf, inodeOf, may, mountOf, writebackOpOf } from "../core/queries.ts
 import { addObserved } from "./base-versions.ts";
 import { ufsMayHold } from "./queue-rows.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { superuserOnly } from "./ufs-rights.ts";
 
 const maxFingerprintLength = 1024;
@@ -38,7 +38,7 @@ export function mayReplaceUnloaded(
   if (pending !== undefined) return false;
   return (
     caller === "superuser" ||
-    (isObjectStoreUri(mountOf(reader, file.mountId)?.uri ?? "") &&
+    (capabilitiesOf(mountOf(reader, file.mountId)).ownership === "metadata" &&
       mayTraverse(reader, caller, parent) &&
       !isDeniedBySticky(caller, inodeOf(reader, parent)!, { ...file, ...superuserOnly }) &&
       may(reader, caller, file, permission.read | permission.write))

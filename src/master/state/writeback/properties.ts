@@ -22,7 +22,7 @@ import {
 } from "../context/context.ts";
 import type { Inode, WritebackOp } from "../core/model.ts";
 import { inodeOf, nextId, statusOf, writebackOpOf } from "../core/queries.ts";
-import { bucketHolding, writableBucketsOf } from "../mounts/buckets.ts";
+import { bucketHolding, propertyLimitsOf } from "../mounts/buckets.ts";
 import { queueAttributes } from "./queue.ts";
 import { dequeueOp } from "./queue-rows.ts";
 import type { BaseVersion } from "../../../rpc/protocol/conflicts.ts";
@@ -53,7 +53,7 @@ export function setProperties(context: Context, command: CommandOf<"setPropertie
 
 /** Validates a change and records it in the inode. Queues nothing. */
 export function putProperties(context: Context, inode: Inode, change: ClientProperties): Inode {
-  const buckets = writableBucketsOf(context.state, inode);
+  const buckets = propertyLimitsOf(context.state, inode);
   const fault = propertyFault(change, buckets);
   if (fault !== undefined) refuse("InvalidArgument", fault.reason);
   const kept = change.headers === undefined ? inode.properties : undefined;

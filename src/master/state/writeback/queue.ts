@@ -53,7 +53,8 @@ import {
 } from "../core/queries.ts";
 import { unlinkedPathOf, ufsPathOf, ufsPathOfLink } from "../mounts/ufs-paths.ts";
 import type { ClientProperties } from "../../../lib/object-properties.ts";
-import { isObjectStore, storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
+import { anyLayer, writeCapabilitiesOf } from "../../../lib/ufs-capabilities.ts";
+import { storesRightsInMarkers, wouldTakePrefix } from "../mounts/object-stores.ts";
 import type { KnownDirectory } from "../../../rpc/protocol/conflicts.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { addPendingOps, ufsMayHold, isWritable, noteLostName } from "./queue-rows.ts";
@@ -298,8 +299,8 @@ export function queueCreate(context: Context, node: Inode): void {
   if (path === undefined) return;
   ensureParents(context, link.parent);
   const { id: inode, mode, uid, gid } = node;
-  const getsMarker =
-    node.kind === "directory" && isObjectStore(mountOf(context.state, node.mountId));
+  const { hasDirectories } = writeCapabilitiesOf(mountOf(context.state, node.mountId));
+  const getsMarker = node.kind === "directory" && !hasDirectories;
   const hasMarker = node.hasMarker ?? (getsMarker || undefined);
   const action: WritebackOpAction =
     node.kind === "directory"
@@ -499,9 +500,9 @@ export function queueAttributes(
  * group of a local file stores a narrower mode.
  */
 export function modeDependsOnGroup({ state }: Context, { kind, mountId }: Inode): boolean {
-  const mount = mountOf(state, mountId);
-  if (kind === "symlink" || mount === undefined) return false;
-  return [mount, ...(mount.layers ?? [])].some(({ uri }) => uri.startsWith("file:"));
+  return (
+    kind !== "symlink" && anyLayer(mountOf(state, mountId), (can) => can.ownership === "worker")
+  );
 }
 
 /** Returns whether the inode is the root of a shared mount whose UFS has shown rights for it. */

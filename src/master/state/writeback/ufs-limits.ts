@@ -7,7 +7,6 @@ import { escapePrefix, isEscaped } from "../../../lib/escaped-names.ts";
 import type { MountId } from "../../../lib/ids.ts";
 import {
   encodeTarget,
-  isObjectStoreUri,
   maxKeyBytes,
   maxObjectBytes,
   maxTargetBytes,
@@ -15,6 +14,7 @@ import {
 } from "../../../lib/s3-limits.ts";
 import { tryParseUfsUri } from "../../../lib/ufs-uri.ts";
 import { markNameBytes, markPrefix } from "../../../lib/reserved-names.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import type { FileKind } from "../../../rpc/protocol/namespace.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { refuse } from "../context/context.ts";
@@ -36,9 +36,9 @@ function prefixBytesOf(reader: PointReader, mountId: MountId): number | undefine
   if (mount === undefined) return undefined;
   let longest: number | undefined;
   for (const { uri, readOnly } of mount.layers ?? [mount]) {
-    if (readOnly || !isObjectStoreUri(uri)) continue;
+    if (readOnly || !capabilitiesOf({ uri }).hasS3Limits) continue;
     const address = tryParseUfsUri(uri);
-    const prefix = typeof address === "string" || address.scheme === "file" ? "" : address.prefix;
+    const prefix = typeof address === "string" || "directory" in address ? "" : address.prefix;
     longest = Math.max(longest ?? 0, prefix === "" ? 0 : Buffer.byteLength(prefix) + 1);
   }
   return longest;
@@ -66,8 +66,7 @@ export function extraKeyBytes(name: string, kind: FileKind, isUnion: boolean): n
 /** Spares most creates the parsing of the mount's URI and the encoding of each name in the path. */
 function isFarBelowLimit(reader: PointReader, mountId: MountId, link: Link): boolean {
   const mount = mountOf(reader, mountId);
-  if (mount === undefined || mount.layers !== undefined || !isObjectStoreUri(mount.uri))
-    return false;
+  if (mount === undefined || !capabilitiesOf(mount).hasS3Limits) return false;
   const path = ufsPathOfLink(reader, link) ?? "";
   // Printable ASCII other than "%" is stored as it is.
   return !/[^ -$&-~]/.test(path) && Buffer.byteLength(mount.uri) + path.length < maxKeyBytes;

@@ -43,7 +43,7 @@ import { inodeOf, mountOf, nextId, rightsOf } from "../core/queries.ts";
 import { baseOf, patchBase, sourceNameOf } from "./base-versions.ts";
 import { type AttributeChange, limitedToVersion, withChange } from "./private-objects.ts";
 import { queueAttributes, queueCreate } from "./queue.ts";
-import { isLocalFingerprint, mayBeSameObject } from "../mounts/fingerprints.ts";
+import { hasCtime, mayBeSameObject } from "../mounts/fingerprints.ts";
 import { privateRights } from "../mounts/private-mounts.ts";
 
 /** Stands in for rights that are unknown. */
@@ -196,8 +196,9 @@ export function showsOtherRights(
   if (inode.attributesOp !== undefined) return false;
   if (inode.kind === "file") {
     const known = link && baseOf(reader, link).object?.fingerprint;
+    if (known === undefined) return false;
     // An upload of the same bytes may be in flight. In a bucket, it keeps the fingerprint.
-    if (known === undefined || (inode.persistOp && !isLocalFingerprint(known))) return false;
+    if (inode.persistOp && !hasCtime(mountOf(reader, inode.mountId), known)) return false;
     if (!mayBeSameObject(known, entry.fingerprint, { hasNewTime: false })) return false;
   } else if (!inode.mountPoint && inode.persistence !== "persisted") return false;
   // The root mount's base rights are only assumed until they are first seen.

@@ -9,6 +9,7 @@ import { batchesOf } from "../../../lib/collections/batches.ts";
 import { mayListOutOfOrder } from "../../../lib/escaped-names.ts";
 import type { InodeId, WorkerId } from "../../../lib/ids.ts";
 import { temporaryPrefix } from "../../../lib/reserved-names.ts";
+import { capabilitiesOf } from "../../../lib/ufs-capabilities.ts";
 import { abortable } from "../../runtime/signals.ts";
 import type { Inode, Mount } from "../../state/core/model.ts";
 import { inodeOf, mountOf, remainingPathsOf, type UnloadedName } from "../../state/core/queries.ts";
@@ -17,7 +18,7 @@ import { isValidName } from "../../state/namespace/links.ts";
 import { type PathOptions, resolvePath } from "../../state/namespace/path-walk.ts";
 import { loadAttributes } from "../attributes.ts";
 import { hasOldRights, isUnknown, type SyncContext } from "../context.ts";
-import { expectsFile, isBucket, shortened, type WillRead } from "../first-reads.ts";
+import { expectsFile, shortened, type WillRead } from "../first-reads.ts";
 import { nameKey } from "../flights.ts";
 import type { PathRequest } from "../ufs-lister.ts";
 import { stoppedWaiting } from "../wait-policy.ts";
@@ -146,7 +147,8 @@ class Round {
     const known = this.#trees.get(directory.id);
     if (known !== undefined) return known;
     const mount = mountOf(sync.reader, directory.mountId);
-    if (!isBucket(mount) || !sync.lister.hasWorkers()) return undefined;
+    if (!mount || capabilitiesOf(mount).hasDirectories || !sync.lister.hasWorkers())
+      return undefined;
     const path = steadyPathOf(sync, directory);
     if (path === undefined || sync.renamesOf(mount.id).some(remainingPathsOf)) return undefined;
     const sinceMs = freshSinceMs(sync.reader, directory, sync.syncIntervalMs, sync.clusterTimeMs());

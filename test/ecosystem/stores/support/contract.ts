@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { isObjectStoreUri } from "../../../../src/lib/s3-limits.ts";
+import { capabilitiesOf } from "../../../../src/lib/ufs-capabilities.ts";
 import { ignoreCodes } from "../../../../src/ufs/errors.ts";
 import { openUfs } from "../../../../src/ufs/open.ts";
 import { describeSweepContract } from "../../../contract/sweep.ts";
@@ -45,7 +45,7 @@ export function describeContract(
         await put(ufs, "d/f", "theirs");
         for (const expected of [null, first])
           await assert.rejects(write("d/f", expected), { code: "Conflict" });
-        if (!isObjectStoreUri(ufs.uri)) return;
+        if (!capabilitiesOf(ufs).hasConditionalPut) return;
         await assert.rejects(ufs.mkdir("d", { mode: 0o777 }, { expected: null }), {
           code: "Conflict",
         });

@@ -8,6 +8,7 @@
  */
 import { assert } from "../../../../lib/assert.ts";
 import type { InodeId, WriteId } from "../../../../lib/ids.ts";
+import { writeCapabilitiesOf } from "../../../../lib/ufs-capabilities.ts";
 import { pickVersion } from "../../../../rpc/inode-rules/object-versions.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
 import { idsPerLookupRange, type UfsEntry } from "../../../../rpc/protocol/leader-commands.ts";
@@ -58,7 +59,6 @@ import type { PointReader } from "../../../metastore/types.ts";
 import { withoutLineage } from "../../content/content.ts";
 import { withoutHeaders } from "../../writeback/properties.ts";
 import { noteMarker } from "../../writeback/markers.ts";
-import { isObjectStore } from "../../mounts/object-stores.ts";
 import { hasReservedEntries, isReserved } from "../../writeback/reserved-entries.ts";
 import {
   adoptRights,
@@ -445,7 +445,8 @@ export function survivesUfsRemoval(
     return true;
   if (inode.kind !== "directory") return inode.kind === "file" && inode.form !== "source";
   const awaitsMarker = inode.hasMarker === true && inode.attributesOp !== undefined;
-  return (inode.hasLostNames === true || awaitsMarker) && !isReplaced && isObjectStore(mount);
+  const isPrefix = !writeCapabilitiesOf(mount).hasDirectories;
+  return (inode.hasLostNames === true || awaitsMarker) && !isReplaced && isPrefix;
 }
 
 /** Marks the directory as loaded and in sync with the UFS as of `startedAtMs`. */

@@ -26,7 +26,7 @@ import { guardsObject, hideOldObject } from "../../writeback/private-objects.ts"
 import { putOp, attributesEnded, dequeueOp } from "../../writeback/queue-rows.ts";
 import { markPersisted, moveSource } from "../../content/content.ts";
 import { type Context, patchInode, patchInternal, refuse } from "../../context/context.ts";
-import { isLocalFingerprint, mayBeSameObject } from "../../mounts/fingerprints.ts";
+import { hasCtime, mayBeSameObject } from "../../mounts/fingerprints.ts";
 import type { Inode, Link, WritebackOp } from "../../core/model.ts";
 import { continueRevert, keepRenameTargets, restoreFromUfs } from "../../content/old-objects.ts";
 import { inodeOf, linksOf, mountOf, ufsOwnerOf, writebackOpOf } from "../../core/queries.ts";
@@ -371,16 +371,17 @@ function isSameObject(
   { fingerprint: after, actedOn }: Outcome,
 ): boolean {
   if (before === undefined || after === undefined) return false;
+  const mount = mountOf(context.state, mountId);
   // On a union mount, a rename may move the object to another layer and change its fingerprint. The
   // worker verifies the object before renaming it, so no comparison is needed here.
-  if (action.kind === "rename" && mountOf(context.state, mountId)?.layers !== undefined)
-    return true;
+  if (action.kind === "rename" && mount?.layers !== undefined) return true;
   const hasNewTime = action.kind === "setAttributes" && action.mtime !== undefined;
   // To set the mtime of a hard-linked local file, the worker copies it, which changes its inode
   // number. Compare with the fingerprint that the worker saw before the copy.
   if (
     hasNewTime &&
-    isLocalFingerprint(actedOn) &&
+    actedOn !== undefined &&
+    hasCtime(mount, actedOn) &&
     mayBeSameObject(before, actedOn, { hasNewTime: false })
   )
     return true;
